@@ -53,7 +53,7 @@ served! {
     SaslHandshake, SaslHandshakeRequest, SaslHandshakeResponse, 1..=1;
     ApiVersions, ApiVersionsRequest, ApiVersionsResponse, 0..=2;
     CreateTopics, CreateTopicsRequest, CreateTopicsResponse, 2..=4;
-    DeleteTopics, DeleteTopicsRequest, DeleteTopicsResponse, 1..=3;
+    DeleteTopics, DeleteTopicsRequest, DeleteTopicsResponse, 1..=5;
     InitProducerId, InitProducerIdRequest, InitProducerIdResponse, 0..=1;
     DescribeConfigs, DescribeConfigsRequest, DescribeConfigsResponse, 1..=2;
     SaslAuthenticate, SaslAuthenticateRequest, SaslAuthenticateResponse, 0..=1;
@@ -200,7 +200,12 @@ impl Connection {
     pub(super) fn receive<R: Request>(&mut self, pending: Pending<R>) -> R::Response {
         let what = format!("{:?} {}", ApiKey::try_from(R::KEY).unwrap(), pending.version);
         let Some(mut frame) = self.read_frame() else { panic!("{what}: the agent has closed the connection") };
-        assert_eq!(ResponseHeader::decode(&mut frame, 0).unwrap().correlation_id, pending.correlation_id, "{what}");
+        let header_version = ApiKey::try_from(R::KEY).unwrap().response_header_version(pending.version);
+        assert_eq!(
+            ResponseHeader::decode(&mut frame, header_version).unwrap().correlation_id,
+            pending.correlation_id,
+            "{what}"
+        );
         let response = R::Response::decode(&mut frame, pending.version).expect(&what);
         assert!(frame.is_empty(), "{what}: the response ends with {frame:?}");
         response

@@ -3,10 +3,14 @@
 use super::batch::Batch;
 use super::connection::{Connection, Outcome, SERVED, outcome};
 use super::fixture::log_in;
-use super::requests::{self, EARLIEST, LATEST, Member, Partition, retry, values};
+use super::requests::{self, EARLIEST, LATEST, Member, Partition, retry, text, values};
 use crate::harness::cluster::{Cluster, wait_until, wait_within};
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{
+    ApiKey, ApiVersionsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
+    DescribeGroupsRequest, ListGroupsRequest,
+};
 use std::time::Duration;
 
 /// For how long a row is repeated. With syncs of 2 s, one attempt of a group's member can take a minute.
@@ -35,6 +39,9 @@ pub(crate) const ROWS: &[Row] = {
         row(&[InitProducerId, Produce], produce),
         row(&[ListOffsets, Fetch], read),
         row(&[FindCoordinator, JoinGroup, SyncGroup, Heartbeat, OffsetCommit, OffsetFetch, LeaveGroup], consume),
+        row(&[DescribeConfigs], settings),
+        row(&[ListGroups, DescribeGroups, DeleteGroups], delete_group),
+        Row { topics: &["Deleted"], no_team: Some("it needs the role admin"), ..row(&[DeleteTopics], delete) },
         Row { topics: &["kafka"], no_team: Some("it needs the role admin"), ..row(&[CreateTopics], create) },
     ]
 };
@@ -97,6 +104,33 @@ fn create(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
         Err(ResponseError::TopicAlreadyExists) => Ok(()),
         result => result,
     }
+}
+
+fn delete(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
+    // The deletion also reports a failed creation.
+    kafka.call(&requests::create_topic(topic, 1, -1));
+    let request = DeleteTopicsRequest::default().with_topic_names(vec![text(topic)]).with_timeout_ms(requests::LONG_MS);
+    outcome(kafka.call(&request).responses[0].error_code)
+}
+
+fn settings(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
+    let topic = DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text(topic));
+    let result = kafka.call(&DescribeConfigsRequest::default().with_resources(vec![topic])).results.remove(0);
+    outcome(result.error_code)?;
+    assert!(result.configs.iter().any(|setting| &*setting.name == "retention.ms"));
+    Ok(())
+}
+
+fn delete_group(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
+    let group = if partition.0 == "default" { "idle-stream" } else { "idle-topic" };
+    kafka.coordinator(group)?;
+    kafka.commit(&Member::outsider(group), partition, 11)?;
+    // Another broker may be the one that lists the group.
+    outcome(kafka.call(&ListGroupsRequest::default()).error_code)?;
+    let described = kafka.call(&DescribeGroupsRequest::default().with_groups(vec![text(group)])).groups.remove(0);
+    outcome(described.error_code)?;
+    assert_eq!(&*described.group_state, "Empty");
+    outcome(kafka.call(&DeleteGroupsRequest::default().with_groups_names(vec![text(group)])).results[0].error_code)
 }
 
 #[test]

@@ -5,12 +5,16 @@ use super::connection::{Connection, Request, SERVED, encoded, frame, outcome};
 use super::fixture::{cluster_of, connect, dev_agent, kafka_addr, log_in, stored_values, token};
 use super::requests::{self, LATEST, Member, commit_outcome, committed, fetched, listed, produced, text, values};
 use bytes::{Buf, Bytes, BytesMut};
-use kafka_protocol::ResponseError::{MemberIdRequired, UnknownMemberId, UnsupportedVersion};
+use kafka_protocol::ResponseError::{
+    MemberIdRequired, NonEmptyGroup, PolicyViolation, UnknownMemberId, UnsupportedVersion,
+};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
-    CreateTopicsRequest, FetchRequest, FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest,
-    JoinGroupRequest, LeaveGroupRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
-    ProduceRequest, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
+    CreateTopicsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeConfigsRequest, DescribeGroupsRequest,
+    FetchRequest, FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest,
+    ListGroupsRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::Decodable;
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
@@ -26,7 +30,10 @@ fn assert_lists_served_versions(response: &ApiVersionsResponse) {
         response.api_keys.iter().map(|api| (api.api_key, api.min_version, api.max_version)).collect();
     listed.sort_unstable();
     let expected = SERVED.map(|(key, versions)| {
-        let min = if matches!(key, ApiKey::Produce | ApiKey::SaslHandshake) { 0 } else { *versions.start() };
+        // The independent codec lacks version 0 of the last two.
+        let has_0 =
+            matches!(key, ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::DeleteTopics | ApiKey::DescribeConfigs);
+        let min = if has_0 { 0 } else { *versions.start() };
         (key as i16, min, *versions.end())
     });
     assert_eq!(listed, [&expected[..], &[(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1)]].concat());
@@ -86,7 +93,7 @@ fn newer_group_protocol_is_refused_with_the_setting_to_change() {
 #[test]
 fn request_that_is_not_served_closes_the_connection() {
     let (cluster, mut kafka) = dev_agent();
-    let unknown = [ApiKey::DeleteTopics, ApiKey::DescribeConfigs, ApiKey::EndTxn, ApiKey::ShareGroupHeartbeat];
+    let unknown = [ApiKey::CreateAcls, ApiKey::DeleteAcls, ApiKey::EndTxn, ApiKey::ShareGroupHeartbeat];
     let unknown = unknown.into_iter().map(|key| (key as i16, 0)).chain([(i16::MAX, 0), (-1, 0)]);
     let too_new = SERVED.into_iter().filter(|(key, _)| *key != ApiKey::ApiVersions);
     let too_new = too_new.map(|(key, versions)| (key as i16, versions.end() + 1));
@@ -107,6 +114,8 @@ fn every_served_version_of_every_request_agrees_with_an_independent_codec() {
     check_topic_requests(&mut kafka, addr);
     check_record_requests(&mut kafka);
     check_group_requests(&mut kafka, addr);
+    check_topic_administration(&mut kafka);
+    check_group_administration(&mut kafka);
 }
 
 fn check_session_requests(addr: SocketAddr, token: &str) {
@@ -226,5 +235,54 @@ fn check_group_requests(kafka: &mut Connection, addr: SocketAddr) {
         for version in OffsetFetchRequest::SERVED {
             assert_eq!(committed(&kafka.call_at(version, &requests::offset_fetch("workers", ORDERS))), Ok(offset));
         }
+    }
+}
+
+fn check_topic_administration(kafka: &mut Connection) {
+    for version in DescribeConfigsRequest::SERVED {
+        let topic = DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text("topic-2"));
+        let one = topic.clone().with_configuration_keys(Some(vec![text("cleanup.policy"), text("unknown")]));
+        let resources = vec![one, topic.clone().with_configuration_keys(None), topic.with_resource_type(99)];
+        let results = kafka.call_at(version, &DescribeConfigsRequest::default().with_resources(resources)).results;
+        let [one, all, invalid] = &results[..] else { panic!("{results:?}") };
+        assert_eq!((outcome(one.error_code), one.resource_type, one.resource_name.as_str()), (Ok(()), 2, "topic-2"));
+        let [setting] = &one.configs[..] else { panic!("{one:?}") };
+        assert_eq!((setting.value.as_deref(), setting.config_source, setting.is_sensitive), (Some("delete"), 5, false));
+        assert!(all.configs.len() > 1 && all.configs.contains(setting));
+        assert!(invalid.error_code != 0 && invalid.configs.is_empty());
+    }
+    for version in DeleteTopicsRequest::SERVED {
+        assert_eq!(outcome(kafka.call(&requests::create_topic("empty", 1, 1)).topics[0].error_code), Ok(()));
+        let request = DeleteTopicsRequest::default().with_topic_names(vec![text("empty"), text("orders")]);
+        let results = kafka.call_at(version, &request.with_timeout_ms(requests::LONG_MS)).responses;
+        let outcomes: Vec<_> = results.iter().map(|it| (it.name.clone(), outcome(it.error_code))).collect();
+        assert_eq!(outcomes, [(Some(text("empty")), Ok(())), (Some(text("orders")), Err(PolicyViolation))]);
+        assert!(version < 5 || results[1].error_message.as_ref().unwrap().contains("quorate stream"));
+    }
+}
+
+/// Expects the group `workers` with one member.
+fn check_group_administration(kafka: &mut Connection) {
+    for version in ListGroupsRequest::SERVED {
+        let response = kafka.call_at(version, &ListGroupsRequest::default());
+        let groups: Vec<_> = response.groups.iter().map(|it| (it.group_id.as_str(), &*it.protocol_type)).collect();
+        assert_eq!((outcome(response.error_code), groups), (Ok(()), vec![("workers", "consumer")]));
+    }
+    for version in DescribeGroupsRequest::SERVED {
+        let request = DescribeGroupsRequest::default().with_groups(vec![text("workers"), text("unknown")]);
+        let groups = kafka.call_at(version, &request).groups;
+        let states: Vec<_> = groups.iter().map(|it| (it.error_code, it.group_id.as_str(), &*it.group_state)).collect();
+        assert_eq!(states, [(0, "workers", "Stable"), (0, "unknown", "Dead")]);
+        assert_eq!((&*groups[0].protocol_type, &*groups[0].protocol_data), ("consumer", "range"));
+        let [member] = &groups[0].members[..] else { panic!("{groups:?}") };
+        assert_eq!((&*member.client_id, &*member.client_host), ("test", "/127.0.0.1"));
+        assert_eq!(member.member_assignment, "all");
+    }
+    for version in DeleteGroupsRequest::SERVED {
+        assert_eq!(kafka.commit(&Member::outsider("idle"), ORDERS, 1), Ok(()));
+        let request = DeleteGroupsRequest::default().with_groups_names(vec![text("idle"), text("workers")]);
+        let results = kafka.call_at(version, &request).results;
+        let outcomes: Vec<_> = results.iter().map(|it| (it.group_id.as_str(), outcome(it.error_code))).collect();
+        assert_eq!(outcomes, [("idle", Ok(())), ("workers", Err(NonEmptyGroup))]);
     }
 }

@@ -54,6 +54,7 @@ struct Connection<'a> {
 /// Serves a connection until it is closed.
 pub(super) async fn serve(port: Arc<Port>, mut socket: Socket, accepted: Accepted) {
     let Ok(peer) = socket.peer_addr() else { return };
+    let _open = Arc::clone(&port.connections);
     let connection = Connection { port: &port, accepted: &accepted, peer };
     let serving = async {
         match accepted.handshake(&mut socket).await {
@@ -81,7 +82,7 @@ impl Connection<'_> {
         // Clients open spare connections, on which they send nothing if they have no token.
         let limit = if backend.authenticate(None).is_ok() { IDLE_TIMEOUT } else { AUTHENTICATION_TIMEOUT };
         let Authentication { caller, first_request } =
-            match timeout(limit, sasl::authenticate(&mut stream, backend)).await {
+            match timeout(limit, sasl::authenticate(&mut stream, self.port)).await {
                 Ok(Ok(authentication)) => authentication,
                 Ok(Err(close)) => return close,
                 Err(_) => return Close::Quietly,
@@ -154,7 +155,7 @@ impl Connection<'_> {
                     let appended = lanes.queue(caller, (request, head.version), delay, port.backend.clone());
                     let response = tokio::spawn(async move {
                         let response = Response::Produce(appended.await);
-                        port.log_errors(peer, &response);
+                        port.observe(peer, head, &response);
                         drop(permit);
                         response
                     });
@@ -187,7 +188,7 @@ impl Connection<'_> {
                     let (requests, heads): (_, Vec<_>) = run.take().into_iter().unzip();
                     let responses = Box::pin(session.commit(&run.group, &run.sender, requests)).await;
                     for (response, (head, _memory)) in responses.into_iter().zip(heads) {
-                        self.port.log_errors(self.peer, &response);
+                        self.port.observe(self.peer, head, &response);
                         write(to, head, response).await?;
                     }
                 }
@@ -195,7 +196,7 @@ impl Connection<'_> {
                     let served = Box::pin(session.serve(*request, head.body_bytes)).await;
                     let (response, _response_memory) =
                         served.map_err(|error| Close::Because("a request has failed", format!(": {error}")))?;
-                    self.port.log_errors(self.peer, &response);
+                    self.port.observe(self.peer, head, &response);
                     redirect.observe(&response);
                     write(to, head, response).await?;
                 }

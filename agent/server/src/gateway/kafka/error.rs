@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// The maximum length of a message, in characters.
 const MESSAGE_CHARS_MAX: usize = 1024;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(i16)]
 pub(crate) enum ErrorCode {
     UnknownServerError = -1,

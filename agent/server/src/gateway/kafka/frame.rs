@@ -1,6 +1,6 @@
 //! Reads requests from a connection and writes responses to it, and names the reasons for closing it.
 
-use super::codec::request::{Head, Request, key};
+use super::codec::request::{Head, Request};
 use super::codec::response::Response;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -34,7 +34,7 @@ impl From<std::io::Error> for Close {
     }
 }
 
-/// Reads the head of the next request, and checks that the request is served and has a legal size.
+/// Reads the head of the next request, and checks that the request can be answered and has a legal size.
 pub(super) async fn read_head(from: &mut (impl AsyncRead + Unpin)) -> Result<Head, Close> {
     let mut bytes = [0; Head::BYTES];
     from.read_exact(&mut bytes).await?;
@@ -47,7 +47,7 @@ pub(super) async fn read_head(from: &mut (impl AsyncRead + Unpin)) -> Result<Hea
     if body_bytes > REQUEST_BYTES_MAX {
         return Err(Close::because("a request is larger than 8 MiB, or the client does not use Kafka's protocol"));
     }
-    if !head.is_advertised() && key != key::API_VERSIONS {
+    if head.name().is_none() {
         let detail = format!(
             " (key {key}, version {version}); use `quorate topic`, `consumer` and `log` for administration, or set a fixed protocol version to one from 1.0 to 2.3"
         );

@@ -39,7 +39,7 @@ mod session;
 
 pub(crate) use backend::KafkaBackend;
 pub(crate) use brokers::TAG;
-pub(crate) use port::Port;
+pub(crate) use port::{Port, PortMetrics};
 
 use super::listener::{Listener, Tls};
 use std::sync::Arc;

@@ -1,17 +1,18 @@
 //! What all connections of the Kafka port share.
 
 use super::backend::KafkaBackend;
+use super::codec::request::Head;
 use super::codec::response::Response;
-use super::error::ErrorCode;
+use super::error::{Error, ErrorCode};
 use super::group::coordinator::Coordinator;
 use super::pauses::Pauses;
 use quorate_client::client::Client;
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,11 +26,23 @@ enum Kind {
     Response(ErrorCode),
 }
 
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PortMetrics {
+    pub(crate) connections: usize,
+    pub(crate) connection_errors: u64,
+    pub(crate) groups: usize,
+    /// The number of requests by their name and their first error.
+    pub(crate) requests: BTreeMap<(&'static str, Option<ErrorCode>), u64>,
+}
+
 pub(crate) struct Port {
     pub(super) backend: Arc<dyn KafkaBackend>,
     pub(super) cluster: String,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) pauses: Pauses,
+    /// Each open connection holds a clone.
+    pub(super) connections: Arc<()>,
+    counters: Mutex<PortMetrics>,
     warned_at: Mutex<HashMap<Kind, Instant>>,
 }
 
@@ -37,7 +50,8 @@ impl Port {
     /// Creates the state of the port of the agent `name`. `own_client` has the agent's identity.
     pub(crate) fn new(backend: Arc<dyn KafkaBackend>, cluster: String, name: String, own_client: &Client) -> Self {
         let coordinator = Arc::new(Coordinator::new(name, own_client, backend.clone()));
-        Self { backend, cluster, coordinator, pauses: Pauses::new(Instant::now()), warned_at: Mutex::default() }
+        let (connections, counters, warned_at) = Default::default();
+        Self { backend, cluster, coordinator, pauses: Pauses::new(Instant::now()), connections, counters, warned_at }
     }
 
     /// Hands the agent's groups over to other agents.
@@ -45,15 +59,31 @@ impl Port {
         self.coordinator.resign().await;
     }
 
+    pub(crate) fn metrics(&self) -> PortMetrics {
+        let (connections, groups) = (Arc::strong_count(&self.connections) - 1, self.coordinator.group_count());
+        PortMetrics { connections, groups, ..self.counters().clone() }
+    }
+
+    fn counters(&self) -> MutexGuard<'_, PortMetrics> {
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn count(&self, head: Head, error: Option<&Error>) {
+        let series = (head.name().unwrap_or_default(), error.map(|error| error.code));
+        *self.counters().requests.entry(series).or_default() += 1;
+    }
+
     /// Logs why the connection from `peer` is closed, because the protocol cannot send a reason.
     pub(super) fn log_close(&self, peer: SocketAddr, why: &'static str, detail: &str) {
+        self.counters().connection_errors += 1;
         self.warn(Kind::Closed(why), format_args!("the Kafka connection from {peer} is closed: {why}{detail}"));
     }
 
-    /// Logs the first message of each error code in `response`, because most clients show only the code.
-    pub(super) fn log_errors(&self, peer: SocketAddr, response: &Response) {
-        let mut logged = Vec::new();
-        for error in response.errors() {
+    /// Counts a response. Logs the first message of each of its error codes, because most clients show only the code.
+    pub(super) fn observe(&self, peer: SocketAddr, head: Head, response: &Response) {
+        let (errors, mut logged) = (response.errors(), Vec::new());
+        self.count(head, errors.first().copied());
+        for error in errors {
             if let Some(message) = error.message().filter(|_| !logged.contains(&error.code)) {
                 logged.push(error.code);
                 let (code, message) = (error.code, printable(message));

@@ -4,7 +4,8 @@ use super::codec::request::{Head, Request, key};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::frame::{Close, read_body, read_head, write};
-use crate::gateway::backend::{Backend, Refusal};
+use super::port::Port;
+use crate::gateway::backend::Refusal;
 use crate::gateway::caller::Caller;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,9 +23,9 @@ pub(super) struct Authentication {
 /// Serves ApiVersions and SASL until the client has shown a token, or sends another request and needs none.
 pub(super) async fn authenticate(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    backend: &dyn Backend,
+    port: &Port,
 ) -> Result<Authentication, Close> {
-    let mut has_mechanism = false;
+    let (backend, mut has_mechanism) = (&port.backend, false);
     loop {
         let head = read_head(stream).await?;
         if ![key::API_VERSIONS, key::SASL_HANDSHAKE, key::SASL_AUTHENTICATE].contains(&head.key) {
@@ -51,6 +52,7 @@ pub(super) async fn authenticate(
             ),
             Request::SaslHandshake { .. } => {
                 has_mechanism = true;
+                port.count(head, None);
                 write(stream, head, Response::SaslHandshake(Ok(()))).await?;
                 continue;
             }
@@ -59,6 +61,7 @@ pub(super) async fn authenticate(
             }
             Request::SaslAuthenticate { message } => match backend.authenticate(Some(password(&message))) {
                 Ok(caller) => {
+                    port.count(head, None);
                     write(stream, head, Response::SaslAuthenticate(Ok(()))).await?;
                     return Ok(Authentication { caller, first_request: None });
                 }
@@ -71,11 +74,13 @@ pub(super) async fn authenticate(
                 }
             },
             _ => {
+                port.count(head, None);
                 write(stream, head, Response::ApiVersions).await?;
                 continue;
             }
         };
         let detail = format!(": {}", error.message().unwrap_or_default());
+        port.count(head, Some(&error));
         write(stream, head, response(Err(error))).await?;
         return Err(Close::Because("authentication has failed", detail));
     }

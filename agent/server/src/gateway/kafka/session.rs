@@ -53,10 +53,7 @@ impl Session<'_> {
             }
             Request::Produce(_) => unreachable!("batches are queued when they arrive"),
             Request::ApiVersions => Response::ApiVersions,
-            Request::ConsumerGroupHeartbeat => {
-                let why = "only the classic group protocol is supported; set group.protocol=classic";
-                Response::ConsumerGroupHeartbeat(Error::new(ErrorCode::UnsupportedVersion, why))
-            }
+            Request::Unsupported(refusal) => Response::Unsupported(refusal),
             Request::SaslHandshake { .. } => Response::SaslHandshake(is_authenticated()),
             Request::SaslAuthenticate { .. } => Response::SaslAuthenticate(is_authenticated()),
             Request::Metadata { topics } => {

@@ -30,7 +30,9 @@ pub(super) fn spawn(
     let own_client = backend.client(identity.principal().clone(), None).map_err(io::Error::other)?;
     let (cluster, name, node_stopped) =
         (backend.cluster.to_string(), backend.context.name.to_string(), backend.context.stop.clone());
-    let (port, (resigned, delayed)) = (Arc::new(Port::new(backend, cluster, name, &own_client)), watch::channel(false));
+    let port = Arc::new(Port::new(backend.clone(), cluster, name, &own_client));
+    backend.context.kafka.get_or_init(|| Arc::downgrade(&port));
+    let (resigned, delayed) = watch::channel(false);
     let (resigning, mut requested) = (Arc::clone(&port), std::mem::replace(stop, delayed));
     tokio::spawn(async move {
         stopped(&mut requested).await;

@@ -62,19 +62,19 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
     shards.count_agents(&overview.members);
     shards.add_problems(&mut overview.status);
     let stopped = Arc::clone(&context.stopped_services.borrow());
-    Some(render(Metrics { overview: *overview, shards, stopped }, format))
-}
-
-fn render(metrics: Metrics, format: Format) -> String {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(metrics));
+    registry.register_collector(Box::new(Metrics { overview: *overview, shards, stopped }));
+    #[cfg(feature = "kafka")]
+    if let Some(port) = context.kafka.get().and_then(std::sync::Weak::upgrade) {
+        registry.register_collector(Box::new(port.metrics()));
+    }
     let mut page = String::new();
     // Writing to a string cannot fail.
     let _ = match format {
         Format::Prometheus => prometheus_text::encode(&mut page, &registry),
         Format::OpenMetrics => text::encode(&mut page, &registry),
     };
-    page
+    Some(page)
 }
 
 #[derive(Debug)]
@@ -252,6 +252,22 @@ fn encode_keys(page: &mut Page<'_>, keys: &KeyMetrics) -> fmt::Result {
         "Holders and waiters that stopped renewing; counted by the leader",
         keys.expired_leases,
     )
+}
+
+#[cfg(feature = "kafka")]
+impl Collector for crate::gateway::kafka::PortMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut page = Page(encoder);
+        page.gauge("quorate_kafka_connections", "Open connections to the Kafka port", self.connections as f64)?;
+        let help = "Kafka connections that this agent closed because of an error";
+        page.counter("quorate_kafka_connection_errors", help, self.connection_errors)?;
+        page.gauge("quorate_kafka_groups", "Kafka groups that this agent coordinates", self.groups as f64)?;
+        let requests = self.requests.iter().map(|(&(request, error), count)| {
+            let error = error.map_or("none".into(), |code| format!("{code:?}"));
+            (*count, vec![("request", request.to_owned()), ("error", error)])
+        });
+        page.counters("quorate_kafka_requests", "Kafka requests, by their kind and their first error", requests)
+    }
 }
 
 impl Collector for Metrics {

@@ -312,6 +312,8 @@ impl RunningAgent {
             name: options.name.as_str().into(),
             checks: supervisor.checks.clone(),
             watchers_changed: Arc::default(),
+            #[cfg(feature = "kafka")]
+            kafka: Arc::default(),
         };
         let follower = log_follower::RecordFollower::new(
             context.clone(),

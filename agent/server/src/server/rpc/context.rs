@@ -52,6 +52,9 @@ pub(in crate::server) struct Context {
     pub(in crate::server) checks: Checks,
     /// Notified when a client starts or stops watching this agent.
     pub(in crate::server) watchers_changed: Arc<Notify>,
+    /// The Kafka port, for its metrics.
+    #[cfg(feature = "kafka")]
+    pub(in crate::server) kafka: Arc<std::sync::OnceLock<std::sync::Weak<crate::gateway::kafka::Port>>>,
 }
 
 impl Context {

@@ -1,4 +1,4 @@
-//! The parts of the messages that describe settings and groups.
+//! The parts of the messages of administration tools.
 
 use super::primitives::{Decoder, Encoder, Malformed};
 use super::response::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
@@ -51,6 +51,23 @@ pub(crate) struct MemberDescription {
 }
 
 impl Frame {
+    /// DeleteTopics has flexible versions, because only version 5 can give the reason for a refusal.
+    pub(super) fn deletions(&mut self, throttle_time_from: i16, results: &[(String, Result<(), Error>)]) {
+        let is_flexible = self.version >= 4;
+        self.out.put_tags(is_flexible);
+        self.throttle_time_from(throttle_time_from);
+        self.out.put_count(is_flexible, results.len());
+        for (name, result) in results {
+            self.out.put_string_as(is_flexible, Some(name));
+            put_code(&mut self.out, result);
+            if self.version >= 5 {
+                self.out.put_string_as(is_flexible, result.as_ref().err().and_then(Error::message));
+            }
+            self.out.put_tags(is_flexible);
+        }
+        self.out.put_tags(is_flexible);
+    }
+
     pub(super) fn describe_configs(&mut self, resources: &[(Resource, Result<Vec<Setting>, Error>)]) {
         self.throttle_time_from(0);
         let Self { out, version } = self;

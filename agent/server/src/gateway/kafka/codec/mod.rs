@@ -1,4 +1,4 @@
-//! The wire format of the Kafka protocol, in the versions that have no tagged fields.
+//! The wire format of the Kafka protocol. Only DeleteTopics and refusals use the flexible versions, with tagged fields.
 //!
 //! The decoders check every length and count against the remaining input before they allocate.
 
@@ -10,3 +10,4 @@ pub(super) mod request;
 pub(super) mod response;
 #[cfg(test)]
 mod tests;
+mod unsupported;

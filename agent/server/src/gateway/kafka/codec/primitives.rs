@@ -20,11 +20,31 @@ pub(crate) enum Malformed {
 pub(crate) struct Decoder {
     rest: Bytes,
     elements_left: usize,
+    is_flexible: bool,
 }
 
 impl Decoder {
     pub(crate) fn new(bytes: Bytes) -> Self {
-        Self { rest: bytes, elements_left: ELEMENTS_MAX }
+        Self { rest: bytes, elements_left: ELEMENTS_MAX, is_flexible: false }
+    }
+
+    /// Reads the rest of a request's header. In a flexible version, the length of a string or an array is a varint that
+    /// is one too large, and each structure ends with tagged fields.
+    pub(crate) fn end_header(&mut self, is_flexible: bool) -> Result<(), Malformed> {
+        self.is_flexible = is_flexible;
+        self.skip_tags()
+    }
+
+    pub(crate) fn is_flexible(&self) -> bool {
+        self.is_flexible
+    }
+
+    pub(crate) fn skip_tags(&mut self) -> Result<(), Malformed> {
+        for _ in 0..if self.is_flexible { self.unsigned_varint()? } else { 0 } {
+            let (_tag, size) = (self.unsigned_varint()?, self.unsigned_varint()?);
+            self.take(size.try_into().map_err(|_| Malformed::Length)?)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn rest(&self) -> &Bytes {
@@ -54,12 +74,20 @@ impl Decoder {
 
     /// Reads a signed integer in the zigzag encoding of Protocol Buffers.
     pub(crate) fn varint(&mut self) -> Result<i64, Malformed> {
+        self.unsigned_varint().map(|value| (value >> 1) as i64 ^ -((value & 1) as i64))
+    }
+
+    fn flexible_length<T: TryFrom<i128>>(&mut self) -> Result<T, Malformed> {
+        T::try_from(i128::from(self.unsigned_varint()?) - 1).map_err(|_| Malformed::Length)
+    }
+
+    fn unsigned_varint(&mut self) -> Result<u64, Malformed> {
         let mut value = 0_u64;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.i8()?;
             value |= ((byte & 0x7f) as u64) << shift;
             if byte >= 0 {
-                return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
+                return Ok(value);
             }
         }
         Err(Malformed::Length)
@@ -92,7 +120,7 @@ impl Decoder {
     }
 
     pub(crate) fn nullable_string(&mut self) -> Result<Option<String>, Malformed> {
-        let length = self.i16()?;
+        let length = if self.is_flexible { self.flexible_length()? } else { self.i16()? };
         self.take(length.into())?.map(|bytes| String::from_utf8(bytes.into()).map_err(|_| Malformed::Text)).transpose()
     }
 
@@ -105,9 +133,15 @@ impl Decoder {
         &mut self,
         mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Option<Vec<T>>, Malformed> {
-        let Ok(count) = usize::try_from(self.i32()?) else { return Ok(None) };
+        self.count()?.map(|count| (0..count).map(|_| element(self)).collect()).transpose()
+    }
+
+    /// Reads the length of an array, unless that is null.
+    pub(crate) fn count(&mut self) -> Result<Option<usize>, Malformed> {
+        let count = if self.is_flexible { self.flexible_length()? } else { self.i32()? };
+        let Ok(count) = usize::try_from(count) else { return Ok(None) };
         self.elements_left = self.elements_left.checked_sub(count).ok_or(Malformed::TooManyElements)?;
-        (0..count).map(|_| element(self)).collect::<Result<_, _>>().map(Some)
+        Ok(Some(count))
     }
 
     /// Reads an array. Null counts as empty.
@@ -122,7 +156,10 @@ impl Decoder {
 /// Appends the values that [`BufMut`] has no methods for.
 pub(crate) trait Encoder: BufMut + Sized {
     fn put_varint(&mut self, value: i64) {
-        let mut rest = ((value << 1) ^ (value >> 63)) as u64;
+        self.put_unsigned_varint(((value << 1) ^ (value >> 63)) as u64);
+    }
+
+    fn put_unsigned_varint(&mut self, mut rest: u64) {
         while rest >= 0x80 {
             self.put_u8(rest as u8 | 0x80);
             rest >>= 7;
@@ -147,6 +184,23 @@ pub(crate) trait Encoder: BufMut + Sized {
 
     fn put_string(&mut self, text: &str) {
         self.put_nullable_string(Some(text));
+    }
+
+    fn put_string_as(&mut self, is_flexible: bool, text: Option<&str>) {
+        if !is_flexible {
+            return self.put_nullable_string(text);
+        }
+        self.put_unsigned_varint(text.map_or(0, |text| text.len() as u64 + 1));
+        self.put_slice(text.unwrap_or_default().as_bytes());
+    }
+
+    fn put_count(&mut self, is_flexible: bool, count: usize) {
+        if is_flexible { self.put_unsigned_varint(count as u64 + 1) } else { self.put_i32(count as i32) }
+    }
+
+    /// Ends a structure of a flexible version, with no tagged fields.
+    fn put_tags(&mut self, is_flexible: bool) {
+        self.put_bytes(0, is_flexible.into());
     }
 
     fn put_array<T>(&mut self, elements: &[T], mut put: impl FnMut(&mut Self, &T)) {

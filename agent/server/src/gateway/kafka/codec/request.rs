@@ -2,6 +2,7 @@
 
 use super::admin::Resource;
 use super::primitives::{Decoder, Malformed};
+use super::unsupported::{Format, Refusal};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
@@ -34,33 +35,33 @@ pub(crate) mod key {
     pub(crate) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 }
 
-/// The advertised versions of each request.
+/// The advertised versions of each request, and its name.
 ///
 /// Produce 0 to 2, SaslHandshake 0 and ConsumerGroupHeartbeat get errors. They are advertised because librdkafka would
 /// otherwise send no compressed batches, would not authenticate, and would hang with `group.protocol=consumer`.
-pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 22] = [
-    (key::PRODUCE, 0..=8),
-    (key::FETCH, 4..=11),
-    (key::LIST_OFFSETS, 1..=5),
-    (key::METADATA, 0..=8),
-    (key::OFFSET_COMMIT, 2..=7),
-    (key::OFFSET_FETCH, 1..=5),
-    (key::FIND_COORDINATOR, 0..=2),
-    (key::JOIN_GROUP, 0..=5),
-    (key::HEARTBEAT, 0..=3),
-    (key::LEAVE_GROUP, 0..=2),
-    (key::SYNC_GROUP, 0..=3),
-    (key::DESCRIBE_GROUPS, 0..=4),
-    (key::LIST_GROUPS, 0..=2),
-    (key::SASL_HANDSHAKE, 0..=1),
-    (key::API_VERSIONS, 0..=2),
-    (key::CREATE_TOPICS, 2..=4),
-    (key::DELETE_TOPICS, 0..=3),
-    (key::INIT_PRODUCER_ID, 0..=1),
-    (key::DESCRIBE_CONFIGS, 0..=2),
-    (key::SASL_AUTHENTICATE, 0..=1),
-    (key::DELETE_GROUPS, 0..=1),
-    (key::CONSUMER_GROUP_HEARTBEAT, 0..=1),
+pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>, &str); 22] = [
+    (key::PRODUCE, 0..=8, "Produce"),
+    (key::FETCH, 4..=11, "Fetch"),
+    (key::LIST_OFFSETS, 1..=5, "ListOffsets"),
+    (key::METADATA, 0..=8, "Metadata"),
+    (key::OFFSET_COMMIT, 2..=7, "OffsetCommit"),
+    (key::OFFSET_FETCH, 1..=5, "OffsetFetch"),
+    (key::FIND_COORDINATOR, 0..=2, "FindCoordinator"),
+    (key::JOIN_GROUP, 0..=5, "JoinGroup"),
+    (key::HEARTBEAT, 0..=3, "Heartbeat"),
+    (key::LEAVE_GROUP, 0..=2, "LeaveGroup"),
+    (key::SYNC_GROUP, 0..=3, "SyncGroup"),
+    (key::DESCRIBE_GROUPS, 0..=4, "DescribeGroups"),
+    (key::LIST_GROUPS, 0..=2, "ListGroups"),
+    (key::SASL_HANDSHAKE, 0..=1, "SaslHandshake"),
+    (key::API_VERSIONS, 0..=2, "ApiVersions"),
+    (key::CREATE_TOPICS, 2..=4, "CreateTopics"),
+    (key::DELETE_TOPICS, 0..=5, "DeleteTopics"),
+    (key::INIT_PRODUCER_ID, 0..=1, "InitProducerId"),
+    (key::DESCRIBE_CONFIGS, 0..=2, "DescribeConfigs"),
+    (key::SASL_AUTHENTICATE, 0..=1, "SaslAuthenticate"),
+    (key::DELETE_GROUPS, 0..=1, "DeleteGroups"),
+    (key::CONSUMER_GROUP_HEARTBEAT, 0..=1, "ConsumerGroupHeartbeat"),
 ];
 
 /// The first bytes of a request, which can be checked before the rest is read.
@@ -92,8 +93,14 @@ impl Head {
         }
     }
 
+    /// Returns the name of the request, if it can be answered. ApiVersions is answered in any version.
+    pub(crate) fn name(self) -> Option<&'static str> {
+        let served = VERSIONS.iter().find(|(key, ..)| *key == self.key).map(|(.., name)| *name);
+        served.filter(|_| self.is_advertised() || self.key == key::API_VERSIONS).or_else(|| Some(Format::of(self)?.2))
+    }
+
     pub(crate) fn is_advertised(self) -> bool {
-        VERSIONS.iter().any(|(key, versions)| *key == self.key && versions.contains(&self.version))
+        VERSIONS.iter().any(|(key, versions, _)| *key == self.key && versions.contains(&self.version))
     }
 }
 
@@ -103,7 +110,7 @@ pub(crate) type ByTopic<T> = Vec<(String, Vec<(i32, T)>)>;
 #[derive(Debug)]
 pub(crate) enum Request {
     ApiVersions,
-    ConsumerGroupHeartbeat,
+    Unsupported(Refusal),
     SaslHandshake {
         mechanism: String,
     },
@@ -226,9 +233,9 @@ pub(crate) struct Join {
 }
 
 impl Request {
-    /// Decodes the `body` that follows `head`. The request must be advertised, or else be ApiVersions. Also returns
+    /// Decodes the `body` that follows `head`. The request must have a [name](Head::name). Also returns
     /// the number of elements in its lists.
-    pub(crate) fn decode(Head { key, version, .. }: Head, body: Bytes) -> Result<(Self, usize), Malformed> {
+    pub(crate) fn decode(head @ Head { key, version, .. }: Head, body: Bytes) -> Result<(Self, usize), Malformed> {
         let from = &mut Decoder::new(body);
         let client_id_bytes = from.i16()?;
         let client_id = from.take(client_id_bytes.into())?.unwrap_or_default();
@@ -259,7 +266,10 @@ impl Request {
                 timeout_ms: from.i32()?,
                 validate_only: from.i8()? != 0,
             },
-            key::DELETE_TOPICS => Self::DeleteTopics { topics: from.array(Decoder::string)?, timeout_ms: from.i32()? },
+            key::DELETE_TOPICS => {
+                from.end_header(version >= 4)?;
+                Self::DeleteTopics { topics: from.array(Decoder::string)?, timeout_ms: from.i32()? }
+            }
             key::DESCRIBE_CONFIGS => Self::DescribeConfigs(from.array(Resource::decode)?),
             key::LIST_GROUPS => Self::ListGroups,
             key::DESCRIBE_GROUPS => Self::DescribeGroups(from.array(Decoder::string)?),
@@ -289,8 +299,10 @@ impl Request {
                 let topic = |from: &mut Decoder| Ok((from.string()?, from.array(|from| Ok((from.i32()?, ())))?));
                 Self::OffsetFetch { group: from.string()?, partitions: from.nullable_array(topic)? }
             }
-            key::CONSUMER_GROUP_HEARTBEAT => Self::ConsumerGroupHeartbeat,
-            _ => Self::ApiVersions,
+            _ => match Format::of(head) {
+                Some(format) => Self::Unsupported(format.refuse(version, from)?),
+                None => Self::ApiVersions,
+            },
         };
         Ok((request, from.elements()))
     }

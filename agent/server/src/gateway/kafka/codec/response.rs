@@ -3,6 +3,7 @@
 use super::admin::{GroupDescription, Resource, Setting};
 use super::primitives::Encoder;
 use super::request::{ByTopic, Head, VERSIONS};
+use super::unsupported::Refusal;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use bytes::{BufMut, Bytes};
 
@@ -12,7 +13,7 @@ pub(super) const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 #[derive(Debug)]
 pub(crate) enum Response {
     ApiVersions,
-    ConsumerGroupHeartbeat(Error),
+    Unsupported(Refusal),
     SaslHandshake(Result<(), Error>),
     SaslAuthenticate(Result<(), Error>),
     Metadata(Metadata),
@@ -117,7 +118,7 @@ impl Response {
             Self::CreateTopics(all) | Self::DeleteTopics(all) | Self::DeleteGroups(all) => of_each(all),
             Self::DescribeConfigs(resources) => of_each(resources),
             Self::DescribeGroups(groups) => of_each(groups),
-            Self::ConsumerGroupHeartbeat(error)
+            Self::Unsupported(Refusal { error, .. })
             | Self::SaslHandshake(Err(error))
             | Self::SaslAuthenticate(Err(error))
             | Self::InitProducerId(Err(error))
@@ -137,7 +138,7 @@ impl Response {
         frame.out.put_i32(head.correlation);
         match self {
             Self::ApiVersions => frame.api_versions(head.is_advertised()),
-            Self::ConsumerGroupHeartbeat(error) => frame.consumer_group_heartbeat(error),
+            Self::Unsupported(refusal) => frame.out.put_slice(&refusal.out),
             Self::SaslHandshake(result) => {
                 put_code(&mut frame.out, result);
                 frame.out.put_array(&["PLAIN"], |out, mechanism| out.put_string(mechanism));
@@ -167,13 +168,8 @@ impl Response {
                     put_message(out, result);
                 });
             }
-            Self::DeleteTopics(results) | Self::DeleteGroups(results) => {
-                frame.throttle_time_from(if matches!(self, Self::DeleteTopics(_)) { 1 } else { 0 });
-                frame.out.put_array(results, |out, (name, result)| {
-                    out.put_string(name);
-                    put_code(out, result);
-                });
-            }
+            Self::DeleteTopics(results) => frame.deletions(1, results),
+            Self::DeleteGroups(results) => frame.deletions(0, results),
             Self::DescribeConfigs(resources) => frame.describe_configs(resources),
             Self::ListGroups(groups) => {
                 frame.throttle_time_from(1);
@@ -237,28 +233,12 @@ impl Frame {
     /// A request in an unknown version gets version 0, from which the client learns the known ones.
     fn api_versions(&mut self, is_known: bool) {
         self.out.put_i16(if is_known { 0 } else { ErrorCode::UnsupportedVersion as i16 });
-        self.out.put_array(&VERSIONS, |out, (key, versions)| {
+        self.out.put_array(&VERSIONS, |out, (key, versions, _)| {
             [key, versions.start(), versions.end()].into_iter().for_each(|number| out.put_i16(*number));
         });
         if is_known {
             self.throttle_time_from(1);
         }
-    }
-
-    /// This is the only response with tagged fields, and with strings whose length is a varint that is one too large.
-    fn consumer_group_heartbeat(&mut self, error: &Error) {
-        let (no_tags, no_member, no_assignment) = (0, 0, 0xff);
-        let message = error.message().unwrap_or_default().as_bytes();
-        assert!(message.len() < 127, "the length takes one byte");
-        self.out.put_u8(no_tags);
-        self.throttle_time_from(0);
-        self.out.put_i16(error.code as i16);
-        self.out.put_u8(message.len() as u8 + 1);
-        self.out.put_slice(message);
-        self.out.put_u8(no_member);
-        // The member's epoch, and its heartbeat interval.
-        self.zeros_from(0, 8);
-        self.out.put_slice(&[no_assignment, no_tags]);
     }
 
     fn metadata(&mut self, Metadata { cluster, brokers, controller, topics }: &Metadata) {

@@ -1,9 +1,12 @@
 //! Tests and fuzz targets of the decoders. The system tests compare all messages with an independent codec.
 
+use super::admin::Setting;
 use super::batch::{Batch, BatchWriter, KafkaRecord};
 use super::compression::{Failure, decompress};
 use super::primitives::{Decoder, Encoder, Malformed};
 use super::request::{Head, Request, VERSIONS, key};
+use super::response::Response;
+use super::unsupported::FORMATS;
 use bytes::{BufMut, Bytes};
 use std::io::Write;
 use std::time::Duration;
@@ -81,9 +84,11 @@ fn each_codec_decompresses_up_to_the_limit_and_no_further() {
 
 #[test]
 fn fuzzed_frames_are_decoded_or_rejected() {
+    let refused = FORMATS.iter().map(|format| (format.0, format.1.clone()));
+    let requests: Vec<_> = VERSIONS.into_iter().map(|(key, versions, _)| (key, versions)).chain(refused).collect();
     bolero::check!().with_test_time(fuzz_time()).with_type::<(u8, u8, [u8; Head::BYTES], Vec<u8>)>().for_each(
         |(which, version, head, body)| {
-            let (key, versions) = &VERSIONS[usize::from(*which) % VERSIONS.len()];
+            let (key, versions) = &requests[usize::from(*which) % requests.len()];
             let version = versions.start() + i16::from(*version) % versions.len() as i16;
             // Random lengths would rarely fit, so most bytes become zero or small.
             let body: Vec<u8> = body
@@ -103,6 +108,73 @@ fn fuzzed_frames_are_decoded_or_rejected() {
                 assert_eq!(matches!(request, Request::ApiVersions), *key == key::API_VERSIONS);
             }
         },
+    );
+}
+
+/// Starts from valid requests, because random bytes rarely reach their nested arrays.
+#[test]
+fn fuzzed_administration_requests_are_answered_or_rejected() {
+    const NAMES: &[u8] = b"\0\0\0\x02\0\x03one\0\x03two\0\0\0\0";
+    let examples: [(i16, std::ops::RangeInclusive<i16>, &[u8]); 14] = [
+        (key::LIST_GROUPS, 0..=2, b""),
+        (key::DESCRIBE_GROUPS, 0..=4, NAMES),
+        (key::DELETE_GROUPS, 0..=1, NAMES),
+        (key::DELETE_TOPICS, 0..=3, NAMES),
+        (key::DELETE_TOPICS, 4..=5, b"\x01\x07\x03tag\x03\x04one\x04two\0\0\0\0\0"),
+        (key::DESCRIBE_CONFIGS, 0..=2, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\0"),
+        (21, 0..=1, b"\0\0\0\x01\0\x03one\0\0\0\x01\0\0\0\x05\0\0\0\0\0\0\0\x09"),
+        (21, 2..=2, b"\0\x02\x04one\x02\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0"),
+        (33, 0..=1, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\xff\xff"),
+        (33, 2..=2, b"\0\x02\x02\x04one\x02\x04key\0\0\0"),
+        (37, 0..=1, b"\0\0\0\x01\0\x03one\0\0\0\x05\0\0\0\x01\0\0\0\x01\0\0\0\x07"),
+        (37, 2..=3, b"\0\x02\x04one\0\0\0\x05\x02\x02\0\0\0\x07\0\0"),
+        (44, 0..=0, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\x01\xff\xff"),
+        (44, 1..=1, b"\0\x02\x02\x04one\x02\x04key\x01\0\0\0"),
+    ];
+    let frames = examples.into_iter().flat_map(|(key, versions, body)| {
+        versions
+            .map(move |version| (Head { body_bytes: 0, key, version, correlation: 0 }, [b"\0\x02id", body].concat()))
+    });
+    let frames: Vec<_> = frames.collect();
+    for (head, body) in &frames {
+        assert!(answer(*head, body.clone()).is_ok(), "{head:?}");
+    }
+    bolero::check!().with_test_time(fuzz_time()).with_type::<(u8, Vec<(u16, u8)>)>().for_each(|(which, edits)| {
+        let (head, mut body) = frames[usize::from(*which) % frames.len()].clone();
+        edit(&mut body, edits);
+        let bytes_max = 64 * body.len();
+        assert!(answer(head, body).unwrap_or_default().len() <= bytes_max);
+    });
+}
+
+/// Decodes an administration request, and encodes a response that repeats its names.
+fn answer(head: Head, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
+    fn each<N, T, E>(names: Vec<N>, value: impl Fn() -> T) -> Vec<(N, Result<T, E>)> {
+        names.into_iter().map(|name| (name, Ok(value()))).collect()
+    }
+    let settings = || vec![Setting { name: "key", value: "v".into(), is_default: true }];
+    let response = match Request::decode(head, body.into())?.0 {
+        Request::ListGroups => Response::ListGroups(Ok(Vec::new())),
+        Request::DescribeGroups(groups) => Response::DescribeGroups(each(groups, Default::default)),
+        Request::DeleteGroups(groups) => Response::DeleteGroups(each(groups, || ())),
+        Request::DeleteTopics { topics, .. } => Response::DeleteTopics(each(topics, || ())),
+        Request::DescribeConfigs(resources) => Response::DescribeConfigs(each(resources, settings)),
+        Request::Unsupported(refusal) => Response::Unsupported(refusal),
+        other => panic!("{head:?} is decoded as {other:?}"),
+    };
+    Ok(response.encode(head))
+}
+
+/// The independent codec lacks these versions, which Kafka 4.0 has removed.
+#[test]
+fn version_0_of_delete_topics_and_describe_configs_has_its_layout() {
+    let body = |key, request: &[u8]| {
+        answer(Head { body_bytes: 0, key, version: 0, correlation: 0 }, request.into()).unwrap().split_off(8)
+    };
+    assert_eq!(body(key::DELETE_TOPICS, b"\0\0\0\0\0\x01\0\x01t\0\0\0\0"), b"\0\0\0\x01\0\x01t\0\0");
+    assert_eq!(
+        body(key::DESCRIBE_CONFIGS, b"\0\0\0\0\0\x01\x02\0\x01t\xff\xff\xff\xff"),
+        b"\0\0\0\0\0\0\0\x01\0\0\xff\xff\x02\0\x01t\0\0\0\x01\0\x03key\0\x01v\x01\x01\0"
     );
 }
 

@@ -75,6 +75,10 @@ impl Coordinator {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn group_count(&self) -> usize {
+        self.groups().len()
+    }
+
     /// Releases all locks and takes no new ones, so that other agents can coordinate the groups at once.
     pub(crate) async fn resign(&self) {
         self.is_resigning.send_replace(true);
