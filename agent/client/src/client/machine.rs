@@ -5,7 +5,7 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
-use quorate_protocol::api::{MachineRequest, Protocol, RequestKind};
+use quorate_protocol::api::{MachineRequest, Protocol, RequestKind, brokers::BrokerProtocol};
 use quorate_protocol::codec;
 use quorate_protocol::wire::rpc::{Request, Response};
 use serde::de::DeserializeOwned;
@@ -21,6 +21,13 @@ impl Client {
         retries: &mut Retries,
     ) -> Result<Result<P::Output, P::Error>, ClientError> {
         self.call_machine(MachineRequest::command::<P>(command), P::LEVEL, retries).await
+    }
+
+    /// Returns the Kafka broker ids of `agents`, and assigns those that are missing.
+    #[doc(hidden)]
+    pub async fn assign_broker_ids(&self, agents: Vec<String>) -> Result<Vec<i32>, ClientError> {
+        let mut retries = Retries::idempotent(Instant::now() + self.timeout);
+        Ok(self.submit::<BrokerProtocol>(&agents, &mut retries).await?.unwrap_or_else(|known| known))
     }
 
     /// Runs a linearizable query.

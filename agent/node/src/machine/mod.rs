@@ -10,6 +10,7 @@ pub mod access;
 pub mod access_command;
 mod additions;
 pub mod bootstrap;
+mod brokers;
 pub mod catalog;
 pub mod catalog_command;
 pub mod checkpoint_marker;
@@ -39,6 +40,7 @@ mod unlisted_level;
 pub use traits::{ApplyContext, Machine, Sections};
 
 use access::AccessTable;
+use brokers::BrokerIds;
 use catalog::Catalog;
 use command::{CommandContext, EncodedMachine, StateView};
 use consumers::Consumers;
@@ -49,7 +51,7 @@ use keys::Keys;
 use locks::Locks;
 use log::LogMachine;
 use pins::Pins;
-use quorate_protocol::api::{LEVEL_FENCING, LevelProtocol, Protocol};
+use quorate_protocol::api::{LEVEL_FENCING, LevelProtocol, Protocol, brokers::BrokerProtocol};
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
@@ -91,6 +93,8 @@ macro_rules! machines {
             pub catalog: Catalog,
             /// The credentials, revocations and grants. Only the main log has any.
             pub access: AccessTable,
+            #[doc(hidden)]
+            pub brokers: BrokerIds,
         }
 
         impl State {
@@ -116,6 +120,7 @@ macro_rules! machines {
                 self.once.producers.save_extensions(to)?;
                 self.consumers.fences.save(to)?;
                 save_section(&self.keep.deletions, to)?;
+                save_section(&self.brokers, to)?;
                 unlisted_level::save(self, to)
             }
 
@@ -133,6 +138,7 @@ macro_rules! machines {
                     Producers::EXTENSIONS,
                     commit_fences::SECTION,
                     Deletions::SECTION,
+                    BrokerIds::SECTION,
                     unlisted_level::SECTION,
                 ]
                 .contains(&kind)
@@ -151,6 +157,7 @@ macro_rules! machines {
                     Producers::EXTENSIONS => self.once.producers.load_extension(item),
                     commit_fences::SECTION => self.consumers.fences.load(item),
                     Deletions::SECTION => self.keep.deletions.load(item),
+                    BrokerIds::SECTION => self.brokers.load(item),
                     unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }
@@ -166,7 +173,7 @@ macro_rules! machines {
                     <Deletions as command::Registered>::ID => Some(<Deletions as command::Registered>::LEVEL),
                     // Its queries write nothing, so they need only the frames that came with locks.
                     <RetentionState as command::Registered>::ID => Some(<Locks as command::Registered>::LEVEL),
-                    LevelProtocol::ID => Some(LevelProtocol::LEVEL),
+                    LevelProtocol::ID | BrokerProtocol::ID => Some(LEVEL_FENCING),
                     _ => None,
                 }
             }
@@ -177,6 +184,7 @@ macro_rules! machines {
                     $($(#[cfg($cfg)])? <$command_machine as command::Registered>::ID => Some(&self.$command_name),)*
                     <RetentionState as command::Registered>::ID => Some(&self.keep),
                     <Deletions as command::Registered>::ID => Some(&self.keep.deletions),
+                    BrokerProtocol::ID => Some(&self.brokers),
                     _ => None,
                 }
             }
@@ -189,6 +197,7 @@ macro_rules! machines {
             ) -> Option<(&mut dyn EncodedMachine, StateView<'_>)> {
                 let machine: &mut dyn EncodedMachine = match id {
                     $($(#[cfg($cfg)])? <$command_machine as command::Registered>::ID => &mut self.$command_name,)*
+                    BrokerProtocol::ID => &mut self.brokers,
                     _ => return None,
                 };
                 let (now, lease_clock_us) = (at.time, at.lease_clock_us);

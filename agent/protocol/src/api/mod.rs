@@ -5,6 +5,7 @@
 pub mod ages;
 mod append;
 mod autopilot;
+pub mod brokers;
 mod conflict;
 pub mod deletions;
 pub(crate) mod failure;

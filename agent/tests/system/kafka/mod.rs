@@ -15,6 +15,7 @@ mod offsets;
 mod producers;
 mod reads;
 mod records;
+mod settings;
 mod topics;
 mod unsupported;
 mod versions;

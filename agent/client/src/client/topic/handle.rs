@@ -178,7 +178,8 @@ impl Topic {
     }
 
     /// Returns the topic as an agent last reported it. The report is refreshed while any shard is in use.
-    pub(super) fn last_report(&self) -> Arc<TopicInfo> {
+    #[doc(hidden)]
+    pub fn last_report(&self) -> Arc<TopicInfo> {
         self.0.routes.topic()
     }
 

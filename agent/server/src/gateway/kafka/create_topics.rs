@@ -1,24 +1,13 @@
 //! Serves CreateTopics. A topic with one partition is a stream, whose name is remembered in a key.
 
+use super::admin::settings;
 use super::codec::request::NewTopic;
 use super::error::{Error, ErrorCode};
 use super::partition::{Existing, change_failed, lookup_failed};
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError, Code, Failure};
 use quorate_protocol::kafka_names::{self, STORE, created_key};
-use quorate_protocol::limits::shown;
 use quorate_protocol::topics::{TopicOptions, check_topic_name};
-
-/// The values of settings that describe how every log already behaves.
-const HONOURED: [(&str, &[&str]); 7] = [
-    ("cleanup.policy", &["delete"]),
-    ("compression.type", &["producer", "uncompressed"]),
-    ("message.timestamp.type", &["LogAppendTime"]),
-    ("min.insync.replicas", &["1", "2"]),
-    ("retention.bytes", &["-1"]),
-    ("retention.ms", &["-1"]),
-    ("unclean.leader.election.enable", &["false"]),
-];
 
 /// Creates `topic` through `admin`, or only validates it.
 pub(super) async fn create(
@@ -37,9 +26,11 @@ pub(super) async fn create(
         return Err(if topic.partitions > 1 { Error::new(ErrorCode::TopicAlreadyExists, why) } else { exists() });
     }
     let stores_names = admin.is_fencing().await.map_err(lookup_failed)?;
+    let policy = Box::pin(settings::parse(admin, topic)).await?;
     let Some(options) = options_of(topic)? else {
         if stores_names && !validate_only {
             admin.kv(STORE).create(created_key(name), "").await.map_err(creation_failed)?;
+            settings::apply(admin, name, None, policy).await?;
         }
         return Ok(());
     };
@@ -59,7 +50,7 @@ pub(super) async fn create(
     if !created.is_new {
         return Err(exists());
     }
-    Ok(())
+    settings::apply(admin, name, Some(created.info), policy).await
 }
 
 fn creation_failed(error: ClientError) -> Error {
@@ -76,15 +67,6 @@ fn options_of(topic: &NewTopic) -> Result<Option<TopicOptions>, Error> {
     if topic.assigns_replicas {
         let why = "replicas are placed automatically; give the number of partitions instead";
         return Err(Error::new(ErrorCode::InvalidReplicaAssignment, why));
-    }
-    let is_honoured =
-        |key: &str, value: &str| HONOURED.iter().any(|(known, values)| *known == key && values.contains(&value));
-    if let Some((key, value)) = topic.settings.iter().find(|(key, value)| !is_honoured(key, value)) {
-        let why = format!(
-            "the setting {} is not supported; remove it. There is no compaction, and `quorate log keep` sets the retention",
-            shown(&format!("{key}={value}"))
-        );
-        return Err(Error::new(ErrorCode::InvalidConfig, why));
     }
     let replicas = match topic.replicas {
         -1 | 1..=3 => 3,

@@ -1,9 +1,10 @@
-//! Serves Metadata: the brokers, and the leader of each partition.
+//! Serves Metadata: the brokers, and the leader and the replicas of each partition.
 
 use super::brokers::Brokers;
-use super::codec::response::{Leaders, Metadata};
+use super::codec::response::{Metadata, Replicas};
 use super::error::{Error, ErrorCode};
 use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
+use super::port::Port;
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::ReadLevel;
@@ -19,12 +20,12 @@ const STREAM_PAGES_MAX: usize = 10;
 /// Describes the topics with the given `names`, or all.
 pub(super) async fn describe(
     caller: &Caller,
-    cluster: &str,
+    port: &Port,
     names: Option<Vec<String>>,
 ) -> Result<Metadata, ClientError> {
     let client = caller.client.with_timeout(READ_TIMEOUT);
     let members = client.members().await?;
-    let brokers = Brokers::among(&members);
+    let brokers = port.coordinator.brokers(&members).await;
     let leader = members.iter().find(|member| member.raft == "leader").map(|member| member.name.as_str());
     let known = if names.as_ref().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { client.topics().await };
     // An agent that knows no leader of any log may be cut off, so it sends clients to the other brokers.
@@ -32,6 +33,8 @@ pub(super) async fn describe(
     let has_no_leader = |topic: &TopicInfo| topic.shards.iter().all(|shard| shard.leader.is_none());
     let is_isolated = (is_main_lost || leader.is_none()) && known.iter().flatten().all(has_no_leader);
     let controller = brokers.for_log(0, leader).filter(|_| is_isolated || !is_main_lost);
+    let voters = members.iter().filter(|member| matches!(&*member.raft, "leader" | "voter"));
+    let main = brokers.replicas(controller, voters.map(|member| (&*member.name, member.state == "alive")));
     let names: BTreeSet<String> = match names {
         Some(names) => names.into_iter().collect(),
         None => {
@@ -53,22 +56,26 @@ pub(super) async fn describe(
         };
         let leaders = match topics.iter().find(|topic| topic.kafka_name() == name) {
             Some(topic) => leaders_of(topic, &brokers, is_isolated),
-            None => Some(vec![controller]),
+            None => Some(vec![main.clone()]),
         };
         leaders.ok_or(ErrorCode::LeaderNotAvailable.into())
     };
     let topics = names.iter().map(|name| (name.clone(), leaders(name))).collect();
-    Ok(Metadata { cluster: cluster.into(), brokers: brokers.into_list(), controller, topics })
+    Ok(Metadata { cluster: port.cluster.clone(), brokers: brokers.into_list(), controller, topics })
 }
 
-fn leaders_of(topic: &TopicInfo, brokers: &Brokers, is_isolated: bool) -> Option<Leaders> {
+fn leaders_of(topic: &TopicInfo, brokers: &Brokers, is_isolated: bool) -> Option<Vec<Replicas>> {
     if topic.state == TopicState::Deleting || topic.shards.iter().all(|shard| shard.state == TopicState::Restoring) {
         return None;
     }
     // With a majority, a shard is electing its leader, or that leader is not connected to this agent.
     let may_serve = |it: &ShardInfo| is_isolated || it.leader.is_some() || 2 * it.working() > it.voters.len();
     let broker = |it: &ShardInfo| brokers.for_log(it.shard, it.leader.as_deref()).filter(|_| may_serve(it));
-    Some(topic.shards.iter().map(broker).collect())
+    let replicas = |it: &ShardInfo| {
+        let is_in_sync = |agent| !it.impaired.contains(agent) && !it.removed.contains(agent);
+        brokers.replicas(broker(it), it.voters.iter().map(|agent| (agent.as_str(), is_in_sync(agent))))
+    };
+    Some(topic.shards.iter().map(replicas).collect())
 }
 
 /// Returns the first streams that were created as topics. Only admins create them, so a team has none.

@@ -6,7 +6,7 @@
 //! | `backend` | what the port needs from the agent |
 //! | `codec`, `error` | the wire format |
 //! | `connection`, `frame`, `sasl`, `redirect`, `session`, `port` | connections, their authentication and their requests |
-//! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
+//! | `partition`, `record`, `brokers`, `broker_ids` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `create_topics` | describing and creating topics |
 //! | `admin` | the other requests of administration tools |
 //! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
@@ -16,6 +16,7 @@
 mod admin;
 mod backend;
 mod bounds;
+mod broker_ids;
 mod brokers;
 mod codec;
 mod commit_run;

@@ -64,7 +64,7 @@ pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, 
 }
 
 /// Returns the topic `name`, or `None` if the name means a stream.
-async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
+pub(super) async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
     check_name(caller, name)?;
     let main = caller.client.with_timeout(READ_TIMEOUT);
     caller.topics.find(&main, name, confirmed_topics(caller)).await.map_err(lookup_failed)

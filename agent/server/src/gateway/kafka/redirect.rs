@@ -53,12 +53,13 @@ fn is_failed_lookup(response: &Response) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::kafka::codec::response::{Metadata, Position};
+    use crate::gateway::kafka::codec::response::{Metadata, Position, Replicas};
 
     #[test]
     fn only_agent_that_may_be_cut_off_redirects_and_later_if_it_serves_a_partition() {
         let metadata = |controller| {
-            let topics = vec![("orders".into(), Ok(vec![Some(1), None]))];
+            let partitions = [Some(1), None].map(|leader| Replicas { leader, ..Replicas::default() });
+            let topics = vec![("orders".into(), Ok(partitions.into()))];
             Response::Metadata(Metadata { cluster: String::new(), brokers: Vec::new(), controller, topics })
         };
         let produced = |result| Response::Produce(vec![("orders".into(), vec![(0, result)])]);

@@ -1,6 +1,6 @@
 //! Passes each request of an authenticated connection to the part that serves it.
 
-use super::admin::delete_topics;
+use super::admin::{delete_topics, settings};
 use super::codec::request::{ByTopic, Request, Sender};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
@@ -56,14 +56,19 @@ impl Session<'_> {
             Request::Unsupported(refusal) => Response::Unsupported(refusal),
             Request::SaslHandshake { .. } => Response::SaslHandshake(is_authenticated()),
             Request::SaslAuthenticate { .. } => Response::SaslAuthenticate(is_authenticated()),
-            Request::Metadata { topics } => {
-                Response::Metadata(metadata::describe(caller, &port.cluster, topics).await?)
-            }
+            Request::Metadata { topics } => Response::Metadata(metadata::describe(caller, port, topics).await?),
             Request::InitProducerId { is_transactional: true } => Response::InitProducerId(Err(no_transactions())),
             Request::InitProducerId { .. } => {
                 Response::InitProducerId(Ok((new_nonce()? >> (u64::BITS - PRODUCER_ID_BITS)) as i64))
             }
-            Request::DescribeConfigs(_) => Response::DescribeConfigs(Vec::new()),
+            Request::DescribeConfigs(resources) => {
+                let mut results = Vec::new();
+                for resource in resources {
+                    let result = Box::pin(settings::describe(port, caller, &resource)).await;
+                    results.push((resource, result));
+                }
+                Response::DescribeConfigs(results)
+            }
             Request::ListOffsets { times } => {
                 let list = |name: String, index, time_ms| async move {
                     let partition = Partition::find(caller, &name, index).await;

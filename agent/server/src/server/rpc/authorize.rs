@@ -11,6 +11,7 @@ use super::team_tail::Selection;
 use crate::server::access::rights::{Namespace, Rights};
 use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
+use quorate_protocol::api::brokers::BrokerProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{
@@ -138,7 +139,11 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             }
             RequestKind::Consume { ask, .. } => (Role::Append, Target::Consumers(ask)),
             RequestKind::Open { .. } | RequestKind::Producers { .. } => (Role::Append, Target::Producers),
-            RequestKind::Machine { request, .. } if request.overrides_owner => (Role::Admin, Target::AllData),
+            RequestKind::Machine { request, .. }
+                if request.overrides_owner || request.machine == BrokerProtocol::ID =>
+            {
+                (Role::Admin, Target::AllData)
+            }
             RequestKind::Machine { request, .. } if request.is_query => (Role::Read, Target::Machine(request)),
             RequestKind::Machine { request, .. } => (Role::Append, Target::Machine(request)),
             RequestKind::Keys { request, .. } => (role_for_keys(&request.action), Target::Keys(request)),

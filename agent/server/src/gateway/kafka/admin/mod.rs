@@ -1,3 +1,4 @@
 //! The requests of Kafka's administration tools.
 
 pub(super) mod delete_topics;
+pub(super) mod settings;

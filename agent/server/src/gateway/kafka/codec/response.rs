@@ -51,17 +51,22 @@ pub(crate) struct Metadata {
     pub(crate) cluster: String,
     pub(crate) brokers: Vec<Broker>,
     pub(crate) controller: Option<i32>,
-    pub(crate) topics: Vec<(String, Result<Leaders, Error>)>,
+    pub(crate) topics: Vec<(String, Result<Vec<Replicas>, Error>)>,
 }
 
 impl Metadata {
     pub(crate) fn has_leaderless_partition(&self) -> bool {
-        self.topics.iter().flat_map(|(_, leaders)| leaders).any(|leaders| leaders.contains(&None))
+        self.topics.iter().flat_map(|(_, partitions)| partitions).flatten().any(|it| it.leader.is_none())
     }
 }
 
-/// The id of the broker that leads each partition of a topic, if it has a leader.
-pub(crate) type Leaders = Vec<Option<i32>>;
+/// The broker ids of a partition.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replicas {
+    pub(crate) leader: Option<i32>,
+    pub(crate) all: Vec<i32>,
+    pub(crate) in_sync: Vec<i32>,
+}
 
 /// The offset and the time of a record. Either may be -1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -263,14 +268,13 @@ impl Frame {
                 out.put_i8(is_internal);
             }
             let mut indexes = 0..;
-            out.put_array(leaders.as_deref().unwrap_or_default(), |out, leader| {
+            out.put_array(leaders.as_deref().unwrap_or_default(), |out, Replicas { leader, all, in_sync }| {
                 let (leader_epoch, offline_replicas) = (-1, 0);
                 out.put_i16(leader.map_or(ErrorCode::LeaderNotAvailable as i16, |_| 0));
                 out.put_i32(indexes.next().unwrap_or_default());
                 out.put_i32(leader.unwrap_or(-1));
                 put_i32_if(out, *version >= 7, leader_epoch);
-                // The leader is the only replica, and the only one in sync.
-                (0..2).for_each(|_| out.put_array(leader.as_slice(), |out, id| out.put_i32(*id)));
+                [all, in_sync].into_iter().for_each(|ids| out.put_array(ids, |out, id| out.put_i32(*id)));
                 put_i32_if(out, *version >= 5, offline_replicas);
             });
             put_i32_if(out, *version >= 8, OPERATIONS_UNKNOWN);

@@ -5,11 +5,12 @@
 use super::membership::Membership;
 use super::store::{GroupKey, STORE};
 use crate::gateway::kafka::backend::KafkaBackend;
+use crate::gateway::kafka::broker_ids::IdCache;
 use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
-use quorate_client::client::{Client, ClientError, Kv, Lock, new_nonce};
+use quorate_client::client::{Client, ClientError, Kv, Lock, Member, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::HashMap;
@@ -47,8 +48,9 @@ struct Group {
 /// The groups that this agent coordinates.
 pub(crate) struct Coordinator {
     agent: String,
-    /// The agent's own client. It is used only for the locks and the stored groups, and to list the members.
-    client: Client,
+    /// The agent's own client. It never reads or writes a caller's records.
+    pub(crate) client: Client,
+    ids: IdCache,
     locks: Kv,
     pub(super) backend: Arc<dyn KafkaBackend>,
     groups: Mutex<HashMap<String, Group>>,
@@ -64,6 +66,7 @@ impl Coordinator {
             agent,
             locks: client.kv(STORE),
             client,
+            ids: IdCache::default(),
             backend,
             groups: Mutex::default(),
             capacity,
@@ -83,6 +86,10 @@ impl Coordinator {
     pub(crate) async fn resign(&self) {
         self.is_resigning.send_replace(true);
         let _ = self.capacity.acquire_many(GROUPS_MAX).await;
+    }
+
+    pub(in crate::gateway::kafka) async fn brokers(&self, members: &[Member]) -> Brokers {
+        self.ids.brokers(&self.client, members).await
     }
 
     fn is_leaving(&self) -> bool {
@@ -120,7 +127,7 @@ impl Coordinator {
             // error, clients would ask this agent again, so it names a broker that can claim the group.
             let is_unfit = self.is_leaving() || self.capacity.available_permits() == 0;
             members.iter_mut().for_each(|member| member.draining |= is_unfit && member.name == self.agent);
-            return Brokers::among(&members).choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
+            return self.brokers(&members).await.choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
                 let why = format!("no broker can coordinate the group: one that is not drained takes {GROUPS_MAX}");
                 Error::new(ErrorCode::CoordinatorNotAvailable, why)
             });
@@ -128,9 +135,8 @@ impl Coordinator {
         // A lock with this agent's name may be that of an earlier process.
         let agent =
             str::from_utf8(&holder.value).ok().filter(|agent| *agent != self.agent || self.groups().contains_key(name));
-        agent
-            .and_then(|agent| Brokers::among(&members).named(agent).cloned())
-            .ok_or(ErrorCode::CoordinatorNotAvailable.into())
+        let brokers = self.brokers(&members).await;
+        agent.and_then(|agent| brokers.named(agent).cloned()).ok_or(ErrorCode::CoordinatorNotAvailable.into())
     }
 
     /// Calls `change` with the members of the group `name`, if this agent holds its lock.
