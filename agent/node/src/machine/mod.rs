@@ -171,6 +171,7 @@ macro_rules! machines {
                         Some(<$command_machine as command::Registered>::LEVEL)
                     })*
                     <Deletions as command::Registered>::ID => Some(<Deletions as command::Registered>::LEVEL),
+                    <Consumers as command::Registered>::ID => Some(<Consumers as command::Registered>::LEVEL),
                     // Its queries write nothing, so they need only the frames that came with locks.
                     <RetentionState as command::Registered>::ID => Some(<Locks as command::Registered>::LEVEL),
                     LevelProtocol::ID | BrokerProtocol::ID => Some(LEVEL_FENCING),
@@ -185,6 +186,7 @@ macro_rules! machines {
                     <RetentionState as command::Registered>::ID => Some(&self.keep),
                     <Deletions as command::Registered>::ID => Some(&self.keep.deletions),
                     BrokerProtocol::ID => Some(&self.brokers),
+                    <Consumers as command::Registered>::ID => Some(&self.consumers),
                     _ => None,
                 }
             }

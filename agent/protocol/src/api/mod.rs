@@ -9,6 +9,7 @@ pub mod brokers;
 mod conflict;
 pub mod deletions;
 pub(crate) mod failure;
+pub mod group_offsets;
 mod level;
 pub mod log_id;
 mod machine;

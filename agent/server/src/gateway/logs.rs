@@ -125,7 +125,7 @@ impl TopicCache {
         self.get(main, native).await.map(Some)
     }
 
-    async fn get(&self, main: &Client, name: &str) -> Result<Topic, ClientError> {
+    pub(super) async fn get(&self, main: &Client, name: &str) -> Result<Topic, ClientError> {
         let cached = self.handles().get(name).filter(|(topic, _)| !topic.is_deleted()).cloned();
         let topic = match cached {
             Some((topic, checked_at)) if checked_at.elapsed() < CHECK_INTERVAL => return Ok(topic),

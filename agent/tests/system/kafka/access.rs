@@ -154,11 +154,11 @@ fn each_request_is_authorized_with_its_own_caller() {
         assert_eq!(outcome(other.call(&request).topics[0].error_code), Ok(()));
     }
 
-    assert_eq!(reader.coordinator("workers"), Err(GroupAuthorizationFailed));
+    assert_eq!(reader.coordinator("workers"), Ok(kafka_addr(&cluster, "n1").port().into()));
     assert_eq!(cluster.block_on(cluster.client("n1").kv("kafka").locks("")).unwrap(), []);
     let member = writer.join_alone("workers");
     writer.commit(&member, ORDERS, offset).unwrap();
-    assert_eq!(reader.coordinator("workers"), Err(GroupAuthorizationFailed));
+    assert_eq!(reader.coordinator("workers"), writer.coordinator("workers"));
     assert_eq!(outcome(reader.call(&requests::join("workers", "")).error_code), Err(GroupAuthorizationFailed));
     assert_eq!(reader.commit(&Member::outsider("workers"), ORDERS, offset + 1), Err(GroupAuthorizationFailed));
 

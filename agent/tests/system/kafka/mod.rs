@@ -8,6 +8,7 @@ pub(crate) mod rows;
 
 mod access;
 mod failures;
+mod group_admin;
 mod groups;
 mod limits;
 mod metrics;

@@ -5,9 +5,7 @@ use super::connection::outcome;
 use super::fixture::{append, cluster_of, dev_agent, log_in, token};
 use super::requests::{Member, commit_outcome, committed, is_retriable, offset_fetch, retry};
 use crate::topics::fixture::{create_topic, shard_client};
-use kafka_protocol::ResponseError::{
-    IllegalGeneration, InvalidRequest, NotCoordinator, TopicAuthorizationFailed, UnknownMemberId,
-};
+use kafka_protocol::ResponseError::{IllegalGeneration, NotCoordinator, TopicAuthorizationFailed, UnknownMemberId};
 use quorate::api::{ConsumerRequest, Start};
 use quorate_protocol::consumers::FencedCommit;
 use std::time::Duration;
@@ -165,13 +163,11 @@ fn waiting_commits_share_entries_and_keep_their_order_and_errors() {
     let before = entries();
     cluster.pause("n1");
     let commits: Vec<_> = (10..110).rev().map(|offset| kafka.send(&member.commit(ORDERS, offset))).collect();
-    let negative = kafka.send(&member.commit(ORDERS, -2));
     let fetch = kafka.send(&offset_fetch("workers", ORDERS));
     let last = kafka.send(&member.commit(ORDERS, 7));
     let foreign = kafka.send(&Member::outsider("workers").commit(ORDERS, 1));
     cluster.signal("n1", "CONT");
     commits.into_iter().for_each(|commit| commit_outcome(&kafka.receive(commit)).unwrap());
-    assert_eq!(commit_outcome(&kafka.receive(negative)), Err(InvalidRequest));
     assert_eq!(committed(&kafka.receive(fetch)), Ok(10));
     assert_eq!([last, foreign].map(|commit| commit_outcome(&kafka.receive(commit))), [Ok(()), Err(UnknownMemberId)]);
     assert_eq!(kafka.committed("workers", ORDERS), Ok(7));

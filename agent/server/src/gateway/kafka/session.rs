@@ -5,7 +5,7 @@ use super::codec::request::{ByTopic, Request, Sender};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
-use super::group::Group;
+use super::group::{self, Group};
 use super::partition::{Partition, change_failed, serve_partitions};
 use super::port::Port;
 use super::{create_topics, metadata};
@@ -102,9 +102,9 @@ impl Session<'_> {
             Request::FindCoordinator { is_transactional: true, .. } => {
                 Response::FindCoordinator(Err(no_transactions()))
             }
-            Request::FindCoordinator { group: name, .. } => Response::FindCoordinator(
-                async { Group::authorized(coordinator, caller, &name)?.find_coordinator().await }.await,
-            ),
+            Request::FindCoordinator { group: name, .. } => {
+                Response::FindCoordinator(Group::find_coordinator(coordinator, caller, &name).await)
+            }
             Request::JoinGroup { group: name, mut join } => {
                 join.client_host = format!("/{}", self.peer.ip().to_canonical());
                 Group::join(group(&name).await, join, bytes).await
@@ -118,9 +118,9 @@ impl Session<'_> {
             Request::LeaveGroup { group: name, member } => {
                 Response::Acknowledgement(group(&name).await.and_then(|group| group.leave(&member)))
             }
-            Request::ListGroups => Response::ListGroups(Ok(Vec::new())),
-            Request::DescribeGroups(_) => Response::DescribeGroups(Vec::new()),
-            Request::DeleteGroups(_) => Response::DeleteGroups(Vec::new()),
+            Request::ListGroups => Response::ListGroups(group::admin::list(coordinator, caller).await),
+            Request::DescribeGroups(names) => group::admin::describe(coordinator, caller, names).await,
+            Request::DeleteGroups(names) => group::admin::delete(coordinator, caller, names).await,
             Request::OffsetCommit { .. } => unreachable!("commits are merged when they arrive"),
             Request::OffsetFetch { group, partitions } => {
                 Group::fetch_offsets(coordinator, caller, &group, partitions).await

@@ -13,6 +13,7 @@ use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::brokers::BrokerProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
+use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{
     AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, LevelProtocol, MachineRequest, Protocol, Reason,
@@ -373,6 +374,7 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
         },
         (LevelProtocol::ID, true) => return Ok(Verdict::Report),
         (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
+        (GroupOffsetProtocol::ID, true) => (Right::Read, Namespace::Consumers, decode::<(String, String)>(body)?.0),
         (PinProtocol::ID, false) => match decode::<PinCommand>(body)? {
             PinCommand::Create { name, .. }
             | PinCommand::Report { name, .. }

@@ -22,19 +22,14 @@ impl Group<'_> {
     ) -> Vec<Response> {
         let mut last = Table::new();
         for (topic, offsets) in requests.iter().flatten() {
-            let valid = offsets.iter().filter_map(|(index, offset)| Some((*index, u64::try_from(*offset).ok()?)));
-            last.entry(topic.clone()).or_default().extend(valid);
+            last.entry(topic.clone()).or_default().extend(offsets.iter().copied());
         }
         let stored = async { group?.store_offsets(sender, last).await }.await;
-        let result = |topic: &str, index: i32, offset: i64| match &stored {
-            Err(error) => Err(error.clone()),
-            Ok(_) if offset < 0 => Err(Error::new(ErrorCode::InvalidRequest, "a negative offset cannot be committed")),
-            Ok(stored) => stored[topic][&index].clone(),
-        };
+        let result = |topic: &str, index: i32, _| stored.as_ref().map_err(Error::clone)?[topic][&index].clone();
         requests.into_iter().map(|request| Response::OffsetCommit(map_partitions(request, result))).collect()
     }
 
-    async fn store_offsets(&self, sender: &Sender, offsets: Table<u64>) -> Result<Table<Result<(), Error>>, Error> {
+    async fn store_offsets(&self, sender: &Sender, offsets: Table<i64>) -> Result<Table<Result<(), Error>>, Error> {
         let fence = self.coordinator.next_fence(&self.name)?;
         let check = || self.with_members(|members, now| members.check_commit(now, &self.caller.name, sender));
         let _committing = check()?;
@@ -51,12 +46,12 @@ impl Group<'_> {
     }
 
     /// Runs `work` while the leader confirms the lock. Fails unless this agent still holds the lock with `token` then.
-    async fn while_coordinating<T>(&self, token: u64, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub(super) async fn while_coordinating<T>(&self, token: u64, work: impl Future<Output = T>) -> Result<T, Error> {
         let (confirmed, output) = tokio::join!(self.coordinator.confirm(&self.name), work);
         confirmed.and_then(|()| self.check_token(token)).map(|()| output)
     }
 
-    fn check_token(&self, token: u64) -> Result<(), Error> {
+    pub(super) fn check_token(&self, token: u64) -> Result<(), Error> {
         if self.coordinator.next_fence(&self.name)?.0 == token { Ok(()) } else { Err(ErrorCode::NotCoordinator.into()) }
     }
 

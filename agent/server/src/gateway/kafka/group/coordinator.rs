@@ -2,22 +2,24 @@
 //!
 //! When the lock ends, the members find the next coordinator, which continues with what this one has stored.
 
-use super::membership::Membership;
-use super::store::{GroupKey, STORE};
+use super::membership::{CONSUMER, Membership};
+use super::store::{self, GroupKey, STORE};
 use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::broker_ids::IdCache;
 use crate::gateway::kafka::brokers::Brokers;
+use crate::gateway::kafka::codec::admin::GroupDescription;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
 use quorate_client::client::{Client, ClientError, Kv, Lock, Member, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The usual time to live of a lock. It outlasts an election, and bounds the failover from a killed coordinator.
 const LOCK_TTL_MIN: Duration = Duration::from_secs(8);
@@ -118,12 +120,11 @@ impl Coordinator {
     }
 
     /// Returns the broker that coordinates the group `name`, or that should.
-    pub(super) async fn find(self: &Arc<Self>, name: &str) -> Result<Broker, Error> {
-        self.claim(name).await?;
+    pub(super) async fn find(&self, name: &str) -> Result<Broker, Error> {
         let holder = self.locks.holder(name).await.map_err(unavailable)?;
         let mut members = self.client.members().await.map_err(unavailable)?;
         let Some(holder) = holder else {
-            // Either this agent takes no more groups, or the lock has ended since `claim` found it held. After an
+            // The caller only reads, this agent takes no more groups, or the lock has ended since `claim`. After an
             // error, clients would ask this agent again, so it names a broker that can claim the group.
             let is_unfit = self.is_leaving() || self.capacity.available_permits() == 0;
             members.iter_mut().for_each(|member| member.draining |= is_unfit && member.name == self.agent);
@@ -137,6 +138,38 @@ impl Coordinator {
             str::from_utf8(&holder.value).ok().filter(|agent| *agent != self.agent || self.groups().contains_key(name));
         let brokers = self.brokers(&members).await;
         agent.and_then(|agent| brokers.named(agent).cloned()).ok_or(ErrorCode::CoordinatorNotAvailable.into())
+    }
+
+    /// Returns the groups that this broker lists, with their protocol types: those that it coordinates, and its share
+    /// of those `with_offsets` that no broker coordinates. Tools describe a group at the broker that has listed it.
+    pub(super) async fn list(&self, with_offsets: BTreeSet<String>) -> Result<BTreeMap<String, String>, Error> {
+        let locks = self.locks.locks("").await.map_err(unavailable)?;
+        let brokers = self.brokers(&self.client.members().await.map_err(unavailable)?).await;
+        let holders: HashMap<_, _> = locks.iter().map(|it| (&it.name, String::from_utf8_lossy(&it.value))).collect();
+        let is_own = |name: &String| {
+            let holder = holders.get(name).and_then(|agent| brokers.named(agent));
+            let broker = holder.or_else(|| brokers.choose(xxh3_64(name.as_bytes())));
+            broker.map(|it| it.id) == brokers.named(&self.agent).map(|it| it.id)
+        };
+        let mut all: BTreeMap<_, _> = with_offsets.into_iter().map(|name| (name, CONSUMER.to_owned())).collect();
+        for (name, group) in self.groups().iter() {
+            all.extend(group.membership.protocol_type().map(|kind| (name.clone(), kind.to_owned())));
+        }
+        all.retain(|name, _| is_own(name));
+        Ok(all)
+    }
+
+    /// Describes the group `name` if it has had members. An empty group needs no coordinator for that.
+    pub(super) async fn describe(self: &Arc<Self>, name: &str) -> Result<Option<GroupDescription>, Error> {
+        if self.locks.holder(name).await.map_err(unavailable)?.is_none() {
+            if !store::has_members(&self.client, name).await.map_err(unavailable)? {
+                return Ok(None);
+            }
+            // Stored members expire only at a coordinator.
+            self.claim(name).await?;
+        }
+        self.confirm(name).await?;
+        self.with_members(name, |members, _| Ok(members.describe()))
     }
 
     /// Calls `change` with the members of the group `name`, if this agent holds its lock.

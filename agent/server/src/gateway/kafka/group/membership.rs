@@ -5,6 +5,7 @@
 //! for until the group is saved. The coordinator reads neither subscriptions nor assignments.
 
 use super::store::{Snapshot, Stored, StoredMember};
+use crate::gateway::kafka::codec::admin::{GroupDescription, MemberDescription};
 use crate::gateway::kafka::codec::request::{Join, Sender};
 use crate::gateway::kafka::codec::response::Generation;
 use crate::gateway::kafka::error::{Error, ErrorCode};
@@ -23,6 +24,8 @@ const MEMBERS_MAX: usize = 256;
 const PROTOCOLS_MAX: usize = 16;
 /// The length of the member ids that coordinators issue.
 pub(super) const ID_BYTES: usize = 16;
+/// The protocol type of a group without members.
+pub(super) const CONSUMER: &str = "consumer";
 const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1_000..=30 * 60_000;
 
 /// The response to a request that may have to wait. Dropping the sender means that the agent no longer coordinates.
@@ -113,6 +116,8 @@ pub(super) struct Membership {
     grace: Option<Grace>,
     may_have_offsets: bool,
     is_unsaved: bool,
+    /// Shared with a deletion in progress.
+    deleting: Arc<()>,
 }
 
 impl Membership {
@@ -127,8 +132,8 @@ impl Membership {
         (this.generation, this.leader) = (group.generation, group.leader);
         for stored in group.members {
             let request = Join {
-                client_id: String::new(),
-                client_host: String::new(),
+                client_id: stored.client.0,
+                client_host: stored.client.1,
                 member: stored.id.clone(),
                 instance: stored.instance,
                 accepts_id: false,
@@ -157,6 +162,7 @@ impl Membership {
             id: id.clone(),
             owner: owner.clone(),
             instance: request.instance.clone(),
+            client: (request.client_id.clone(), request.client_host.clone()),
             session_timeout_ms: request.session_timeout_ms,
             rebalance_timeout_ms: request.rebalance_timeout_ms,
             protocol_type: request.protocol_type.clone(),
@@ -187,6 +193,48 @@ impl Membership {
         self.members.is_empty()
     }
 
+    /// Returns the protocol type if the group has had members.
+    pub(super) fn protocol_type(&self) -> Option<&str> {
+        let current = self.members.values().next().map(|member| member.request.protocol_type.as_str());
+        current.or((self.generation > 0).then_some(CONSUMER))
+    }
+
+    /// Describes the group if it has had members. As on Kafka, only a stable one shows its assignor and assignments.
+    pub(super) fn describe(&self) -> Option<GroupDescription> {
+        let (state, protocol) = match self.phase {
+            _ if self.is_empty() => ("Empty", None),
+            Phase::Stable => ("Stable", Some(self.elect_protocol())),
+            Phase::Joining { .. } => ("PreparingRebalance", None),
+            Phase::Syncing { .. } | Phase::Saving => ("CompletingRebalance", None),
+        };
+        let members = self.members.iter().map(|(id, member)| MemberDescription {
+            id: id.clone(),
+            instance: member.request.instance.clone(),
+            client_id: member.request.client_id.clone(),
+            client_host: member.request.client_host.clone(),
+            subscription: protocol.as_ref().and_then(|name| member.subscription(name)).cloned().unwrap_or_default(),
+            assignment: if protocol.is_some() { member.assignment.clone() } else { Bytes::new() },
+        });
+        let (members, protocol_type) = (members.collect(), self.protocol_type()?.into());
+        Some(GroupDescription { state, protocol_type, protocol: protocol.unwrap_or_default(), members })
+    }
+
+    /// Begins to delete an empty group. Joins and commits fail retriably until the result is dropped.
+    pub(super) fn begin_delete(&self) -> Result<Arc<()>, Error> {
+        self.check_not_deleting()?;
+        if self.is_empty() { Ok(Arc::clone(&self.deleting)) } else { Err(ErrorCode::NonEmptyGroup.into()) }
+    }
+
+    /// Forgets a group whose offsets are deleted. Returns whether it has had members.
+    pub(super) fn end_delete(&mut self) -> bool {
+        (self.may_have_offsets, self.is_unsaved) = (false, true);
+        std::mem::take(&mut self.generation) > 0
+    }
+
+    fn check_not_deleting(&self) -> Result<(), Error> {
+        if Arc::strong_count(&self.deleting) == 1 { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress.into()) }
+    }
+
     /// Adds a member or updates it, and starts a rebalance. `id` is the request's member id, or a new one if it has none.
     pub(super) fn join(
         &mut self,
@@ -195,6 +243,7 @@ impl Membership {
         request: Join,
         memory: Permit,
     ) -> Result<Awaited<Generation>, Error> {
+        self.check_not_deleting()?;
         if !SESSION_TIMEOUTS_MS.contains(&request.session_timeout_ms) {
             return Err(Error::new(
                 ErrorCode::InvalidSessionTimeout,
@@ -273,6 +322,7 @@ impl Membership {
 
     /// Checks that the sender may commit offsets. Members commit before they join again, so that is allowed.
     pub(super) fn check_commit(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<Committing, Error> {
+        self.check_not_deleting()?;
         if sender.generation < 0 && self.members.is_empty() {
             self.is_unsaved |= !std::mem::replace(&mut self.may_have_offsets, true);
             return Ok(Committing::default());
@@ -419,7 +469,7 @@ impl Membership {
         let mut votes = BTreeMap::<&String, usize>::new();
         for member in self.members.values() {
             let preferred = member.request.protocols.iter().map(|(protocol, _)| protocol).find(is_common);
-            *votes.entry(preferred.expect("a member without a common assignor is refused")).or_default() += 1;
+            preferred.into_iter().for_each(|protocol| *votes.entry(protocol).or_default() += 1);
         }
         votes.into_iter().max_by_key(|(_, count)| *count).map(|(protocol, _)| protocol.clone()).unwrap_or_default()
     }

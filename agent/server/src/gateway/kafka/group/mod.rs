@@ -2,12 +2,14 @@
 //!
 //! | part | job |
 //! |---|---|
+//! | `admin` | ListGroups, DescribeGroups and DeleteGroups |
 //! | `commits` | OffsetCommit and OffsetFetch |
 //! | `coordinator` | which agent coordinates a group |
 //! | `membership` | the rebalance protocol |
 //! | `offsets` | committed offsets |
 //! | `store` | the members, for the next coordinator |
 
+pub(super) mod admin;
 mod commits;
 pub(super) mod coordinator;
 mod membership;
@@ -62,11 +64,21 @@ impl<'a> Group<'a> {
     ) -> Result<Self, Error> {
         let group = Self::named(coordinator, caller, group)?;
         let ask = ConsumerRequest::Seek { name: group.name.clone(), position: 0, number: 0 };
-        coordinator.backend.authorize(caller, RequestKind::Consume { ask, timeout_ms: 0 }).map_err(|failure| {
+        group.permitting(ask)
+    }
+
+    /// Returns the group if the caller may list its consumers.
+    fn readable(coordinator: &'a Arc<Coordinator>, caller: &'a Caller, group: &str) -> Result<Self, Error> {
+        Self::named(coordinator, caller, group)?.permitting(ConsumerRequest::List { from: String::new() })
+    }
+
+    fn permitting(self, ask: ConsumerRequest) -> Result<Self, Error> {
+        let request = RequestKind::Consume { ask, timeout_ms: 0 };
+        self.coordinator.backend.authorize(self.caller, request).map_err(|failure| {
             let (refused, retriable) = (ErrorCode::GroupAuthorizationFailed, ErrorCode::CoordinatorNotAvailable);
             Error::of_client(&ClientError::Failed(failure), refused, retriable)
         })?;
-        Ok(group)
+        Ok(self)
     }
 
     /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
@@ -93,8 +105,17 @@ impl<'a> Group<'a> {
         })
     }
 
-    pub(super) async fn find_coordinator(&self) -> Result<Broker, Error> {
-        self.while_led(self.coordinator.find(&self.name)).await
+    /// Returns the group's coordinator. For a caller that can only read, it takes no lock.
+    pub(super) async fn find_coordinator(
+        coordinator: &'a Arc<Coordinator>,
+        caller: &'a Caller,
+        name: &str,
+    ) -> Result<Broker, Error> {
+        let group = match Self::authorized(coordinator, caller, name) {
+            Ok(group) => group.claimed().await?,
+            Err(_) => Self::readable(coordinator, caller, name)?,
+        };
+        group.while_led(coordinator.find(&group.name)).await
     }
 
     pub(super) async fn join(group: Result<Self, Error>, request: Join, bytes: usize) -> Response {

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 const STREAMS_MAX: usize = 1000;
 
 /// Converts an error. Clients retry `COORDINATOR_LOAD_IN_PROGRESS` without leaving their group.
-fn failed(error: ClientError) -> Error {
+pub(super) fn failed(error: ClientError) -> Error {
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::CoordinatorLoadInProgress)
 }
 
@@ -33,7 +33,7 @@ async fn find(caller: &Caller, group: &str, (name, index): (&str, i32)) -> Resul
 }
 
 /// Runs `work` while `log` has a leader.
-async fn while_led<T>(
+pub(super) async fn while_led<T>(
     caller: &Caller,
     log: &Client,
     work: impl Future<Output = Result<T, ClientError>>,
@@ -123,12 +123,17 @@ pub(super) async fn prepare(
     caller: &Caller,
     group: &str,
     partition: (&str, i32),
-    position: u64,
+    offset: i64,
     (token, counter): (u64, u64),
 ) -> Result<Prepared, Error> {
     let (partition, name) = find(caller, group, partition).await?;
     let (log, stream) = (partition.log.with_timeout(WRITE_TIMEOUT), partition.stream.clone());
     let is_fenced = is_fencing(caller, &log).await?;
+    if offset < 0 && !is_fenced {
+        return Err(Error::new(ErrorCode::InvalidRequest, "a negative offset needs feature level 11"));
+    }
+    // kafkajs resets a group by committing -1 or -2. Clients interpret them differently, so they are stored exactly.
+    let position = offset.cast_unsigned();
     let fence =
         async { if is_fenced { log.fence_consumer(&name, stream.clone(), token).await } else { Ok((0, None)) } };
     let both = async { tokio::try_join!(fence, next_sequence_number(&partition, position)) };

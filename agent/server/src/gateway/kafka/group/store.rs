@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
+const KEY_PREFIX: &str = "quorate/groups/";
 /// The version of [`Value`]. An optional field needs no new one.
 const VERSION: u32 = 1;
 /// How long members are stored without a coordinator. A coordinator writes them again after half of it.
@@ -24,7 +25,7 @@ const LEVEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the shards may take to report offsets. One that cannot answer must not delay the groups of the others.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of shards that are searched at a time.
-const SEARCHES_MAX: usize = 32;
+pub(super) const SEARCHES_MAX: usize = 32;
 
 /// What a coordinator passes on to its successor.
 pub(super) enum Stored {
@@ -49,6 +50,9 @@ pub(super) struct StoredMember {
     pub(super) id: String,
     pub(super) owner: String,
     pub(super) instance: Option<String>,
+    /// The client's id and host.
+    #[serde(default)]
+    pub(super) client: (String, String),
     pub(super) session_timeout_ms: i32,
     pub(super) rebalance_timeout_ms: i32,
     pub(super) protocol_type: String,
@@ -88,7 +92,7 @@ pub(super) struct GroupKey {
 
 impl GroupKey {
     pub(super) async fn load(client: Client, lock: &Lock) -> Result<(Self, Stored), ClientError> {
-        let key = format!("quorate/groups/{}", lock.name());
+        let key = format!("{KEY_PREFIX}{}", lock.name());
         let found = client.kv(STORE).get(&key).await?;
         let stored = match &found {
             Some(found) => decode(&found.value, &client.log_id().await?),
@@ -138,6 +142,11 @@ impl GroupKey {
         self.exists = exists;
         Ok(is_held)
     }
+}
+
+pub(super) async fn has_members(client: &Client, group: &str) -> Result<bool, ClientError> {
+    let Some(found) = client.kv(STORE).get(&format!("{KEY_PREFIX}{group}")).await? else { return Ok(false) };
+    Ok(matches!(decode(&found.value, &client.log_id().await?), Stored::Known(it) if !it.members.is_empty()))
 }
 
 /// Returns whether `group` has an offset in the main log, or in a shard that can answer.

@@ -344,3 +344,29 @@ proptest! {
         prop_assert!(syncs.iter_mut().all(|synced| synced.try_recv().is_ok()));
     }
 }
+
+#[test]
+fn description_follows_the_phases_and_deletion_excludes_joins_and_commits() {
+    let mut group = Group::new();
+    let state = |group: &Group| group.members.describe().map(|it| format!("{}/{}", it.state, it.protocol));
+    assert_eq!(state(&group), None);
+    let _first = group.join("a");
+    assert_eq!(state(&group).unwrap(), "CompletingRebalance/");
+    let _synced = group.sync("a");
+    assert_eq!(state(&group).unwrap(), "Stable/range");
+    let _second = group.join("b");
+    assert_eq!(state(&group).unwrap(), "PreparingRebalance/");
+    assert_eq!(code(group.members.begin_delete()), Some(ErrorCode::NonEmptyGroup));
+    ["a", "b"].iter().for_each(|id| group.members.leave(group.now, OWNER, id).unwrap());
+    assert_eq!(state(&group).unwrap(), "Empty/");
+
+    let (deleting, outsider) = (group.members.begin_delete().unwrap(), Sender { generation: -1, ..group.sender("") });
+    let join = code(group.join_with("c", request("", &["range"])));
+    let commit = code(group.members.check_commit(group.now, OWNER, &outsider));
+    assert_eq!([join, commit, code(group.members.begin_delete())], [Some(ErrorCode::CoordinatorLoadInProgress); 3]);
+    assert!(group.members.end_delete());
+    drop(deleting);
+    group.save();
+    assert_eq!((state(&group), &group.key), (None, &None));
+    assert!(group.join("c").try_recv().unwrap().is_ok());
+}
