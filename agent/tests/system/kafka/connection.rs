@@ -49,7 +49,7 @@ served! {
     LeaveGroup, LeaveGroupRequest, LeaveGroupResponse, 0..=2;
     SyncGroup, SyncGroupRequest, SyncGroupResponse, 0..=3;
     DescribeGroups, DescribeGroupsRequest, DescribeGroupsResponse, 0..=4;
-    ListGroups, ListGroupsRequest, ListGroupsResponse, 0..=2;
+    ListGroups, ListGroupsRequest, ListGroupsResponse, 0..=4;
     SaslHandshake, SaslHandshakeRequest, SaslHandshakeResponse, 1..=1;
     ApiVersions, ApiVersionsRequest, ApiVersionsResponse, 0..=2;
     CreateTopics, CreateTopicsRequest, CreateTopicsResponse, 2..=4;

@@ -268,6 +268,11 @@ fn check_group_administration(kafka: &mut Connection) {
         let groups: Vec<_> = response.groups.iter().map(|it| (it.group_id.as_str(), &*it.protocol_type)).collect();
         assert_eq!((outcome(response.error_code), groups), (Ok(()), vec![("workers", "consumer")]));
     }
+    assert_eq!(kafka.commit(&Member::outsider("idle"), ORDERS, 1), Ok(()));
+    for (filter, expected) in [("STABLE", ("workers", "Stable")), ("Empty", ("idle", "Empty"))] {
+        let groups = kafka.call(&ListGroupsRequest::default().with_states_filter(vec![text(filter)])).groups;
+        assert_eq!(Vec::from_iter(groups.iter().map(|it| (it.group_id.as_str(), &*it.group_state))), [expected]);
+    }
     for version in DescribeGroupsRequest::SERVED {
         let request = DescribeGroupsRequest::default().with_groups(vec![text("workers"), text("unknown")]);
         let groups = kafka.call_at(version, &request).groups;

@@ -118,7 +118,9 @@ impl Session<'_> {
             Request::LeaveGroup { group: name, member } => {
                 Response::Acknowledgement(group(&name).await.and_then(|group| group.leave(&member)))
             }
-            Request::ListGroups => Response::ListGroups(group::admin::list(coordinator, caller).await),
+            Request::ListGroups { states } => {
+                Response::ListGroups(group::admin::list(coordinator, caller, &states).await)
+            }
             Request::DescribeGroups(names) => group::admin::describe(coordinator, caller, names).await,
             Request::DeleteGroups(names) => group::admin::delete(coordinator, caller, names).await,
             Request::OffsetCommit { .. } => unreachable!("commits are merged when they arrive"),

@@ -4,6 +4,7 @@ use super::primitives::{Decoder, Encoder, Malformed};
 use super::response::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
 use crate::gateway::kafka::error::Error;
 use bytes::{BufMut, Bytes};
+use std::collections::BTreeMap;
 
 /// Something that has settings.
 #[derive(Debug)]
@@ -30,6 +31,9 @@ pub(crate) struct Setting {
     /// Tools list the other settings as the resource's own.
     pub(crate) is_default: bool,
 }
+
+/// The protocol type and the state of each group.
+pub(crate) type GroupList = BTreeMap<String, (String, &'static str)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct GroupDescription {
@@ -92,6 +96,20 @@ impl Frame {
                 put_i32_if(out, *version >= 1, synonyms);
             });
         });
+    }
+
+    pub(super) fn list_groups(&mut self, groups: &Result<GroupList, Error>) {
+        let is_flexible = self.version >= 3;
+        self.out.put_tags(is_flexible);
+        self.throttle_time_from(1);
+        put_code(&mut self.out, groups);
+        self.out.put_count(is_flexible, groups.as_ref().map_or(0, GroupList::len));
+        for (name, (protocol_type, state)) in groups.iter().flatten() {
+            let texts = [name.as_str(), protocol_type].into_iter().chain((self.version >= 4).then_some(*state));
+            texts.for_each(|text| self.out.put_string_as(is_flexible, Some(text)));
+            self.out.put_tags(is_flexible);
+        }
+        self.out.put_tags(is_flexible);
     }
 
     pub(super) fn describe_groups(&mut self, groups: &[(String, Result<GroupDescription, Error>)]) {

@@ -52,7 +52,7 @@ pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>, &str); 22] = [
     (key::LEAVE_GROUP, 0..=2, "LeaveGroup"),
     (key::SYNC_GROUP, 0..=3, "SyncGroup"),
     (key::DESCRIBE_GROUPS, 0..=4, "DescribeGroups"),
-    (key::LIST_GROUPS, 0..=2, "ListGroups"),
+    (key::LIST_GROUPS, 0..=4, "ListGroups"),
     (key::SASL_HANDSHAKE, 0..=1, "SaslHandshake"),
     (key::API_VERSIONS, 0..=2, "ApiVersions"),
     (key::CREATE_TOPICS, 2..=4, "CreateTopics"),
@@ -140,7 +140,9 @@ pub(crate) enum Request {
         timeout_ms: i32,
     },
     DescribeConfigs(Vec<Resource>),
-    ListGroups,
+    ListGroups {
+        states: Vec<String>,
+    },
     DescribeGroups(Vec<String>),
     DeleteGroups(Vec<String>),
     FindCoordinator {
@@ -271,7 +273,10 @@ impl Request {
                 Self::DeleteTopics { topics: from.array(Decoder::string)?, timeout_ms: from.i32()? }
             }
             key::DESCRIBE_CONFIGS => Self::DescribeConfigs(from.array(Resource::decode)?),
-            key::LIST_GROUPS => Self::ListGroups,
+            key::LIST_GROUPS => {
+                from.end_header(version >= 3)?;
+                Self::ListGroups { states: if version >= 4 { from.array(Decoder::string)? } else { Vec::new() } }
+            }
             key::DESCRIBE_GROUPS => Self::DescribeGroups(from.array(Decoder::string)?),
             key::DELETE_GROUPS => Self::DeleteGroups(from.array(Decoder::string)?),
             key::FIND_COORDINATOR => {

@@ -1,6 +1,6 @@
 //! Encodes responses.
 
-use super::admin::{GroupDescription, Resource, Setting};
+use super::admin::{GroupDescription, GroupList, Resource, Setting};
 use super::primitives::Encoder;
 use super::request::{ByTopic, Head, VERSIONS};
 use super::unsupported::Refusal;
@@ -24,8 +24,7 @@ pub(crate) enum Response {
     CreateTopics(Vec<(String, Result<(), Error>)>),
     DeleteTopics(Vec<(String, Result<(), Error>)>),
     DescribeConfigs(Vec<(Resource, Result<Vec<Setting>, Error>)>),
-    /// The name and the protocol type of each group.
-    ListGroups(Result<Vec<(String, String)>, Error>),
+    ListGroups(Result<GroupList, Error>),
     DescribeGroups(Vec<(String, Result<GroupDescription, Error>)>),
     DeleteGroups(Vec<(String, Result<(), Error>)>),
     FindCoordinator(Result<Broker, Error>),
@@ -176,14 +175,7 @@ impl Response {
             Self::DeleteTopics(results) => frame.deletions(1, results),
             Self::DeleteGroups(results) => frame.deletions(0, results),
             Self::DescribeConfigs(resources) => frame.describe_configs(resources),
-            Self::ListGroups(groups) => {
-                frame.throttle_time_from(1);
-                put_code(&mut frame.out, groups);
-                frame.out.put_array(groups.as_deref().unwrap_or_default(), |out, (name, protocol_type)| {
-                    out.put_string(name);
-                    out.put_string(protocol_type);
-                });
-            }
+            Self::ListGroups(groups) => frame.list_groups(groups),
             Self::DescribeGroups(groups) => frame.describe_groups(groups),
             Self::FindCoordinator(broker) => {
                 frame.throttle_time_from(1);

@@ -115,8 +115,9 @@ fn fuzzed_frames_are_decoded_or_rejected() {
 #[test]
 fn fuzzed_administration_requests_are_answered_or_rejected() {
     const NAMES: &[u8] = b"\0\0\0\x02\0\x03one\0\x03two\0\0\0\0";
-    let examples: [(i16, std::ops::RangeInclusive<i16>, &[u8]); 14] = [
+    let examples: [(i16, std::ops::RangeInclusive<i16>, &[u8]); 15] = [
         (key::LIST_GROUPS, 0..=2, b""),
+        (key::LIST_GROUPS, 3..=4, b"\0\x02\x06Empty\0"),
         (key::DESCRIBE_GROUPS, 0..=4, NAMES),
         (key::DELETE_GROUPS, 0..=1, NAMES),
         (key::DELETE_TOPICS, 0..=3, NAMES),
@@ -154,7 +155,7 @@ fn answer(head: Head, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
     }
     let settings = || vec![Setting { name: "key", value: "v".into(), is_default: true }];
     let response = match Request::decode(head, body.into())?.0 {
-        Request::ListGroups => Response::ListGroups(Ok(Vec::new())),
+        Request::ListGroups { .. } => Response::ListGroups(Ok(Default::default())),
         Request::DescribeGroups(groups) => Response::DescribeGroups(each(groups, Default::default)),
         Request::DeleteGroups(groups) => Response::DeleteGroups(each(groups, || ())),
         Request::DeleteTopics { topics, .. } => Response::DeleteTopics(each(topics, || ())),

@@ -6,7 +6,7 @@ use super::membership::CONSUMER;
 use super::offsets::{failed, is_fencing, while_led};
 use super::store::SEARCHES_MAX;
 use crate::gateway::caller::Caller;
-use crate::gateway::kafka::codec::admin::GroupDescription;
+use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList};
 use crate::gateway::kafka::codec::response::Response;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT, confirmed_topics, scoped};
@@ -17,10 +17,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// Returns the caller's groups that this broker lists, with their protocol types.
-pub(crate) async fn list(coordinator: &Coordinator, caller: &Caller) -> Result<Vec<(String, String)>, Error> {
-    let (all, team) = (coordinator.list(with_offsets(caller).await?).await?, scoped(caller, ""));
-    Ok(all.into_iter().filter_map(|(name, kind)| Some((name.strip_prefix(&team)?.to_owned(), kind))).collect())
+/// Returns the caller's groups that this broker lists. Unless `states` is empty, they must be in one of those.
+pub(crate) async fn list(coordinator: &Coordinator, caller: &Caller, states: &[String]) -> Result<GroupList, Error> {
+    let (mut all, team) = (coordinator.list(with_offsets(caller).await?).await?, scoped(caller, ""));
+    all.retain(|_, (_, state)| states.is_empty() || states.iter().any(|it| it.eq_ignore_ascii_case(state)));
+    Ok(all.into_iter().filter_map(|(name, group)| Some((name.strip_prefix(&team)?.to_owned(), group))).collect())
 }
 
 pub(crate) async fn describe(coordinator: &Arc<Coordinator>, caller: &Caller, mut names: Vec<String>) -> Response {

@@ -7,14 +7,14 @@ use super::store::{self, GroupKey, STORE};
 use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::broker_ids::IdCache;
 use crate::gateway::kafka::brokers::Brokers;
-use crate::gateway::kafka::codec::admin::GroupDescription;
+use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList};
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
 use quorate_client::client::{Client, ClientError, Kv, Lock, Member, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
@@ -140,9 +140,9 @@ impl Coordinator {
         agent.and_then(|agent| brokers.named(agent).cloned()).ok_or(ErrorCode::CoordinatorNotAvailable.into())
     }
 
-    /// Returns the groups that this broker lists, with their protocol types: those that it coordinates, and its share
+    /// Returns the groups that this broker lists, with their types and states: those that it coordinates, and its share
     /// of those `with_offsets` that no broker coordinates. Tools describe a group at the broker that has listed it.
-    pub(super) async fn list(&self, with_offsets: BTreeSet<String>) -> Result<BTreeMap<String, String>, Error> {
+    pub(super) async fn list(&self, with_offsets: BTreeSet<String>) -> Result<GroupList, Error> {
         let locks = self.locks.locks("").await.map_err(unavailable)?;
         let brokers = self.brokers(&self.client.members().await.map_err(unavailable)?).await;
         let holders: HashMap<_, _> = locks.iter().map(|it| (&it.name, String::from_utf8_lossy(&it.value))).collect();
@@ -151,9 +151,11 @@ impl Coordinator {
             let broker = holder.or_else(|| brokers.choose(xxh3_64(name.as_bytes())));
             broker.map(|it| it.id) == brokers.named(&self.agent).map(|it| it.id)
         };
-        let mut all: BTreeMap<_, _> = with_offsets.into_iter().map(|name| (name, CONSUMER.to_owned())).collect();
+        let state =
+            |name: &String| if holders.get(name).is_some_and(|it| *it != self.agent) { "Unknown" } else { "Empty" };
+        let mut all: GroupList = with_offsets.iter().map(|it| (it.clone(), (CONSUMER.into(), state(it)))).collect();
         for (name, group) in self.groups().iter() {
-            all.extend(group.membership.protocol_type().map(|kind| (name.clone(), kind.to_owned())));
+            all.extend(group.membership.describe().map(|it| (name.clone(), (it.protocol_type, it.state))));
         }
         all.retain(|name, _| is_own(name));
         Ok(all)
