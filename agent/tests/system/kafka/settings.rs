@@ -97,9 +97,6 @@ fn colliding_names_keep_distinct_ids_across_a_restart_and_take_no_offset() {
     let (mut cluster, id) = (cluster_of(1), preferred_id(&first));
     assert_eq!(cluster.block_on(cluster.client("n1").assign_broker_ids(vec![first.clone()])), Ok(vec![id]));
     assert_eq!(append(&cluster, &cluster.client("n1"), "orders", &["value"]), 0);
-    cluster.run_via("n1", &["log", "trim", "--before", "end", "--yes"]).ok();
-    cluster.stop("n1");
-    cluster.restart("n1", &KAFKA);
 
     let seed = cluster.members("n1").unwrap().remove(0).addr;
     cluster.start(&second, &[&KAFKA[..], &["--join", &seed]].concat());
@@ -110,6 +107,10 @@ fn colliding_names_keep_distinct_ids_across_a_restart_and_take_no_offset() {
             kafka.call(&requests::metadata(&[])).brokers.iter().any(|it| it.node_id.0 == id + 1).then_some(())
         });
     }
+
+    cluster.run_via("n1", &["log", "trim", "--before", "end", "--yes"]).ok();
+    cluster.stop("n1");
+    cluster.restart("n1", &KAFKA);
     assert_eq!(cluster.block_on(cluster.client("n1").assign_broker_ids(vec![second, first])), Ok(vec![id + 1, id]));
 }
 
