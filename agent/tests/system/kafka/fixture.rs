@@ -53,11 +53,13 @@ pub(super) fn wait_for_features(cluster: &Cluster) {
     });
 }
 
-/// Returns the loopback address of the agent's Kafka port.
+/// Returns the loopback address of the Kafka port that the agent has opened last.
 #[track_caller]
 pub(super) fn kafka_addr(cluster: &Cluster, agent: &str) -> SocketAddr {
-    let line = cluster.wait_log(agent, &["the Kafka port is served at "]);
-    let addr = line.split_once("served at ").unwrap().1.split([' ', ',', ';']).next().unwrap();
+    const SERVED: &str = "the Kafka port is served at ";
+    cluster.wait_log(agent, &[SERVED]);
+    let log = cluster.log(agent);
+    let addr = log.rsplit_once(SERVED).unwrap().1.split([' ', ',', ';', '\n']).next().unwrap();
     (Ipv4Addr::LOCALHOST, addr.parse::<SocketAddr>().unwrap().port()).into()
 }
 

@@ -220,6 +220,7 @@ fn kafka_names_survive_backup_and_restore() {
     std::fs::remove_dir_all(&data).unwrap();
     cluster.run(&["restore", &backup, "--data", &data]).ok();
     cluster.start("n1", &KAFKA);
+    wait_until("the port is open", || (cluster.log("n1").matches("Kafka port is served").count() == 2).then_some(()));
 
     let mut kafka = log_in(&cluster, "n1", &token(&cluster, "after", "admin"));
     for index in 0..6 {
