@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from local_agents import ROOT
 
 from . import (
+    admin_clients,
     administration,
     compare,
     examples,
@@ -17,6 +18,7 @@ from . import (
     groups,
     history,
     lint,
+    quix,
     revocation,
     shippers,
     speed,
@@ -24,7 +26,7 @@ from . import (
 )
 from .clients import CODECS
 
-SHORT = ["lint", "pages", "examples", "exchange", "analysis", "history"]
+SHORT = ["lint", "pages", "examples", "exchange", "admin", "analysis", "history"]
 # These need an optimised program.
 ONLY_IF_NAMED = ["speed", "commits", "compare"]
 
@@ -51,6 +53,7 @@ def main() -> None:
         "pages": examples.check_pages,
         "examples": lambda: examples.check(libraries),
         "exchange": lambda: exchange.check(libraries),
+        "admin": admin_clients.check,
         "analysis": history.check_analysis,
         "history": lambda: history.check(args.program, *options),
         "upgrade": lambda: history.check(args.program, *options, "--released", released()),
@@ -59,6 +62,7 @@ def main() -> None:
         "cooperative": lambda: groups.check("cooperative-sticky", ["confluent", "java", "kafka_python"]),
         "debezium": shippers.check_debezium,
         "rsyslog": shippers.check_rsyslog,
+        "quix": quix.check,
         "create": administration.check_creation,
         "refusals": administration.check_refusals,
         "revocation": revocation.check,

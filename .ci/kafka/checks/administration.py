@@ -1,7 +1,9 @@
-"""The libraries create topics, and fail with a clear error on what the port does not support."""
+"""The libraries create and delete topics, and fail with a clear error on what the port does not support."""
 
 import re
 import subprocess
+
+from local_agents import wait_for
 
 from .clients import CODECS, expect_equal, start
 from .cluster import SHARDS, TOPIC, Cluster, three_agents
@@ -23,7 +25,9 @@ def check_creation() -> None:
             found = [len(cluster.shards(name)), len(cluster.tail("--topic", name))]
             found.append(len(cluster.tail("--stream", f"{name}.stream")))
             expect_equal(f"the shards and records of {library}", found, [3, 1, 1])
-        print(f"{', '.join(ADMINISTRATORS)} created a topic and a stream, and wrote to both")
+            start(cluster, library, "delete", [name], token=token).finish()
+            wait_for(f"the topic of {library} is deleted", lambda: not cluster.json("topic", "list")["topics"])
+        print(f"{', '.join(ADMINISTRATORS)} created a topic and a stream, wrote to both, and deleted the topic")
 
 
 def expect_refusal(cluster: Cluster, token: str, library: str, cause: str, command: str, *settings: str) -> None:
@@ -56,8 +60,6 @@ def check_refusals() -> None:
         token = cluster.create_token("operator", "admin")
         for library in CODECS:
             expect_refusal(cluster, token, library, r"transactional.?id.?authorization", "transact")
-        for library in ADMINISTRATORS:
-            expect_refusal(cluster, token, library, UNSUPPORTED, "delete")
         for library in ("java", "confluent"):
             expect_refusal(cluster, token, library, UNSUPPORTED, "consume", "group.id=new", "group.protocol=consumer")
         expect_equal("the topic's shards", [it["state"] for it in cluster.shards()], ["ready"] * SHARDS)

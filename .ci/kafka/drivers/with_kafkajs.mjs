@@ -1,19 +1,12 @@
 // The driver for kafkajs. `checks/clients.py` describes the commands.
 
-import { readFileSync } from "node:fs";
 import { text } from "node:stream/consumers";
 import kafkajs from "kafkajs";
+import { kafka } from "./connect_kafkajs.mjs";
 
 const [command, names, ...rest] = process.argv.slice(2);
 const topics = names.split(",");
 const settings = Object.fromEntries(rest.map((setting) => setting.split("=")));
-const { KAFKA_BROKERS = "", KAFKA_CA = "", KAFKA_TOKEN = "" } = process.env;
-const kafka = new kafkajs.Kafka({
-  brokers: KAFKA_BROKERS.split(","),
-  ssl: { ca: readFileSync(KAFKA_CA) },
-  sasl: { mechanism: "plain", username: "token", password: KAFKA_TOKEN },
-  logCreator: () => (entry) => console.error(JSON.stringify(entry.log)),
-});
 const createPartitioner = kafkajs.Partitioners.DefaultPartitioner;
 
 if (command === "produce") {
