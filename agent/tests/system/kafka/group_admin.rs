@@ -9,6 +9,8 @@ use kafka_protocol::ResponseError::{GroupAuthorizationFailed, GroupIdNotFound, N
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest};
 use quorate::api::Start;
+use quorate_protocol::topics::TopicState;
+use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const SHARD: (&str, i32) = ("sharded", 0);
@@ -45,17 +47,16 @@ fn deleting_an_empty_group_removes_only_its_own_offsets() {
     let (cluster, mut kafka) = dev_agent();
     let (kafka, main) = (&mut kafka, cluster.client("n1"));
     let shard = shard_client(&cluster, "n1", create_topic(&cluster, "sharded", 2).shards[1].shard);
+    let member = kafka.join_alone("workers");
     wait_until("the shards mark commits", || {
         kafka.commit(&Member::outsider("workers:orders"), SHARD, 1).ok()?;
-        (list(kafka) == ["workers:orders"]).then_some(())
+        (list(kafka) == ["workers", "workers:orders"]).then_some(())
     });
     kafka.commit(&Member::outsider("workers:orders"), ORDERS, 1).unwrap();
     let _native =
         ["view", "workers"].map(|name| cluster.block_on(shard.consumer(name).begin(Start::Offset(0)).open()).unwrap());
     assert_eq!((delete(kafka, "view"), state(kafka, "view")), (Err(GroupIdNotFound), "Dead".into()));
 
-    let member = kafka.join_alone("workers");
-    assert_eq!(list(kafka), ["workers", "workers:orders"]);
     assert_eq!([ORDERS, SHARD].map(|partition| kafka.commit(&member, partition, 2)), [Ok(()); 2]);
     assert_eq!(delete(kafka, "workers"), Err(NonEmptyGroup));
     outcome(kafka.call(&member.leave()).error_code).unwrap();
@@ -114,4 +115,19 @@ fn reader_finds_each_group_of_its_team_at_one_broker() {
     assert_eq!(retry("the group is claimed again", || delete(&mut red, "idle")), Ok(()));
     assert_eq!(list(&mut admin), ["blue/other"]);
     assert_eq!((delete(&mut admin, "blue/other"), blue.committed("other", ORDERS)), (Ok(()), Ok(-1)));
+}
+
+#[test]
+fn unfinished_deletion_of_a_topic_does_not_block_groups() {
+    let mut cluster = cluster_of(3);
+    create_topic(&cluster, "sharded", 1);
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "app", "append"));
+    retry("the offset is committed", || kafka.commit(&Member::outsider("idle"), ORDERS, 1)).unwrap();
+    cluster.stop("n3");
+    let client = cluster.client("n1").with_timeout(Duration::from_secs(1));
+    wait_until("the deletion waits for the stopped agent", || {
+        let _ = cluster.block_on(client.delete_topic("sharded"));
+        cluster.block_on(client.topics()).ok()?.iter().all(|topic| topic.state == TopicState::Deleting).then_some(())
+    });
+    assert_eq!((state(&mut kafka, "idle"), kafka.all_committed("idle").len()), ("Empty".into(), 1));
 }

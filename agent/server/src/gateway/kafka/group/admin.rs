@@ -3,13 +3,13 @@
 use super::Group;
 use super::coordinator::Coordinator;
 use super::membership::CONSUMER;
-use super::offsets::{failed, is_fencing, while_led};
+use super::offsets::{failed, is_fencing, live_topics, while_led};
 use super::store::SEARCHES_MAX;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList};
 use crate::gateway::kafka::codec::response::Response;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT, confirmed_topics, scoped};
+use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT, scoped};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::client::Client;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, group_offsets::GroupOffsetProtocol};
@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// Returns the caller's groups that this broker lists. Unless `states` is empty, they must be in one of those.
 pub(crate) async fn list(coordinator: &Coordinator, caller: &Caller, states: &[String]) -> Result<GroupList, Error> {
     let (mut all, team) = (coordinator.list(with_offsets(caller).await?).await?, scoped(caller, ""));
     all.retain(|_, (_, state)| states.is_empty() || states.iter().any(|it| it.eq_ignore_ascii_case(state)));
@@ -44,11 +43,8 @@ pub(crate) async fn describe(coordinator: &Arc<Coordinator>, caller: &Caller, mu
 }
 
 pub(crate) async fn delete(coordinator: &Arc<Coordinator>, caller: &Caller, names: Vec<String>) -> Response {
-    let mut results = Vec::new();
-    for name in names {
-        results.push((name.clone(), delete_one(coordinator, caller, &name).await));
-    }
-    Response::DeleteGroups(results)
+    let delete = |name: String| async move { (name.clone(), delete_one(coordinator, caller, &name).await) };
+    Response::DeleteGroups(stream::iter(names).then(delete).collect().await)
 }
 
 async fn delete_one(coordinator: &Arc<Coordinator>, caller: &Caller, name: &str) -> Result<(), Error> {
@@ -78,7 +74,6 @@ async fn delete_one(coordinator: &Arc<Coordinator>, caller: &Caller, name: &str)
     if had_members || !offsets.is_empty() { Ok(()) } else { Err(ErrorCode::GroupIdNotFound.into()) }
 }
 
-/// Returns the native names of the groups that have offsets.
 async fn with_offsets(caller: &Caller) -> Result<BTreeSet<String>, Error> {
     let mut groups = BTreeSet::new();
     search(caller, &scoped(caller, ""), |_, group, _| _ = groups.insert(group.to_owned())).await.map(|()| groups)
@@ -87,7 +82,7 @@ async fn with_offsets(caller: &Caller) -> Result<BTreeSet<String>, Error> {
 /// Calls `visit` with the log, group and name of each marked consumer that begins with `prefix`. All logs must answer.
 async fn search(caller: &Caller, prefix: &str, mut visit: impl FnMut(&Client, &str, &str)) -> Result<(), Error> {
     let mut logs = vec![caller.client.with_timeout(READ_TIMEOUT)];
-    for info in confirmed_topics(caller).await.map_err(failed)? {
+    for info in live_topics(caller).await? {
         let topic = caller.topics.get(&logs[0], &info.name).await.map_err(failed)?;
         logs.extend(topic.shards().iter().map(|log| log.with_timeout(READ_TIMEOUT)));
     }

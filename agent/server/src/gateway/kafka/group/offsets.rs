@@ -8,11 +8,12 @@ use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{
-    Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, map_partitions, scoped, serve_partitions,
+    Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, confirmed_topics, map_partitions, scoped, serve_partitions,
 };
 use quorate_client::client::{Class, Client, ClientError, Code, Start, new_nonce};
 use quorate_protocol::api::{Commit, ConsumerRequest, TailFrom};
 use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::topics::{TopicInfo, TopicState::Deleting};
 use std::collections::BTreeMap;
 
 /// The maximum number of streams whose offsets are returned for a request that names none.
@@ -106,9 +107,13 @@ async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> 
     let streams = consumers.iter().filter_map(|consumer| consumer.name.strip_prefix(&prefix));
     let mut sizes: BTreeMap<_, _> =
         streams.filter(|name| check_name(caller, name).is_ok()).map(|name| (name.to_owned(), 1)).collect();
-    sizes
-        .extend(main.topics().await.map_err(failed)?.iter().map(|it| (it.kafka_name().into(), it.shards.len() as i32)));
+    sizes.extend(live_topics(caller).await?.iter().map(|it| (it.kafka_name().into(), it.shards.len() as i32)));
     Ok(sizes.into_iter().map(|(name, size)| (name, (0..size).map(|index| (index, ())).collect())).collect())
+}
+
+/// Returns the topics that can have offsets. A deletion lasts until all holders have confirmed it.
+pub(super) async fn live_topics(caller: &Caller) -> Result<Vec<TopicInfo>, Error> {
+    Ok(confirmed_topics(caller).await.map_err(failed)?.into_iter().filter(|topic| topic.state != Deleting).collect())
 }
 
 /// A commit that remains to be stored.
