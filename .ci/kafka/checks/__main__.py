@@ -53,7 +53,7 @@ def main() -> None:
         "pages": examples.check_pages,
         "examples": lambda: examples.check(libraries),
         "exchange": lambda: exchange.check(libraries),
-        "admin": admin_clients.check,
+        "admin": lambda: admin_clients.check(libraries),
         "analysis": history.check_analysis,
         "history": lambda: history.check(args.program, *options),
         "upgrade": lambda: history.check(args.program, *options, "--released", released()),

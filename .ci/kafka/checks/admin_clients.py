@@ -132,11 +132,12 @@ def as_member(member: Admin) -> None:
     member.driver.finish()
 
 
-def check() -> None:
-    with three_agents() as cluster, ThreadPoolExecutor(2 * len(LIBRARIES)) as pool:
+def check(selected: list[str]) -> None:
+    libraries = [it for it in LIBRARIES if it in selected]
+    with three_agents() as cluster, ThreadPoolExecutor(2 * len(libraries)) as pool:
         token = cluster.create_token("operator", "admin")
-        admins = [Admin(cluster, it, token) for it in LIBRARIES]
-        members = [Admin(cluster, it, cluster.create_token(f"{it}/app", "append")) for it in LIBRARIES]
+        admins = [Admin(cluster, it, token) for it in libraries]
+        members = [Admin(cluster, it, cluster.create_token(f"{it}/app", "append")) for it in libraries]
         Admin(cluster, "confluent", token).expect(f"create {SHARED} 2 retention.ms {DAY_MS}")
         rival = Admin(cluster, "confluent", cluster.create_token("rival/app", "append"))
         rival.write(SECRET)
@@ -148,4 +149,4 @@ def check() -> None:
         rival.expect(f"offsets {SECRET}", f"{SECRET}:0:1")
         # A deletion can fail a concurrent search for offsets with a retriable error, which kafkajs does not retry.
         list(pool.map(delete_topics, admins, created))
-        print(f"{', '.join(LIBRARIES)} managed topics and groups, as an admin and as a team's member")
+        print(f"{', '.join(libraries)} managed topics and groups, as an admin and as a team's member")
