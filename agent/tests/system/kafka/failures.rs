@@ -14,7 +14,7 @@ use kafka_protocol::ResponseError::{
 use kafka_protocol::messages::ProduceResponse;
 
 const ORDERS: (&str, i32) = ("orders", 0);
-/// A name that no topic can have, and that therefore needs no lookup.
+/// A name that only a Kafka client can give to a topic. It too means a stream only if the leader confirms that.
 const NO_TOPIC: (&str, i32) = ("No_topic", 0);
 const SHARD: (&str, i32) = ("single", 0);
 
@@ -130,7 +130,7 @@ fn agent_without_a_quorum_reports_errors_instead_of_guessing() {
         });
         scope.spawn(move || {
             let request = requests::produce(NO_TOPIC, &Batch::of(&["refused"])).with_timeout_ms(1_000);
-            assert_eq!(produced(&producer.call(&request)), Err(NotLeaderOrFollower));
+            assert_eq!(produced(&producer.call(&request)), Err(LeaderNotAvailable));
         });
         let refusal = wait_until("the coordinator's lock expires", || kafka.heartbeat(&member).err());
         assert!(matches!(refusal, NotCoordinator | CoordinatorNotAvailable), "{refusal:?}");
@@ -289,7 +289,8 @@ fn main_log_without_a_leader_delays_no_shard() {
     // The first batch is in flight when the agent notices the loss.
     assert!(is_retriable(&kafka.produce(NO_TOPIC, &batch)));
     wait_until("the stream is announced as leaderless", || {
-        is_leaderless(&mut log_in(&cluster, &survivors[0], &token), NO_TOPIC.0).then_some(())
+        let topics = log_in(&cluster, &survivors[0], &token).call(&requests::metadata(&[NO_TOPIC.0])).topics;
+        (outcome(topics[0].error_code) == Err(LeaderNotAvailable)).then_some(())
     });
     for stream in [NO_TOPIC, ORDERS] {
         assert_lacks_leader(&kafka.call(&requests::produce(stream, &batch)));

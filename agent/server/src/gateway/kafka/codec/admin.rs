@@ -1,7 +1,7 @@
 //! The parts of the messages of administration tools.
 
+use super::frame::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
 use super::primitives::{Decoder, Encoder, Malformed};
-use super::response::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
 use crate::gateway::kafka::error::Error;
 use bytes::{BufMut, Bytes};
 use std::collections::BTreeMap;

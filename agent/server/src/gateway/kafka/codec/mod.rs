@@ -5,6 +5,8 @@
 pub(super) mod admin;
 pub(super) mod batch;
 mod compression;
+mod frame;
+pub(crate) mod key;
 pub(super) mod primitives;
 pub(super) mod request;
 pub(super) mod response;

@@ -1,6 +1,7 @@
 //! Decodes requests. Fields that do not affect the response are skipped.
 
 use super::admin::Resource;
+pub(crate) use super::key;
 use super::primitives::{Decoder, Malformed};
 use super::unsupported::{Format, Refusal};
 use bytes::Bytes;
@@ -8,32 +9,6 @@ use std::ops::RangeInclusive;
 
 /// A group keeps this much of the client id of a member.
 const CLIENT_ID_BYTES_MAX: usize = 255;
-
-/// The keys of the requests that are served.
-pub(crate) mod key {
-    pub(crate) const PRODUCE: i16 = 0;
-    pub(crate) const FETCH: i16 = 1;
-    pub(crate) const LIST_OFFSETS: i16 = 2;
-    pub(crate) const METADATA: i16 = 3;
-    pub(crate) const OFFSET_COMMIT: i16 = 8;
-    pub(crate) const OFFSET_FETCH: i16 = 9;
-    pub(crate) const FIND_COORDINATOR: i16 = 10;
-    pub(crate) const JOIN_GROUP: i16 = 11;
-    pub(crate) const HEARTBEAT: i16 = 12;
-    pub(crate) const LEAVE_GROUP: i16 = 13;
-    pub(crate) const SYNC_GROUP: i16 = 14;
-    pub(crate) const DESCRIBE_GROUPS: i16 = 15;
-    pub(crate) const LIST_GROUPS: i16 = 16;
-    pub(crate) const SASL_HANDSHAKE: i16 = 17;
-    pub(crate) const API_VERSIONS: i16 = 18;
-    pub(crate) const CREATE_TOPICS: i16 = 19;
-    pub(crate) const DELETE_TOPICS: i16 = 20;
-    pub(crate) const INIT_PRODUCER_ID: i16 = 22;
-    pub(crate) const DESCRIBE_CONFIGS: i16 = 32;
-    pub(crate) const SASL_AUTHENTICATE: i16 = 36;
-    pub(crate) const DELETE_GROUPS: i16 = 42;
-    pub(crate) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
-}
 
 /// The advertised versions of each request, and its name.
 ///
@@ -96,7 +71,9 @@ impl Head {
     /// Returns the name of the request, if it can be answered. ApiVersions is answered in any version.
     pub(crate) fn name(self) -> Option<&'static str> {
         let served = VERSIONS.iter().find(|(key, ..)| *key == self.key).map(|(.., name)| *name);
-        served.filter(|_| self.is_advertised() || self.key == key::API_VERSIONS).or_else(|| Some(Format::of(self)?.2))
+        served
+            .filter(|_| self.is_advertised() || self.key == key::API_VERSIONS)
+            .or_else(|| Some(Format::of(self.key, self.version)?.2))
     }
 
     pub(crate) fn is_advertised(self) -> bool {
@@ -304,7 +281,7 @@ impl Request {
                 let topic = |from: &mut Decoder| Ok((from.string()?, from.array(|from| Ok((from.i32()?, ())))?));
                 Self::OffsetFetch { group: from.string()?, partitions: from.nullable_array(topic)? }
             }
-            _ => match Format::of(head) {
+            _ => match Format::of(head.key, head.version) {
                 Some(format) => Self::Unsupported(format.refuse(version, from)?),
                 None => Self::ApiVersions,
             },

@@ -1,14 +1,12 @@
 //! Encodes responses.
 
 use super::admin::{GroupDescription, GroupList, Resource, Setting};
+use super::frame::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
 use super::primitives::Encoder;
 use super::request::{ByTopic, Head, VERSIONS};
 use super::unsupported::Refusal;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use bytes::{BufMut, Bytes};
-
-/// The value of the fields for authorized operations that means "not reported".
-pub(super) const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 
 #[derive(Debug)]
 pub(crate) enum Response {
@@ -97,12 +95,6 @@ pub(crate) struct Generation {
     pub(crate) leader: String,
     /// The id, instance id and subscription of each member. Only the leader gets them.
     pub(crate) members: Vec<(String, Option<String>, Bytes)>,
-}
-
-/// A response frame that is being written.
-pub(super) struct Frame {
-    pub(super) out: Vec<u8>,
-    pub(super) version: i16,
 }
 
 impl Response {
@@ -362,24 +354,10 @@ impl Frame {
     }
 }
 
-pub(super) fn put_i32_if(out: &mut Vec<u8>, is_present: bool, value: i32) {
-    if is_present {
-        out.put_i32(value);
-    }
-}
-
 fn put_i64_if(out: &mut Vec<u8>, is_present: bool, value: i64) {
     if is_present {
         out.put_i64(value);
     }
-}
-
-pub(super) fn put_code<T>(out: &mut Vec<u8>, result: &Result<T, Error>) {
-    out.put_i16(result.as_ref().map_or_else(|error| error.code as i16, |_| 0));
-}
-
-pub(super) fn put_message<T>(out: &mut Vec<u8>, result: &Result<T, Error>) {
-    out.put_nullable_string(result.as_ref().err().and_then(Error::message));
 }
 
 fn put_broker(out: &mut Vec<u8>, broker: Option<&Broker>) {

@@ -3,8 +3,8 @@
 //! Most clients send only advertised requests. sarama sends any, and falls back from DescribeCluster to Metadata only
 //! after `UNSUPPORTED_VERSION`.
 
+use super::key;
 use super::primitives::{Decoder, Encoder, Malformed};
-use super::request::{Head, key};
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use Step::{Code, Each, Echo, EchoString, Message, Put, Skip, SkipEach, SkipIntegers, SkipString};
 use bytes::BufMut;
@@ -66,8 +66,8 @@ pub(crate) struct Refusal {
 }
 
 impl Format {
-    pub(super) fn of(head: Head) -> Option<&'static Self> {
-        FORMATS.iter().find(|Self(key, versions, ..)| *key == head.key && versions.contains(&head.version))
+    pub(super) fn of(request: i16, version: i16) -> Option<&'static Self> {
+        FORMATS.iter().find(|Self(key, versions, ..)| *key == request && versions.contains(&version))
     }
 
     /// Reads the request from the end of its client id.
