@@ -6,7 +6,7 @@ use super::error::{Error, ErrorCode};
 use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
 use super::port::Port;
 use crate::gateway::caller::Caller;
-use quorate_client::client::{Client, ClientError};
+use quorate_client::client::{Class, Client, ClientError, Code};
 use quorate_protocol::api::ReadLevel;
 use quorate_protocol::kafka_names::{STORE, created_key};
 use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
@@ -84,7 +84,11 @@ async fn remembered(caller: &Caller, client: &Client) -> Result<Vec<String>, Cli
         return Ok(Vec::new());
     }
     let (kv, prefix) = (client.kv(STORE).with_read_level(ReadLevel::Committed), created_key(""));
-    let page = kv.list_builder(&prefix).limit(STREAMS_MAX as u32).keys_only().page().await?;
+    let page = match kv.list_builder(&prefix).limit(STREAMS_MAX as u32).keys_only().page().await {
+        // The feature level is too low for keys.
+        Err(error) if error.class() == Class::Code(Code::Refused) => return Ok(Vec::new()),
+        page => page?,
+    };
     let names = page.keys.iter().filter_map(|found| found.key.strip_prefix(&prefix));
     Ok(names.filter(|name| check_name(caller, name).is_ok()).map(str::to_owned).collect())
 }
