@@ -125,6 +125,13 @@ impl TopicCache {
         self.get(main, native).await.map(Some)
     }
 
+    /// Drops the handles of all topics but the `current` ones. A deleted topic's name may mean a new one by now.
+    #[cfg(feature = "kafka")]
+    pub(super) fn retain(&self, current: &[quorate_protocol::topics::TopicInfo]) {
+        let exists = |number| current.iter().any(|topic| topic.shards.first().is_some_and(|it| it.shard == number));
+        self.handles().retain(|_, (topic, _)| topic.shards().first().is_some_and(|log| exists(log.shard_number())));
+    }
+
     pub(super) async fn get(&self, main: &Client, name: &str) -> Result<Topic, ClientError> {
         let cached = self.handles().get(name).filter(|(topic, _)| !topic.is_deleted()).cloned();
         let topic = match cached {

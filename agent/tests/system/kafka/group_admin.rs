@@ -9,8 +9,6 @@ use kafka_protocol::ResponseError::{GroupAuthorizationFailed, GroupIdNotFound, N
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest};
 use quorate::api::Start;
-use quorate_protocol::topics::TopicState;
-use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const SHARD: (&str, i32) = ("sharded", 0);
@@ -118,16 +116,13 @@ fn reader_finds_each_group_of_its_team_at_one_broker() {
 }
 
 #[test]
-fn unfinished_deletion_of_a_topic_does_not_block_groups() {
-    let mut cluster = cluster_of(3);
-    create_topic(&cluster, "sharded", 1);
-    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "app", "append"));
-    retry("the offset is committed", || kafka.commit(&Member::outsider("idle"), ORDERS, 1)).unwrap();
-    cluster.stop("n3");
-    let client = cluster.client("n1").with_timeout(Duration::from_secs(1));
-    wait_until("the deletion waits for the stopped agent", || {
-        let _ = cluster.block_on(client.delete_topic("sharded"));
-        cluster.block_on(client.topics()).ok()?.iter().all(|topic| topic.state == TopicState::Deleting).then_some(())
-    });
-    assert_eq!((state(&mut kafka, "idle"), kafka.all_committed("idle").len()), ("Empty".into(), 1));
+fn topic_that_was_just_recreated_has_no_offsets() {
+    let (cluster, mut kafka) = dev_agent();
+    create_topic(&cluster, SHARD.0, 1);
+    for partition in [ORDERS, SHARD] {
+        retry("the offset is committed", || kafka.commit(&Member::outsider("idle"), partition, 1)).unwrap();
+    }
+    cluster.block_on(cluster.client("n1").delete_topic(SHARD.0)).unwrap();
+    create_topic(&cluster, SHARD.0, 1);
+    assert_eq!(kafka.all_committed("idle").len(), 1);
 }

@@ -60,7 +60,9 @@ pub(super) fn change_failed(error: ClientError) -> Error {
 pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, ClientError> {
     let main = caller.client.with_timeout(READ_TIMEOUT);
     caller.leaders.elected(0).await?;
-    Ok(caller.leaders.while_led(0, main.list_topics(TopicFilter::All, true)).await??.topics)
+    let topics = caller.leaders.while_led(0, main.list_topics(TopicFilter::All, true)).await??.topics;
+    caller.topics.retain(&topics);
+    Ok(topics)
 }
 
 /// Returns the topic `name`, or `None` if the name means a stream.
