@@ -5,9 +5,10 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
-use quorate_protocol::api::{MachineRequest, Protocol, RequestKind, brokers::BrokerProtocol};
-use quorate_protocol::codec;
+use quorate_protocol::api::allowances::{Allowance, AllowanceProtocol};
+use quorate_protocol::api::{Code, Failure, MachineRequest, Protocol, RequestKind, brokers::BrokerProtocol};
 use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::{access::Resource, codec};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,6 +29,17 @@ impl Client {
     pub async fn assign_broker_ids(&self, agents: Vec<String>) -> Result<Vec<i32>, ClientError> {
         let mut retries = Retries::idempotent(Instant::now() + self.timeout);
         Ok(self.submit::<BrokerProtocol>(&agents, &mut retries).await?.unwrap_or_else(|known| known))
+    }
+
+    /// Returns what this client may write to its log. A name counts towards the first allowance that covers it.
+    #[doc(hidden)]
+    pub async fn allowances(&self, kind: Resource, store: &str) -> Result<Vec<Allowance>, ClientError> {
+        let of_team = match self.query_machine::<AllowanceProtocol>(&(kind, store.into())).await {
+            // An agent is too old, or the response too large. The writes themselves are still validated.
+            Err(ClientError::Failed(Failure { code: Code::Refused | Code::NotAuthorised | Code::Invalid, .. })) => None,
+            result => result?,
+        };
+        Ok(of_team.map_or_else(|| vec![Allowance { prefixes: vec![String::new()], free: i64::MAX }], Vec::from))
     }
 
     /// Runs a linearizable query.

@@ -51,7 +51,9 @@ use keys::Keys;
 use locks::Locks;
 use log::LogMachine;
 use pins::Pins;
-use quorate_protocol::api::{LEVEL_FENCING, LevelProtocol, Protocol, brokers::BrokerProtocol};
+use quorate_protocol::api::{
+    LEVEL_FENCING, LevelProtocol, Protocol, allowances::AllowanceProtocol, brokers::BrokerProtocol,
+};
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
@@ -174,7 +176,7 @@ macro_rules! machines {
                     <Consumers as command::Registered>::ID => Some(<Consumers as command::Registered>::LEVEL),
                     // Its queries write nothing, so they need only the frames that came with locks.
                     <RetentionState as command::Registered>::ID => Some(<Locks as command::Registered>::LEVEL),
-                    LevelProtocol::ID | BrokerProtocol::ID => Some(LEVEL_FENCING),
+                    LevelProtocol::ID | AllowanceProtocol::ID | BrokerProtocol::ID => Some(LEVEL_FENCING),
                     _ => None,
                 }
             }

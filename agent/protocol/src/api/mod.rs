@@ -3,6 +3,7 @@
 //! [`crate::wire::rpc`] defines their encoding on a stream.
 
 pub mod ages;
+pub mod allowances;
 mod append;
 mod autopilot;
 pub mod brokers;

@@ -12,6 +12,7 @@ use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
 use clap::Args;
 use quorate_client::client::{Client, ClientError, Kv};
+use quorate_protocol::access::Resource;
 use quorate_protocol::api::{Reason, WriteEffect};
 use quorate_protocol::kv::{TXN_BYTES_MAX, TXN_OPERATIONS_MAX};
 use quorate_protocol::limits::{printable, shown};
@@ -47,7 +48,7 @@ pub(super) async fn run(target: Target<'_>, args: &ImportArgs, ui: &Ui) -> Resul
     let (total, warnings) = (dump.entries.len() as u64, dump.warnings());
     let imported = target.with_client(async |client| {
         let kv = client.kv(target.store);
-        let phases = plan(client, &kv, dump).await?;
+        let phases = plan(client, &kv, target.store, dump).await?;
         warnings.iter().for_each(|(code, message)| ui.warn(code, message));
         let mut written = 0;
         let result = tokio::select! {
@@ -67,9 +68,9 @@ pub(super) async fn run(target: Target<'_>, args: &ImportArgs, ui: &Ui) -> Resul
     report_committed(printed, ui)
 }
 
-/// Checks that the cluster has room for `dump`, and splits it into two phases. If space is short, the first phase has
-/// the keys that do not grow, so that the total never exceeds the limit on the way.
-async fn plan(client: &Client, kv: &Kv, dump: Dump) -> Result<[Entries; 2], CliError> {
+/// Checks `dump` against the cluster's limits and a team's rights and shares, and splits it into two phases. If space is
+/// short, the first phase has the keys that do not grow, so that no limit is exceeded on the way.
+async fn plan(client: &Client, kv: &Kv, store: &str, dump: Dump) -> Result<[Entries; 2], CliError> {
     let failed = |error| find::error(error, false).outcome(Outcome::NotApplied);
     let Dump { entries: mut growing, bytes: added, .. } = dump;
     let usage = kv.usage().await.map_err(failed)?;
@@ -79,13 +80,25 @@ async fn plan(client: &Client, kv: &Kv, dump: Dump) -> Result<[Entries; 2], CliE
         let what = format!("the value of {key} has {len} bytes, and the cluster's record_bytes_max is {value_max}");
         return Err(input_error(what, "shorten or remove it"));
     }
+    let mut shares = client.allowances(Resource::Key, store).await.map_err(failed)?;
+    for (key, entry) in &growing {
+        let Some(share) = shares.iter_mut().find(|share| share.covers(key)) else {
+            let what = format!("your team may not write the key {}", shown(key));
+            let error = input_error(what, "remove it, or ask an admin for the right with `quorate grant`");
+            return Err(CliError { exit: Exit::NotAuthorised, ..error });
+        };
+        share.free -= weight(key, &entry.value) as i64;
+    }
+    let share_of = |key: &str| shares.iter().position(|share| share.covers(key)).unwrap_or_default();
+    let mut free: Vec<i64> = shares.iter().map(|share| share.free).collect();
     let (mut total, mut shrinking) = (usage.bytes + added, Entries::new());
-    if total > usage.bytes_max && !growing.is_empty() {
+    if growing.keys().any(|key| total > usage.bytes_max || free[share_of(key)] < 0) {
         let mut pages = Pages::of(kv, &common_prefix(&growing));
         while let Some(page) = pages.next().await.map_err(failed)? {
             for old in page.keys {
                 let Some(new) = growing.get(&old.key) else { continue };
                 total = total.saturating_sub(weight(&old.key, &old.value));
+                free[share_of(&old.key)] = free[share_of(&old.key)].saturating_add(weight(&old.key, &old.value) as i64);
                 if new.value.len() <= old.value.len() {
                     shrinking.extend(growing.remove_entry(&old.key));
                 }
@@ -96,6 +109,11 @@ async fn plan(client: &Client, kv: &Kv, dump: Dump) -> Result<[Entries; 2], CliE
         let (limit, excess) = (bytes(usage.bytes_max), bytes(total - usage.bytes_max));
         let what = format!("the import would exceed the limit of {limit} on all keys by {excess}");
         let error = input_error(what, "delete keys, or raise the limit with `quorate kv limit`");
+        return Err(CliError { exit: Exit::Refused, ..error });
+    }
+    if let Some(lack) = growing.keys().map(|key| free[share_of(key)]).find(|free| *free < 0) {
+        let what = format!("the import would exceed your team's share of keys by {}", bytes(lack.unsigned_abs()));
+        let error = input_error(what, "delete keys, or ask an admin to raise the share with `quorate access share`");
         return Err(CliError { exit: Exit::Refused, ..error });
     }
     Ok([shrinking, growing])

@@ -1,6 +1,7 @@
 //! Tests `kv import`, `kv export` and lists of many pages against a real agent. `.ci/etcd-import` uses a real etcd.
 
 use crate::harness::cluster::Cluster;
+use crate::harness::team_member::Member;
 use crate::process::kv_commands::{get_bytes, json_lines, run, run_with_input};
 use serde_json::json;
 use std::fs;
@@ -9,6 +10,7 @@ use std::fs;
 fn kv_import_is_validated_first_and_round_trips_with_export() {
     let cluster = Cluster::of(1);
     import_respects_the_total_limit(&cluster);
+    refused_import_of_a_team_writes_nothing(&cluster);
     export_preserves_bytes_and_time_to_live(&cluster);
     many_keys_are_imported_and_listed_in_pages(&cluster);
 
@@ -35,6 +37,34 @@ fn import_respects_the_total_limit(cluster: &Cluster) {
     assert_eq!(run(cluster, "kv list --keys-only --store full").ok(), "z\n");
     // The small keys fit only after the last key has shrunk.
     assert_eq!(import(&(small + &line("z", ""))).ok(), "201 keys imported\n");
+    run(cluster, "kv limit 256MiB").ok();
+}
+
+fn refused_import_of_a_team_writes_nothing(cluster: &Cluster) {
+    let member = Member::new(cluster, "red/app");
+    let _served = member.client("n1");
+    let import = |input: &str| member.run_with_input("n1", &["kv", "import", "--store", "team"], input);
+    let stored = || run(cluster, "kv list --keys-only --store team").ok().lines().count();
+    // These 250 keys of 100 bytes need two transactions, and fill a share exactly.
+    let full = |prefix: &str| (0..250).map(|n| line(&format!("{prefix}/{n:03}"), &"x".repeat(29))).collect::<String>();
+    run(cluster, "kv limit 100000B").ok();
+    run(cluster, "grant red read --key web/ --store team").ok();
+    run(cluster, "grant red write --key web/ --store other").ok();
+    for share in ["100%", "25%"] {
+        run(cluster, &format!("access share {share}")).ok();
+        let refused = import(&(full("red") + &line("web/a", "")));
+        assert_eq!(stored(), 0);
+        assert!(refused.one_error(4).contains("web/a"));
+    }
+    run(cluster, "grant red write --key web/ --store team").ok();
+    let both = full("red") + &full("web");
+    for key in ["red/249", "web/249"] {
+        assert!(import(&(both.clone() + &line(key, &"x".repeat(30)))).one_error(10).contains("share of keys by 1 B"));
+        assert_eq!(stored(), 0);
+    }
+    assert_eq!(import(&both).ok(), "500 keys imported\n");
+    // The first key can grow only after the last one has shrunk.
+    import(&(both + &line("red/000", &"x".repeat(58)) + &line("red/249", ""))).ok();
     run(cluster, "kv limit 256MiB").ok();
 }
 

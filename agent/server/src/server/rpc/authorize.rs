@@ -11,6 +11,7 @@ use super::team_tail::Selection;
 use crate::server::access::rights::{Namespace, Rights};
 use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
+use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::brokers::BrokerProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
@@ -372,7 +373,7 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
                 (Right::Read, Namespace::Locks, lock.name)
             }
         },
-        (LevelProtocol::ID, true) => return Ok(Verdict::Report),
+        (LevelProtocol::ID | AllowanceProtocol::ID, true) => return Ok(Verdict::Report),
         (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
         (GroupOffsetProtocol::ID, true) => (Right::Read, Namespace::Consumers, decode::<(String, String)>(body)?.0),
         (PinProtocol::ID, false) => match decode::<PinCommand>(body)? {

@@ -6,7 +6,8 @@ use crate::machine::State;
 use crate::machine::internal_command::MachineCommand;
 use crate::machine::registry::LEVEL_BASE;
 use crate::node::failures::not_applied;
-use crate::node::replica::verdict::Verdict;
+use crate::node::replica::{shares::Share, verdict::Verdict};
+use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
 use quorate_protocol::api::{Code, Failure, LevelProtocol, MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 use quorate_protocol::codec;
@@ -22,7 +23,7 @@ pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
     {
         return Ok(command.level());
     }
-    if request.machine == LevelProtocol::ID {
+    if matches!(request.machine, LevelProtocol::ID | AllowanceProtocol::ID) {
         return Ok(LEVEL_BASE);
     }
     State::machine_level(request.machine).ok_or_else(|| unknown_machine(request))
@@ -30,18 +31,22 @@ pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
 
 /// Returns the encoded response to a query or to a rejected command, or else the command to write.
 pub(super) fn validate(validator: &Validator<'_>, request: &MachineRequest) -> Verdict<Vec<u8>, Write> {
-    if request.machine == LevelProtocol::ID {
-        return Verdict::IfLeading(Ok(codec::encode_named(&validator.cx.state.registry.level())));
-    }
-    let Some(machine) = validator.cx.state.machine(request.machine) else {
-        return Verdict::Refused(unknown_machine(request));
-    };
     let MachineRequest { machine: id, is_query, body, client, .. } = request;
-    let (cx, state) = (validator.cx, validator.state_view());
-    match if *is_query { machine.query(state, body) } else { machine.validate(state, body) } {
+    let (cx, state, machine) = (validator.cx, validator.state_view(), validator.cx.state.machine(*id));
+    let response = match (*id, machine) {
+        (LevelProtocol::ID, _) => Ok(Some(codec::encode_named(&cx.state.registry.level()))),
+        (AllowanceProtocol::ID, _) => codec::decode(body, "query").map(|(kind, store): (_, String)| {
+            let share = Share::of_member(validator.host, client);
+            Some(codec::encode_named(&share.map(|share| share.allowances(&cx.state, kind, &store))))
+        }),
+        (_, Some(machine)) if *is_query => machine.query(state, body),
+        (_, Some(machine)) => machine.validate(state, body),
+        (_, None) => return Verdict::Refused(unknown_machine(request)),
+    };
+    match response {
         Ok(None) if *is_query => Verdict::Wait,
         // Commands would use up the reserved space that a trim needs.
-        Ok(None) if cx.leading.no_space.is_some() && !machine.is_allowed_on_full_disks(body) => {
+        Ok(None) if cx.leading.no_space.is_some() && !machine.is_some_and(|it| it.is_allowed_on_full_disks(body)) => {
             cx.leading.no_space_for_keys().map_or(Verdict::Wait, Verdict::Refused)
         }
         Ok(None) => {

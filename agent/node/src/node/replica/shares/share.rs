@@ -1,11 +1,12 @@
 //! A team's share of the bounded tables: its size, the names that count towards it, and the error when it is used up.
 
-use crate::machine::access::AccessTable;
 use crate::machine::teams::{Prefixes, team_of};
+use crate::machine::{State, access::AccessTable};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use quorate_protocol::access::{LEVEL_ACCESS, Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
-use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::api::{Code, Failure, allowances::Allowance};
+use quorate_protocol::limits::STREAMS_MAX;
 
 /// Raises the feature level that a request needs if `client` is a team's member. Lower levels hash its ids and
 /// producers differently, and cannot decode its name in a write of keys.
@@ -36,9 +37,14 @@ impl<'a> Share<'a> {
     /// Returns the share of the team of `client`, or `None` if no share limits that client.
     #[inline]
     pub(crate) fn of(host: &'a Host, client: &'a str) -> Option<Self> {
+        Self::of_member(host, client).filter(|share| share.percent < 100)
+    }
+
+    #[inline]
+    pub(crate) fn of_member(host: &'a Host, client: &'a str) -> Option<Self> {
         let (team, table) = (team_of(client)?, host.access.as_ref());
         let percent = table.map_or(TEAM_SHARE_PERCENT_DEFAULT, AccessTable::team_share_percent);
-        (percent < 100).then_some(Self { team, percent, table })
+        Some(Self { team, percent, table })
     }
 
     #[cfg(test)]
@@ -65,6 +71,18 @@ impl<'a> Share<'a> {
             .grants_to(self.team)
             .filter(|grant| grant.right == Right::Write && grant.resource == kind && grant.store == store);
         grants.map(|grant| grant.prefix.clone()).filter(|prefix| self.scope_of(prefix) == Scope::Granted).collect()
+    }
+
+    /// Returns what the team may still write in each scope.
+    pub(crate) fn allowances(&self, state: &State, kind: Resource, store: &str) -> [Allowance; 2] {
+        [Scope::Own, Scope::Granted].map(|scope| {
+            let prefixes = |store: &str| self.prefixes(scope, kind, store);
+            let free = match kind == Resource::Key {
+                true => self.limit(state.keys.bytes_max()) as i64 - state.keys.bytes_under(prefixes) as i64,
+                false => self.limit(STREAMS_MAX as u64) as i64 - state.log.count_streams(&prefixes(store)) as i64,
+            };
+            Allowance { prefixes: prefixes(store).as_slice().into(), free }
+        })
     }
 
     /// Returns a value that changes whenever the grants do.

@@ -1,0 +1,31 @@
+//! The query for the names that a team's member may write, and for what is left of its team's shares.
+
+/// Returns an [`Allowance`] for each share, or none for a client without a team. A leader answers at any level.
+#[derive(Debug)]
+pub struct AllowanceProtocol;
+
+impl super::Protocol for AllowanceProtocol {
+    const ID: u16 = 10;
+    const LEVEL: u32 = super::LEVEL_FENCING;
+
+    type Command = super::ages::NoCommand;
+    type Output = ();
+    type Error = ();
+    /// Streams and an empty string, or keys and their store.
+    type Query = (crate::access::Resource, String);
+    type Response = Option<[Allowance; 2]>;
+}
+
+/// Prefixes that a client may write, and how many more streams or bytes of keys fit under them.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+#[doc(hidden)]
+pub struct Allowance {
+    pub prefixes: Vec<String>,
+    pub free: i64,
+}
+
+impl Allowance {
+    pub fn covers(&self, name: &str) -> bool {
+        self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+}
