@@ -139,6 +139,32 @@ fn type_that_changes_a_value_is_reported_once() {
 }
 
 #[test]
+fn columns_that_change_values_are_reported_at_the_start() {
+    with_each_database(|s| {
+        s.db.query(s.db.pick("CREATE DOMAIN price AS numeric(10, 2)", "SELECT 1"));
+        let lossy = s.db.pick(
+            ["numeric(10, 2)", "money", "price", "numeric(4)[]", "timestamptz(0)"],
+            ["numeric(10, 2)", "money", "string", "real", "any"],
+        );
+        let columns = lossy.iter().enumerate().map(|(n, kind)| format!(", c{n} {kind}")).collect::<String>();
+        let exact = format!("k text, i bigint, v varchar(9), t timestamp, n {}", s.db.pick("numeric", ""));
+        s.db.query(&format!("CREATE TABLE exact ({exact})"));
+        s.db.query(&format!("CREATE TABLE \"A b\" ({exact}{columns})"));
+        let warnings = |table: &str| {
+            let (notices, noticed) = mpsc::channel();
+            let view = s.mapped(&format!("[[on]]\nsql = 'INSERT INTO {table} (k) VALUES (:value)'"));
+            s.append(&[s.record("", "", "1")]);
+            s.catch_up(&view.on_notice(move |notice| _ = notices.send(notice.clone()))).unwrap();
+            let lossy = noticed.try_iter().filter(|notice| notice.warning_code() == Some("view_lossy_column"));
+            lossy.map(|notice| notice.to_string()).collect::<String>()
+        };
+        assert_eq!(warnings("exact"), "");
+        let text = warnings("\"A b\"");
+        assert_eq!(["A b.", "A b.c"].map(|name| text.matches(name).count()), [lossy.len(); 2], "{text}");
+    });
+}
+
+#[test]
 fn running_view_does_not_round_to_the_old_type_of_a_column() {
     with_postgres(|s| {
         let task =

@@ -2,7 +2,7 @@
 
 use super::database::Failure;
 use super::error::ViewError;
-use super::statement::{Dialect, Statement, check_schema, compile};
+use super::statement::{Dialect, Statement, check_schema, compile, lexemes};
 use quorate_protocol::api::pins::{DROPPED_EVENT, EVENTS};
 use quorate_protocol::limits::{check_label, check_readable_stream, printable};
 use quorate_protocol::record::Record;
@@ -127,6 +127,12 @@ impl Rules {
             )));
         }
         Ok(matching.flat_map(|(_, indexes)| indexes.clone()).collect())
+    }
+
+    /// Returns the unquoted words of the statements and of `schema` as a JSON array. They include the tables' names.
+    pub(super) fn words(&self, schema: &str, dialect: Dialect) -> String {
+        let all = self.statements.iter().map(|it| &*it.sql).chain([schema]).filter_map(|sql| lexemes(sql, dialect));
+        serde_json::Value::from_iter(all.flatten().map(|word| word.trim_matches(['"', '`', '[', ']']))).to_string()
     }
 
     /// Names the rule of the statement `index` in a failure to prepare it.

@@ -37,7 +37,7 @@ pub enum Notice {
     },
     /// The view continues, but not as its user may expect. Each code is reported once.
     Warning {
-        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed` or `view_not_rebuildable`.
+        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed`, `view_lossy_column` or `view_not_rebuildable`.
         code: &'static str,
         /// The cause, and what to do.
         text: String,
@@ -79,6 +79,11 @@ impl Warnings {
     /// Adds a warning, unless there has been one with this code.
     pub(super) fn add(&self, code: &'static str, text: impl FnOnce() -> String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(code).or_insert_with(|| Some(text()));
+    }
+
+    pub(super) fn add_lossy_columns(&self, columns: Option<String>, exact: &str) {
+        let Some(columns) = columns.as_deref().map(quorate_protocol::limits::printable) else { return };
+        self.add("view_lossy_column", || format!("values may be rounded or converted in {columns}; use {exact}"));
     }
 
     /// Returns the warnings that were added since the last call.

@@ -8,7 +8,7 @@ use crate::view::json;
 use crate::view::mapping::Rules;
 use crate::view::parameter::{Arguments, Value, is_rounded, unquote};
 use crate::view::redirect::{Schemas, redirect};
-use crate::view::report::Warnings;
+use crate::view::{report::Warnings, statement::Dialect};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::SinkExt;
 use futures_util::future::maybe_done;
@@ -87,6 +87,20 @@ impl Effect {
             }
         }
         Ok(prepared)
+    }
+
+    /// Validates a mapping, and warns about columns that change values. A parameter's type lacks their precision.
+    pub(super) async fn validate(&self, tx: &Transaction) -> Result<(), Failure> {
+        let Self::Mapping { schema, rules, warnings } = self else { return Ok(()) };
+        let sql = "WITH words AS (SELECT lower(json_array_elements_text($1::text::json)))
+            SELECT string_agg(DISTINCT format('%s.%s (%s)', relname, attname, kind), ', ')
+            FROM pg_class c JOIN pg_attribute ON attrelid = c.oid JOIN pg_type t ON t.oid = atttypid,
+                format_type(coalesce(nullif(typbasetype, 0), atttypid), greatest(typtypmod, atttypmod)) kind
+            WHERE lower(relname) IN (TABLE words) AND kind ~ '^(money|numeric[(]|(time|interval).*[(][0-5])' AND relkind <> 'i'
+                AND (pg_table_is_visible(c.oid) OR lower(btrim(relnamespace::regnamespace::text, '\"')) IN (TABLE words))";
+        let columns = tx.query_one(sql, &[&rules.words(schema, Dialect::Postgres)]).await?.try_get(0)?;
+        warnings.add_lossy_columns(columns, "numeric or a time type without a precision");
+        self.prepare(tx).await.map(drop)
     }
 
     pub(super) async fn apply(&self, tx: &Transaction, name: &str, batch: Vec<Item>) -> Result<(), Failure> {

@@ -107,7 +107,7 @@ impl Live for LiveTables {
             let sql = format!("UPDATE {} SET token = $3 WHERE {CLAIMABLE}", connection.cursors());
             let [.., token, build] = claim.numbers();
             connection.tx.execute(&sql, &[&Cursor::row(name, claim.shard), &build, &token]).await?;
-            effect.prepare(&connection.tx).await.map(drop)
+            effect.validate(&connection.tx).await
         }))
     }
 

@@ -99,7 +99,7 @@ impl ScratchTables {
         }
         self.set_search_path(true).await?;
         tx.batch_execute(&self.effect.schema(&self.name)).await?;
-        self.effect.prepare(tx).await?;
+        self.effect.validate(tx).await?;
         self.refuse_live_access().await?;
         if self.purpose != Purpose::Trial {
             return Ok(tx.batch_execute(COMMIT).await?);

@@ -6,7 +6,7 @@ use crate::view::error::BoxError;
 use crate::view::json;
 use crate::view::mapping::Rules;
 use crate::view::parameter::{Arguments, Value, is_rounded, timestamp, unquote};
-use crate::view::report::Warnings;
+use crate::view::{report::Warnings, statement::Dialect};
 use quorate_client::client::Item;
 use rusqlite::types::Assign;
 use rusqlite::{CachedStatement, Connection, ToSql};
@@ -50,6 +50,19 @@ impl Effect {
         let Self::Mapping { rules, .. } = self else { return Ok(Vec::new()) };
         let statements = rules.statements.iter().map(|statement| connection.prepare_cached(&statement.sql));
         statements.enumerate().map(|(index, prepared)| prepared.map_err(|e| rules.explain(index, e.into()))).collect()
+    }
+
+    /// Validates a mapping, and warns about columns with real or numeric affinity, except for booleans and times.
+    pub(super) fn validate(&self, connection: &Connection) -> Result<(), Failure> {
+        let Self::Mapping { schema, rules, warnings } = self else { return Ok(()) };
+        let sql = r#"SELECT group_concat(format('%s.%s (%s)', t.name, c.name, c.type), ', ')
+            FROM pragma_table_list t CROSS JOIN pragma_table_info(t.name) c
+            WHERE t.schema = 'main' AND t.type = 'table' AND lower(t.name) IN (SELECT lower(value) FROM json_each(?1))
+                AND c.type <> '' AND NOT (t.strict AND c.type = 'ANY') AND NOT EXISTS (SELECT 1
+                FROM json_each('["INT","CHAR","CLOB","TEXT","BLOB","BOOL","DATE","TIME"]') WHERE instr(upper(c.type), value))"#;
+        let columns = connection.query_row(sql, [rules.words(schema, Dialect::Sqlite)], |row| row.get(0))?;
+        warnings.add_lossy_columns(columns, "text, or no type");
+        self.prepare(connection).map(drop)
     }
 
     pub(super) fn apply(&self, connection: &Connection, name: &str, batch: &[Item]) -> Result<(), Failure> {

@@ -113,7 +113,7 @@ impl Live for LiveTables {
             let sql = "UPDATE quorate_views SET token = ?3 WHERE name = ?1 AND build = ?2 AND token <= ?3";
             let [.., token, build] = claim.numbers();
             connection.execute(sql, params![Cursor::row(name, claim.shard), build, token])?;
-            effect.prepare(connection).map(drop)
+            effect.validate(connection)
         })
     }
 

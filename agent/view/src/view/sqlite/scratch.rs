@@ -70,7 +70,7 @@ impl Replay {
         scratch.execute("ATTACH ?1 AS live", [format!("file:{encoded}?mode=ro")])?;
         let schema = effect.schema(&name);
         scratch.execute_batch(&redirect(&schema, &schema, None)).map_err(|error| explain(error.into()))?;
-        effect.prepare(&scratch)?;
+        effect.validate(&scratch)?;
         if purpose == Purpose::Trial {
             let owned = owned_objects(&scratch, "live", &name)?;
             // The view exists, so the live file has each of these.
