@@ -7,6 +7,7 @@ mod requests;
 pub(crate) mod rows;
 
 mod access;
+mod delivery;
 mod failures;
 mod group_admin;
 mod groups;
