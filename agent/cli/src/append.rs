@@ -291,8 +291,10 @@ fn choose_shard(shards: &Shards, args: &AppendArgs, values: &Values) -> Result<O
         let what = format!("{what}, and the topic {} has {} shards", topic.name(), topic.shards().len());
         Err(CliError::new(Exit::Usage, what, "choose one shard with --key KEY or --shard N"))
     };
+    let record = Record { headers: args.header.clone(), ..Record::default() };
     match (values, &args.id) {
         _ if !args.preconditions().is_empty() => refuse("a condition holds within one shard"),
+        (Values::One(_), _) if record.has_kafka_key() => Ok(record.effective_key().map(|it| topic.of_key(it).clone())),
         (Values::One(_), Some(id)) => Ok(Some(topic.of_id(id).clone())),
         (Values::One(_), None) => Ok(Some(topic.next_shard().clone())),
         (Values::Stdin, _) if args.batch > 1 => refuse("--batch is atomic within one shard"),

@@ -78,6 +78,7 @@ async fn run_export(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(), C
         Logs::Topic(mut shards) => {
             shards.select_key(args.key.as_deref(), ui);
             merge::check_range(&shards, &args.range(ReadLevel::Committed))?;
+            left_out::warn_of_kafka_key(shards.topic(), args.key.as_deref(), ui).await;
             match shards.only() {
                 Some(shard) => export_log(shard, &mut output).await?,
                 None => export_shards(&shards, &mut output).await?,

@@ -4,6 +4,7 @@
 //! again, it verifies that this part is unchanged, skips it and appends the rest. In a topic, each shard stores how
 //! far it has the input.
 
+mod admission;
 mod destination;
 mod file;
 mod imported;
@@ -116,6 +117,9 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
     if let Some(file) = file.filter(|_| is_topic && has_pieces && selection.0.is_none()) {
         let (source, imported) = (file.pass()?, imported.clone());
         blocking(move || require_imported(source, imported)).await?;
+    }
+    if let Some(file) = file {
+        admission::check(&destination, file, selection.clone(), route).await?;
     }
     let mut importer = Importer {
         destination: &destination,

@@ -8,9 +8,9 @@ pub(crate) use quorate_server::json::record::RecordObject;
 /// Formats a record as one human-readable line: offset, time, stream, key and value.
 pub fn line(item: &Item) -> String {
     let record = &item.stored.record;
-    let key = if record.key.is_empty() { "-" } else { &record.key };
+    let key = record.key_text();
     let (offset, time) = (item.offset.to_string(), output::time(item.time, 3));
-    let texts = [&offset, &time, &record.stream, key];
+    let texts = [&offset, &time, &record.stream, key.as_deref().unwrap_or("-")];
     // Reserve one extra byte for the newline.
     let mut line =
         String::with_capacity(texts.iter().map(|text| text.len() + 2).sum::<usize>() + record.value.len() + 1);

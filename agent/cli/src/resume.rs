@@ -63,9 +63,9 @@ impl Prefixes {
         self.route
     }
 
-    /// Returns whether line `number`, whose record has this key, was appended.
-    pub(crate) fn contains(&self, key: &str, number: u64) -> bool {
-        number <= self.by_log[self.route.index(key, number)].lines
+    /// Returns whether line `number`, which holds `record`, was appended.
+    pub(crate) fn contains(&self, record: &quorate_protocol::record::Record, number: u64) -> bool {
+        number <= self.by_log[self.route.index(record, number)].lines
     }
 
     /// Returns whether the input read so far (`read`) differs from a prefix of the same length.

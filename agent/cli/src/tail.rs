@@ -6,7 +6,7 @@ mod print;
 mod printer;
 
 use super::find::{self, AgentTarget};
-use super::left_out::checking_stream;
+use super::left_out::{checking_stream, warn_of_kafka_key};
 use super::merge::{self, Merge};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::shards::{Shards, of_shard};
@@ -124,10 +124,11 @@ async fn tail(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(), CliError>
             Logs::Topic(mut shards) => {
                 shards.select_key(args.key.as_deref(), ui);
                 merge::check_range(&shards, &from)?;
-                match shards.only() {
-                    Some(shard) => print_log(shard, from, args, ui).await,
+                let print = async || match shards.only() {
+                    Some(shard) => print_log(shard, from.clone(), args, ui).await,
                     None => print_shards(&shards, &from, args, ui).await,
-                }
+                };
+                tokio::join!(print(), warn_of_kafka_key(shards.topic(), args.key.as_deref(), ui)).0
             }
         }
     };

@@ -18,6 +18,7 @@
 //! All integers are little-endian. A batch has no checksum of its own, because the entry's CRC covers it.
 
 pub mod dedup_header;
+pub mod kafka;
 pub mod kv;
 pub mod kv_codec;
 
@@ -38,7 +39,7 @@ pub const RECORD_HEADER_BYTES: usize = 24;
 pub struct Record {
     /// The name of the record's stream. Must not be empty.
     pub stream: String,
-    /// The record's key. Empty if it has none.
+    /// The record's key. Empty if it has none. [`effective_key`](Self::effective_key) also finds Kafka's keys.
     pub key: String,
     /// The record's application-defined type. Empty if it has none.
     pub kind: String,

@@ -112,9 +112,8 @@ impl Appender<'_> {
     async fn send(&self, input: InputRecord, pipeline: &mut Pipeline<'_>) -> Result<(), StopReason> {
         let InputRecord { line, progress, record } = input;
         let client = match &self.rerun {
-            Some(rerun) => &self.topic.shards()[rerun.prefixes.route().index(&record.key, line)],
-            None if record.key.is_empty() => self.topic.next_shard(),
-            None => self.topic.of_key(&record.key),
+            Some(rerun) => &self.topic.shards()[rerun.prefixes.route().index(&record, line)],
+            None => record.effective_key().map_or_else(|| self.topic.next_shard(), |key| self.topic.of_key(key)),
         };
         let records = [record];
         // The writer would report an invalid line only after later lines have gone to other shards.

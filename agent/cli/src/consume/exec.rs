@@ -89,7 +89,7 @@ impl Exec<'_> {
         };
         let mut input = Vec::new();
         for item in records {
-            serde_json::to_writer(&mut input, &RecordObject::of(item)).map_err(|error| spawn_error(error.into()))?;
+            serde_json::to_writer(&mut input, &RecordObject::decoded(item)).map_err(|why| spawn_error(why.into()))?;
             input.push(b'\n');
         }
         let mut pauses = (0..retries).map(|n| FIRST_PAUSE * (1 << n));

@@ -89,8 +89,8 @@ impl Imported {
             let (position, before) = (parts.position, parts.open.len());
             let waiting = parts.open.partition_point(|part| part.start > position);
             for part in &mut parts.open[waiting..] {
-                part.read.advance(text);
-                is_covered |= part.prefix.contains(&record.key, part.read.lines);
+                part.prefix.route().advance(&mut part.read, text, record);
+                is_covered |= part.prefix.contains(record, part.read.lines);
                 if part.prefix.contradicts(part.read) {
                     return Err(Mismatch::Changed(part.prefix.lines()));
                 }

@@ -10,6 +10,7 @@ use quorate_protocol::limits::{is_reserved_stream, shown};
 use quorate_protocol::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
+use std::mem::replace;
 
 /// Maximum number of records per batch. A batch is also limited to `BATCH_BYTES`, unless a single record is larger.
 const BATCH_RECORDS: usize = 512;
@@ -83,7 +84,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
         mut imported: Imported,
         has_id: bool,
     ) -> Result<(), CliError> {
-        let (mut progress, mut skipped, mut has_reserved) = (Progress::default(), 0, false);
+        let (mut progress, mut skipped, mut has_reserved, mut has_kafka_key) = (Progress::default(), 0, false, false);
         // A pipe's writer may pause indefinitely, so flush before each read that can block.
         while let Some(line) = source.next(|| self.flush())? {
             if self.is_closed {
@@ -93,7 +94,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
             let is_covered = !was_verified
                 && imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
             if selection.includes(&line.record.stream) {
-                progress.advance(source.text());
+                self.route.advance(&mut progress, source.text(), &line.record);
                 if is_covered {
                     skipped += 1;
                 } else {
@@ -104,6 +105,10 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                         let what = format!("line {} was refused ({why})", source.number());
                         return Err(CliError::new(Exit::Error, what, "shorten it").outcome(Outcome::NotApplied));
                     }
+                    if self.route.shards > 1 && line.record.has_kafka_key() && !replace(&mut has_kafka_key, true) {
+                        let what = "each Kafka key goes to one shard, but later Kafka writes may choose another";
+                        self.emit(Message::Warning("kafka_keys", what.into()));
+                    }
                     self.report_dropped(source.number(), line.dropped);
                     let record = InputRecord { line: source.number(), progress, record: line.record };
                     match self.backlog.as_mut().filter(|_| !was_verified) {
@@ -112,7 +117,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                     }
                 }
             } else if selection.0.is_none() && is_reserved_stream(&line.record.stream) {
-                if !std::mem::replace(&mut has_reserved, true) {
+                if !replace(&mut has_reserved, true) {
                     let what = format!("from line {} on, the records of $ streams are left out", source.number());
                     let hint = "to copy keys, use `quorate kv export` and `quorate kv import`";
                     self.emit(Message::Warning("excluded", format!("{what}; {hint}")));
@@ -133,7 +138,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
     }
 
     fn push(&mut self, InputRecord { line, progress, record }: InputRecord) {
-        let (index, len) = (self.route.index(&record.key, progress.lines), record.encoded_len());
+        let (index, len) = (self.route.index(&record, progress.lines), record.encoded_len());
         let is_full = |batch: &Batch| batch.records.len() == BATCH_RECORDS || batch.bytes + len > BATCH_BYTES;
         if self.batches.get(&index).is_some_and(is_full)
             && let Some(full) = self.batches.remove(&index)

@@ -158,7 +158,7 @@ fn escape(text: &str) -> Result<(u8, &str), String> {
 impl Template {
     /// Appends one formatted record to `out`. If `terminal` is set, control characters in fields are escaped.
     pub(super) fn fill(&self, item: &Item, terminal: bool, out: &mut Vec<u8>) {
-        let record = &item.stored.record;
+        let (record, key) = (&item.stored.record, item.stored.record.effective_key());
         for part in &self.0 {
             let (field, form) = match part {
                 Part::Bytes(bytes) => {
@@ -170,7 +170,7 @@ impl Template {
             let owned;
             let bytes: &[u8] = match field {
                 Field::Stream => record.stream.as_bytes(),
-                Field::Key => record.key.as_bytes(),
+                Field::Key => key.as_deref().unwrap_or_default(),
                 Field::Type => record.kind.as_bytes(),
                 Field::Value => &record.value,
                 Field::Correlation => record.correlation.as_bytes(),

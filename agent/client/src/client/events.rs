@@ -533,13 +533,17 @@ async fn next(recv: &mut RecvHalf, deadline: Option<Instant>) -> Result<Notifica
     }
 }
 
+/// Converts a record to the event that subscribers and handlers receive.
+pub fn record_event(offset: u64, time: i64, record: Record) -> Event {
+    let (key, is_tombstone) = (record.key_text().unwrap_or_default().into(), record.effective_value().is_none());
+    let Record { stream, kind, value, .. } = record;
+    Event::Record(fields::RecordEvent { offset, stream, key, kind, time, value: value.into(), is_tombstone }.build())
+}
+
 /// Forwards the records of a tail to the subscriber as events.
 async fn follow_records(mut tail: Tail, events: mpsc::Sender<Result<Event, ClientError>>) {
     while let Some(item) = tail.next().await {
-        let event = item.map(|Item { offset, time, stored, .. }| {
-            let Record { stream, key, kind, value, .. } = stored.record;
-            Event::Record(fields::RecordEvent { offset, stream, key, kind, time, value: value.to_vec() }.build())
-        });
+        let event = item.map(|Item { offset, time, stored, .. }| record_event(offset, time, stored.record));
         let is_last = event.is_err();
         if events.send(event).await.is_err() || is_last {
             return;

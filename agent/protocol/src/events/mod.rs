@@ -193,7 +193,7 @@ with_fields!(
         pub offset: u64,
         /// The record's stream.
         pub stream: String,
-        /// The record's key.
+        /// The record's key, as `Record::key_text` returns it. Empty if it has none.
         pub key: String,
         /// The record's type.
         pub kind: String,
@@ -202,6 +202,9 @@ with_fields!(
         /// The record's value.
         #[serde(with = "serde_bytes")]
         pub value: Vec<u8>,
+        /// Whether a Kafka producer wrote a null value.
+        #[serde(skip)]
+        pub is_tombstone: bool,
     }
 );
 

@@ -33,7 +33,7 @@ pub struct RecordObject<'a> {
     lamport: u64,
     stream: &'a str,
     seq: u64,
-    key: &'a str,
+    key: std::borrow::Cow<'a, str>,
     r#type: &'a str,
     headers: BTreeMap<&'a str, &'a str>,
     /// All headers in their original order. Present only if a name is repeated, or in an export if `headers` would change
@@ -135,6 +135,12 @@ impl<'a> RecordObject<'a> {
         Self::new(item, Values::Json)
     }
 
+    /// Represents `item` with its effective key and value.
+    pub fn decoded(item: &'a Item) -> Self {
+        let value = item.stored.record.effective_value().map_or_else(ValueField::null, ValueField::of);
+        Self { key: item.stored.record.key_text().unwrap_or_default(), ..Self::with(item, false, value) }
+    }
+
     pub(crate) fn new(item: &'a Item, values: Values) -> Self {
         Self::with(item, false, ValueField::new(&item.stored.record.value, values))
     }
@@ -158,7 +164,7 @@ impl<'a> RecordObject<'a> {
             lamport: item.lamport,
             stream: &record.stream,
             seq: item.stored.seq,
-            key: &record.key,
+            key: record.key.as_str().into(),
             r#type: &record.kind,
             headers_all: (headers.len() < record.headers.len() || keeps_order && !all().is_sorted())
                 .then(|| all().collect()),

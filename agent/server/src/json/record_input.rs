@@ -71,15 +71,17 @@ fn to_record(fields: Fields<'_>, stream: &str, value_max: usize) -> Result<Decod
     by_name.reverse();
     by_name.sort_by(|a, b| a.0.cmp(&b.0));
     by_name.dedup_by(|a, b| a.0 == b.0);
-    let record = Record {
+    let mut record = Record {
         stream: fields.stream.flatten().unwrap_or_else(|| stream.into()),
-        key: fields.key.flatten().unwrap_or_default(),
         kind: fields.kind.flatten().unwrap_or_default(),
         headers: fields.headers_all.flatten().map_or_else(|| by_name.clone(), |all| all.kept),
         correlation: fields.correlation.flatten().unwrap_or_default(),
         causation: fields.causation.flatten().unwrap_or_default(),
-        value: value.into(),
+        ..Record::default()
     };
+    // The input of `consume --exec` repeats the key and the null value that Kafka's headers hold.
+    record.key = fields.key.flatten().filter(|key| record.key_text().as_deref() != Some(key)).unwrap_or_default();
+    record.value = if value == b"null" && record.effective_value().is_none() { Vec::new() } else { value }.into();
     // The record of a `$` stream cannot be appended, so it is only identified in order to be skipped.
     if is_reserved_stream(&record.stream) {
         return Ok(Decoded { record, dropped });

@@ -228,3 +228,32 @@ fn cli_warns_when_using_agent_certificate_or_exporting_without_quorum() {
         wait_until("the export ends within its timeout", || Some(export(&cluster, "3s")).filter(|s| s.code == 0));
     assert_eq!((warnings(&alone), alone.out), (vec!["incomplete".into()], complete.out));
 }
+
+#[test]
+fn refused_import_of_a_team_appends_nothing() {
+    let cluster = Cluster::of(1);
+    let (member, admin) = (crate::harness::team_member::Member::new(&cluster, "red/app"), cluster.client("n1"));
+    wait_until("the log has the newest feature level", || {
+        cluster.block_on(admin.autopilot_state()).ok().filter(|it| it.level >= quorate::node::level::FEATURE_LEVEL)
+    });
+    let _served = member.client("n1");
+    cluster.block_on(admin.set_team_share(1)).unwrap();
+    let line = |stream: &str| format!("{{\"stream\":\"{stream}\",\"value\":1}}\n");
+    let full: String = (0..quorate::limits::STREAMS_MAX / 100).map(|n| line(&format!("red/{n}"))).collect();
+    let import = |last: &str| {
+        let file = cluster.path("input.jsonl");
+        std::fs::write(&file, full.clone() + &line(last)).unwrap();
+        member.run("n1", &["import", file.to_str().unwrap()])
+    };
+    for (last, code) in [("blue/a", 4), ("red/more", 10)] {
+        let refused = import(last);
+        assert_eq!(values(&cluster).len(), 0);
+        assert!(refused.one_error(code).contains(last));
+    }
+    // The share is full, but existing streams need none of it.
+    import("red/0").ok();
+    assert_eq!(
+        counts(&member.run("n1", &["import", cluster.path("input.jsonl").to_str().unwrap(), "--format", "json"])).0,
+        0
+    );
+}

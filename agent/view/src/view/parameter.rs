@@ -70,13 +70,13 @@ pub(super) enum Value<'a> {
     Null,
     Integer(i64),
     Text(Cow<'a, str>),
-    Bytes(&'a [u8]),
+    Bytes(Cow<'a, [u8]>),
     /// A JSON value other than `null`, as it was written.
     Json(&'a str),
 }
 
 impl<'a> Value<'a> {
-    /// Returns a key, a type or an id. An empty one means that the record has none.
+    /// Returns a stream, a type or an id. An empty one means that the record has none.
     pub(super) fn label(text: &'a str) -> Self {
         if text.is_empty() { Self::Null } else { Self::Text(text.into()) }
     }
@@ -121,13 +121,17 @@ impl<'a> Arguments<'a> {
 
     pub(super) fn get(&mut self, parameter: &Parameter) -> Result<Value<'a>, Failure> {
         let (item, record) = (self.item, &self.item.stored.record);
+        let bytes = Value::Bytes(record.value[..].into());
         Ok(match parameter {
             Parameter::Shard => Value::Integer(item.shard.into()),
             Parameter::Offset => Value::Integer(item.offset.cast_signed()),
             Parameter::Number => Value::Integer(item.stored.seq.cast_signed()),
             Parameter::Time => Value::Text(timestamp(item.time).into()),
             Parameter::Stream => Value::label(&record.stream),
-            Parameter::Key => Value::label(&record.key),
+            Parameter::Key => match record.effective_key().zip(record.key_text()) {
+                Some((key, text)) if *key == *text.as_bytes() => Value::Text(text),
+                binary => binary.map_or(Value::Null, |(key, _)| Value::Bytes(key)),
+            },
             Parameter::Type => Value::label(&record.kind),
             Parameter::Correlation => Value::label(&record.correlation),
             Parameter::Causation => Value::label(&record.causation),
@@ -136,11 +140,10 @@ impl<'a> Arguments<'a> {
                 let header = record.headers.iter().rfind(|(name, _)| name == wanted);
                 header.map_or(Value::Null, |(_, value)| Value::Text(value.into()))
             }
-            Parameter::Value => {
-                str::from_utf8(&record.value).map_or(Value::Bytes(&record.value), |t| Value::Text(t.into()))
-            }
+            Parameter::Value | Parameter::Bytes if record.effective_value().is_none() => Value::Null,
+            Parameter::Value => str::from_utf8(&record.value).map_or(bytes, |text| Value::Text(text.into())),
             Parameter::Json => json::storable(&record.value).map_or(Value::Null, |text| Value::Text(text.into())),
-            Parameter::Bytes => json::storable(&record.value).map_or(Value::Bytes(&record.value), |_| Value::Null),
+            Parameter::Bytes => json::storable(&record.value).map_or(bytes, |_| Value::Null),
             Parameter::Field(path) => self.field(path).map_err(|error| {
                 Failure::permanent(format!("a statement uses a field, but the value is not JSON: {error}"))
             })?,

@@ -9,6 +9,7 @@ use quorate_protocol::api::Appended;
 use quorate_protocol::limits::shown;
 use quorate_protocol::record::Record;
 use quorate_protocol::topics::{TopicFilter, TopicInfo, shard_index};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -212,19 +213,18 @@ impl Topic {
     /// Returns the shard of the records' keys, or `None` if no record has a key.
     #[doc(hidden)]
     pub fn of_records(&self, records: &[Record]) -> Result<Option<&Client>, ClientError> {
-        self.of_keys(&mut records.iter().map(|record| record.key.as_str()))
+        self.of_keys(records.iter().filter_map(Record::effective_key))
     }
 
-    /// Returns the one shard of `keys`, or `None` if all are empty.
+    /// Returns the one shard of `keys`, or `None` if there are none.
     #[doc(hidden)]
-    pub fn of_keys(&self, keys: &mut dyn Iterator<Item = &str>) -> Result<Option<&Client>, ClientError> {
-        let mut keys = keys.filter(|key| !key.is_empty());
+    pub fn of_keys<'a>(&self, mut keys: impl Iterator<Item = Cow<'a, [u8]>>) -> Result<Option<&Client>, ClientError> {
         let Some(first) = keys.next() else { return Ok(None) };
-        let index = self.index_of(first.as_bytes());
-        let Some(other) = keys.find(|key| self.index_of(key.as_bytes()) != index) else {
+        let index = self.index_of(&first);
+        let Some(other) = keys.find(|key| self.index_of(key) != index) else {
             return Ok(Some(&self.0.shards[index]));
         };
-        let (first, other) = (shown(first), shown(other));
+        let [first, other] = [first, other].map(|key| shown(&String::from_utf8_lossy(&key)));
         let why = format!(
             "the keys {first} and {other} belong to different shards, and a batch is atomic only within one; \
              append them separately"

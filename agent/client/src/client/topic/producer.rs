@@ -230,8 +230,8 @@ impl TopicProducer {
     async fn accept(&mut self, record: &Record) -> Result<bool, TopicProducerError> {
         self.submit_backlog().await?;
         let mut progress = self.sent;
-        progress.advance(&fingerprint(record));
-        let index = self.route.index(&record.key, progress.lines);
+        self.route.advance(&mut progress, &fingerprint(record), record);
+        let index = self.route.index(record, progress.lines);
         let value_max = self.topic.shards()[index].value_max(std::slice::from_ref(record)).await;
         record.check(value_max).map_err(|why| TopicProducerError::Invalid { why: why.to_string() })?;
         let is_new = progress.lines > self.stored[index].lines;

@@ -6,7 +6,9 @@
 use super::handle::{ShardError, Topic};
 use crate::client::append::resumable::Resumed;
 use crate::client::error::ClientError;
+use quorate_protocol::api::progress::Progress;
 use quorate_protocol::limits::shown;
+use quorate_protocol::record::Record;
 use quorate_protocol::topics::shard_index;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_128;
@@ -14,7 +16,8 @@ use xxhash_rust::xxh3::xxh3_128;
 /// Selects the shard for each record of an input. Stored positions depend on it, so it must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InputRoute {
-    shards: u32,
+    /// The number of shards.
+    pub shards: u32,
     /// The index of the shard for record 1, if that has no key. It depends on the producer's name, so that many short
     /// inputs do not all go to the same shard.
     first: u32,
@@ -26,13 +29,20 @@ impl InputRoute {
         Self { shards: shards as u32, first: shard_index(name.as_bytes(), shards as u32) }
     }
 
-    /// Returns the index of the shard for the record with this key and this number in the input, counted from 1.
-    pub fn index(self, key: &str, number: u64) -> usize {
-        match key {
+    /// Returns the index of the shard for `record`, which has this number in the input, counted from 1.
+    pub fn index(self, record: &Record, number: u64) -> usize {
+        match record.effective_key() {
             _ if self.shards == 1 => 0,
-            "" => ((u64::from(self.first) + number - 1) % u64::from(self.shards)) as usize,
-            key => shard_index(key.as_bytes(), self.shards) as usize,
+            None => ((u64::from(self.first) + number - 1) % u64::from(self.shards)) as usize,
+            Some(key) => shard_index(&key, self.shards) as usize,
         }
+    }
+
+    /// Adds `record`, whose input is `text`, to `progress`. A Kafka key changes the hash: some releases route without
+    /// such keys, and resuming from their positions would lose and duplicate records.
+    pub fn advance(self, progress: &mut Progress, text: &[u8], record: &Record) {
+        progress.advance(text);
+        progress.hash ^= u128::from(self.shards > 1 && record.has_kafka_key());
     }
 }
 
@@ -69,9 +79,9 @@ mod tests {
 
     #[test]
     fn key_selects_the_shard_and_records_without_one_take_turns() {
-        let route = InputRoute::new("loader", 3);
+        let (route, of) = (InputRoute::new("loader", 3), |key: &str| Record { key: key.into(), ..Record::of("") });
         let first = shard_index(b"loader", 3) as usize;
-        assert_eq!([1, 2, 3, 4].map(|number| route.index("", number)), [0, 1, 2, 3].map(|i| (first + i) % 3));
-        assert_eq!([1, 2].map(|number| route.index("alice", number)), [shard_index(b"alice", 3) as usize; 2]);
+        assert_eq!([1, 2, 3, 4].map(|number| route.index(&of(""), number)), [0, 1, 2, 3].map(|i| (first + i) % 3));
+        assert_eq!([1, 2].map(|number| route.index(&of("alice"), number)), [shard_index(b"alice", 3) as usize; 2]);
     }
 }

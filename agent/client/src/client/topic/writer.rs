@@ -147,7 +147,7 @@ impl TopicWriter {
         let shard = self.topic.shards()[index].shard_number();
         let sent = self.writers[index].send(std::slice::from_ref(record)).await;
         let pending = sent.map_err(|stopped| ShardStopped { shard, stopped })?;
-        if record.key.is_empty() {
+        if record.effective_key().is_none() {
             if index != self.run.index || self.run.is_complete() {
                 self.run = Run { index, records: 0, bytes: 0 };
             }
@@ -165,8 +165,8 @@ impl TopicWriter {
     }
 
     fn index_for(&self, record: &Record) -> usize {
-        if !record.key.is_empty() {
-            return self.topic.index_of(record.key.as_bytes());
+        if let Some(key) = record.effective_key() {
+            return self.topic.index_of(&key);
         }
         let (count, first) = (self.writers.len(), self.run.index + usize::from(self.run.is_complete()));
         let running = (first..first + count).map(|i| i % count).filter(|i| !self.writers[*i].has_stopped());

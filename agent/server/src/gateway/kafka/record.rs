@@ -2,20 +2,14 @@
 
 use super::codec::batch::{Batch, BatchWriter, KafkaRecord};
 use super::error::{Error, ErrorCode};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
 use quorate_client::client::Item;
+use quorate_protocol::codec::{base64, from_base64};
 use quorate_protocol::limits::{HEADER_VALUE_BYTES_MAX, check_key};
+use quorate_protocol::record::kafka::{KEY, KEY_BASE64, NULL_VALUE};
 use quorate_protocol::record::{Record, add_to_batch};
 use std::borrow::Cow;
 
-/// Holds a key that is UTF-8, but is not stored as the native key.
-const KEY: &str = "kafka.key";
-/// Holds any other key, in base64.
-const KEY_BASE64: &str = "kafka.key64";
-/// Marks an empty value as null.
-const NULL_VALUE: &str = "kafka.null";
 /// Has a letter for each of the other headers: `t` for text, `b` for base64 and `n` for null.
 const HEADER_KINDS: &str = "kafka.headers";
 const RESERVED: [&str; 4] = [KEY, KEY_BASE64, NULL_VALUE, HEADER_KINDS];
@@ -61,7 +55,7 @@ fn fill(
         let (kind, text) = match value.as_deref().map(|value| (value, str::from_utf8(value))) {
             None => ('n', String::new()),
             Some((_, Ok(text))) => ('t', text.into()),
-            Some((value, Err(_))) => ('b', BASE64.encode(value)),
+            Some((value, Err(_))) => ('b', base64(value)),
         };
         kinds.push(kind);
         record.headers.push((name.into(), text));
@@ -74,7 +68,7 @@ fn fill(
         Some((_, Ok(key))) if accepts_keys && !key.is_empty() && check_key(key).is_ok() => record.key.push_str(key),
         Some((_, Ok(key))) if key.len() <= HEADER_VALUE_BYTES_MAX => record.headers.push((KEY.into(), key.into())),
         Some((key, Err(_))) if key.len() <= HEADER_VALUE_BYTES_MAX / 4 * 3 => {
-            record.headers.push((KEY_BASE64.into(), BASE64.encode(key)))
+            record.headers.push((KEY_BASE64.into(), base64(key)))
         }
         Some((key, _)) => {
             let why = format!("a key may have 8 KiB, or 6 KiB if it is binary, and this has {} bytes", key.len());
@@ -104,8 +98,8 @@ pub(super) fn to_batches(items: &[Item]) -> Vec<(Bytes, u64)> {
 /// Converts a native record. If its reserved headers are malformed, they are returned like any others.
 fn to_kafka(record: &Record) -> KafkaRecord<Cow<'_, [u8]>> {
     restore(record).unwrap_or_else(|| KafkaRecord {
-        key: native_key(record),
-        value: Some(Cow::Borrowed(&record.value)),
+        key: record.effective_key(),
+        value: record.effective_value().map(Cow::Borrowed),
         headers: record.headers.iter().map(|(name, value)| (borrow(name), Some(borrow(value)))).collect(),
     })
 }
@@ -121,28 +115,21 @@ fn restore(record: &Record) -> Option<KafkaRecord<Cow<'_, [u8]>>> {
         }
     }
     let [text_key, base64_key, null, kinds] = reserved;
-    let key = match (native_key(record), text_key, base64_key) {
-        (key, None, None) => key,
-        (None, Some(key), None) => Some(borrow(key)),
-        (None, None, Some(key)) => Some(BASE64.decode(key).ok()?.into()),
-        _ => return None,
-    };
-    if null.is_some() && !record.value.is_empty() || kinds.is_some_and(|kinds| kinds.len() != others.len()) {
+    let (key, value) = (record.effective_key(), record.effective_value().map(Cow::Borrowed));
+    let is_unused = text_key.or(base64_key).is_some() && !record.has_kafka_key() || null.is_some() && value.is_some();
+    // A copy, such as a dead letter, may have more headers after the reserved ones.
+    let counts = [Some(others.len()), record.headers.iter().position(|(name, _)| name == HEADER_KINDS)];
+    if is_unused || kinds.is_some_and(|kinds| !counts.contains(&Some(kinds.len()))) {
         return None;
     }
     let kinds = kinds.unwrap_or_default().bytes().chain(std::iter::repeat(b't'));
     let headers = others.into_iter().zip(kinds).map(|((name, value), kind)| match kind {
         b't' => Some((borrow(name), Some(borrow(value)))),
-        b'b' => Some((borrow(name), Some(BASE64.decode(value).ok()?.into()))),
+        b'b' => Some((borrow(name), Some(from_base64(value)?.into()))),
         b'n' if value.is_empty() => Some((borrow(name), None)),
         _ => None,
     });
-    let value = null.is_none().then_some(Cow::Borrowed(&record.value[..]));
     Some(KafkaRecord { key, value, headers: headers.collect::<Option<_>>()? })
-}
-
-fn native_key(record: &Record) -> Option<Cow<'_, [u8]>> {
-    (!record.key.is_empty()).then(|| borrow(&record.key))
 }
 
 fn borrow(text: &str) -> Cow<'_, [u8]> {

@@ -187,11 +187,6 @@ fn to_batch(body: &[u8], stream: &str, value_limit: Limit) -> Result<Bytes, Prob
     Ok(batch.freeze())
 }
 
-/// Returns the stream and the key of each record of a valid batch.
-fn streams_and_keys(batch: &[u8]) -> impl Iterator<Item = (&str, &str)> {
-    outlines(batch).into_iter().flatten().flatten().map(|record| (record.stream, record.key().unwrap_or_default()))
-}
-
 impl OptionParams {
     fn resolve(&self, id: Option<&str>, (stream, key): (&str, &str)) -> Result<AppendOptions, Problem> {
         let usage = |what| Err(Problem::usage(what, "correct the request"));
@@ -233,7 +228,8 @@ async fn send<P: Sync>(
     target: &TargetParams,
 ) -> Result<Json<AppendedObject>, Problem> {
     refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
-    let options = options.resolve(call.idempotency_key()?, streams_and_keys(batch).next().unwrap_or_default())?;
+    let first = outlines(batch).into_iter().flatten().flatten().find_map(|it| Some((it.stream, it.key().ok()?)));
+    let options = options.resolve(call.idempotency_key()?, first.unwrap_or_default())?;
     let log = choose_log(call.logs(target.topic.as_deref(), target.shard).await?, batch, &options)?;
     let appended = log.append_batch(&options, batch, record::count(batch).unwrap_or(0) as usize).await;
     let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
@@ -248,13 +244,16 @@ async fn send<P: Sync>(
 }
 
 /// Chooses a topic's shard by the keys, or else so that a repeated request gets the same one.
-fn choose_log(logs: Logs, batch: &[u8], options: &AppendOptions) -> Result<Client, Problem> {
+fn choose_log(logs: Logs, batch: &Bytes, options: &AppendOptions) -> Result<Client, Problem> {
     let (topic, timeout) = match logs {
         Logs::One(log) => return Ok(log),
         Logs::Topic(topic, timeout) => (topic, timeout),
     };
-    let of_keys = topic.of_keys(&mut streams_and_keys(batch).map(|(_, key)| key)).map_err(Problem::of_read)?;
-    let shard = match (of_keys, &options.once) {
+    let keys = outlines(batch).into_iter().flatten().flatten().filter_map(|record| match record.key().ok()? {
+        "" if record.headers() > 0 => Some(record.read(batch).ok()?.record.effective_key()?.into_owned().into()),
+        key => (!key.is_empty()).then(|| key.as_bytes().into()),
+    });
+    let shard = match (topic.of_keys(keys).map_err(Problem::of_read)?, &options.once) {
         (Some(shard), _) => shard,
         (None, _) if !options.expect.is_empty() && topic.shards().len() > 1 => {
             return Err(Problem::usage("a condition concerns one shard of a topic", "add a key, or shard"));

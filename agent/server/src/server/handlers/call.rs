@@ -116,6 +116,7 @@ impl HandlerCall {
             Self::Event(Event::Record(record)) => {
                 add("RECORD_STREAM", record.stream.clone());
                 add("RECORD_KEY", record.key.clone());
+                add("RECORD_TOMBSTONE", record.is_tombstone.to_string());
                 add("RECORD_TYPE", record.kind.clone());
                 add("RECORD_OFFSET", record.offset.to_string());
             }

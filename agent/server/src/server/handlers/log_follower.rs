@@ -367,6 +367,5 @@ fn event(offset: u64, ltime: u64, time: i64, stored: Stored) -> Event {
             fields::UserEvent { name, payload, ltime, from, coalesce: false, offset: Some(offset) }.build(),
         );
     }
-    let (stream, key, kind, value) = (record.stream, record.key, record.kind, record.value.to_vec());
-    Event::Record(fields::RecordEvent { offset, stream, key, kind, time, value }.build())
+    quorate_client::client::record_event(offset, time, record)
 }

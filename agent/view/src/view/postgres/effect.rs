@@ -145,15 +145,15 @@ fn encode_row(item: &Item, has_shard: bool, rows: &mut BytesMut) {
     const JSONB_VERSION: &[u8] = &[1];
     let record = &item.stored.record;
     let (headers, json) = (json::headers(&record.headers), json::storable(&record.value));
-    let label = |text: &'_ str| !text.is_empty();
+    let key = record.key_text();
     // Each column is whether it has a value, and the value in two parts.
     let columns: [(bool, &[u8], &[u8]); 9] = [
         (true, &[], &item.shard.to_be_bytes()),
         (true, &[], &item.offset.to_be_bytes()),
         (true, &[], &item.time.saturating_sub(EPOCH_MICROS).to_be_bytes()),
         (true, &[], record.stream.as_bytes()),
-        (label(&record.key), &[], record.key.as_bytes()),
-        (label(&record.kind), &[], record.kind.as_bytes()),
+        (key.is_some(), &[], key.as_deref().unwrap_or_default().as_bytes()),
+        (!record.kind.is_empty(), &[], record.kind.as_bytes()),
         (true, JSONB_VERSION, headers.as_bytes()),
         (json.is_some(), JSONB_VERSION, &record.value),
         (json.is_none(), &[], &record.value),

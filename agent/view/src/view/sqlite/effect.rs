@@ -114,10 +114,10 @@ fn insert_rows(
                 Value::Integer(item.offset.cast_signed()),
                 Value::label(&time),
                 Value::label(&record.stream),
-                Value::label(&record.key),
+                record.key_text().map_or(Value::Null, Value::Text),
                 Value::label(&record.kind),
                 Value::Text(json::headers(&record.headers)),
-                json::storable(&record.value).map_or(Value::Bytes(&record.value), Value::label),
+                json::storable(&record.value).map_or(Value::Bytes(record.value[..].into()), Value::label),
             ];
             let values = &values[usize::from(!has_shard)..];
             for (position, value) in (row * values.len() + 1..).zip(values) {

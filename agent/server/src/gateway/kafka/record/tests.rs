@@ -26,7 +26,12 @@ proptest! {
         fill(&mut native, produced.clone(), accepts_keys).unwrap();
         native.check(usize::MAX).unwrap();
         prop_assert!(accepts_keys || native.key.is_empty());
-        prop_assert_eq!(owned(to_kafka(&native)), produced);
+        prop_assert_eq!(&owned(to_kafka(&native)), &produced);
+
+        let mut copy = produced;
+        copy.headers.push(("added".into(), Some("later".into())));
+        native.headers.push(("added".into(), "later".into()));
+        prop_assert_eq!(owned(to_kafka(&native)), copy);
     }
 }
 
@@ -45,6 +50,7 @@ fn malformed_reserved_headers_are_returned_as_they_are() {
         let pairs = headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
         let native = Record { key: key.into(), headers: pairs, ..Record::of("value") };
         let headers = headers.iter().map(|(name, value)| (borrow(name), Some(borrow(value)))).collect();
-        assert_eq!(to_kafka(&native), KafkaRecord { key: native_key(&native), value: Some(borrow("value")), headers });
+        let key = (!key.is_empty()).then(|| borrow(key));
+        assert_eq!(to_kafka(&native), KafkaRecord { key, value: Some(borrow("value")), headers });
     }
 }

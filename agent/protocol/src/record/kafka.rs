@@ -1,0 +1,43 @@
+//! Decodes the keys and null values that the Kafka port stores in headers.
+
+use super::Record;
+use crate::codec::from_base64;
+use std::borrow::Cow;
+
+/// Holds a key that is UTF-8, but is not stored as the native key.
+pub const KEY: &str = "kafka.key";
+/// Holds any other key, in base64.
+pub const KEY_BASE64: &str = "kafka.key64";
+/// Marks an empty value as null.
+pub const NULL_VALUE: &str = "kafka.null";
+
+impl Record {
+    /// Returns the key that the writer gave: the field `key`, or a Kafka producer's key, which may be empty or binary.
+    pub fn effective_key(&self) -> Option<Cow<'_, [u8]>> {
+        let mut headers = self.headers.iter().filter(|(name, _)| name == KEY || name == KEY_BASE64);
+        if !self.key.is_empty() {
+            return Some(self.key.as_bytes().into());
+        }
+        let (name, key) = headers.next().filter(|_| headers.next().is_none())?;
+        if name == KEY { Some(key.as_bytes().into()) } else { from_base64(key).map(Cow::Owned) }
+    }
+
+    /// Returns the [effective key](Self::effective_key) as text. A binary key, or one with NUL, is `\x` and hex digits.
+    pub fn key_text(&self) -> Option<Cow<'_, str>> {
+        Some(match self.effective_key()? {
+            Cow::Borrowed(text) if !text.contains(&0) => String::from_utf8_lossy(text),
+            binary => format!("\\x{}", hex::encode(binary)).into(),
+        })
+    }
+
+    /// Returns the value, or `None` for a tombstone: a record that a Kafka producer wrote with a null value.
+    pub fn effective_value(&self) -> Option<&[u8]> {
+        (!self.value.is_empty() || self.headers.iter().all(|(name, _)| name != NULL_VALUE)).then_some(&self.value)
+    }
+
+    /// Returns whether the effective key comes from a header.
+    #[doc(hidden)]
+    pub fn has_kafka_key(&self) -> bool {
+        self.key.is_empty() && self.effective_key().is_some()
+    }
+}

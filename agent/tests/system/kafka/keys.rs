@@ -1,0 +1,62 @@
+//! Tests that native readers and writers use the keys and the null values of Kafka's records.
+
+use super::batch::{Batch, Message};
+use super::fixture::{dev_agent, stored};
+use crate::harness::database::{Db, shared_server};
+use crate::harness::output::CommandOutput;
+use crate::topics::fixture::create_topic;
+use quorate::record::Record;
+use serde_json::{Value, json};
+use std::fs;
+
+#[test]
+fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
+    let (cluster, mut kafka) = dev_agent();
+    let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
+    let run = |args: &[&str]| -> CommandOutput { cluster.run_via_as("n1", &cluster.data("n1").join("identity"), args) };
+    let shard = create_topic(&cluster, "source", 2).shards[0].shard.to_string();
+    create_topic(&cluster, "copy", 3);
+    let keys: [&[u8]; 4] = [b"a", b"", b"\0\x01", b"\xff"];
+    let texts = ["a", "", "\\x0001", "\\xff"];
+    let messages = keys.map(|key| [Message::of("v").key(key), Message::default().key(key)]).concat();
+    kafka.produce(("source", 0), &Batch::new(&messages)).unwrap();
+
+    let server = shared_server();
+    for db in [Db::sqlite(&cluster.path("view.db"))].into_iter().chain(server.as_deref().map(Db::postgres)) {
+        let view = ["view", db.kind(), "--url", db.url(), "--topic", "source", "--until-end", "--name"];
+        let (plain, mapped) = (format!("plain_{}", db.kind()), format!("mapped_{}", db.kind()));
+        run(&[&view[..], &[&plain]].concat()).ok();
+        let rows = db.query(&format!("SELECT key FROM {plain} WHERE key IS NOT NULL ORDER BY \"offset\""));
+        assert_eq!(rows, texts.map(|text| [text; 2]).concat());
+        let schema = format!("CREATE TABLE t (k {} NOT NULL, v text)", db.pick("bytea", "blob"));
+        fs::write(path("m"), format!("schema = '{schema}'\n[[on]]\nsql = 'INSERT INTO t VALUES (:key, :value)'"))
+            .unwrap();
+        run(&[&view[..], &[&mapped, "--mapping", &path("m")]].concat()).ok();
+        let hex = db.pick("encode(k, 'hex')", "lower(hex(k))");
+        assert_eq!(db.query(&format!("SELECT {hex} FROM t WHERE v IS NULL ORDER BY 1")), ["", "0001", "61", "ff"]);
+    }
+    drop(server);
+
+    assert!(run(&["tail", "--topic", "source", "--key", "a"]).err.contains("kafka.key=KEY"));
+    run(&["consume", "c", "--shard", &shard, "--until-end", "--exec", &format!("cat >>'{}'", path("input"))]).ok();
+    let input = fs::read_to_string(path("input")).unwrap();
+    let objects = input.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let pairs: Vec<_> = objects.map(|it| json!([it["key"], it["value"]])).collect();
+    assert_eq!(pairs, texts.map(|key| [json!([key, "v"]), json!([key, null])]).concat());
+
+    let import = || run(&["import", &path("input"), "--topic", "copy"]);
+    assert_eq!(import().err.matches("later Kafka writes").count(), 1);
+    assert_eq!(import().ok(), "0 records appended, 8 before\n");
+    let copy = cluster.block_on(cluster.client("n1").topic("copy")).unwrap();
+    let of_key = |key: &[u8]| -> Vec<Record> {
+        let records = stored(&cluster, copy.of_key(key), "default").into_iter().map(|item| item.stored.record);
+        records.filter(|record| record.effective_key().as_deref() == Some(key)).collect()
+    };
+    for key in keys {
+        let records = of_key(key);
+        assert_eq!(records.iter().map(Record::effective_value).collect::<Vec<_>>(), [Some(&b"v"[..]), None]);
+        for record in records {
+            assert_eq!(cluster.block_on(copy.append(&[record])).unwrap().shard, copy.of_key(key).shard_number());
+        }
+    }
+}
