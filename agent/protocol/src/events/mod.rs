@@ -50,7 +50,7 @@ pub enum Event {
         /// The leader's name.
         leader: String,
     },
-    /// A service failed or recovered.
+    /// A service failed, recovered or changed.
     Service {
         /// Whether the service failed or recovered.
         change: ServiceChange,
@@ -107,7 +107,7 @@ pub enum MemberChange {
 pub enum ServiceChange {
     /// The service fails its health check, or its agent is unreachable.
     Failed,
-    /// The service became healthy, for the first time or after a failure.
+    /// The service became healthy, for the first time or after a failure, or it is healthy and has new tags.
     Back,
 }
 

@@ -21,6 +21,28 @@ fn wait_for_list(cluster: &Cluster, at: &str, expected: &[&str]) {
 }
 
 #[test]
+fn changed_tags_and_port_reach_the_handlers_of_another_agent() {
+    let mut cluster = Cluster::new();
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [old, new] = listeners.each_ref().map(|it| it.local_addr().unwrap().to_string());
+    let seen = cluster.path("seen");
+    let handler = format!("service-failed,service-back=echo $QUORATE_EVENT $(cut -f2) >> {}", seen.display());
+    cluster.start("n1", &["--bootstrap", "--event-handler", &handler]);
+    cluster.start("n2", &["--join", &cluster.addr("n1").to_string()]);
+    let mut expected = String::new();
+    for (args, event) in [
+        (&["add", "db", &old, "--tag", "role=main"][..], "service-back"),
+        (&["add", "db", &old, "--tag", "role=replica"], "service-back"),
+        (&["remove", "db", &old], "service-failed"),
+        (&["add", "db", &new], "service-back"),
+    ] {
+        cluster.run_via("n2", &[&["service"], args].concat()).ok();
+        expected += &format!("{event} {}\n", args[2]);
+        wait_until(&expected, || fs::read_to_string(&seen).ok().filter(|text| *text == expected));
+    }
+}
+
+#[test]
 fn runtime_service_registrations_survive_restarts() {
     let mut cluster = Cluster::new();
     let web = TcpListener::bind("127.0.0.1:0").unwrap();

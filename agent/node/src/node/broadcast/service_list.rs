@@ -103,7 +103,7 @@ impl ServiceList {
     }
 
     /// Emits events for failed services, and then for recovered ones. A service that moves is reported as failed at its
-    /// old address.
+    /// old address. A healthy service with new tags is reported as back, an event that all released clients can decode.
     fn report(
         &mut self,
         host: &Host,
@@ -138,7 +138,8 @@ impl ServiceList {
             if let Some(before) = self.reported.get(key).filter(|_| !is_healthy(&service)) {
                 service.address.clone_from(&before.address);
             }
-            if was_healthy != Some(is_healthy(&service)) {
+            let has_new_tags = self.reported.get(key).is_some_and(|before| before.tags != service.tags);
+            if was_healthy != Some(is_healthy(&service)) || is_healthy(&service) && has_new_tags {
                 let change = if is_healthy(&service) { ServiceChange::Back } else { ServiceChange::Failed };
                 cx.emit_event(Event::Service { change, service: service.clone() });
             }

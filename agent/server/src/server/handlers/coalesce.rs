@@ -54,8 +54,8 @@ pub(super) struct Coalescer {
     departed: BTreeMap<u64, MemberChange>,
     services: BTreeMap<Instance, (ServiceChange, Service)>,
     services_window: Option<BatchWindow>,
-    /// The services that were last reported as healthy, and as failed.
-    healthy: BTreeSet<Instance>,
+    /// The services that were last reported as healthy, with their tags, and as failed.
+    healthy: BTreeMap<Instance, BTreeMap<String, String>>,
     failed: BTreeSet<Instance>,
     users: BTreeMap<String, UserEvent>,
     users_window: Option<BatchWindow>,
@@ -115,7 +115,7 @@ impl Coalescer {
     }
 
     pub(super) fn is_healthy(&self, service: &Instance) -> bool {
-        self.healthy.contains(service)
+        self.healthy.contains_key(service)
     }
 
     /// Returns the handler calls for the buffered member changes. Departures come before joins, so that a script that
@@ -163,16 +163,21 @@ impl Coalescer {
         let mut changes: BTreeMap<ServiceChange, Vec<Service>> = BTreeMap::new();
         for (key, (change, service)) in std::mem::take(&mut self.services) {
             #[deny(clippy::wildcard_enum_match_arm)]
-            let (from, to) = match change {
-                ServiceChange::Failed => (&mut self.healthy, &mut self.failed),
-                ServiceChange::Back => (&mut self.failed, &mut self.healthy),
+            let is_change = match change {
+                ServiceChange::Failed => {
+                    self.healthy.remove(&key);
+                    self.failed.insert(key)
+                }
+                ServiceChange::Back => {
+                    self.failed.remove(&key);
+                    self.healthy.insert(key, service.tags.clone()).is_none_or(|before| before != service.tags)
+                }
                 _ => {
                     log::warn!("no handler runs for the change {change:?} of the service {}", service.name);
                     continue;
                 }
             };
-            from.remove(&key);
-            if to.insert(key) {
+            if is_change {
                 changes.entry(change).or_default().push(service);
             }
         }
