@@ -5,7 +5,8 @@
 
 use super::teams::Prefixes;
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -107,6 +108,28 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
 }
 
 impl<V> CowMap<Box<str>, V> {
+    /// Merges the buckets' keys that start with `prefix`, sort after `after` and pass `filter`, in ascending order.
+    pub(super) fn sorted(
+        &self,
+        prefix: &str,
+        after: &str,
+        filter: &impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = &str> {
+        let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
+        let (mut rests, mut heads) = (Vec::with_capacity(BUCKETS), BinaryHeap::new());
+        for (index, bucket) in self.buckets.iter().enumerate() {
+            let keys = bucket.range::<str, _>((from, Bound::Unbounded)).map(|(key, _)| &**key);
+            let mut keys = keys.take_while(move |key| key.starts_with(prefix)).filter(move |key| filter(key));
+            heads.extend(keys.next().map(|key| Reverse((key, index))));
+            rests.push(keys);
+        }
+        std::iter::from_fn(move || {
+            let Reverse((key, index)) = heads.pop()?;
+            heads.extend(rests.get_mut(index)?.next().map(|key| Reverse((key, index))));
+            Some(key)
+        })
+    }
+
     /// Counts the keys that start with one of `prefixes`. It visits few other keys, and skips prefixes without a match.
     pub(super) fn count_prefixes(&self, prefixes: &Prefixes) -> usize {
         let mut count = 0;

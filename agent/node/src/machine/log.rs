@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 pub struct LogMachine {
     next: u64,
     /// The streams that have at least one record.
-    streams: CowMap<Box<str>, Stream>,
+    pub(super) streams: CowMap<Box<str>, Stream>,
 }
 
 /// The counters of one stream.

@@ -19,8 +19,7 @@ pub struct StreamsQuery {
 }
 
 impl StreamsQuery {
-    /// Returns the requested page, sorted by name. This scans all streams, so do not call it on a latency-sensitive
-    /// thread.
+    /// Returns the requested page, sorted by name. This can take milliseconds.
     #[must_use]
     pub fn page(&self) -> Vec<StreamInfo> {
         self.page_of(|_| true)
@@ -31,18 +30,12 @@ impl StreamsQuery {
     pub fn page_of(&self, is_listed: impl Fn(&str) -> bool) -> Vec<StreamInfo> {
         let Self { ask: request, state, now } = self;
         let limit = request.page_size() as usize;
-        let is_match = |name: &str| name.starts_with(&request.prefix) && *name > *request.after && is_listed(name);
-        let mut matching: Vec<(&str, &Stream)> = match state.log.stream(&request.prefix) {
-            // Fast path: the page has one entry, and a stream's name equals the prefix. That stream sorts before all
-            // other matches, so no scan is needed.
-            Some(stream) if limit == 1 && is_match(&request.prefix) => vec![(&request.prefix, stream)],
-            _ => state.log.all().filter(|(name, _)| is_match(name)).collect(),
+        let StreamsRequest { prefix, after, .. } = request;
+        let names: Vec<&str> = match state.log.stream(prefix) {
+            // A stream whose name equals the prefix sorts before all other matches.
+            Some(_) if limit == 1 && prefix > after && is_listed(prefix) => vec![prefix],
+            _ => state.log.streams.sorted(prefix, after, &is_listed).take(limit).collect(),
         };
-        if matching.len() > limit {
-            matching.select_nth_unstable_by_key(limit, |(name, _)| *name);
-            matching.truncate(limit);
-        }
-        matching.sort_unstable_by_key(|(name, _)| *name);
         let hidden = Hidden::of(state, *now);
         let info = |(name, stream): (&str, &Stream)| {
             fields::StreamInfo {
@@ -56,7 +49,7 @@ impl StreamsQuery {
             }
             .build()
         };
-        matching.into_iter().map(info).collect()
+        names.into_iter().filter_map(|name| Some(info((name, state.log.stream(name)?)))).collect()
     }
 }
 

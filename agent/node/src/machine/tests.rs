@@ -130,3 +130,32 @@ fn urgent_setting_survives_a_checkpoint_in_a_section_that_older_releases_skip() 
     }
     assert_eq!(loaded.registry, state.registry);
 }
+
+#[test]
+fn listing_streams_visits_each_name_only_a_few_times() {
+    use quorate_protocol::streams::StreamsRequest;
+    let mut names: Vec<String> = (0..30_000).map(|n| format!("s{n}")).collect();
+    let mut state = State::default();
+    for name in &names {
+        super::Machine::load(&mut state.log, &[&2_u64.to_le_bytes(), name.as_bytes()].concat()).unwrap();
+    }
+    names.sort();
+    for (prefix, after, suffix) in [("", "", ""), ("s1", "", "1"), ("s1", "s1", ""), ("s2", "s1", ""), ("s1", "s2", "")]
+    {
+        let ask = StreamsRequest { prefix: prefix.into(), after: after.into(), limit: 0 };
+        let mut query = super::streams::StreamsQuery { ask, state: state.clone(), now: quorate_raft::Wall(0) };
+        let (visits, mut listed) = (std::cell::Cell::new(0), Vec::new());
+        loop {
+            let page = query.page_of(|name| {
+                visits.set(visits.get() + 1);
+                name.ends_with(suffix)
+            });
+            let Some(last) = page.last() else { break };
+            query.ask.after.clone_from(&last.name);
+            listed.extend(page.into_iter().map(|info| info.name));
+        }
+        let expected = names.iter().filter(|it| it.starts_with(prefix) && it.as_str() > after && it.ends_with(suffix));
+        assert!(listed.iter().eq(expected), "{prefix:?} after {after:?}");
+        assert!(visits.get() < 3 * names.len(), "{visits:?}");
+    }
+}
