@@ -272,6 +272,9 @@ pub struct TopicResponse {
     /// For a list of all topics, what those agents report about the logs of shards, and the notices of the main log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reported: Vec<LogProblem>,
+    /// The notices whose codes released clients do not know. In `reported`, they would count them as problems.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<LogProblem>,
     /// For a list of all topics, the acknowledged appends to the open replicas of each of those agents, by its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub appends: Vec<(String, u64)>,

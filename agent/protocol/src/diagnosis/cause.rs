@@ -215,6 +215,8 @@ causes! {
     CertificateNotForTls = 188, Warning, "a certificate or its authority is not meant for TLS";
     /// The cluster has more live members than the largest tested one.
     ClusterTooLarge = 189, Warning, "the cluster is larger than the tested size";
+    /// A log has used four fifths of its stream names or more, or a team of its share.
+    StreamsNearLimit = 186, Warning, "stream names are running out";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

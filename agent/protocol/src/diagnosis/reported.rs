@@ -8,8 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 4] =
-    [Cause::ConsumerLostRecords, Cause::PinBlocksRetention, Cause::ReplicaDiverged, Cause::ReplicaStopped];
+pub const NOTICES: [Cause; 5] = [
+    Cause::ConsumerLostRecords,
+    Cause::PinBlocksRetention,
+    Cause::ReplicaDiverged,
+    Cause::ReplicaStopped,
+    Cause::StreamsNearLimit,
+];
 /// How long the owner of a pin that blocks retention is given to move it. A replica starts a snapshot within about four
 /// seconds.
 pub const PIN_GRACE: Duration = Duration::from_secs(6);
@@ -82,6 +87,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
             finding.next("to continue without those records: `quorate consumer seek NAME start`")
         }
         Cause::KeysNearLimit => finding.next("raise the limit with `quorate kv limit`, or delete keys, which removes them on all agents"),
+        Cause::StreamsNearLimit => finding.next("see which names are used: `quorate stream list`; give short-lived entities a key in a shared stream"),
         Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
         Cause::ReplicaDiverged => {
             finding.next("see the difference and the way out: `quorate machine show NAME`")

@@ -45,8 +45,8 @@ pub struct DamagedReplica {
 }
 
 impl From<TopicResponse> for ShardCase {
-    fn from(TopicResponse { topics, problems, reported, appends, is_removed, .. }: TopicResponse) -> Self {
-        Self { topics, problems, reported, appends, is_removed, ..Self::default() }
+    fn from(TopicResponse { topics, problems, reported, notices, appends, is_removed, .. }: TopicResponse) -> Self {
+        Self { topics, problems, reported: [reported, notices].concat(), appends, is_removed, ..Self::default() }
     }
 }
 

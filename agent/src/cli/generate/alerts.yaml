@@ -122,6 +122,13 @@ groups:
         annotations:
           summary: "The keys of {{ $labels.job }} take {{ $value | humanizePercentage }} of their limit"
           description: "Writes beyond the limit are refused. Delete keys, or raise it with `quorate kv limit`."
+      - alert: QuorateStreamsNearLimit
+        expr: max by (job, namespace, cluster) (quorate_notices{code="E0186"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A log or a team of {{ $labels.job }} has used 80% of its stream names"
+          description: "Names are never freed, and new streams are refused at the limit. `quorate doctor` names the log."
       - alert: QuorateMachineDiverged
         expr: max by (job, namespace, cluster) (quorate_machines_diverged or quorate_notices{code="E0170"}) > 0
         for: 1m

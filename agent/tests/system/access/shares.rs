@@ -6,7 +6,7 @@ use quorate::client::{AppendOptions, Client, ClientError, Code, ConnectOptions, 
 use quorate::kv::STORE_DEFAULT;
 use quorate::record::Record;
 use quorate::retention::DedupRetention;
-use quorate::topics::TopicOptions;
+use quorate::topics::{TopicFilter, TopicOptions};
 use quorate_certs::{Identity, Principal, Role, Validity};
 use std::fmt::Debug;
 use std::ops::Range;
@@ -80,6 +80,38 @@ fn streams(prefix: &str, numbers: Range<usize>) -> Vec<Record> {
 
 fn brief_id(id: usize) -> AppendOptions {
     AppendOptions::new(Some(Idempotency::Id { id: id.to_string(), is_brief: true }), Vec::new())
+}
+
+#[test]
+fn team_near_its_share_of_streams_has_a_notice() {
+    let Teams { red, blue, admin, cluster, .. } = &Teams::new();
+    let wait_for_notices = |count: usize| {
+        wait_until(&format!("a healthy cluster has {count} notices"), || {
+            let status = cluster.run_via("n1", &["status", "--format", "json"]).json();
+            (status["notices"].to_string().matches("E0186").count() == count && status["healthy"] == true).then_some(())
+        });
+    };
+    cluster.block_on(async {
+        red.append(&streams("red/", 0..8_000)).await.unwrap();
+        admin.grant(&Grant::new("blue", Right::Write, Resource::Stream, "inbox/")).await.unwrap();
+        blue.append(&streams("blue/", 0..1)).await.unwrap();
+        admin.create_topic("orders", TopicOptions::new(1)).await.unwrap();
+        let shard = admin.topic("orders").await.unwrap().shards()[0].clone();
+        shard.append(&streams("inbox/", 0..8_000)).await.unwrap();
+    });
+    wait_for_notices(2);
+    let report = cluster.run_via("n1", &["doctor", "--format", "json"]).out;
+    for under in ["its name", "its granted prefixes"] {
+        assert!(report.contains(&format!("10000 stream names under {under}")), "{report}");
+    }
+    // Released clients count an unknown code in this field as a problem.
+    let listed = cluster.block_on(cluster.client("n1").list_topics(TopicFilter::All, false)).unwrap();
+    assert!(listed.reported.iter().all(|it| it.code.as_deref() != Some("E0186")), "{listed:?}");
+
+    // A team that is one name below the threshold has no notice, although the log as a whole is above it.
+    cluster.block_on(admin.append(&streams("red/", 8_000..15_999))).unwrap();
+    cluster.block_on(admin.set_team_share(2)).unwrap();
+    wait_for_notices(0);
 }
 
 #[test]

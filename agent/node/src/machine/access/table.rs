@@ -2,6 +2,7 @@
 
 use super::rows::{Credential, Head, Revocation, Row};
 use crate::machine::access_command::Authority;
+use crate::machine::teams::team_of;
 use quorate_protocol::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,6 +110,11 @@ impl AccessTable {
     /// Returns the percentage of each shared table that one team can fill.
     pub(crate) fn team_share_percent(&self) -> u8 {
         self.head.team_share_percent.unwrap_or(TEAM_SHARE_PERCENT_DEFAULT)
+    }
+
+    /// Iterates over the teams that have a credential or a grant, with repetitions.
+    pub(crate) fn teams(&self) -> impl Iterator<Item = &str> {
+        self.credentials().filter_map(|it| team_of(&it.owner.name)).chain(self.grants.keys().map(String::as_str))
     }
 
     /// Iterates over the grants that `team` has received.

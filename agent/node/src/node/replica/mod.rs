@@ -25,7 +25,7 @@ pub(super) mod raft_handle;
 pub(super) mod recent_events;
 mod requests;
 mod route;
-mod shares;
+pub(super) mod shares;
 pub(super) mod tolerance;
 mod unreachable;
 mod verdict;

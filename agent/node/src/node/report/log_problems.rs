@@ -1,6 +1,6 @@
 //! Finds the problems and notices of one log, which the agent reports along with the topics.
 //!
-//! Teams can list topics, so no text names a consumer, a pin or a machine.
+//! Teams can list topics, so no text names a team, a consumer, a pin or a machine.
 
 use super::problems::{Problem, shard_problems};
 use crate::machine::consumers::Consumer;
@@ -9,6 +9,8 @@ use crate::machine::log::LogMachine;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::replica::Replica;
+use crate::node::replica::shares::StreamWarning;
+use quorate_protocol::api::LEVEL_FENCING;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::reported::PIN_GRACE;
 use quorate_protocol::hints::for_shard;
@@ -28,6 +30,7 @@ pub(crate) struct LogProblems {
     due: Mono,
     /// The lowest pin that blocks retention, and the time since which it has had that offset.
     blocking_pin: Option<(u64, Mono)>,
+    streams: StreamWarning,
 }
 
 impl LogProblems {
@@ -43,6 +46,11 @@ impl LogProblems {
         let blocking_pin = self.blocking_pin.take();
         if replica.has_valid_state() && cx.in_raft(host) && (shard == 0 || cx.raft.is_leader()) {
             found.extend(self.notices(host, cx, replica.log().first_offset(cx), blocking_pin, now));
+            // Older agents receive the notices of shards, and would count an unknown one as a problem.
+            if shard == 0 || cx.state.registry.level() >= LEVEL_FENCING {
+                let warning = self.streams.check(host, &cx.state.log, replica.appends().team_streams());
+                found.extend(warning.map(|text| (Some(Cause::StreamsNearLimit), text)));
+            }
         }
         found.sort_by_key(|(cause, _)| *cause);
         found.dedup_by_key(|(cause, _)| *cause);

@@ -4,6 +4,7 @@ use crate::machine::catalog::{Content, Phase, Shard, Topic};
 use crate::node::host::Host;
 use crate::node::shard_io::{Route, Routes};
 use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_protocol::quorum;
@@ -138,6 +139,8 @@ fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
         response.reported.extend(reported.map(|problem| LogProblem { agent: agent.clone(), ..problem.clone() }));
         response.appends.extend((report.appends > 0).then_some((agent, report.appends)));
     }
+    let code = Some(Cause::StreamsNearLimit.code());
+    (response.notices, response.reported) = response.reported.drain(..).partition(|it| it.code == code);
 }
 
 /// Returns where this agent relays the streams for each shard.

@@ -91,6 +91,17 @@ pub(in crate::diagnosis) const KeysNearLimit: Page = Page {
     avoid: "Do not trim the log because of this: a trim deletes old changes, but no key.",
 };
 
+pub(in crate::diagnosis) const StreamsNearLimit: Page = Page {
+    meaning: "A log counts every stream name that was ever used, because sequence numbers must not restart. At the limit, appends to new streams are refused. Existing streams continue to work.",
+    detection: "The main log or a shard has 800,000 of its million streams, or a team has 80% of its share.",
+    steps: &[
+        "See which program or team creates the names: `quorate stream list`.",
+        "Give short-lived entities a key in a shared stream. Or use a topic: each shard has its own limit.",
+        "If a team needs more names, raise the share: `quorate access share`.",
+    ],
+    avoid: "Do not trim the log because of this: a trim frees no name.",
+};
+
 pub(in crate::diagnosis) const KeysFrozen: Page = Page {
     meaning: "Every change of a key or a lock is a log entry, and the disks accept none. Keys can be read, but not written, and they do not expire. Locks cannot be taken, renewed or released. Each holder loses its lock within its time to live, and no other client gets it until there is space.",
     detection: "The leader refuses entries for lack of disk space (E0120), and there are keys or locks.",

@@ -175,7 +175,7 @@ fn encode_all_logs(page: &mut Page<'_>, case: &ShardCase) -> fmt::Result {
     let count = |cause| notices.iter().filter(|notice| notice.cause == cause).count() as f64;
     page.gauges(
         "quorate_notices",
-        "Topics, and the main log, in which a consumer, a pin or a state machine has a problem, by its code",
+        "Topics, and the main log, that have a notice, by its code",
         NOTICES.map(|cause| (count(cause), vec![("code", cause.code())])),
     )
 }

@@ -110,6 +110,11 @@ pub(crate) struct Appends {
 }
 
 impl Appends {
+    /// Returns this leader's counts for the teams that have created streams in a large log.
+    pub(crate) fn team_streams(&self) -> &super::shares::CountCache {
+        &self.validator.team_streams.0
+    }
+
     /// Returns whether no append is pending.
     pub(crate) fn is_empty(&self) -> bool {
         let is_idle = self.waiting.is_empty() && self.batcher.is_empty() && self.refused.is_empty();

@@ -3,7 +3,9 @@
 use super::pending::Part;
 use crate::machine::log::{InFlight, LogMachine};
 use crate::node::host::Host;
-use crate::node::replica::shares::{CountCache, Scope, Share, TableVersion, no_streams_left, streams_max_for};
+use crate::node::replica::shares::{
+    CountCache, STREAMS_WARNING, Scope, Share, TableVersion, no_streams_left, streams_max_for,
+};
 use quorate_protocol::access::Resource;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::limits::{STREAM_DEFAULT, STREAMS_MAX};
@@ -12,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The leader's counts of each team's streams.
 #[derive(Debug, Default)]
-pub(super) struct StreamShares(CountCache);
+pub(super) struct StreamShares(pub(super) CountCache);
 
 /// The streams that are not applied yet, and would exist before the next append.
 struct Unapplied<'a> {
@@ -32,8 +34,8 @@ impl StreamShares {
     ) -> BTreeMap<usize, Failure> {
         let (mut refused, most) = (BTreeMap::new(), log.streams() + in_flight.tracked() + created);
         let mut shares = parts.iter().filter_map(|part| Share::of(host, &part.pending.append.on_behalf_of));
-        // All teams have shares of the same size.
-        let fits_share = shares.next().is_none_or(|share| most as u64 <= share.limit(STREAMS_MAX as u64));
+        // All teams have shares of the same size. Counting starts early, so that the warning knows the team.
+        let fits_share = shares.next().is_none_or(|share| (most as u64) < share.limit(STREAMS_WARNING));
         if fits_share && most <= streams_max_for(STREAM_DEFAULT) {
             return refused;
         }

@@ -37,7 +37,7 @@ pub(super) struct AppendValidator {
     unapplied: UnappliedEntries,
     key_writes: KeyWrites,
     pub(super) reserved: ReservedStreams,
-    team_streams: StreamShares,
+    pub(super) team_streams: StreamShares,
     team_ids: RetainedIds,
     team_producers: CountCache,
     /// The batch being proposed: its sequence numbers, its dedup keys, and its payload if record keys are being

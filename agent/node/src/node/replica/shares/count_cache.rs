@@ -30,6 +30,10 @@ struct Counted {
 pub(crate) struct CountCache(BTreeMap<Box<str>, [Option<Counted>; 2]>);
 
 impl CountCache {
+    pub(super) fn teams(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|team| &**team)
+    }
+
     /// Returns whether the result of `count`, which scans the applied state, is at most `max`.
     pub(crate) fn is_at_most(
         &mut self,

@@ -8,6 +8,7 @@
 //! | `share` | the size of a share, the names that count towards it, and the error |
 //! | `count_cache` | avoids counting the names of a large table again |
 //! | `ids` | counts a team's idempotency keys that must still be retained |
+//! | `stream_warning` | detects that a log or a team is running out of stream names |
 //! | `streams` | the streams that are reserved for the product |
 //!
 //! `appends`, `keys` and `commands` each have a file `shares.rs` with the checks of their requests.
@@ -15,9 +16,11 @@
 mod count_cache;
 mod ids;
 mod share;
+mod stream_warning;
 mod streams;
 
 pub(super) use count_cache::{CountCache, TableVersion};
 pub(super) use ids::RetainedIds;
 pub(super) use share::{Scope, Share, level_for};
+pub(crate) use stream_warning::{STREAMS_WARNING, StreamWarning};
 pub(super) use streams::{no_streams_left, streams_max_for};

@@ -42,7 +42,11 @@ impl<'a> Share<'a> {
 
     #[inline]
     pub(crate) fn of_member(host: &'a Host, client: &'a str) -> Option<Self> {
-        let (team, table) = (team_of(client)?, host.access.as_ref());
+        Self::of_team(host, team_of(client)?)
+    }
+
+    pub(super) fn of_team(host: &'a Host, team: &'a str) -> Option<Self> {
+        let table = host.access.as_ref();
         let percent = table.map_or(TEAM_SHARE_PERCENT_DEFAULT, AccessTable::team_share_percent);
         Some(Self { team, percent, table })
     }
