@@ -5,6 +5,7 @@
 //! far it has the input.
 
 mod admission;
+mod dead_letters;
 mod destination;
 mod file;
 mod imported;
@@ -282,8 +283,9 @@ impl Importer<'_> {
     ) -> Result<(), StopReason> {
         while let Some(message) = pipeline.recv(&mut messages).await? {
             match message {
-                Message::Batch(index, batch) => {
+                Message::Batch(index, mut batch) => {
                     let log = &self.destination.logs()[index];
+                    dead_letters::relocate(&mut batch.records, log.shard_number());
                     pipeline.send(log, &batch.records, batch.progress, &mut batch.lines.into_iter()).await?;
                 }
                 Message::Warning(code, text) => self.ui.warn(code, &text),

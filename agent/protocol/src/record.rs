@@ -17,6 +17,7 @@
 //! ```
 //! All integers are little-endian. A batch has no checksum of its own, because the entry's CRC covers it.
 
+pub mod dead_letter;
 pub mod dedup_header;
 pub mod kafka;
 pub mod kv;

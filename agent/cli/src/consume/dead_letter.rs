@@ -4,14 +4,13 @@
 use quorate_client::client::{Client, ClientError, Consumer, Item};
 use quorate_protocol::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING};
 use quorate_protocol::record::Record;
+use quorate_protocol::record::dead_letter::{self, LOCATION_HEADER, STREAM_HEADER};
 use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The names of the four headers added to a record that is copied to the dead-letter stream. Their values are the
-/// consumer's name, the original record's stream and offset, and the command's exit status.
+/// The headers of a copy that hold the consumer's name, the original's offset, and the command's exit status.
 const CONSUMER_HEADER: &str = "dead-letter-consumer";
-const STREAM_HEADER: &str = "dead-letter-stream";
 const OFFSET_HEADER: &str = "dead-letter-offset";
 const REASON_HEADER: &str = "dead-letter-reason";
 /// The pause between attempts while the cluster is unavailable.
@@ -24,11 +23,11 @@ pub(super) struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// Returns whether `item` is a record that was copied to this dead-letter stream. A consumer that reads all streams
-    /// must skip such copies, or its command would fail on them again.
+    /// Returns whether `item` is a copy in this stream without a location, as released versions write them. The
+    /// consumer returns such copies, and its command would fail on them again.
     pub(super) fn contains(&self, item: &Item) -> bool {
-        let record = &item.stored.record;
-        record.stream == self.stream && record.headers.iter().any(|(name, _)| name == CONSUMER_HEADER)
+        let has = |header: &str| item.stored.record.headers.iter().any(|(name, _)| name == header);
+        item.stored.record.stream == self.stream && has(CONSUMER_HEADER) && !has(LOCATION_HEADER)
     }
 
     /// Copies `item` to the dead-letter stream and commits the offset after it. Returns a description for the warning.
@@ -57,23 +56,27 @@ impl DeadLetters {
             consumer.done(item);
             appended
         };
-        Ok(format!("it was copied to the stream {} (offset {}) and skipped", self.stream, appended.first))
+        let unmarked = "; the copy has too many headers to be marked, so other readers get it as a new record";
+        let caveat = if dead_letter::is_in(&copy[0], item.shard) { "" } else { unmarked };
+        Ok(format!("it was copied to the stream {} (offset {}) and skipped{caveat}", self.stream, appended.first))
     }
 
-    /// Builds the copy of `item` for the dead-letter stream. The `dead-letter-*` headers are omitted if adding them
-    /// would exceed a record limit.
+    /// Builds the copy of `item`, with as many of the `dead-letter-*` headers as the limits of a record allow.
     fn copy_of(&self, item: &Item, consumer: &str, reason: &str) -> Record {
-        let plain = Record { stream: self.stream.clone(), ..item.stored.record.clone() };
+        let mut copy = Record { stream: self.stream.clone(), ..item.stored.record.clone() };
         let origin = [
             (CONSUMER_HEADER, consumer),
             (STREAM_HEADER, &item.stored.record.stream),
             (OFFSET_HEADER, &item.offset.to_string()),
             (REASON_HEADER, reason),
         ];
-        let mut copy = plain.clone();
+        dead_letter::mark(&mut copy, item.shard);
         copy.headers.extend(origin.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        let fits = copy.headers.len() < HEADERS_MAX && copy.check(RECORD_BYTES_MAX_CEILING).is_ok();
-        if fits { copy } else { plain }
+        let fits = |copy: &Record| copy.headers.len() < HEADERS_MAX && copy.check(RECORD_BYTES_MAX_CEILING).is_ok();
+        while copy.headers.len() > item.stored.record.headers.len() && !fits(&copy) {
+            copy.headers.pop();
+        }
+        copy
     }
 }
 

@@ -85,8 +85,9 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
         has_id: bool,
     ) -> Result<(), CliError> {
         let (mut progress, mut skipped, mut has_reserved, mut has_kafka_key) = (Progress::default(), 0, false, false);
+        let mut streams = BTreeSet::new();
         // A pipe's writer may pause indefinitely, so flush before each read that can block.
-        while let Some(line) = source.next(|| self.flush())? {
+        while let Some(mut line) = source.next(|| self.flush())? {
             if self.is_closed {
                 return Ok(());
             }
@@ -95,6 +96,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                 && imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
             if selection.includes(&line.record.stream) {
                 self.route.advance(&mut progress, source.text(), &line.record);
+                super::dead_letters::identify(&mut line.record, source.text(), &mut streams);
                 if is_covered {
                     skipped += 1;
                 } else {

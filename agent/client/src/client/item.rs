@@ -1,7 +1,7 @@
 //! The item type that tails and consumers return.
 
 use super::error::ClientError;
-use quorate_protocol::record::{Stored, decode_batch};
+use quorate_protocol::record::{Stored, dead_letter, decode_batch};
 use quorate_raft::wal::Entry;
 
 /// A record read from the log, with its offset and metadata.
@@ -36,6 +36,12 @@ impl Item {
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.stored.seq == 0
+    }
+
+    /// Returns whether the item is a dead letter, which only the readers that name its stream process.
+    #[doc(hidden)]
+    pub fn is_dead_letter(&self) -> bool {
+        dead_letter::is_in(&self.stored.record, self.shard)
     }
 
     /// Decodes the records of an entry.

@@ -66,8 +66,8 @@ pub(super) struct Page<'a> {
     timeout: Duration,
     wait: Duration,
     values: Values,
-    /// Whether each record has the cursor after it.
-    pub(super) has_cursors: bool,
+    /// Whether the page is for a consumer. Each record then has the cursor after it.
+    pub(super) is_for_consumer: bool,
     /// The number of records that may still be added.
     remaining: u32,
     records: u32,
@@ -107,7 +107,7 @@ impl PageParams {
             timeout,
             wait,
             values,
-            has_cursors: false,
+            is_for_consumer: false,
             remaining,
             records: 0,
             json,
@@ -176,10 +176,14 @@ impl Page<'_> {
     /// Adds the records that have arrived. Ends the page early if the caller has no memory left.
     async fn add_ready(&mut self, reader: &mut Reader) -> Result<(), Problem> {
         while let Some(item) = reader.peek().filter(|_| self.remaining > 0) {
+            if self.is_for_consumer && reader.cursor().stream.is_none() && item.is_dead_letter() {
+                reader.take();
+                continue;
+            }
             let ReservedBytes { bytes, reserved, permits } = &mut self.json;
             let before = bytes.len();
             bytes.extend((self.records > 0).then_some(b','));
-            let cursor = self.has_cursors.then(|| reader.cursor_after_next()).flatten().map(|it| it.to_string());
+            let cursor = self.is_for_consumer.then(|| reader.cursor_after_next()).flatten().map(|it| it.to_string());
             let record = PageRecord { record: RecordObject::new(item, self.values), cursor };
             let written = serde_json::to_writer(&mut *bytes, &record);
             written.map_err(|error| Problem::new(ProblemCode::Error, error.to_string(), "report this as a bug"))?;

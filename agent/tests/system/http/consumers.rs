@@ -2,6 +2,7 @@
 
 use crate::harness::api::{Api, Reply, cluster_of, token};
 use crate::http::reads::{append_numbers, cursor_of, numbers_of, trim};
+use crate::process::dead_letters::dead_letter;
 use serde_json::{Value, json};
 
 /// Sends the owner's request `action`, which commits the cursor of `page`.
@@ -96,4 +97,19 @@ fn owner_chooses_its_lease_and_commits_a_part_of_a_page() {
     // This wait is shorter than the default lease.
     let third = open("wait=9").ok();
     assert_eq!(numbers_of(&commit(&api, "poll?name=c", &third, &third).ok()), [2, 3, 4]);
+}
+
+#[test]
+fn consumer_gets_dead_letters_only_if_it_names_their_stream() {
+    let cluster = cluster_of(1);
+    let api = Api::at(&cluster, "n1", &token(&cluster, "app", &["--role", "append"]));
+    let records = [dead_letter(0, "0"), dead_letter(9, "1"), dead_letter(0, "2")];
+    cluster.block_on(cluster.client("n1").append(&records)).unwrap();
+    assert_eq!(numbers_of(&api.get("/v1/records?offset=start").ok()), [0, 1, 2]);
+    for (name, filter, expected) in [("all", "", &[1][..]), ("named", "&stream=failed", &[0, 1, 2])] {
+        let opened = api.post(&format!("/v1/consumers/open?name={name}&offset=start{filter}"), "").ok();
+        let page = commit(&api, &format!("poll?name={name}"), &opened, &opened).ok();
+        assert_eq!(numbers_of(&page), expected);
+        assert_eq!(commit(&api, &format!("close?name={name}"), &opened, &page).ok()["consumers"][0]["lag"], 0);
+    }
 }

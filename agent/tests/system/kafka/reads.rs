@@ -5,6 +5,7 @@ use super::connection::Connection;
 use super::fixture::{append, cluster_of, dev_agent, log_in, stored, token};
 use super::requests::{self, EARLIEST, LATEST, LONG_MS, Partition, fetched, retry, values};
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
+use crate::process::dead_letters::dead_letter;
 use crate::topics::fixture::{create_topic, shard_client};
 use kafka_protocol::ResponseError::{OffsetOutOfRange, UnknownTopicOrPartition};
 use quorate::client::Client;
@@ -223,4 +224,15 @@ fn partition_begins_after_the_records_that_a_stream_policy_hides() {
     assert_begins_at(&mut kafka, SHARD, 1, &["visible"]);
     append(&cluster, &shard, "default", &["new"]);
     assert_eq!(values(&kafka.read(SHARD, 2)), ["new"]);
+}
+
+#[test]
+fn dead_letters_are_fetched_only_from_their_stream() {
+    let (cluster, mut kafka) = dev_agent();
+    for log in [cluster.client("n1"), create_shard(&cluster)] {
+        let dead = || dead_letter(log.shard_number(), "dead");
+        cluster.block_on(log.append(&[dead(), dead_letter(99, "retry"), dead()])).unwrap();
+    }
+    assert_eq!(values(&kafka.read(SHARD, 0)), ["retry"]);
+    assert_eq!(values(&kafka.read(("failed", 0), 0)), ["dead", "retry", "dead"]);
 }

@@ -4,6 +4,7 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::process::doctor_report::{finding, json};
+use crate::topics::fixture::{cluster_of, create_topic};
 use quorate::client::{Start, TailFrom};
 use quorate::limits::HEADERS_MAX;
 use quorate::record::Record;
@@ -14,6 +15,15 @@ const WORKER: &str = r#"input=$(cat); case "$input" in *poison*) exit 42;; esac;
 
 fn record(stream: &str, value: &str) -> Record {
     Record { stream: stream.into(), key: "k".into(), ..Record::of(value.to_owned()) }
+}
+
+/// Returns the copy of a record of the stream `in` that a worker writes to the stream `failed` of `shard`.
+pub(crate) fn dead_letter(shard: u32, value: &str) -> Record {
+    let headers = [("location", format!("{shard}/failed")), ("consumer", "worker".into()), ("stream", "in".into())];
+    Record {
+        headers: headers.map(|(name, value)| (format!("dead-letter-{name}"), value)).into(),
+        ..record("failed", value)
+    }
 }
 
 fn read(cluster: &Cluster, stream: &str) -> Vec<Record> {
@@ -76,13 +86,15 @@ fn poison_record_is_reported_skipped_or_dead_lettered() {
     let skipped = cluster.run_via("n1", &["consumer", "skip", "typo", "99"]);
     assert!(skipped.err.contains("6 records (offsets 0 to 5), which is all"), "{}", skipped.err);
 
-    assert_eq!(copying.join().unwrap().code, 0);
+    let copied = copying.join().unwrap();
+    assert!(copied.code == 0 && copied.err.contains("other readers get it"), "{}", copied.err);
     assert_eq!(read(&cluster, "full"), [Record { stream: "full".into(), ..crowded }]);
 
     let moved = moving.join().unwrap();
     assert_eq!((moved.code, moved.out.as_str()), (0, "4\n5\n"), "{}", moved.err);
     assert_eq!(serde_json::from_str::<serde_json::Value>(&moved.err).unwrap()["warning"]["code"], "dead_letter");
-    let origin = [("consumer", "all"), ("stream", "in"), ("offset", "3"), ("reason", "exit status: 42")];
+    let origin =
+        [("location", "0/dead"), ("consumer", "all"), ("stream", "in"), ("offset", "3"), ("reason", "exit status: 42")];
     let headers = origin.map(|(name, value)| (format!("dead-letter-{name}"), value.to_owned())).to_vec();
     assert_eq!(read(&cluster, "dead"), [Record { stream: "dead".into(), headers, ..records.remove(3) }]);
     // A consumer that reads all streams does not receive the records that it copied to the dead-letter stream.
@@ -120,4 +132,44 @@ fn doctor_reports_only_consumers_whose_unread_records_were_trimmed() {
         cluster.run_via("n1", &["consumer", "seek", name, "start"]).ok();
     }
     assert_eq!(stuck(), [""; 0]);
+}
+
+#[test]
+fn consumer_commits_past_dead_letters_only_once_earlier_records_are_done() {
+    let cluster = Cluster::of(1);
+    let (client, dead) = (cluster.client("n1"), || dead_letter(0, "v"));
+    let retry = Record { stream: "in".into(), ..dead() };
+    cluster.block_on(async {
+        client.append(&[dead(), retry, dead(), dead_letter(1, "v"), dead(), dead()]).await.unwrap();
+        for (done, position) in [(0, 1), (1, 2), (2, 6)] {
+            let name = format!("c{done}");
+            let consumer = client.consumer(&name).begin(Start::Offset(0)).open().await.unwrap();
+            let mut consumer = consumer.until_end().await.unwrap();
+            let items = [consumer.next().await.unwrap(), consumer.next().await.unwrap()];
+            assert_eq!((items[0].offset, items[1].offset, consumer.next_if_any().await.unwrap()), (1, 3, None));
+            items[..done].iter().for_each(|item| consumer.done(item));
+            consumer.close().await.unwrap();
+            assert_eq!(client.consumer_info(&name).await.unwrap().unwrap().position, position);
+        }
+        let mut named = client.consumer("named").stream("failed").begin(Start::Offset(0)).open().await.unwrap();
+        assert_eq!(named.next().await.unwrap().offset, 0);
+    });
+}
+
+#[test]
+fn imported_dead_letters_are_skipped_only_beside_their_originals() {
+    let cluster = cluster_of(1);
+    let records = [record("in", "original"), dead_letter(0, "copy"), dead_letter(99, "retry")];
+    cluster.block_on(cluster.client("n1").append(&records)).unwrap();
+    let file = cluster.data("export").display().to_string();
+    cluster.run_via("n1", &["export", &file]).ok();
+    for (topic, filter, expected) in
+        [("all", &[][..], "original\nretry\n"), ("again", &["--stream", "failed"], "copy\nretry\n")]
+    {
+        create_topic(&cluster, topic, 2);
+        assert_eq!(cluster.run_via("n1", &[&["import", &file, "--topic", topic], filter].concat()).code, 0);
+        let worker = ["--dead-letter", "failed", "--exec", "grep -oE 'original|copy|retry'"];
+        let consume = ["consume", "c", "--topic", topic, "-o", "start", "--until-end"];
+        assert_eq!(cluster.run_via("n1", &[&consume[..], &worker].concat()).out, expected);
+    }
 }

@@ -26,7 +26,7 @@ mod contract;
 mod copy_on_write;
 mod counters;
 mod damage;
-mod dead_letters;
+pub(crate) mod dead_letters;
 mod deleting;
 mod dev;
 mod discovery;

@@ -8,6 +8,7 @@ mod subject;
 
 mod connections;
 mod crashes;
+mod dead_letters;
 mod libpq;
 mod mappings;
 mod operations;

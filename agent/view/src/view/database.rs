@@ -15,14 +15,21 @@ pub struct Database(pub(super) Arc<dyn Driver>);
 /// A database operation. After it has failed or was dropped, its connection must not be used for another write.
 pub(super) type Operation<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 
+pub(super) enum Scope {
+    /// The default table has the column `shard`.
+    Topic,
+    /// Dead letters are applied like other records.
+    Stream,
+}
+
 pub(super) trait Driver: Debug + Send + Sync {
     /// Returns whether records go into the default table.
     fn has_default_table(&self) -> bool;
 
     fn warnings(&self) -> &Warnings;
 
-    /// Returns this database for a view of a topic, whose default table has the column `shard`.
-    fn for_topic(&self) -> Database;
+    /// Returns this database for a view of a topic or of one stream.
+    fn for_scope(&self, scope: Scope) -> Database;
 
     /// Connects to the live tables of the view `name`. Writes nothing.
     fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>>;

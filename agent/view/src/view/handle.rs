@@ -1,7 +1,7 @@
 //! The [`View`] handle: its settings and its operations.
 
 use super::cursor::Position;
-use super::database::{Database, Purpose};
+use super::database::{Database, Purpose, Scope};
 use super::definition::Definition;
 use super::error::ViewError;
 use super::feed::BATCH_BYTES;
@@ -84,10 +84,11 @@ impl View {
         Err(ViewError::invalid(format!("the view name {} is invalid: {rule}", shown(name))))
     }
 
-    /// Restricts the view to the records of `stream`.
+    /// Restricts the view to the records of `stream`, including its dead letters.
     #[must_use]
     pub fn stream(mut self, stream: &str) -> Self {
         self.definition.stream = Some(stream.into());
+        self.definition.database = self.definition.database.0.for_scope(Scope::Stream);
         self
     }
 

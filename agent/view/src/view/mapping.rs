@@ -3,9 +3,9 @@
 use super::database::Failure;
 use super::error::ViewError;
 use super::statement::{Dialect, Statement, check_schema, compile, lexemes};
+use quorate_client::client::Item;
 use quorate_protocol::api::pins::{DROPPED_EVENT, EVENTS};
 use quorate_protocol::limits::{check_label, check_readable_stream, printable};
-use quorate_protocol::record::Record;
 use serde::Deserialize;
 use std::ops::Range;
 use std::str::FromStr;
@@ -107,18 +107,22 @@ impl Mapping {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rules {
     pub(super) statements: Vec<Statement>,
+    /// Whether the view reads only one stream.
+    pub(super) has_stream: bool,
     /// Each rule, with the indexes of its statements.
     rules: Vec<(Rule, Range<usize>)>,
 }
 
 impl Rules {
-    /// Returns the indexes of the statements to run for `record`.
+    /// Returns the indexes of the statements to run for `item`. A dead letter matches only if its stream is named.
     ///
     /// The marker of a dropped event matches only rules that name its type. Without such a rule it is an error, because
     /// the tables would silently lack the event's effect.
-    pub(super) fn select(&self, record: &Record) -> Result<Vec<usize>, Failure> {
+    pub(super) fn select(&self, item: &Item) -> Result<Vec<usize>, Failure> {
+        let (record, matches_any) = (&item.stored.record, self.has_stream || !item.is_dead_letter());
         let is_dropped = record.kind == DROPPED_EVENT && record.stream.ends_with(EVENTS);
-        let of_stream = self.rules.iter().filter(|(rule, _)| rule.stream.as_ref().is_none_or(|s| *s == record.stream));
+        let of_stream =
+            self.rules.iter().filter(|(rule, _)| rule.stream.as_ref().map_or(matches_any, |s| *s == record.stream));
         let matching =
             of_stream.clone().filter(|(rule, _)| rule.kind.as_ref().map_or(!is_dropped, |kind| *kind == record.kind));
         if is_dropped && of_stream.count() > 0 && matching.clone().count() == 0 {

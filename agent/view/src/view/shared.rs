@@ -4,7 +4,7 @@
 //! reads cursors and evicts previous owners, which must be possible while the first is blocked.
 
 use super::cursor::{Cursor, Position};
-use super::database::{Database, Driver, Failure, Live, Operation, Purpose, Scratch};
+use super::database::{Database, Driver, Failure, Live, Operation, Purpose, Scope, Scratch};
 use super::report::Warnings;
 use quorate_client::client::Item;
 use std::sync::Arc;
@@ -70,8 +70,8 @@ impl Driver for Shared {
         self.database.0.warnings()
     }
 
-    fn for_topic(&self) -> Database {
-        share(self.database.0.for_topic(), &self.name)
+    fn for_scope(&self, scope: Scope) -> Database {
+        share(self.database.0.for_scope(scope), &self.name)
     }
 
     fn connect<'a>(&'a self, _: &'a str) -> Operation<'a, Box<dyn Live>> {

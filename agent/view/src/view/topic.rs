@@ -1,7 +1,7 @@
 //! The [`TopicView`] handle, which runs a view once for each shard of a topic, on the same tables.
 
 use super::cursor::Position;
-use super::database::Purpose;
+use super::database::{Purpose, Scope};
 use super::definition::{Backoff, Definition};
 use super::error::ViewError;
 use super::follow::{Until, first_position, follow};
@@ -66,7 +66,7 @@ impl std::fmt::Debug for TopicView {
 
 impl TopicView {
     pub(super) fn new(definition: Definition, topic: &str) -> Self {
-        let definition = Definition { database: definition.database.0.for_topic(), ..definition };
+        let definition = Definition { database: definition.database.0.for_scope(Scope::Topic), ..definition };
         Self { definition, topic: topic.into(), known: Arc::default() }
     }
 

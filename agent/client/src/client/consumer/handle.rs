@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 /// background.
 ///
 /// Read with [`next`](Self::next), with [`next_batch`](Self::next_batch) or as a [`Stream`], and report progress with
-/// [`done`](Self::done) or [`commit`](Self::commit).
+/// [`done`](Self::done) or [`commit`](Self::commit). A consumer of all streams skips dead letters.
 ///
 /// Dropping a consumer commits the records marked as done and releases the lease in the background; [`Client::close`]
 /// waits briefly for that. If the runtime shuts down first, the lease expires on its own. Use
@@ -36,6 +36,8 @@ pub struct Consumer {
     /// The position after the last returned record. `None` if no record was returned since the consumer was opened or
     /// moved.
     returned: Option<Cursor>,
+    /// The position after the dead letters that directly follow the returned records, if there are any.
+    skipped: Option<Cursor>,
     /// The offset before which reading ends, if any.
     until: Option<u64>,
     /// Records that were fetched and not returned yet.
@@ -67,6 +69,7 @@ impl Consumer {
             lease,
             opened_at: info.position,
             returned: None,
+            skipped: None,
             until: None,
             buffer: VecDeque::new(),
             fetch: Fetch::Idle(None),
@@ -248,7 +251,7 @@ impl Consumer {
     /// has returned it again.
     pub fn done(&self, item: &Item) {
         if let Ok(after) = self.cursor_after(item) {
-            self.lease.advance(after);
+            self.advance(after);
         }
     }
 
@@ -263,7 +266,7 @@ impl Consumer {
     /// Once the future has been polled, dropping it is equivalent to calling [`done`](Self::done).
     pub async fn commit(&mut self, item: &Item) -> Result<(), ClientError> {
         let after = self.cursor_after(item)?;
-        self.lease.advance(after);
+        self.advance(after);
         self.lease.committed(after.position).await
     }
 
@@ -287,7 +290,7 @@ impl Consumer {
     ) -> Result<Appended, ClientError> {
         let after = self.cursor_after(item)?;
         let appended = producer.append_and_commit(results, after.commit(&self.name, self.token())).await?;
-        self.lease.advance(after);
+        self.advance(after);
         Ok(appended)
     }
 
@@ -304,7 +307,7 @@ impl Consumer {
     pub async fn seek(&mut self, to: Start) -> Result<(), ClientError> {
         let to = resolve_cursor(&self.client, to, self.stream.as_deref()).await?;
         self.lease.seek(to)?;
-        self.returned = None;
+        (self.returned, self.skipped) = (None, None);
         self.restart_reading();
         self.lease.committed(to.position).await
     }
@@ -335,9 +338,24 @@ impl Consumer {
         Err(ClientError::Invalid { why: format!("the record at offset {} {why}", item.offset) })
     }
 
+    /// Marks the records before `to` as done. If those are all returned ones, it includes the skipped dead letters.
+    fn advance(&self, to: Cursor) {
+        self.lease
+            .advance(self.skipped.filter(|end| (self.position()..end.position).contains(&to.position)).unwrap_or(to));
+    }
+
+    /// Removes the dead letters from the front of the buffer.
+    fn skip_dead_letters(&mut self) {
+        while self.stream.is_none() && self.buffer.front().is_some_and(Item::is_dead_letter) {
+            self.skipped = self.buffer.pop_front().map(|item| Cursor::after(&item, false));
+            self.advance(Cursor { position: self.done_position(), next_seq: None });
+        }
+    }
+
     pub(in crate::client) fn pop(&mut self) -> Option<Item> {
         let item = self.buffer.pop_front()?;
-        self.returned = Some(Cursor::after(&item, self.stream.is_some()));
+        (self.returned, self.skipped) = (Some(Cursor::after(&item, self.stream.is_some())), None);
+        self.skip_dead_letters();
         Some(item)
     }
 
@@ -348,10 +366,7 @@ impl Consumer {
     /// Polls until the buffer contains a record, or until the end is reached, which leaves the buffer empty.
     pub(in crate::client) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
         self.lease.watcher().check()?;
-        if !self.buffer.is_empty() {
-            return Poll::Ready(Ok(()));
-        }
-        loop {
+        while self.buffer.is_empty() {
             match &mut self.fetch {
                 Fetch::Idle(reading) => {
                     let reading = reading.take();
@@ -365,14 +380,19 @@ impl Consumer {
                     };
                     self.fetch = Fetch::Idle(reading);
                     self.buffer = fetched?.into();
-                    return Poll::Ready(Ok(()));
+                    if self.buffer.is_empty() {
+                        break;
+                    }
+                    self.skip_dead_letters();
                 }
             }
         }
+        Poll::Ready(Ok(()))
     }
 
     fn start_fetch(&self, mut reading: Option<Box<ConsumerReader>>) -> Fetch {
-        let (lease, seek, returned) = (self.lease.watcher().clone(), self.lease.last_seek(), self.returned);
+        let (lease, seek, returned) =
+            (self.lease.watcher().clone(), self.lease.last_seek(), self.skipped.or(self.returned));
         let (client, stream, until) = (self.client.clone(), self.stream.clone(), self.until);
         Fetch::Running(tokio::spawn(async move {
             let fetch = async {

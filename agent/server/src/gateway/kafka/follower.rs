@@ -10,7 +10,7 @@ use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use quorate_client::client::gaps::Cursor;
 use quorate_client::client::tails::{Batch, Tails};
-use quorate_client::client::{ClientError, RecordFilter, TailFrom};
+use quorate_client::client::{ClientError, Item, RecordFilter, TailFrom};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -204,11 +204,14 @@ impl Task {
                     reserved = Some(pool.wait_for(size).await);
                     continue 'open;
                 };
-                if let Some(hidden) = items.as_slice().iter().find(|item| item.is_placeholder()) {
-                    if partition.begins_after(hidden.offset, &mut oldest_visible).await.map_err(Error::of_read)? {
-                        return Err(ErrorCode::OffsetOutOfRange.into());
-                    }
-                    items = items.filter(|item| !item.is_placeholder()).collect::<Vec<_>>().into_iter();
+                if let Some(hidden) = items.as_slice().iter().find(|item| item.is_placeholder())
+                    && partition.begins_after(hidden.offset, &mut oldest_visible).await.map_err(Error::of_read)?
+                {
+                    return Err(ErrorCode::OffsetOutOfRange.into());
+                }
+                let is_skipped = |item: &Item| item.is_placeholder() || stream.is_none() && item.is_dead_letter();
+                if items.as_slice().iter().any(is_skipped) {
+                    items = items.filter(|item| !is_skipped(item)).collect::<Vec<_>>().into_iter();
                 }
                 position = end.unwrap_or(position);
                 let batches = to_batches(items.as_slice()).into_iter();

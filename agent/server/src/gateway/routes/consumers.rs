@@ -280,7 +280,7 @@ async fn poll(
     // The client needs the other half of the lease for its records.
     let wait_max = lease_ms.map_or(LEASE_DEFAULT, Duration::from_millis) / 2;
     let mut page = page.start((&call.caller.quota, call.client.timeout()), wait_max.min(WAIT_MAX), *values)?;
-    page.has_cursors = true;
+    page.is_for_consumer = true;
     call.check_serves_reads()?;
     let (tag, logs) = logs_of(&call, name, target).await?;
     let cursor = owner.cursor(tag, logs.len())?;

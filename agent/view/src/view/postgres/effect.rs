@@ -36,13 +36,14 @@ const EPOCH_MICROS: i64 = 946_684_800_000_000;
 const DIMENSIONS_MAX: usize = 6;
 
 type Applying = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
+pub(super) type Apply = dyn Fn(Transaction, Vec<Item>) -> Applying + Send + Sync;
 
 /// What records do to the database.
 #[derive(Clone)]
 pub(super) enum Effect {
     DefaultTable { has_shard: bool },
     Mapping { schema: String, rules: Arc<Rules>, warnings: Warnings },
-    Handler { schema: String, apply: Arc<dyn Fn(Transaction, Vec<Item>) -> Applying + Send + Sync> },
+    Handler { schema: String, apply: Arc<Apply>, has_stream: bool },
 }
 
 impl Effect {
@@ -103,7 +104,8 @@ impl Effect {
         self.prepare(tx).await.map(drop)
     }
 
-    pub(super) async fn apply(&self, tx: &Transaction, name: &str, batch: Vec<Item>) -> Result<(), Failure> {
+    pub(super) async fn apply(&self, tx: &Transaction, name: &str, mut batch: Vec<Item>) -> Result<(), Failure> {
+        batch.retain(|item| !matches!(self, Self::Handler { has_stream: false, .. } if item.is_dead_letter()));
         match self {
             _ if batch.is_empty() => Ok(()),
             Self::DefaultTable { has_shard } => copy(tx, name, *has_shard, &batch).await,
@@ -264,7 +266,7 @@ fn bind<'a>(rules: &Rules, item: &'a Item) -> Result<Vec<(usize, Vec<Value<'a>>)
         let values = rules.statements[index].parameters.iter().map(|parameter| arguments.get(parameter));
         Ok((index, values.collect::<Result<_, Failure>>()?))
     };
-    rules.select(&item.stored.record)?.into_iter().map(bind_one).collect()
+    rules.select(item)?.into_iter().map(bind_one).collect()
 }
 
 /// Values are sent as text, which the server converts to whichever type it has inferred. `bytea` gets the bytes as they

@@ -16,7 +16,7 @@ mod url;
 
 pub use connection::Transaction;
 
-use super::database::{Database, Driver, Live, Operation, Purpose, Scratch};
+use super::database::{Database, Driver, Live, Operation, Purpose, Scope, Scratch};
 use super::error::{BoxError, ViewError};
 use super::mapping::Mapping;
 use super::report::Warnings;
@@ -86,9 +86,8 @@ impl Postgres {
         F: Fn(Transaction, Vec<Item>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        let effect =
-            Effect::Handler { schema: schema.into(), apply: Arc::new(move |tx, batch| Box::pin(apply(tx, batch))) };
-        Self { effect, ..self }
+        let apply: Arc<effect::Apply> = Arc::new(move |tx, batch| Box::pin(apply(tx, batch)));
+        Self { effect: Effect::Handler { schema: schema.into(), apply, has_stream: false }, ..self }
     }
 }
 
@@ -107,10 +106,13 @@ impl Driver for Postgres {
         &self.server.warnings
     }
 
-    fn for_topic(&self) -> Database {
+    fn for_scope(&self, scope: Scope) -> Database {
         let mut database = self.clone();
-        if let Effect::DefaultTable { has_shard } = &mut database.effect {
-            *has_shard = true;
+        match (scope, &mut database.effect) {
+            (Scope::Topic, Effect::DefaultTable { has_shard }) => *has_shard = true,
+            (Scope::Stream, Effect::Mapping { rules, .. }) => Arc::make_mut(rules).has_stream = true,
+            (Scope::Stream, Effect::Handler { has_stream, .. }) => *has_stream = true,
+            _ => {}
         }
         database.into()
     }

@@ -22,7 +22,7 @@ type Apply = dyn Fn(&Connection, &[Item]) -> Result<(), BoxError> + Send + Sync;
 pub(super) enum Effect {
     DefaultTable { has_shard: bool },
     Mapping { schema: String, rules: Arc<Rules>, warnings: Warnings },
-    Handler { schema: String, apply: Arc<Apply> },
+    Handler { schema: String, apply: Arc<Apply>, has_stream: bool },
 }
 
 impl Effect {
@@ -65,17 +65,18 @@ impl Effect {
         self.prepare(connection).map(drop)
     }
 
-    pub(super) fn apply(&self, connection: &Connection, name: &str, batch: &[Item]) -> Result<(), Failure> {
+    pub(super) fn apply(&self, connection: &Connection, name: &str, mut batch: Vec<Item>) -> Result<(), Failure> {
+        batch.retain(|item| !matches!(self, Self::Handler { has_stream: false, .. } if item.is_dead_letter()));
         match self {
             _ if batch.is_empty() => Ok(()),
-            Self::DefaultTable { has_shard } => insert(connection, name, *has_shard, batch),
+            Self::DefaultTable { has_shard } => insert(connection, name, *has_shard, &batch),
             Self::Mapping { rules, warnings, .. } => {
                 let mut prepared = self.prepare(connection)?;
                 batch
                     .iter()
                     .try_for_each(|item| execute(rules, &mut prepared, item, warnings).map_err(|e| e.at(item.offset)))
             }
-            Self::Handler { apply, .. } => apply(connection, batch).map_err(classify),
+            Self::Handler { apply, .. } => apply(connection, &batch).map_err(classify),
         }
     }
 }
@@ -136,7 +137,7 @@ fn execute(
     warnings: &Warnings,
 ) -> Result<(), Failure> {
     let mut arguments = Arguments::of(item);
-    for index in rules.select(&item.stored.record)? {
+    for index in rules.select(item)? {
         let statement = &mut prepared[index];
         for (position, parameter) in rules.statements[index].parameters.iter().enumerate() {
             let value = match arguments.get(parameter)? {

@@ -127,7 +127,7 @@ impl Live for LiveTables {
             if tx.prepare_cached(sql)?.execute(values)? != 1 {
                 return Ok(false);
             }
-            effect.apply(&tx, name, &batch)?;
+            effect.apply(&tx, name, batch)?;
             tx.commit()?;
             Ok(true)
         })

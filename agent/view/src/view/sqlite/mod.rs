@@ -5,7 +5,7 @@ mod file;
 mod live;
 mod scratch;
 
-use super::database::{Database, Driver, Live, Operation, Purpose, Scratch};
+use super::database::{Database, Driver, Live, Operation, Purpose, Scope, Scratch};
 use super::error::{BoxError, ViewError};
 use super::mapping::Mapping;
 use super::report::Warnings;
@@ -59,7 +59,7 @@ impl Sqlite {
     where
         F: Fn(&Connection, &[Item]) -> Result<(), BoxError> + Send + Sync + 'static,
     {
-        Self { effect: Effect::Handler { schema: schema.into(), apply: Arc::new(apply) }, ..self }
+        Self { effect: Effect::Handler { schema: schema.into(), apply: Arc::new(apply), has_stream: false }, ..self }
     }
 }
 
@@ -78,10 +78,13 @@ impl Driver for Sqlite {
         &self.warnings
     }
 
-    fn for_topic(&self) -> Database {
+    fn for_scope(&self, scope: Scope) -> Database {
         let mut database = self.clone();
-        if let Effect::DefaultTable { has_shard } = &mut database.effect {
-            *has_shard = true;
+        match (scope, &mut database.effect) {
+            (Scope::Topic, Effect::DefaultTable { has_shard }) => *has_shard = true,
+            (Scope::Stream, Effect::Mapping { rules, .. }) => Arc::make_mut(rules).has_stream = true,
+            (Scope::Stream, Effect::Handler { has_stream, .. }) => *has_stream = true,
+            _ => {}
         }
         database.into()
     }

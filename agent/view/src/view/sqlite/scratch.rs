@@ -82,7 +82,7 @@ impl Replay {
         Ok(Self { scratch, writer, effect, name })
     }
 
-    fn apply(&self, batch: &[Item]) -> Result<(), Failure> {
+    fn apply(&self, batch: Vec<Item>) -> Result<(), Failure> {
         // A savepoint is a transaction of its own, or a part of the one that holds a check's snapshot.
         self.scratch.execute_batch("SAVEPOINT batch")?;
         self.effect.apply(&self.scratch, &self.name, batch).map_err(explain)?;
@@ -226,7 +226,7 @@ fn explain(failure: Failure) -> Failure {
 
 impl Scratch for ScratchTables {
     fn apply(&mut self, batch: Vec<Item>) -> Operation<'_, ()> {
-        self.run(move |replay| replay.apply(&batch))
+        self.run(move |replay| replay.apply(batch))
     }
 
     fn freeze(&mut self) -> Operation<'_, Vec<Cursor>> {
