@@ -1,22 +1,30 @@
-//! Refuses a file before its first record is appended, if it exceeds the rights or the shares of the caller's team.
+//! Refuses a file before any append, if it exceeds a team's rights or shares, or has a key of another shard.
 
 use super::{destination::Destination, file::CheckedFile, file::blocking, source::Selection};
 use crate::output::{CliError, Exit, Outcome};
 use quorate_client::client::InputRoute;
-use quorate_protocol::{access::Resource, streams::StreamsRequest};
+use quorate_protocol::{access::Resource, streams::StreamsRequest, topics::shard_index};
 
 pub(super) async fn check(to: &Destination, file: &CheckedFile, of: Selection, by: InputRoute) -> Result<(), CliError> {
-    let refuse = |exit, what| Err(CliError::new(exit, what, "nothing was appended").outcome(Outcome::NotApplied));
+    let refusal = |exit, what: String| CliError::new(exit, what, "nothing was appended").outcome(Outcome::NotApplied);
     let mut shares = to.each(async |_, log| log.allowances(Resource::Stream, "").await).await?;
+    let own = if let Destination::Log(log) = to { log.shard_number() } else { 0 };
+    let topics = if own > 0 { to.logs()[0].topics().await.unwrap_or_default() } else { Vec::new() };
+    let slot = topics.iter().find_map(|it| Some((it.shards.iter().position(|it| it.shard == own)?, it.shards.len())));
+    let is_foreign = move |key: &str| slot.is_some_and(|(at, n)| shard_index(key.as_bytes(), n as u32) != at as u32);
     let share_of = |stream: &str| shares[0].iter().position(|share| share.covers(stream));
     if let Some(stream) = file.streams.iter().find(|stream| of.includes(stream) && share_of(stream).is_none()) {
-        return refuse(Exit::NotAuthorised, format!("your team may not write the stream {stream}"));
-    } else if shares.iter().flatten().all(|share| share.free >= file.streams.len() as i64) {
+        return Err(refusal(Exit::NotAuthorised, format!("your team may not write the stream {stream}")));
+    } else if slot.is_none() && shares.iter().flatten().all(|share| share.free >= file.streams.len() as i64) {
         return Ok(());
     }
     let (mut source, mut written, mut number) = (file.pass()?, std::collections::BTreeSet::new(), 0);
     let pass = blocking(move || {
         while let Some(line) = source.next_of(&of)? {
+            if !line.record.key.is_empty() && is_foreign(&line.record.key) {
+                let what = format!("line {} has a key of another shard; give --topic without --shard", source.number());
+                return Err(refusal(Exit::Error, what));
+            }
             number += 1;
             written.insert((by.index(&line.record, number), line.record.stream));
         }
@@ -34,7 +42,7 @@ pub(super) async fn check(to: &Destination, file: &CheckedFile, of: Selection, b
         let Some(share) = shares[index].iter_mut().find(|share| share.covers(&stream)) else { continue };
         share.free -= 1;
         if share.free < 0 {
-            return refuse(Exit::Refused, format!("the stream {stream} would exceed your team's share of streams"));
+            return Err(refusal(Exit::Refused, format!("the stream {stream} exceeds your team's share of streams")));
         }
     }
     Ok(())

@@ -44,6 +44,12 @@ fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
     let pairs: Vec<_> = objects.map(|it| json!([it["key"], it["value"]])).collect();
     assert_eq!(pairs, texts.map(|key| [json!([key, "v"]), json!([key, null])]).concat());
 
+    // The keys of the other shard follow several batches that this one would accept.
+    let keyed: String = (0..20).map(|key| format!("{{\"key\":\"{key}\",\"value\":1}}\n")).collect();
+    fs::write(path("mixed"), "{\"value\":1}\n".repeat(20_000) + &keyed).unwrap();
+    assert!(run(&["import", &path("mixed"), "--shard", &shard]).one_error(1).contains("without --shard"));
+    assert_eq!(run(&["tail", "--shard", &shard, "--read", "linear"]).ok().lines().count(), messages.len());
+
     let import = || run(&["import", &path("input"), "--topic", "copy"]);
     assert_eq!(import().err.matches("later Kafka writes").count(), 1);
     assert_eq!(import().ok(), "0 records appended, 8 before\n");
