@@ -35,11 +35,11 @@ fn dead_letter_is_applied_only_where_its_stream_is_named() {
                 ],
             };
             for (index, database) in databases.into_iter().enumerate() {
-                let view = View::new(&s.client, &format!("{}_{name}{index}", s.name), database).unwrap();
+                let view = View::new(&s.client, &format!("{name}{index}_{}", s.name), database).unwrap();
                 s.catch_up(&stream.into_iter().fold(view, View::stream)).unwrap();
             }
             assert_eq!(
-                s.db.query(&format!("SELECT stream FROM {}_{name}0 WHERE \"offset\" = {at}", s.name)),
+                s.db.query(&format!("SELECT stream FROM {name}0_{} WHERE \"offset\" = {at}", s.name)),
                 ["failed"]
             );
             assert_eq!(s.db.query(&format!("SELECT which FROM {name} WHERE at = {at} ORDER BY which")), rules);
