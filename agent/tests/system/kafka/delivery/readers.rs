@@ -6,6 +6,7 @@ use crate::harness::database::Db;
 use crate::kafka::requests::{LATEST, Partition};
 use crate::topics::fixture::create_topic;
 use bytes::Bytes;
+use quorate::client::Start;
 use serde_json::Value;
 use std::fs;
 
@@ -24,6 +25,7 @@ pub(super) const READERS: &[Reader] = &[
     Reader { name: "http-consumer", times: originals, read: |from, name| http_consumer(from, name, "") },
     Reader { name: "http-dead", times: copies, read: |from, name| http_consumer(from, name, "&stream=dead") },
     Reader { name: "kafka", times: for_kafka, read: kafka },
+    Reader { name: "library", times: originals, read: library },
     Reader { name: "consume", times: originals, read: consume },
     Reader { name: "exec", times: originals, read: |from, name| exec(from, name, "") },
     Reader { name: "exec-dead", times: copies, read: |from, name| exec(from, name, "--stream dead") },
@@ -91,6 +93,23 @@ fn tail(from: &Subject, _: &str) -> Vec<Received> {
 
 fn consume(from: &Subject, name: &str) -> Vec<Received> {
     json_lines(&from.run("consume -o start --until-end", &[name])).iter().map(from_json).collect()
+}
+
+fn library(from: &Subject, name: &str) -> Vec<Received> {
+    let (client, mut all) = (from.cluster.client("n1"), Vec::new());
+    from.cluster.block_on(async {
+        let topic = client.topic(TOPIC).await.unwrap();
+        for log in from.log.pick(std::slice::from_ref(&client), topic.shards()) {
+            let consumer = log.consumer(name).begin(Start::First).open().await.unwrap();
+            let mut consumer = consumer.until_end().await.unwrap();
+            while let Some(item) = consumer.next_if_any().await.unwrap() {
+                let record = item.stored.record;
+                let value = record.effective_value().map(String::from_utf8_lossy);
+                all.push(received(record.key_text().as_deref(), value.as_deref()));
+            }
+        }
+    });
+    all
 }
 
 fn exec(from: &Subject, name: &str, flags: &str) -> Vec<Received> {
