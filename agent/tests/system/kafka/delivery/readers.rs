@@ -71,11 +71,20 @@ fn received(key: Option<&str>, value: Option<&str>) -> Received {
     (key.unwrap_or(NULL).into(), value.unwrap_or(NULL).trim_matches('"').into())
 }
 
+fn key_of(record: &Value) -> Option<&str> {
+    record["key"].as_str().filter(|key| !key.is_empty())
+}
+
+/// Embedded JSON, such as a machine's command, belongs to no series, and is returned as an empty value.
+fn value_of(record: &Value) -> Option<&str> {
+    (record.get("value") != Some(&Value::Null)).then(|| record["value"].as_str().unwrap_or_default())
+}
+
 /// Decodes the released JSON of a record, which shows Kafka's key and null value as headers.
 fn from_json(record: &Value) -> Received {
     let headers = &record["headers"];
-    let value = headers.get("kafka.null").is_none().then(|| record["value"].as_str().unwrap_or_default());
-    received(record["key"].as_str().or(headers["kafka.key"].as_str()), value)
+    let value = value_of(record).filter(|_| headers.get("kafka.null").is_none());
+    received(key_of(record).or(headers["kafka.key"].as_str()), value)
 }
 
 fn json_lines(text: &str) -> Vec<Value> {
@@ -119,7 +128,7 @@ fn exec(from: &Subject, name: &str, flags: &str) -> Vec<Received> {
     let worker = format!("cat >> '{dir}'/shard$QUORATE_SHARD");
     from.run(&format!("consume {name} -o start --until-end {flags}"), &["--exec", &worker]);
     let text: String = fs::read_dir(dir).unwrap().map(|it| fs::read_to_string(it.unwrap().path()).unwrap()).collect();
-    json_lines(&text).iter().map(|it| received(it["key"].as_str(), it["value"].as_str())).collect()
+    json_lines(&text).iter().map(|it| received(key_of(it), value_of(it))).collect()
 }
 
 /// Returns the records of `page` and of those that `next` returns for each cursor.
