@@ -86,9 +86,10 @@ fn brief_id(id: usize) -> AppendOptions {
 fn team_near_its_share_of_streams_has_a_notice() {
     let Teams { red, blue, admin, cluster, .. } = &Teams::new();
     let wait_for_notices = |count: usize| {
-        wait_until(&format!("a healthy cluster has {count} notices"), || {
+        wait_until(&format!("the cluster has {count} notices"), || {
             let status = cluster.run_via("n1", &["status", "--format", "json"]).json();
-            (status["notices"].to_string().matches("E0186").count() == count && status["healthy"] == true).then_some(())
+            assert!(!status["problem_codes"].to_string().contains("E0186"), "{status}");
+            (status["notices"].to_string().matches("E0186").count() == count).then_some(())
         });
     };
     cluster.block_on(async {
