@@ -9,8 +9,7 @@ use quorate_protocol::api::progress::Progress;
 use quorate_protocol::limits::{is_reserved_stream, shown};
 use quorate_protocol::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::mem::replace;
+use std::{io::Read, mem::replace};
 
 /// Maximum number of records per batch. A batch is also limited to `BATCH_BYTES`, unless a single record is larger.
 const BATCH_RECORDS: usize = 512;

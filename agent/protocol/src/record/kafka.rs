@@ -1,7 +1,6 @@
 //! Decodes the keys and null values that the Kafka port stores in headers.
 
-use super::Record;
-use crate::codec::from_base64;
+use crate::{codec::from_base64, record::Record};
 use std::borrow::Cow;
 
 /// Holds a key that is UTF-8, but is not stored as the native key.

@@ -79,8 +79,10 @@ fn to_record(fields: Fields<'_>, stream: &str, value_max: usize) -> Result<Decod
         causation: fields.causation.flatten().unwrap_or_default(),
         ..Record::default()
     };
-    // The input of `consume --exec` repeats the key and the null value that Kafka's headers hold.
-    record.key = fields.key.flatten().filter(|key| record.key_text().as_deref() != Some(key)).unwrap_or_default();
+    // The input of `consume --exec` repeats what Kafka's headers hold, even a key that cannot be a native one.
+    let is_native = |key: &str| !key.starts_with("\\x") && quorate_protocol::limits::check_key(key).is_ok();
+    let is_repeated = |key: &str| record.key_text().as_deref() == Some(key);
+    record.key = fields.key.flatten().filter(|key| is_native(key) || !is_repeated(key)).unwrap_or_default();
     record.value = if value == b"null" && record.effective_value().is_none() { Vec::new() } else { value }.into();
     // The record of a `$` stream cannot be appended, so it is only identified in order to be skipped.
     if is_reserved_stream(&record.stream) {

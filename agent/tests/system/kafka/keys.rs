@@ -38,7 +38,18 @@ fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
     drop(server);
 
     assert!(run(&["tail", "--topic", "source", "--key", "a"]).err.contains("kafka.key=KEY"));
-    run(&["consume", "c", "--shard", &shard, "--until-end", "--exec", &format!("cat >>'{}'", path("input"))]).ok();
+    run(&[
+        "consume",
+        "c",
+        "-o",
+        "start",
+        "--shard",
+        &shard,
+        "--until-end",
+        "--exec",
+        &format!("cat >>'{}'", path("input")),
+    ])
+    .ok();
     let input = fs::read_to_string(path("input")).unwrap();
     let objects = input.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let pairs: Vec<_> = objects.map(|it| json!([it["key"], it["value"]])).collect();
@@ -60,6 +71,7 @@ fn kafka_keys_and_tombstones_reach_native_readers_and_select_shards() {
     };
     for key in keys {
         let records = of_key(key);
+        assert_eq!(records[0].key, if key == b"a" { "a" } else { "" });
         assert_eq!(records.iter().map(Record::effective_value).collect::<Vec<_>>(), [Some(&b"v"[..]), None]);
         for record in records {
             assert_eq!(cluster.block_on(copy.append(&[record])).unwrap().shard, copy.of_key(key).shard_number());
