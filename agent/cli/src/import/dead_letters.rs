@@ -7,20 +7,22 @@ use std::collections::BTreeSet;
 const UNROUTED: u32 = u32::MAX;
 
 /// Prepares `record`, which was decoded from `line`, for [`relocate`]. `streams` collects those of the import so far.
-pub(super) fn identify(record: &mut Record, line: &[u8], streams: &mut BTreeSet<String>) {
+/// Returns whether it is a dead letter without its original.
+pub(super) fn identify(record: &mut Record, line: &[u8], streams: &mut BTreeSet<String>) -> bool {
     #[derive(serde::Deserialize)]
     struct Exported {
         shard: u32,
     }
     let origin = record.headers.iter().rfind(|(name, _)| name == dead_letter::STREAM_HEADER);
-    if origin.is_some_and(|(_, origin)| streams.contains(origin))
-        && serde_json::from_slice(line).is_ok_and(|Exported { shard }| dead_letter::is_in(record, shard))
-    {
+    let was_dead = || serde_json::from_slice(line).is_ok_and(|Exported { shard }| dead_letter::is_in(record, shard));
+    let has_original = origin.filter(|_| was_dead()).map(|(_, origin)| streams.contains(origin));
+    if has_original == Some(true) {
         dead_letter::mark(record, UNROUTED);
     }
     if !streams.contains(&record.stream) {
         streams.insert(record.stream.clone());
     }
+    has_original == Some(false)
 }
 
 pub(super) fn relocate(records: &mut [Record], shard: u32) {

@@ -1,7 +1,7 @@
 //! The reader thread of an import: turns the input into batches, and reports what it skips, excludes or drops.
 
-use super::imported::Imported;
 use super::source::{Selection, Source};
+use super::{dead_letters::identify, imported::Imported};
 use crate::backlog::{Backlog, InputRecord};
 use crate::output::{CliError, Exit, Outcome};
 use quorate_client::client::InputRoute;
@@ -84,7 +84,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
         has_id: bool,
     ) -> Result<(), CliError> {
         let (mut progress, mut skipped, mut has_reserved, mut has_kafka_key) = (Progress::default(), 0, false, false);
-        let mut streams = BTreeSet::new();
+        let (mut streams, mut has_retry) = (BTreeSet::new(), false);
         // A pipe's writer may pause indefinitely, so flush before each read that can block.
         while let Some(mut line) = source.next(|| self.flush())? {
             if self.is_closed {
@@ -95,7 +95,10 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                 && imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
             if selection.includes(&line.record.stream) {
                 self.route.advance(&mut progress, source.text(), &line.record);
-                super::dead_letters::identify(&mut line.record, source.text(), &mut streams);
+                if identify(&mut line.record, source.text(), &mut streams) && !replace(&mut has_retry, true) {
+                    let what = "dead letters without originals become new records, unless they keep their shard number";
+                    self.emit(Message::Warning("dead_letter", what.into()));
+                }
                 if is_covered {
                     skipped += 1;
                 } else {

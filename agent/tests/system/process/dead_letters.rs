@@ -167,7 +167,8 @@ fn imported_dead_letters_are_skipped_only_beside_their_originals() {
         [("all", &[][..], "original\nretry\n"), ("again", &["--stream", "failed"], "copy\nretry\n")]
     {
         create_topic(&cluster, topic, 2);
-        assert_eq!(cluster.run_via("n1", &[&["import", &file, "--topic", topic], filter].concat()).code, 0);
+        let imported = cluster.run_via("n1", &[&["import", &file, "--topic", topic], filter].concat());
+        assert_eq!((imported.code, imported.err.contains("dead letters")), (0, topic == "again"));
         let worker = ["--dead-letter", "failed", "--exec", "grep -oE 'original|copy|retry'"];
         let consume = ["consume", "c", "--topic", topic, "-o", "start", "--until-end"];
         assert_eq!(cluster.run_via("n1", &[&consume[..], &worker].concat()).out, expected);
