@@ -20,11 +20,13 @@ pub(crate) struct Publisher {
     initial_commit: LogIndex,
     /// The version of gossip and the second for which the gate was last built. `None` if the registry has changed since.
     gate_inputs: Option<(u64, u64)>,
+    /// The sum of the reported steps of the clocks for which the filter of hidden records was computed.
+    stepped_us: i64,
 }
 
 impl Publisher {
     pub(crate) fn new(initial_commit: LogIndex) -> Self {
-        Self { last: Arc::default(), initial_commit, gate_inputs: None }
+        Self { last: Arc::default(), initial_commit, gate_inputs: None, stepped_us: 0 }
     }
 
     pub(crate) fn registry_changed(&mut self) {
@@ -84,10 +86,13 @@ impl Publisher {
         // has caught up, because readers start at that moment. With the old filter, they would see records that were
         // hidden after the node's last checkpoint.
         let became_current = next.current && !self.last.current;
-        if is_tick || became_current {
+        // A restarted node has not watched the clocks, so its filter counts their step as age until that is reported.
+        let stepped_us = cx.state.keep.timeline.stepped_us();
+        let is_outdated = std::mem::replace(&mut self.stepped_us, stepped_us) != stepped_us || became_current;
+        if is_tick || is_outdated {
             let second = now.wall.0 / 1_000_000;
             let (last, hidden) = &*self.last.hidden;
-            if (*last != second || became_current) && !(cx.state.keep.streams().is_empty() && hidden.is_empty()) {
+            if (*last != second || is_outdated) && !(cx.state.keep.streams().is_empty() && hidden.is_empty()) {
                 next.hidden = Arc::new((second, Hidden::at(&cx.state, cx.stream_time(host, now), cx.lease_clock.us())));
             }
         }
