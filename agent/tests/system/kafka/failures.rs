@@ -130,7 +130,9 @@ fn agent_without_a_quorum_reports_errors_instead_of_guessing() {
         });
         scope.spawn(move || {
             let request = requests::produce(NO_TOPIC, &Batch::of(&["refused"])).with_timeout_ms(1_000);
-            assert_eq!(produced(&producer.call(&request)), Err(LeaderNotAvailable));
+            // The lookup fails first, unless the leader has listed the topics within the last second.
+            let refusal = produced(&producer.call(&request));
+            assert!(matches!(refusal, Err(LeaderNotAvailable | NotLeaderOrFollower)), "{refusal:?}");
         });
         let refusal = wait_until("the coordinator's lock expires", || kafka.heartbeat(&member).err());
         assert!(matches!(refusal, NotCoordinator | CoordinatorNotAvailable), "{refusal:?}");
