@@ -5,6 +5,8 @@ on:
 permissions:
   contents: read
 jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
   build:
     runs-on: ubuntu-latest
     timeout-minutes: 90
@@ -21,7 +23,7 @@ jobs:
           name: packages
           path: target/packages/
   publish:
-    needs: build
+    needs: [test, build]
     runs-on: ubuntu-latest
     permissions:
       contents: write
@@ -33,5 +35,6 @@ jobs:
         with:
           name: packages
       - run: |
-          gh release view "$GITHUB_REF_NAME" >/dev/null || gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See docs/upgrades.md."
+          gh release view "$GITHUB_REF_NAME" >/dev/null ||
+            gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --notes "Before upgrading a cluster, read docs/upgrades.md."
           gh release upload "$GITHUB_REF_NAME" --clobber ./*
