@@ -18,9 +18,9 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-use crate::certificates::dates;
+use crate::certificates::{dates, own_authority_cluster};
 use crate::pem::{certificates, malformed};
-use crate::{CertsError, Date, Fault, Refusal, provider};
+use crate::{CertsError, ClusterId, Date, Fault, Principal, Refusal, provider};
 
 /// Minimum size of a CA's RSA key, in bits. Shorter keys can be factored, and TLS rejects their signatures.
 const RSA_BITS_MIN: usize = 2_048;
@@ -33,16 +33,22 @@ pub(crate) struct Anchors {
     constraints: Vec<CaConstraints>,
 }
 
-/// The validity period and path length limit of a CA certificate.
+/// The validity period, path length limit and cluster of a CA certificate.
 #[derive(Debug, Clone, Copy)]
 struct CaConstraints {
     not_before: Date,
     not_after: Date,
     /// Maximum number of intermediates between this CA and a leaf, if the CA sets a limit.
     path_len_max: Option<u32>,
+    /// The cluster whose own authority this is. Such a CA has no name constraint that limits it to that cluster.
+    cluster: Option<ClusterId>,
 }
 
 impl CaConstraints {
+    fn excludes(&self, leaf: &CertificateDer<'_>) -> bool {
+        self.cluster.is_some_and(|own| Principal::from_der(leaf).is_ok_and(|it| it.subject().cluster != own))
+    }
+
     fn is_valid_at(&self, now: Date) -> bool {
         (self.not_before..=self.not_after).contains(&now)
     }
@@ -133,7 +139,7 @@ impl Anchors {
         usage: KeyUsage,
     ) -> Result<(), Refusal> {
         check_can_sign(leaf)?;
-        if intermediates.is_empty() && self.constraints.iter().all(|constraints| constraints.is_valid_at(now)) {
+        if intermediates.is_empty() && self.constraints.iter().all(|ca| ca.is_valid_at(now) && !ca.excludes(leaf)) {
             return Ok(());
         }
         self.verify(leaf, intermediates, now, usage)
@@ -197,6 +203,8 @@ impl Anchors {
                 why = Refusal::AuthorityDates(Some((constraints.not_before, constraints.not_after)));
             } else if constraints.path_len_max.is_some_and(|max| path_len > max) {
                 why = Refusal::Unfit(Fault::PathLength);
+            } else if constraints.excludes(&path.end_entity().der()) {
+                why = Refusal::Unfit(Fault::NameConstraint);
             } else {
                 return Ok(());
             }
@@ -236,7 +244,7 @@ fn parse_ca(der: &CertificateDer<'_>) -> Result<CaConstraints, &'static str> {
     let basic_constraints = parsed.basic_constraints().ok().flatten();
     let path_len_max = basic_constraints.and_then(|found| found.value.path_len_constraint);
     let (not_before, not_after) = dates(&parsed);
-    Ok(CaConstraints { not_before, not_after, path_len_max })
+    Ok(CaConstraints { not_before, not_after, path_len_max, cluster: own_authority_cluster(parsed.subject()) })
 }
 
 /// Checks that the key usage of `leaf` allows signing a handshake (RFC 8446 §4.4.2.2).

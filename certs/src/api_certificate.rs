@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, ServerName};
 use webpki::EndEntityCert;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -96,6 +96,13 @@ impl ApiCertificate {
     #[doc(hidden)]
     pub fn has_dns_name(&self) -> bool {
         EndEntityCert::try_from(&self.leaf).is_ok_and(|leaf| leaf.valid_dns_names().next().is_some())
+    }
+
+    /// Returns whether the certificate is valid for `host`.
+    #[doc(hidden)]
+    pub fn covers(&self, host: &str) -> bool {
+        let parsed = EndEntityCert::try_from(&self.leaf).ok().zip(ServerName::try_from(host).ok());
+        parsed.is_some_and(|(leaf, host)| leaf.verify_is_valid_for_subject_name(&host).is_ok())
     }
 
     /// Returns the cluster whose own authority is named as the issuer.

@@ -61,14 +61,19 @@ impl ApiSubject {
             }
             _ => None,
         };
+        let is_placeholder = |name: &str| name.starts_with(PLACEHOLDER) && name.ends_with(".quorate.internal");
         let hosts = parsed.subject_alternative_name().ok()??.value.general_names.iter();
-        let hosts =
-            hosts.filter(|name| !matches!(name, GeneralName::DNSName(name) if name.starts_with(PLACEHOLDER))).map(host);
+        let hosts = hosts.filter(|name| !matches!(name, GeneralName::DNSName(name) if is_placeholder(name))).map(host);
         Some(Self { name, hosts: hosts.collect::<Option<_>>()? })
     }
 
-    /// Returns the parameters of the certificate. The authority's name constraint permits only host names in `zone`.
-    pub(crate) fn params(&self, zone: &str, validity: Validity) -> Result<CertificateParams, CertsError> {
+    /// Returns the parameters of the certificate. If the authority `is_constrained`, host names must be in `zone`.
+    pub(crate) fn params(
+        &self,
+        zone: &str,
+        is_constrained: bool,
+        validity: Validity,
+    ) -> Result<CertificateParams, CertsError> {
         let mut params = base_params(COMMON_NAME, validity)?;
         params.distinguished_name.push(DnType::OrganizationalUnitName, self.name.as_str());
         for host in &self.hosts {
@@ -77,7 +82,8 @@ impl ApiSubject {
                 ApiHost::Name(name) => {
                     let lowercase = name.to_ascii_lowercase();
                     let is_in_zone = lowercase.strip_suffix(zone).is_some_and(|label| label.ends_with('.'));
-                    if !is_in_zone || DnsName::try_from(lowercase.as_str()).is_err() {
+                    let domain = lowercase.strip_prefix("*.").filter(|_| !is_in_zone).unwrap_or(&lowercase);
+                    if is_constrained && !is_in_zone || DnsName::try_from(domain).is_err() {
                         return Err(CertsError::HostName { name: name.clone(), zone: zone.to_owned() });
                     }
                     SanType::DnsName(ia5(&lowercase)?)
@@ -112,6 +118,6 @@ impl Authority {
     }
 
     pub(crate) fn issue_api(&self, subject: &ApiSubject, validity: Validity) -> Result<Issued, CertsError> {
-        self.sign(&subject.params(&self.scope().zone(), validity)?)
+        self.sign(&subject.params(&self.scope().zone(), true, validity)?)
     }
 }

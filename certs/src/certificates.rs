@@ -24,6 +24,12 @@ pub(crate) fn is_link(certificate: &CertificateDer<'_>) -> bool {
     })
 }
 
+/// Returns whether the DER-encoded certificate of an authority limits the names that it may certify.
+#[doc(hidden)]
+pub fn has_name_constraint(authority: &[u8]) -> bool {
+    X509Certificate::from_der(authority).is_ok_and(|(_, parsed)| !matches!(parsed.name_constraints(), Ok(None)))
+}
+
 /// Returns the certificate's `not_before` and `not_after`.
 pub(crate) fn dates(parsed: &X509Certificate<'_>) -> (Date, Date) {
     let validity = parsed.validity();

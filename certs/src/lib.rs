@@ -80,7 +80,7 @@ mod verdict;
 pub use api_certificate::ApiCertificate;
 pub use api_subject::{ApiHost, ApiSubject};
 pub use authority::{Authority, Issued, Scope, VALIDITY_CA_DAYS, VALIDITY_LEAF_DAYS, Validity};
-pub use certificates::{chain_not_after, not_after};
+pub use certificates::{chain_not_after, has_name_constraint, not_after};
 pub use date::Date;
 pub use error::CertsError;
 pub use expiry::{ExpiryWarning, warns_from};

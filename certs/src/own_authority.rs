@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::api_subject::ApiSubject;
 use crate::authority::{authority_params, leaf_params};
-use crate::certificates::{OWN_AUTHORITY_PREFIX, dates, own_authority_cluster};
+use crate::certificates::{OWN_AUTHORITY_PREFIX, dates, has_name_constraint, own_authority_cluster};
 use crate::{
     CertsError, ClusterId, Date, KeyHash, Principal, PrivateKey, PublicKey, Scope, VALIDITY_CA_DAYS, Validity,
 };
@@ -96,7 +96,7 @@ impl OwnAuthority {
         subject: &ApiSubject,
         validity: Validity,
     ) -> Result<Vec<u8>, CertsError> {
-        self.sign_params(&subject.params(&self.cluster.zone(), validity)?, key)
+        self.sign_params(&subject.params(&self.cluster.zone(), has_name_constraint(&self.certificate), validity)?, key)
     }
 
     /// Creates the next generation with a new key. Returns it and the link to it. Both are valid for the next ten
@@ -137,5 +137,27 @@ fn params(cluster: ClusterId, validity: Validity) -> Result<CertificateParams, C
     let mut params = authority_params(Scope::Cluster(cluster), &name, validity)?;
     // RFC 5280 does not count links towards a path length, but Go does.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    // A constraint would have to list the API's DNS names, so each new name would invalidate every client's `ca.pem`.
+    params.name_constraints = None;
     Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::anchors::Anchors;
+    use crate::{AgentName, Fault, Refusal, Subject};
+
+    #[test]
+    fn authority_in_a_shared_file_cannot_certify_agents_of_another_cluster() {
+        let [ours, theirs] = [(); 2].map(|()| OwnAuthority::create(ClusterId::random().unwrap()).unwrap());
+        let anchors = Anchors::of(&[ours.certificate().into(), theirs.certificate().into()]);
+        let agent = Subject::agent(ours.cluster, AgentName::new("n1").unwrap()).into();
+        let (params, key) = (leaf_params(&agent, Validity::default()).unwrap(), PrivateKey::generate().unwrap());
+        let verdicts = [ours, theirs].map(|authority| {
+            let leaf = authority.sign_params(&params, key.public()).unwrap().into();
+            anchors.verify_remaining(&leaf, &[], Date::now(), webpki::KeyUsage::server_auth())
+        });
+        assert_eq!(verdicts, [Ok(()), Err(Refusal::Unfit(Fault::NameConstraint))]);
+    }
 }

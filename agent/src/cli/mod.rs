@@ -208,7 +208,7 @@ enum Command {
     /// List keys, tokens, revocations and grants, or set the share of teams
     #[command(subcommand)]
     Access(access::table::AccessCommand),
-    /// Show or rotate the cluster's own certificate authority
+    /// Show or rotate the cluster's own certificate authority, or allow DNS names
     #[command(subcommand)]
     Ca(access::authority::CaCommand),
     /// Back up all records of a running cluster to a file, or verify a backup

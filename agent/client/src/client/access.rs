@@ -6,15 +6,14 @@ use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
 use quorate_protocol::access::{
-    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialInfo, Grant, LEVEL_ACCESS, NewToken,
+    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialInfo, DnsNameChange, Grant, NewToken,
     RevokeTarget, Revoked,
 };
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec;
 use quorate_protocol::wire::rpc::{Request, Response};
+use std::collections::BTreeSet;
 use tokio::time::Instant;
-
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_ACCESS as u64, what: "manage access" };
 
 /// The content of the access table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,6 +69,15 @@ impl Client {
         match self.access(&AccessRequest::Rotate { generation }).await? {
             AccessResponse::Authority(Some(authority)) => Ok(authority),
             _ => Err(unexpected("authority")),
+        }
+    }
+
+    /// Changes the DNS names of API certificates. Returns them, and the certificate of the oldest trusted authority.
+    #[doc(hidden)]
+    pub async fn dns_names(&self, change: DnsNameChange) -> Result<(BTreeSet<String>, Vec<u8>), ClientError> {
+        match self.access(&AccessRequest::DnsNames(change)).await? {
+            AccessResponse::DnsNames { names, oldest_authority } => Ok((names, oldest_authority)),
+            _ => Err(unexpected("DNS names")),
         }
     }
 
@@ -141,7 +149,9 @@ impl Client {
     pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
         let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
         let frame = |id, timeout_ms| Request::Ask(RequestKind::Access { call: call.clone(), timeout_ms }).encode(id);
-        let retries = Retries::repeatable(request.is_query(), deadline).at_level(REQUIRED_LEVEL);
+        let what = if matches!(request, AccessRequest::DnsNames(_)) { "manage DNS names" } else { "manage access" };
+        let level = RequiredLevel { level: request.level().into(), what };
+        let retries = Retries::repeatable(request.is_query(), deadline).at_level(level);
         match self.request(retries.expecting(Expectation::Delayed), frame).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("access")),
             _ => Err(unexpected("access")),

@@ -1,6 +1,6 @@
 //! The commands that change the access table, and the reasons for rejecting them.
 
-use quorate_protocol::access::{CredentialId, Grant, NewToken, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget};
+use quorate_protocol::access::{CredentialId, DnsNameChange, Grant, NewToken, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -70,6 +70,8 @@ pub enum AccessCommand {
         #[serde(with = "serde_bytes")]
         delta: Vec<u8>,
     },
+    /// Needs feature level 11.
+    ChangeDnsNames(DnsNameChange),
 }
 
 /// One generation of the cluster's own certificate authority.

@@ -4,6 +4,7 @@
 use crate::machine::access::Authority;
 use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub trait Signer: fmt::Debug + Send + Sync {
         issuer: (&Authority, &Secret),
         name: &str,
         request: &ApiCertificateRequest,
+        dns_names: &BTreeSet<String>,
         validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String>;
 

@@ -6,6 +6,7 @@ use crate::node::{Secret, Signer};
 use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner};
 use quorate_protocol::codec;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -64,6 +65,7 @@ impl Signer for FakeSigner {
         _issuer: (&Authority, &Secret),
         _name: &str,
         _request: &ApiCertificateRequest,
+        _dns_names: &BTreeSet<String>,
         _validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String> {
         Err("simulated agents serve no HTTP API".into())

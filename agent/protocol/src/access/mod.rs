@@ -1,21 +1,21 @@
 //! Access control: credentials, their revocation, and the grants of teams.
 
 mod credential;
+mod dns_names;
 mod grant;
 mod request;
 
 pub use credential::check_team;
 pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole};
+pub use dns_names::{DnsNameChange, dns_name};
 pub use grant::{Grant, Resource, Right};
 #[doc(hidden)]
 pub use request::AccessCall;
 pub use request::JoinTerms;
-pub use request::{AccessRequest, AccessResponse, NewToken};
+pub use request::{AccessRequest, AccessResponse, LEVEL_ACCESS, NewToken};
 pub use request::{ApiCertificateRequest, ListPage, RowKey};
 pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 
-/// The feature level that introduces the access table.
-pub const LEVEL_ACCESS: u32 = 9;
 /// The feature level from which the table keeps expired credentials, and the revocation of a key covers its renewals.
 #[doc(hidden)]
 pub const LEVEL_RENEWAL_CHAINS: u32 = 10;

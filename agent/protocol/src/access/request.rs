@@ -1,11 +1,17 @@
 //! The requests about the access table, and their responses.
 
 use super::credential::{CredentialId, CredentialInfo, Owner, check_owner_name};
+use super::dns_names::DnsNameChange;
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
 use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+
+/// The feature level that introduces the access table.
+pub const LEVEL_ACCESS: u32 = 9;
+const LEVEL_DNS_NAMES: u32 = 11;
 
 /// An encoded request, with the name of its sender. Any client may ask for the authority; all else
 /// needs an admin.
@@ -56,12 +62,20 @@ pub enum AccessRequest {
     },
     /// Signs a certificate for the sender's HTTP API. Only an agent sends it, and the response is a `Certified`.
     ApiCertificate(ApiCertificateRequest),
+    /// Changes the DNS names of API certificates, and returns them. An empty change is a query.
+    DnsNames(DnsNameChange),
 }
 
 #[doc(hidden)]
 impl AccessRequest {
     pub fn is_query(&self) -> bool {
         matches!(self, Self::List { .. } | Self::Authority | Self::Share | Self::ApiCertificate(_))
+            || matches!(self, Self::DnsNames(change) if change.is_empty())
+    }
+
+    /// Returns the feature level that introduces this request.
+    pub fn level(&self) -> u32 {
+        if matches!(self, Self::DnsNames(_)) { LEVEL_DNS_NAMES } else { LEVEL_ACCESS }
     }
 }
 
@@ -162,6 +176,12 @@ pub enum AccessResponse {
     },
     /// The share of each team, in percent.
     Share(u8),
+    DnsNames {
+        names: BTreeSet<String>,
+        /// The certificate of the oldest authority that clients may still trust, in DER.
+        #[serde(with = "serde_bytes")]
+        oldest_authority: Vec<u8>,
+    },
 }
 
 /// A part of the access table.

@@ -1,14 +1,17 @@
-//! `quorate ca`: shows or rotates the cluster's own certificate authority.
+//! `quorate ca`: shows or rotates the cluster's own certificate authority, and manages the DNS names that it certifies.
 
 use super::lockout;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
+use crate::cli::unquoted::unquoted;
 use crate::cli::{Global, confirm};
 use clap::Subcommand;
+use quorate_certs::has_name_constraint;
 use quorate_client::client::Client;
-use quorate_protocol::access::AuthorityInfo;
+use quorate_protocol::access::{AuthorityInfo, DnsNameChange, dns_name};
 use quorate_protocol::limits::printable;
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// Subcommands of `quorate ca`.
 #[derive(Debug, Subcommand)]
@@ -21,6 +24,15 @@ pub(crate) enum CaCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// List or change the DNS names in every agent's automatic certificate for HTTP and Kafka
+    Names {
+        /// Allow a name, such as quorate.example.com or '*.quorate.default.svc' (repeatable)
+        #[arg(long, value_name = "NAME", value_parser = unquoted(dns_name))]
+        add: Vec<String>,
+        /// Remove a name (repeatable)
+        #[arg(long, value_name = "NAME", value_parser = unquoted(dns_name))]
+        remove: Vec<String>,
+    },
 }
 
 #[derive(Serialize)]
@@ -31,11 +43,22 @@ struct AuthorityObject<'a> {
     holders: &'a [String],
 }
 
+#[derive(Serialize)]
+struct NamesObject {
+    v: u32,
+    names: BTreeSet<String>,
+}
+
 pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, AgentTarget::Any)?;
     let authority = match command {
         CaCommand::Show => read(&client).await,
         CaCommand::Rotate { yes } => rotate(&client, *yes, ui).await,
+        CaCommand::Names { add, remove } => {
+            let result = names(&client, DnsNameChange { add: add.clone(), remove: remove.clone() }, ui).await;
+            client.close().await;
+            return result;
+        }
     };
     client.close().await;
     let AuthorityInfo { generation, certificate, holders, departed_holders, is_linked, .. } = authority?;
@@ -69,7 +92,11 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
 async fn read(client: &Client) -> Result<AuthorityInfo, CliError> {
     client.authority().await.map_err(|error| find::error(error, false))?.ok_or_else(|| {
         let what = "this cluster has an outside certificate authority (it was not created with `agent --init`)";
-        CliError::new(Exit::Refused, what, "manage its certificates with `quorate certs`")
+        CliError::new(
+            Exit::Refused,
+            what,
+            "manage its certificates with `quorate certs`, and use --api-certs for the API",
+        )
     })
 }
 
@@ -90,4 +117,29 @@ async fn rotate(client: &Client, yes: bool, ui: &Ui) -> Result<AuthorityInfo, Cl
         }
         error => error,
     }))
+}
+
+async fn names(client: &Client, change: DnsNameChange, ui: &Ui) -> Result<(), CliError> {
+    let (is_write, adds) = (!change.is_empty(), !change.add.is_empty());
+    let unchanged = |error: CliError| if is_write { error.outcome(Outcome::NotApplied) } else { error };
+    if has_name_constraint(&read(client).await.map_err(unchanged)?.certificate) && adds {
+        let what = "the authority was created by version 0.1.2 or earlier, and cannot certify DNS names";
+        let hint = "upgrade all agents, run `quorate ca rotate`, give HTTP and Kafka clients the new ca.pem, and retry";
+        return Err(unchanged(CliError::new(Exit::Refused, what, hint)));
+    }
+    let result = client.dns_names(change).await.map_err(|error| find::error(error, is_write));
+    let (names, oldest_authority) = if is_write { ui.record_write(result)? } else { result? };
+    if adds && has_name_constraint(&oldest_authority) {
+        let text = "HTTP and Kafka clients with a ca.pem of version 0.1.2 or earlier reject certificates with DNS names, \
+                    even at an IP address; give them the output of `quorate ca show`, or remove all names";
+        ui.warn("locked_out", text);
+    }
+    if ui.is_json() {
+        return ui.json(&NamesObject { v: 1, names });
+    }
+    names.iter().try_for_each(|name| ui.line(&printable(name)))?;
+    if is_write {
+        ui.note("agents update their API certificates now, except those with --api-certs");
+    }
+    Ok(())
 }

@@ -82,6 +82,31 @@ fn own_authority_certifies_every_agent_across_rotations() {
 }
 
 #[test]
+fn issued_certificate_has_exactly_the_allowed_dns_names() {
+    let args = ["--api", "0.0.0.0:0", "--kafka", "0.0.0.0:0", "--kafka-advertise", "n1.brokers.test:9092"];
+    let cluster = OwnCluster::with(1, &args);
+    let (ca, addr) = (save_authority(&cluster, "ca.pem"), api_addr(&cluster, "n1"));
+    let covers = |host: &str| {
+        let mut client = Command::new("openssl");
+        client.args(["s_client", "-verify_return_error", "-verify_hostname", host, "-CAfile", text(&ca)]);
+        client.args(["-connect", &addr.to_string()]).output().unwrap().status.success()
+    };
+    cluster.wait_log("n1", &["run `quorate ca names --add n1.brokers.test`"]);
+    assert!(!covers("n1.brokers.test"));
+
+    let added = cluster.run_via("n1", &["ca", "names", "--add", "My_API.", "--add", "*.brokers.test"]);
+    assert_eq!(Vec::from_iter(added.ok().lines()), ["*.brokers.test", "my_api"]);
+    wait_until("the names are certified", || covers("my_api").then_some(()));
+
+    cluster.rotate();
+    let removed = cluster.run_via("n1", &["ca", "names", "--remove", "my_api", "--format", "json"]);
+    assert_eq!(removed.json(), serde_json::json!({"v": 1, "names": ["*.brokers.test"]}));
+    wait_until("the name is removed", || (!covers("my_api")).then_some(()));
+    assert!(covers("n1.brokers.test") && is_trusted(addr, &ca));
+    assert_eq!(cluster.log("n1").matches("ca names --add").count(), 1);
+}
+
+#[test]
 fn issued_certificate_is_renewed_before_it_expires() {
     let cluster = OwnCluster::with(1, &[&ALL_ADDRESSES[..], &["--cert-ttl", "10s"]].concat());
     let (ca, addr) = (cluster.identity_dir("n1").join("ca.pem"), api_addr(&cluster, "n1"));

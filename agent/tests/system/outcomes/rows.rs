@@ -123,6 +123,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("log keep --topic sharded --records 9 --yes", "ask: Keep", "policies of shards")
             .after(&["topic create sharded --shards 2"]).no_team(ADMIN),
         row("promote n2", "Operate", "role n2").no_team(ADMIN),
+        row("ca names --add api.example", "DnsNames", "names").no_team(ADMIN),
         row("access share 40%", "SetShare", "share").no_team(ADMIN),
     ],
     // A transfer would interrupt other rows. Its state cannot be compared, because the faults change the leader too.

@@ -36,6 +36,7 @@ pub(crate) async fn read(leader: &Client) -> Result<State, ClientError> {
     let access = leader.access_list().await?;
     access.grants.iter().for_each(|grant| add(format!("grants {}", grant.team), grant));
     access.credentials.iter().for_each(|it| add(format!("credentials {}", it.name), &(it.id, it.state)));
+    add("names".into(), &leader.dns_names(Default::default()).await?.0);
     add("share".into(), &leader.team_share().await?);
     add("authority".into(), &leader.authority().await?.map(|authority| authority.generation));
     for topic in leader.topics().await? {

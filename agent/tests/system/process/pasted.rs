@@ -47,6 +47,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("agent/README.md", "quorate agent --dev", NO_SETUP),
     ("examples/compare/README.md", "cargo build", BUILDS),
     ("docs/access.md", "token=$(quorate token create client reports", Pasted { before: OWN_AUTHORITY, after: "" }),
+    ("docs/access.md", "quorate ca names", Pasted { before: OWN_AUTHORITY, after: "" }),
     ("docs/access.md", "quorate certs issue api", Pasted { before: "quorate certs init --out pki", after: "" }),
     ("docs/access.md", "quorate access list", Pasted { before: REVOCATION_SETUP, after: "" }),
     ("docs/access.md", "token=$(quorate token create client billing", Pasted { before: OWN_AUTHORITY, after: "" }),

@@ -138,6 +138,10 @@ impl AccessTable {
                 }
                 self.head_mut().team_share_percent = (percent != TEAM_SHARE_PERCENT_DEFAULT).then_some(percent);
             }
+            AccessCommand::ChangeDnsNames(change) => {
+                self.authority().ok_or(Rejection::OutsideAuthority)?;
+                self.head_mut().dns_names = change.applied_to(&self.head().dns_names).map_err(Rejection::Invalid)?;
+            }
             AccessCommand::AddHolder { node, name } => {
                 if !self.has_agent_key(name) {
                     return Err(Rejection::Unknown);

@@ -24,6 +24,9 @@ pub struct Head {
     /// The percentage of each shared table that one team can fill, if it is not the default.
     #[serde(default)]
     pub(crate) team_share_percent: Option<u8>,
+    /// The DNS names in every agent's API certificate.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dns_names: BTreeSet<String>,
 }
 
 /// An issued key or a token.

@@ -5,8 +5,8 @@ use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Iss
 use crate::machine::traits::Machine;
 use proptest::prelude::*;
 use quorate_protocol::access::{
-    AccessRequest, CredentialId, Grant, JoinTerms, LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS, NewToken, Owner, OwnerRole,
-    REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
+    AccessRequest, CredentialId, DnsNameChange, Grant, JoinTerms, LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS, NewToken, Owner,
+    OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
 };
 use quorate_protocol::codec;
 use quorate_raft::Wall;
@@ -57,12 +57,13 @@ fn revoke(name: &str) -> AccessCommand {
     AccessCommand::Revoke { target: RevokeTarget::Name(name.into()), agent: None }
 }
 
-/// Returns a table with an authority, a key, a token, a grant and a revocation.
+/// Returns a table with an authority, a key, a token, a grant, a revocation and a DNS name.
 fn example() -> AccessTable {
     let mut table = initialized();
     let grant = AccessCommand::Grant(Grant::new("red", Right::Read, Resource::Stream, "blue/"));
+    let name = AccessCommand::ChangeDnsNames(DnsNameChange { add: vec!["api".into()], remove: Vec::new() });
     for command in
-        [join_token(2, "red/app", OwnerRole::Read, 1), join_token(3, "x", OwnerRole::Read, 1), grant, revoke("x")]
+        [name, join_token(2, "red/app", OwnerRole::Read, 1), join_token(3, "x", OwnerRole::Read, 1), grant, revoke("x")]
     {
         assert_eq!(run(&mut table, 0, command), Ok(true));
     }

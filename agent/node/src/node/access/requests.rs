@@ -13,7 +13,7 @@ use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Queue;
 use crate::node::replica::confirmations::{Confirmation, Waiter};
-use quorate_protocol::access::{AccessCall, AccessRequest, AccessResponse, LEVEL_ACCESS, Revoked};
+use quorate_protocol::access::{AccessCall, AccessRequest, AccessResponse, Revoked};
 use quorate_protocol::api::{Code, Failure, WriteEffect};
 use quorate_protocol::codec;
 use quorate_raft::{Mono, Now};
@@ -55,7 +55,7 @@ impl Requests {
                 return Err(not_applied(Code::Busy, "too many requests about access are pending", "retry later"));
             }
             if !kind.is_query() {
-                cx.needs_level(host, LEVEL_ACCESS)?;
+                cx.needs_level(host, kind.level())?;
             }
             let confirmation = Confirmation::NotRequested;
             Ok(Request { kind, caller: call.caller, confirmation, applied: None, revoked_count: 0 })

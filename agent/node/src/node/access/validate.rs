@@ -21,7 +21,17 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
         AccessRequest::List { after } => Verdict::Done(AccessResponse::List(list(group, after.as_ref()))),
         AccessRequest::Authority => Verdict::Done(AccessResponse::Authority(authority(group))),
         AccessRequest::Share => Verdict::Done(AccessResponse::Share(group.state.access.team_share_percent())),
-        &AccessRequest::SetShare(percent) => set_share(group, request, percent),
+        &AccessRequest::SetShare(percent) => {
+            let what = format!("setting the share of each team to {percent}%");
+            apply(group, request, AccessCommand::SetShare(percent), &what, AccessResponse::Share(percent))
+        }
+        AccessRequest::DnsNames(change) => {
+            let head = group.state.access.head();
+            let oldest_authority = head.authorities.first().map(|it| it.certificate.clone()).unwrap_or_default();
+            let response = AccessResponse::DnsNames { names: head.dns_names.clone(), oldest_authority };
+            let what = format!("adding the DNS names {:?} and removing {:?}", change.add, change.remove);
+            apply(group, request, AccessCommand::ChangeDnsNames(change.clone()), &what, response)
+        }
         AccessRequest::CreateToken(token) => create_token(group, request, token),
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
         AccessRequest::Rotate { generation } => rotate(group, *generation),
@@ -89,25 +99,24 @@ fn create_token(group: &Group<'_>, request: &Request, token: &NewToken) -> Verdi
     }
 }
 
-fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: String) -> Verdict {
-    let request = &pending.request;
+/// Proposes `command` unless it has no effect or was applied, and then answers with `response`.
+fn apply(
+    group: &Group<'_>,
+    request: &Request,
+    command: AccessCommand,
+    what: &str,
+    response: AccessResponse,
+) -> Verdict {
     let change = change(group, &request.caller, command);
     match check(group, &change) {
-        Err(rejection) => Verdict::Refused(rejected(&rejection)),
+        Err(rejection) if request.applied.is_none() => Verdict::Refused(rejected(&rejection)),
         Ok(true) if request.applied.is_none() => write(change, format!("{what}, as {} asked", request.caller)),
-        Ok(_) => Verdict::Done(AccessResponse::Granted { has_changed: pending.is_proposed }),
+        _ => Verdict::Done(response),
     }
 }
 
-fn set_share(group: &Group<'_>, request: &Request, percent: u8) -> Verdict {
-    let change = change(group, &request.caller, AccessCommand::SetShare(percent));
-    match check(group, &change) {
-        Err(rejection) => Verdict::Refused(rejected(&rejection)),
-        Ok(true) if request.applied.is_none() => {
-            write(change, format!("setting the share of each team to {percent}%, as {} asked", request.caller))
-        }
-        Ok(_) => Verdict::Done(AccessResponse::Share(percent)),
-    }
+fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: String) -> Verdict {
+    apply(group, &pending.request, command, &what, AccessResponse::Granted { has_changed: pending.is_proposed })
 }
 
 fn describe(verb: &str, grant: &Grant) -> String {

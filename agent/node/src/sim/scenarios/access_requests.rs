@@ -5,7 +5,9 @@ use crate::node::Reply;
 use crate::sim::client::{OperationKind, OperationOutcome, access_request};
 use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
-use quorate_protocol::access::{AccessRequest, AccessResponse, AuthorityInfo, CredentialId, Grant, Resource, Right};
+use quorate_protocol::access::{
+    AccessRequest, AccessResponse, AuthorityInfo, CredentialId, DnsNameChange, Grant, Resource, Right,
+};
 use quorate_protocol::api::{Code, Effect};
 use quorate_protocol::codec;
 
@@ -99,4 +101,43 @@ fn pending_requests_do_not_suspend_the_batching_of_renewals() {
     w.run_to(w.at + 500 * MS);
     assert_eq!(versions(&w)[1], before);
     w.wait_for("the batch arrives", 6 * SECOND, |w| versions(w)[1] > before);
+}
+
+fn add_name(name: &str) -> AccessRequest {
+    AccessRequest::DnsNames(DnsNameChange { add: vec![name.into()], remove: Vec::new() })
+}
+
+#[test]
+fn concurrent_dns_names_reach_agents_without_a_log() {
+    let mut plan = plan(5);
+    plan.knobs.replicas_max = 3;
+    let mut w = World::formed_with_authority(plan);
+    let changes = [(0, "a"), (4, "B."), (2, "agent.x.quorate.internal")];
+    let changes = changes.map(|(agent, name)| w.begin_access(agent, &add_name(name), 5 * SECOND));
+    assert_eq!(changes.map(|it| w.access_result(it)), [Ok(()), Ok(()), Err((Code::Invalid, Effect::NotApplied))]);
+    for machine in &w.machines {
+        assert_eq!(Vec::from_iter(&machine.access_table().unwrap().head().dns_names), ["a", "b"]);
+    }
+}
+
+#[test]
+fn dns_names_are_refused_with_an_outside_authority() {
+    let mut w = World::formed(3);
+    let change = w.begin_access(0, &add_name("a"), 5 * SECOND);
+    assert_eq!(w.access_result(change), Err((Code::Refused, Effect::NotApplied)));
+}
+
+#[test]
+fn dns_names_are_refused_until_all_members_support_level_11() {
+    let mut plan = plan(3);
+    (plan.knobs.access_us, plan.knobs.cert_ttl_secs) = (100 * MS, 3_600);
+    let mut w = World::new(plan);
+    (w.machines[2].feature_level, w.clients_run) = (10, false);
+    w.machines[0].feature_level = 10;
+    w.run_to(30 * SECOND);
+    w.upgrade_to(0, "1.1.0", 11);
+    w.run_to(w.at + 10 * SECOND);
+    w.authority_info();
+    let change = w.begin_access(0, &add_name("a"), 5 * SECOND);
+    assert_eq!(w.access_result(change), Err((Code::Refused, Effect::NotApplied)));
 }

@@ -9,6 +9,7 @@ use quorate_node::machine::access::Authority;
 use quorate_node::node::{InitialAuthority, Secret, Signer, SigningBoot, SigningKey};
 use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner, OwnerRole};
 use quorate_protocol::log;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
@@ -88,10 +89,12 @@ impl Signer for CertSigner {
         (authority, secret): (&Authority, &Secret),
         name: &str,
         request: &ApiCertificateRequest,
+        dns_names: &BTreeSet<String>,
         validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String> {
         let name = AgentName::new(name).map_err(|error| error.to_string())?;
-        let subject = ApiSubject { name, hosts: request.ips.iter().copied().map(ApiHost::Ip).collect() };
+        let hosts = request.ips.iter().copied().map(ApiHost::Ip).chain(dns_names.iter().cloned().map(ApiHost::Name));
+        let subject = ApiSubject { name, hosts: hosts.collect() };
         let key = PublicKey::from_csr(&request.csr).map_err(text)?;
         load(authority, secret)?.sign_for_api(&key, &subject, backdated(&validity)).map_err(text)
     }

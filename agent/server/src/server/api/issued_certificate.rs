@@ -1,6 +1,6 @@
-//! The certificate that the cluster's own authority issues for the API's IP addresses.
+//! The certificate that the cluster's own authority issues for the API's IP addresses and the allowed DNS names.
 //!
-//! It is renewed after half of its lifetime, after a rotation, and when the machine gets another address. `DATA/api.pem`
+//! It is renewed after half of its lifetime, after a rotation, and when the addresses or names change. `DATA/api.pem`
 //! holds the key and the chain in PEM, so that a restarted agent serves without a leader.
 
 use crate::gateway::listener::Tls;
@@ -66,14 +66,22 @@ impl IssuedCertificate {
         self.config.subscribe()
     }
 
-    /// Obtains and renews the certificate. Runs until it is aborted.
-    pub(super) async fn renew(mut self, mut context: Context) {
-        let (mut pause, mut warn_at) = (PAUSE_MIN, None);
+    /// Obtains and renews the certificate, and warns if it does not cover `kafka_host`. Runs until it is aborted.
+    pub(super) async fn renew(mut self, mut context: Context, kafka_host: Option<String>) {
+        let (mut pause, mut warn_at, mut was_covered) = (PAUSE_MIN, None, true);
         loop {
             let (table, ips) = (context.access.borrow_and_update().clone(), self.addresses());
             let left = self.due_at(&ips, table.as_ref()).map_or(Duration::ZERO, time_until);
             if !left.is_zero() {
                 (pause, warn_at) = (PAUSE_MIN, None);
+                let missing =
+                    kafka_host.as_ref().filter(|host| self.present.as_ref().is_some_and(|it| !it.covers(host)));
+                if let Some(host) = missing.filter(|_| was_covered) {
+                    let what =
+                        "Kafka clients will reject the API certificate, which lacks the name in --kafka-advertise";
+                    log::warn!("{what}; run `quorate ca names --add {host}`");
+                }
+                was_covered = missing.is_none();
                 if let Ok(Err(_)) = timeout(left.min(CHECK_INTERVAL), context.access.changed()).await {
                     return;
                 }
@@ -122,8 +130,10 @@ impl IssuedCertificate {
     fn due_at(&self, ips: &[IpAddr], table: Option<&AccessTable>) -> Option<Date> {
         let present = self.present.as_ref()?;
         let (hosts, Validity { not_before, not_after }) = (present.subject()?.hosts, present.validity());
+        let names = hosts.iter().filter_map(|host| if let ApiHost::Name(name) = host { Some(name) } else { None });
         let is_usable = not_before <= Date::now()
             && ips.iter().all(|ip| hosts.contains(&ApiHost::Ip(*ip)))
+            && table.is_none_or(|table| names.eq(&table.head().dns_names))
             && table.and_then(AccessTable::authority).is_none_or(|open| present.is_signed_by(&open.certificate));
         let lifetime = Validity::starting(not_after, Duration::ZERO).not_before.unix() - not_before.unix();
         let age_max = if present.has_dns_name() { lifetime / 2 } else { WITHOUT_DNS_NAME_SECS.min(lifetime / 2) };

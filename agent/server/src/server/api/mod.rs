@@ -138,16 +138,13 @@ impl ApiPorts {
         let secured = self.http.iter().chain(&self.kafka).filter(|port| port.uses_tls);
         let bound: Vec<IpAddr> = secured.map(|port| port.listener.local_addr().ip()).collect();
         let for_kafka = self.kafka_advertise.as_ref().map(|addr| addr.parse::<SocketAddr>());
-        if matches!(for_kafka, Some(Err(_))) && self.kafka.as_ref().is_some_and(|port| port.uses_tls) {
-            log::warn!(
-                "the cluster's own authority certifies only IP addresses; for the name in --kafka-advertise, add --api-certs"
-            );
-        }
+        let needs_name = matches!(for_kafka, Some(Err(_))) && self.kafka.as_ref().is_some_and(|port| port.uses_tls);
+        let kafka_host = self.kafka_advertise.as_ref().and_then(|addr| Some(addr.rsplit_once(':')?.0.to_owned()));
         let advertised = advertise.into_iter().chain(for_kafka.and_then(Result::ok)).map(|addr| addr.ip()).collect();
         (!bound.is_empty()).then(|| {
             let issued = IssuedCertificate::load(&options.data, identity.cluster(), bound, advertised);
             let tls = issued.subscribe();
-            tokio::spawn(issued.renew(context.clone()));
+            tokio::spawn(issued.renew(context.clone(), kafka_host.filter(|_| needs_name)));
             tls
         })
     }

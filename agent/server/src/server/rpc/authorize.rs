@@ -126,6 +126,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 | AccessRequest::Rotate { .. }
                 | AccessRequest::Grant(_)
                 | AccessRequest::RemoveGrant(_)
+                | AccessRequest::DnsNames(_)
                 | AccessRequest::Share
                 | AccessRequest::SetShare(_) => (Role::Admin, Target::AllData),
                 // An agent passes its own request to the node directly.

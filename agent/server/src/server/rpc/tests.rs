@@ -271,6 +271,7 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         access(AccessRequest::Grant(grant())),
         access(AccessRequest::RemoveGrant(grant())),
         access(AccessRequest::Share),
+        access(AccessRequest::DnsNames(quorate_protocol::access::DnsNameChange::default())),
         access(AccessRequest::SetShare(50)),
         access(AccessRequest::Rotate { generation: 1 }),
         key_write(Mutation::SetLimit { bytes_max: 1 << 20, result_bytes_max: None }),

@@ -84,5 +84,13 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
     let revoked = old.run(&cluster, "n1", &["revoke", "--cert", app.to_str().unwrap(), "--timeout", "60s"]);
     assert!(revoked.ok().contains("app"), "{}", revoked.out);
     cluster.run_via_as("n1", &app, &["members"]).one_error(4);
+
+    // The released authority has a name constraint.
+    let add_name = || new.run(&cluster, "n1", &["ca", "names", "--add", "api.test", "--timeout", "60s"]);
+    let refused = add_name();
+    assert!(refused.code == 10 && refused.err.contains("ca rotate"), "{}", refused.err);
+    new.run(&cluster, "n1", &["ca", "rotate", "--yes", "--timeout", "60s"]).ok();
+    let added = add_name();
+    assert!(added.code == 0 && added.err.contains("ca show"), "{}", added.err);
     println!("figure: a cluster with an own authority is upgraded during renewals: {stats:?}");
 }

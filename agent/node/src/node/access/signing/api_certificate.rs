@@ -12,7 +12,8 @@ use serde_bytes::ByteBuf;
 /// The longest lifetime. Browsers reject server certificates that are valid for much more than a year.
 const LIFETIME_SECS_MAX: u64 = 365 * 86_400;
 
-/// Signs a certificate for the agent `name`, with the lifetime of agents' certificates.
+/// Signs a certificate for the agent `name`, with the lifetime of agents' certificates. Its DNS names come from the
+/// table, never from the request.
 pub(super) fn sign(
     group: &Group<'_>,
     (keyring, signer): (&Keyring, &dyn Signer),
@@ -29,7 +30,7 @@ pub(super) fn sign(
     let (open, secret) = issuer.ok_or_else(lacks_key)?;
     let time = unix_time(group);
     let validity = time..=time.saturating_add_unsigned(table.head().cert_ttl_secs.min(LIFETIME_SECS_MAX));
-    let certificate = signer.sign_for_api((open, secret), name, request, validity);
+    let certificate = signer.sign_for_api((open, secret), name, request, &table.head().dns_names, validity);
     let certificate = certificate.map_err(|why| not_applied(Code::Invalid, why, ""))?;
     let chain = [certificate.as_slice()].into_iter().chain(table.links()).map(ByteBuf::from).collect();
     Ok(Certified { chain, authority: open.certificate.clone() })
