@@ -20,7 +20,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 /// The default log filter of client commands: errors only.
-const CLIENT_FILTER: &str = "error";
+pub const CLIENT_FILTER: &str = "error";
 
 /// A handle for changing the log filter at run time.
 #[derive(Clone)]

@@ -9,6 +9,7 @@ mod bounds;
 mod file;
 mod handlers;
 pub mod issued;
+pub mod keys;
 mod options;
 pub mod paths;
 mod services;
@@ -183,44 +184,6 @@ pub struct Config {
 
 /// The former name of the `profile` key, which is still accepted.
 const PROFILE_LEGACY_KEY: &str = "gossip_profile";
-
-/// All keys of the configuration file. A test checks that this list matches the fields of `Config`.
-const KEYS: [&str; 34] = [
-    "name",
-    "data",
-    "bind",
-    "advertise",
-    "join",
-    "bootstrap",
-    "expect",
-    "init",
-    "cert_ttl",
-    "token_file",
-    "certs",
-    "log",
-    "log_format",
-    "dev",
-    "record_bytes_max",
-    "heartbeat_ms",
-    "election_timeout_ms_min",
-    "election_timeout_ms_max",
-    "voters_target",
-    "scrub_mib_per_second",
-    "disk_reserve_bytes",
-    "feature_level_max",
-    "shard_replicas_max",
-    "profile",
-    "handler",
-    "service",
-    "http",
-    "dns",
-    "api",
-    "api_certs",
-    "api_origin",
-    "kafka",
-    "kafka_advertise",
-    "tags",
-];
 
 impl Default for Config {
     fn default() -> Self {

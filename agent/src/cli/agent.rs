@@ -2,6 +2,8 @@
 //!
 //! The agent itself is run by `server`.
 
+pub(super) mod warnings;
+
 use super::output::{CliError, Exit, Format, Ui};
 use super::starting::StartupMarker;
 use super::unquoted::unquoted;
@@ -11,7 +13,8 @@ use clap::{Args, ValueEnum, value_parser};
 use quorate_server::config::addresses::{self, Addresses};
 use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
 use quorate_server::config::{
-    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, paths, tags,
+    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, keys, paths,
+    tags,
 };
 use quorate_server::server::{self, Error, Extras};
 use std::ffi::OsString;
@@ -43,17 +46,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, env = "QUORATE_JOIN", hide_env = true, value_name = "HOST:PORT", value_parser = unquoted(str::parse::<Addresses>))]
     join: Vec<Addresses>,
     /// Bootstrap a new cluster if no agent responds at the --join addresses; ignored once the agent has a log
-    #[arg(
-        long,
-        env = "QUORATE_BOOTSTRAP",
-        hide_env = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        hide_possible_values = true,
-        value_parser = unquoted(switch())
-    )]
+    #[arg(long, env = "QUORATE_BOOTSTRAP", hide_env = true, optional_switch())]
     bootstrap: Option<bool>,
     /// Bootstrap a new cluster when N agents are connected: 1, 3, 5 or 7, the same on every agent; ignored once the
     /// agent has a log
@@ -61,17 +54,7 @@ pub(crate) struct AgentArgs {
     expect: Option<u32>,
     /// Create a new cluster with its own certificate authority, which other agents join with a token; ignored once the
     /// agent has a certificate. With --join, fails if another agent answers there within 10 s
-    #[arg(
-        long,
-        env = "QUORATE_INIT",
-        hide_env = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        hide_possible_values = true,
-        value_parser = unquoted(switch())
-    )]
+    #[arg(long, env = "QUORATE_INIT", hide_env = true, optional_switch())]
     init: Option<bool>,
     /// With --init: the lifetime of the agents' certificates, which they renew automatically [default: 30d]
     #[arg(long, env = "QUORATE_CERT_TTL", hide_env = true, value_name = "SPAN", value_parser = unquoted(super::global::span))]
@@ -144,17 +127,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, env = "QUORATE_SHARD_REPLICAS_MAX", hide_env = true, value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     shard_replicas_max: Option<u32>,
     /// Try Quorate on one machine: generates certificates and needs no configuration
-    #[arg(
-        long,
-        env = "QUORATE_DEV",
-        hide_env = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        hide_possible_values = true,
-        value_parser = unquoted(switch())
-    )]
+    #[arg(long, env = "QUORATE_DEV", hide_env = true, optional_switch())]
     dev: Option<bool>,
     /// The format of log lines [default: text]
     #[arg(long, env = "QUORATE_LOG_FORMAT", hide_env = true, value_name = "FORMAT", ignore_case = true, value_parser = unquoted(Format::parser()))]
@@ -162,6 +135,20 @@ pub(crate) struct AgentArgs {
     /// Gossip timing profile: for one machine, one site or several sites [default: lan; local with --dev]
     #[arg(long, env = "QUORATE_PROFILE", hide_env = true, value_name = "PROFILE", ignore_case = true, value_parser = unquoted(EnumValueParser::<Profile>::new()))]
     profile: Option<Profile>,
+    #[arg(skip)]
+    pub(super) environment: warnings::Environment,
+}
+
+trait OptionalSwitch {
+    /// Accepts both `--flag` and `--flag=false`, so that the flag can override the file in either direction.
+    fn optional_switch(self) -> Self;
+}
+
+impl OptionalSwitch for clap::Arg {
+    fn optional_switch(self) -> Self {
+        let flag = self.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true");
+        flag.hide_possible_values(true).value_parser(unquoted(switch()))
+    }
 }
 
 /// The command-line values for [`GossipProfile`].
@@ -198,22 +185,28 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         let what = "--bootstrap and --expect cannot be used together (the first bootstraps a cluster alone, the second with other agents)";
         return Err(CliError::new(Exit::Usage, what.to_owned(), "use only one of them"));
     }
-    let mut config = resolve(global, args).map_err(|error| config_error(error, args.config.as_deref()))?;
+    let (mut config, warnings) = resolve(global, args).map_err(|error| config_error(error, args.config.as_deref()))?;
     *format = config.log_format;
     let level = logging::start_agent(&config.log, config.log_format)?;
+    args.environment.near_misses.iter().chain(&warnings).for_each(|warning| tracing::warn!("{warning}"));
+    let initial = config.clone();
     // Suppress human-readable notes, which would break a log of JSON lines.
     let ui = Ui::new(if config.log_format == LogFormat::Json { Format::Json } else { global.format });
     let home = if config.dev { Some(dev::prepare(&mut config, &ui)?) } else { None };
     if let Some(profile) = args.profile {
         config.profile = profile.into();
     }
-    let (reload_args, initial_level) = ((global.clone(), args.clone()), config.log.clone());
-    let current_level = std::sync::Mutex::new(initial_level);
+    let reload_args = (global.clone(), args.clone());
+    let current_level = std::sync::Mutex::new(config.log.clone());
     let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
     let extras = Extras::from_config(&config, &token);
     let (handlers, services) = (extras.handlers.clone(), extras.services.clone());
     let reload = move || {
-        let config = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
+        let (config, warnings) = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for key in keys::changed(&initial, &config).iter().filter(|key| !["log", "handler", "service"].contains(key)) {
+            tracing::warn!("the change of `{key}` takes effect only after a restart");
+        }
         handlers.set(config.handler);
         services.set(config.service);
         let mut current_level = current_level.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -254,12 +247,10 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     result.map_err(|error| agent_error(&error))
 }
 
-/// Builds the configuration. Flags override the environment (clap does this), and the environment overrides the file.
-fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
-    let mut config = match &args.config {
-        Some(path) => load(path)?,
-        None => Config::default(),
-    };
+/// Builds the configuration and its warnings. Flags override the environment (clap does this), which overrides the file.
+fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), ConfigError> {
+    let (file, text) = args.config.as_deref().map(load).transpose()?.unwrap_or_default();
+    let mut config = file.clone();
     let args = args.clone();
     config.name = args.name.or(config.name);
     config.data = args.data.or(config.data);
@@ -304,13 +295,15 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
     };
     config.profile = args.profile.map_or(config.profile, GossipProfile::from);
     config.check()?;
-    Ok(config)
+    let warnings = args.environment.file_warnings(&text, &file, &config);
+    Ok((config, warnings))
 }
 
 /// Loads the configuration file and expands the paths in it. Unlike command-line arguments, these paths have not been
-/// expanded by a shell.
-fn load(path: &Path) -> Result<Config, ConfigError> {
-    let mut config = Config::load(path)?;
+/// expanded by a shell. Also returns the text, because the file may be a pipe, which cannot be read again.
+fn load(path: &Path) -> Result<(Config, String), ConfigError> {
+    let text = Config::read(path)?;
+    let mut config = Config::parse(&text, &path.display().to_string())?;
     let paths = [
         ("data", &mut config.data),
         ("certs", &mut config.certs),
@@ -323,7 +316,7 @@ fn load(path: &Path) -> Result<Config, ConfigError> {
             *configured = paths::expand_path(configured.as_os_str()).map_err(refused)?;
         }
     }
-    Ok(config)
+    Ok((config, text))
 }
 
 /// Returns whether a command line that failed to parse (`args`) was meant to start an agent with JSON log output.
@@ -371,3 +364,6 @@ fn agent_error(error: &Error) -> CliError {
     };
     CliError::from_parts(exit, error.what_and_next())
 }
+
+#[cfg(test)]
+mod tests;

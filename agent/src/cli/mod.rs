@@ -253,6 +253,9 @@ fn run(args: Vec<OsString>) -> ExitCode {
     let parsed = command().try_get_matches_from(&args).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         cli.global.has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+        if let (Command::Agent(args), Some((_, matches))) = (&mut cli.command, matches.subcommand()) {
+            args.environment = agent::warnings::Environment::read(&Cli::command(), matches);
+        }
         Ok(cli)
     });
     let cli = match parsed {

@@ -12,6 +12,7 @@ use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// A configuration key with an invalid value.
@@ -25,16 +26,19 @@ fn bad<T>(key: &'static str, why: impl fmt::Display, next: impl Into<String>) ->
     Err(InvalidKey { key, why: why.to_string(), next: next.into() })
 }
 
+fn check_range<T: Ord + fmt::Display>(key: &'static str, value: T, range: RangeInclusive<T>) -> Result<(), InvalidKey> {
+    if range.contains(&value) {
+        return Ok(());
+    }
+    bad(key, format!("it must be {} to {}, not {value}", range.start(), range.end()), OUT_OF_RANGE_HINT)
+}
+
 impl Config {
     /// Validates all values. Call this after flags and environment variables have overridden the file; errors name the
     /// flag.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.validate_bounds().map_err(|bad| {
-            let flag = match bad.key {
-                "tags" => "tag".into(),
-                "handler" => "event-handler".into(),
-                key => key.replace('_', "-"),
-            };
+            let flag = super::keys::argument(bad.key).replace('_', "-");
             ConfigError::new(format!("--{flag}"), bad.why, bad.next)
         })
     }
@@ -145,22 +149,8 @@ impl Config {
     }
 
     fn validate_tunables(&self) -> Result<(), InvalidKey> {
-        let ceiling = limits::RECORD_BYTES_MAX_CEILING;
-        if self.record_bytes_max == 0 || self.record_bytes_max > ceiling {
-            return bad(
-                "record_bytes_max",
-                format!("it must be 1 to {ceiling}, not {}", self.record_bytes_max),
-                OUT_OF_RANGE_HINT,
-            );
-        }
-        if !HEARTBEAT_MS.contains(&self.heartbeat_ms) {
-            let (low, high) = (HEARTBEAT_MS.start(), HEARTBEAT_MS.end());
-            return bad(
-                "heartbeat_ms",
-                format!("it must be {low} to {high}, not {}", self.heartbeat_ms),
-                OUT_OF_RANGE_HINT,
-            );
-        }
+        check_range("record_bytes_max", self.record_bytes_max, 1..=limits::RECORD_BYTES_MAX_CEILING)?;
+        check_range("heartbeat_ms", self.heartbeat_ms, HEARTBEAT_MS)?;
         let min_timeout = self.heartbeat_ms * HEARTBEATS_PER_ELECTION_MIN;
         if self.election_timeout_ms_min < min_timeout {
             let why =
@@ -177,14 +167,8 @@ impl Config {
             let why = format!("it must be an odd number up to {VOTERS_TARGET_MAX}, not {}", self.voters_target);
             return bad("voters_target", why, "use 3 or 5: an even number of voters tolerates no more failures");
         }
-        if self.scrub_mib_per_second > SCRUB_MIB_PER_SECOND_MAX {
-            let why = format!("it must be 0 to {SCRUB_MIB_PER_SECOND_MAX}, not {}", self.scrub_mib_per_second);
-            return bad("scrub_mib_per_second", why, OUT_OF_RANGE_HINT);
-        }
-        if self.disk_reserve_bytes > DISK_RESERVE_BYTES_MAX {
-            let why = format!("it must be at most {DISK_RESERVE_BYTES_MAX}, not {}", self.disk_reserve_bytes);
-            return bad("disk_reserve_bytes", why, OUT_OF_RANGE_HINT);
-        }
+        check_range("scrub_mib_per_second", self.scrub_mib_per_second, 0..=SCRUB_MIB_PER_SECOND_MAX)?;
+        check_range("disk_reserve_bytes", self.disk_reserve_bytes, 0..=DISK_RESERVE_BYTES_MAX)?;
         if self.shard_replicas_max > SHARD_REPLICAS_MAX_CEILING {
             let why = format!("it must be 0 to {SHARD_REPLICAS_MAX_CEILING}, not {}", self.shard_replicas_max);
             return bad("shard_replicas_max", why, "add agents to hold more shards");

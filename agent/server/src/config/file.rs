@@ -1,7 +1,7 @@
 //! Loading and parsing of `config.toml`. Errors name the file, line and key.
 
-use super::syntax_hints::syntax_hint;
-use super::{CONFIG_BYTES_MAX, Config, ConfigError, KEYS, PROFILE_LEGACY_KEY, text};
+use super::syntax_hints::{misplaced_hint, syntax_hint};
+use super::{CONFIG_BYTES_MAX, Config, ConfigError, keys, text};
 use quorate_protocol::limits::{printable, shown};
 use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
@@ -14,6 +14,12 @@ const SYNTAX_HINT: &str = "correct the line; the sample config.toml shows every 
 impl Config {
     /// Reads and validates the configuration file at `path`.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Self::parse(&Self::read(path)?, &path.display().to_string())
+    }
+
+    /// Returns the text of the configuration file at `path`.
+    #[doc(hidden)]
+    pub fn read(path: &Path) -> Result<String, ConfigError> {
         if path.as_os_str().is_empty() {
             return Err(ConfigError::new("--config is empty", "no file is given", "give a file, or omit --config"));
         }
@@ -24,9 +30,8 @@ impl Config {
             let why = format!("it has {bytes_len} bytes, and at most {CONFIG_BYTES_MAX} are allowed");
             return Err(ConfigError::new(what(), why, "is this the right file?"));
         }
-        let text = text::decode(std::fs::read(path).map_err(io)?)
-            .map_err(|text::DecodeError { why, next }| ConfigError::new(what(), why, next))?;
-        Self::parse(&text, &path.display().to_string())
+        text::decode(std::fs::read(path).map_err(io)?)
+            .map_err(|text::DecodeError { why, next }| ConfigError::new(what(), why, next))
     }
 
     /// Returns whether the `bind` key in the configuration file contents `text` names a network interface that does not
@@ -44,7 +49,7 @@ impl Config {
         let at = |line: usize| format!("{file} line {line}");
         let syntax = |e: toml::de::Error| {
             let line = e.span().map_or(1, |span| line_of(text, span.start));
-            match text.lines().nth(line - 1).and_then(syntax_hint) {
+            match misplaced_hint(text, line - 1).or_else(|| syntax_hint(text.lines().nth(line - 1)?)) {
                 Some((why, next)) => ConfigError::new(at(line), why, next),
                 None => ConfigError::new(at(line), one_line(e.message()), SYNTAX_HINT),
             }
@@ -52,11 +57,11 @@ impl Config {
         let table = DeTable::parse(text).map_err(syntax)?;
         let lines: BTreeMap<&str, usize> =
             table.get_ref().keys().map(|key| (key.get_ref().as_ref(), line_of(text, key.span().start))).collect();
-        if let Some((key, line)) = lines.iter().find(|(key, _)| !KEYS.contains(key) && **key != PROFILE_LEGACY_KEY) {
+        if let Some((key, line)) = lines.iter().find(|(key, _)| keys::find(key).is_none()) {
             let why = format!("there is no key {}", shown(key));
-            let next = match quorate_protocol::spelling::nearest(&key.replace('-', "_"), KEYS) {
+            let next = match quorate_protocol::spelling::nearest(&key.replace('-', "_"), keys::all()) {
                 Some(nearest) => format!("did you mean {nearest}?"),
-                None => format!("valid keys are {}", KEYS.join(", ")),
+                None => format!("valid keys are {}", keys::all().collect::<Vec<_>>().join(", ")),
             };
             return Err(ConfigError::new(at(*line), why, next));
         }

@@ -1,18 +1,27 @@
 //! Suggests a correction for a line of `config.toml` that is not valid TOML or whose value has the wrong type.
 //!
-//! A line is examined only after the parser has rejected it. The hints cover only syntax that users carry over from
+//! A line is examined only after the parser has rejected it. The hints cover misplaced settings, and syntax from
 //! other formats: unquoted strings, typographic quotes, `key: value` and `yes`.
 
-use super::{Config, KEYS};
+use super::{Config, keys};
 use quorate_protocol::limits::{printable, shown};
 use toml::Value;
+
+/// Returns the reason and the correction if the rejected line at `index` is an agent's setting below a table header.
+pub(super) fn misplaced_hint(text: &str, index: usize) -> Option<(String, String)> {
+    let key = keys::find(text.lines().nth(index)?.split_once('=')?.0.trim())?;
+    let table = text.lines().take(index).map(strip_comment).filter(|line| line.starts_with('[')).last()?;
+    let is_service_key = table.contains("service") && ["name", "http", "tags"].contains(&key);
+    let why = format!("{key} is below {}, so it is part of that table", printable(table));
+    (!is_service_key).then(|| (why, "move the agent's settings above the first table".into()))
+}
 
 /// Returns why `line` was rejected and how to correct it, or `None` if the parser's own message is clearer.
 pub(super) fn syntax_hint(line: &str) -> Option<(String, String)> {
     let line = line.trim();
     let (key, value) = match line.split_once(['=', ':'])? {
         (key, value) if line[key.len()..].starts_with('=') => (key.trim(), strip_comment(value)),
-        (key, value) if KEYS.contains(&key.trim()) && !value.is_empty() => {
+        (key, value) if keys::find(key.trim()).is_some() && !value.is_empty() => {
             let next = format!("write {} = {}", key.trim(), quoted(strip_comment(value)));
             return Some(("a = is missing between the key and its value".into(), next));
         }

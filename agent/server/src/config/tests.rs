@@ -1,7 +1,6 @@
 //! Tests for the parsing and validation of `config.toml`.
 
 use super::*;
-use toml::de::DeTable;
 
 fn parse_error(text: &str) -> String {
     Config::parse(text, "q.toml").unwrap_err().to_string()
@@ -11,46 +10,30 @@ fn parse_error(text: &str) -> String {
 fn sample_config_lists_every_key_and_equals_defaults() {
     let sample = include_str!("../../../../config.toml");
     assert_eq!(Config::parse(sample, "config.toml").unwrap(), Config::default());
-    // The sample lists keys without a default as comments. It must still be valid when they are uncommented.
-    let uncommented: String = sample
-        .lines()
-        .map(|line| {
-            let key = line.strip_prefix("# ").filter(|rest| rest.contains(" = ") && !rest.contains("  "));
-            format!("{}\n", key.unwrap_or(line))
-        })
-        .collect();
-    let table = DeTable::parse(&uncommented).unwrap();
-    let shown: Vec<String> = table.get_ref().keys().map(|k| k.get_ref().to_string()).collect();
-    for key in KEYS {
-        assert!(shown.iter().any(|k| k == key), "the sample lacks {key}");
+    let settings =
+        sample.lines().filter_map(|line| line.strip_prefix('#')).filter(|line| line.starts_with(char::is_alphabetic));
+    let settings: Vec<&str> = settings.collect();
+    assert_eq!(keys::set_in(&settings.join("\n")), keys::all().collect::<Vec<_>>());
+    Config::parse(&settings.join("\n"), "config.toml").unwrap();
+    for line in settings {
+        let alone = Config::parse(line, "config.toml").unwrap();
+        assert_eq!(alone != Config::default(), line.ends_with("# example"), "{line}");
+        assert_eq!(Config::parse(&format!("{sample}{line}\n"), "config.toml"), Ok(alone), "appended: {line}");
     }
-    assert!(Config::parse(&uncommented, "config.toml").is_ok(), "{:?}", Config::parse(&uncommented, "config.toml"));
+    assert_eq!(Config::parse(&format!("{sample}[tags]\nrack = 'r1'"), "config.toml").unwrap().tags["rack"], "r1");
 }
 
 #[test]
-fn key_list_matches_config_struct_fields() {
-    let full = Config {
-        name: Some("a".into()),
-        data: Some("d".into()),
-        advertise: Some("h:1".into()),
-        certs: Some("c".into()),
-        cert_ttl: Some(CERT_TTL_DEFAULT),
-        token_file: Some("t".into()),
-        http: Some(([127, 0, 0, 1], 1).into()),
-        dns: Some(([127, 0, 0, 1], 2).into()),
-        api: Some(([127, 0, 0, 1], 3).into()),
-        api_certs: Some("a".into()),
-        kafka: Some(([127, 0, 0, 1], 4).into()),
-        kafka_advertise: Some("a:4".into()),
-        feature_level_max: Some(2),
-        ..Config::default()
-    };
-    let value = toml::Value::try_from(full).unwrap();
-    let mut keys: Vec<_> = value.as_table().unwrap().keys().map(String::as_str).collect();
-    let mut known = KEYS.to_vec();
-    keys.sort_unstable();
-    known.sort_unstable();
-    assert_eq!(keys, known);
+fn setting_below_table_is_rejected_with_advice_to_move_it() {
+    let service = "[[service]]\nname = 'web'\naddress = ':80'";
+    for table in ["[tags] # mine\na = 'b'\n", "[[handler]]\r\non = '*'\r\ncommand = 'true'\r", service] {
+        for setting in ["heartbeat_ms = 60", "init = true", "join = ['a:1']"] {
+            let message = parse_error(&format!("{table}\n{setting}\n"));
+            assert!(message.contains("line 4") && message.ends_with("above the first table"), "{message}");
+        }
+    }
+    assert!(parse_error(&format!("{service}\nhttp = /health")).contains("quotes"));
+    assert!(parse_error(&format!("{service}\nhttp = '127.0.0.1:7380'")).contains("is no path"));
 }
 
 #[test]
@@ -58,7 +41,7 @@ fn unknown_key_error_names_file_line_and_closest_key() {
     let message = parse_error("bootstrap = true\nadvertize = \"h:1\"\n");
     assert_eq!(message, "q.toml line 2 (there is no key \"advertize\"); did you mean advertise?");
     assert!(parse_error("log-format = \"json\"").contains("did you mean log_format?"));
-    assert!(parse_error("completely_else = 1").contains("valid keys are name, data"));
+    assert!(parse_error("completely_else = 1").contains("valid keys are advertise, api"));
     assert!(parse_error("\"\\u001b[2J\" = 1").contains("\\u{1b}[2J"));
 }
 

@@ -147,3 +147,40 @@ fn config_file_accepts_utf8_bom_and_rejects_other_encodings() {
     let command = agent(&cluster, &file);
     cluster.spawn("a", command).unwrap();
 }
+
+/// Settings without effect cause a warning at the start and on SIGHUP. Flags, equal values and settings that the file
+/// omits cause none, and no warning shows a value.
+#[test]
+fn agent_logs_data_directory_and_warns_about_settings_without_effect() {
+    let mut cluster = Cluster::new();
+    let (file, data) = (cluster.path("q.toml"), cluster.path("used"));
+    let settings = "name = 'b'\ndata = 'unused'\nlog = 'info'\ngossip_profile = 'lan'\nexpect = 0\n";
+    fs::write(&file, format!("{settings}[tags]\nrack = 'r1'\napi = 'secret'\n")).unwrap();
+    let mut agent = dev_agent(&cluster, "a", &["--config", file.to_str().unwrap()]);
+    agent.env("QUORATE_DATA", &data).env("QUORATE_LOG", "info,h2=off").env("QUORATE_PROFILE", "local");
+    agent.env("QUORATE_NAME", "c").env("QUORATE_EXPECT", "0").env("QUORATE_SHARD_REPLICAS_MAX", "8");
+    agent.env("QUORATE_TOKN", "secret").env("QUORATE_JOIN", "");
+    cluster.spawn("a", agent).unwrap();
+    cluster.wait_log("a", &["listens on"]);
+    let log = cluster.log("a");
+    for expected in [
+        &format!("the data directory is {}", data.display()),
+        "QUORATE_DATA overrides `data`",
+        "QUORATE_LOG overrides `log`",
+        "QUORATE_PROFILE overrides `profile`",
+        "QUORATE_TOKN is ignored; did you mean QUORATE_TOKEN?",
+        "the tag `api` is named like a setting",
+    ] {
+        assert!(log.contains(expected), "{expected}: {log}");
+    }
+    assert!(log.matches("WARN quorate::cli::agent").count() == 5 && !log.contains("secret"), "{log}");
+
+    let service = "[[service]]\nname = 'web'\naddress = ':80'\nttl = '1h'\n[service.tags]\nkafka = '9092'\n";
+    fs::write(&file, format!("{settings}heartbeat_ms = 60\n{service}")).unwrap();
+    cluster.signal("a", "HUP");
+    cluster.wait_log("a", &["SIGHUP: the log level stays"]);
+    let log = cluster.log("a");
+    assert!(log.contains("the tag `kafka` is named like a setting"), "{log}");
+    let pending = log.lines().filter(|line| line.contains("only after a restart"));
+    assert_eq!(pending.filter_map(|line| line.split('`').nth(1)).collect::<Vec<_>>(), ["heartbeat_ms", "tags"]);
+}

@@ -153,6 +153,8 @@ fn manual_mentions_only_existing_commands_flags_and_error_codes() {
 #[test]
 fn manual_lists_actual_autopilot_defaults() {
     let page = fs::read_to_string(root().join("docs/configuration.md")).unwrap();
+    let table = page.split("\n\n").find(|table| table.starts_with("| setting | default |")).unwrap();
+    assert_eq!(table.lines().skip(2).count(), Settings::default().pairs().len());
     for (key, value) in Settings::default().pairs() {
         assert!(page.contains(&format!("| `{key}` | `{value}` |")), "{key} is {value}");
     }

@@ -41,7 +41,7 @@ impl Installation {
 
     fn command(&self, name: &str) -> Command {
         let mut command = process::command(&self.program);
-        command.env("QUORATE_RUN_DIR", self.run_dir.path()).arg(name);
+        command.env("QUORATE_RUNTIME_DIR", self.run_dir.path()).arg(name);
         command
     }
 

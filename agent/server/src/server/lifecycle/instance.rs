@@ -277,6 +277,8 @@ impl RunningAgent {
             endpoint.node(),
             log_id,
         ));
+        let directory = std::path::absolute(data.path()).unwrap_or_else(|_| data.path().into());
+        log::info!("the data directory is {}", directory.display());
         log::info!(
             node = %hex::encode(endpoint.node().to_be_bytes()),
             cluster = %identity.cluster(),
