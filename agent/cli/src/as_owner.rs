@@ -6,12 +6,20 @@
 //! The switch protects root. Local commands find an agent through its descriptor file, which names files to read and an
 //! address to connect to. The agents' user controls that file, so it must never be used with root privileges. The real
 //! user id stays root, so the agents' user can neither stop the process nor access its terminal.
+//! [`named_file`] has the rule for the files that root names.
 
 use super::Global;
 use super::output::{CliError, Exit};
+use quorate_client::named_file::{self, Rights};
+use quorate_protocol::limits::printable;
 use quorate_server::descriptor;
+use rustix::process::Gid;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Whether the command inspects a data directory that only its owner can use, so that other users' agents are irrelevant.
+static KEEPS_USER: AtomicBool = AtomicBool::new(false);
 
 /// Maximum number of bytes read from `/etc/passwd` or `/etc/group`.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -19,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of entries scanned per directory.
 const ENTRIES_MAX: usize = 4096;
 
-/// The owner of a runtime directory that is private to another user.
+/// The owner of a runtime directory or a data directory.
 #[derive(Debug, PartialEq, Eq)]
 struct Owner {
     dir: PathBuf,
@@ -29,6 +37,11 @@ struct Owner {
 }
 
 impl Owner {
+    fn new(dir: PathBuf, meta: &std::fs::Metadata) -> Self {
+        let name = lines("/etc/passwd").iter().find_map(|line| user(line, meta.uid()));
+        Self { dir, uid: meta.uid(), gid: meta.gid(), name }
+    }
+
     /// Returns the user in the form that `sudo -u` accepts.
     fn for_sudo(&self) -> String {
         self.name.clone().unwrap_or_else(|| format!("'#{}'", self.uid))
@@ -43,25 +56,65 @@ pub(crate) fn for_agents(global: &Global) -> Result<(), CliError> {
     if !is_root() || global.addr.is_some() || global.certs.is_some() || !descriptor::find().alive.is_empty() {
         return Ok(());
     }
-    owner().map_or(Ok(()), |owner| act_as(&owner))
+    owner().filter(|_| !KEEPS_USER.load(Ordering::Relaxed)).map_or(Ok(()), |owner| act_as(&owner))
 }
 
-/// Switches from root to the owner of the data directory, before a command writes to that directory. Otherwise the new
-/// files would belong to root, and the owner's agent could not read them.
+/// Switches from root to the owner of a data directory, or of its nearest ancestor if it is missing. Root would follow
+/// that user's links, and create files that the agent cannot read. Replaces an earlier switch.
 pub fn for_directory(data: &Path) -> Result<(), CliError> {
-    let Some(owner) = owner_of(data.to_owned()).filter(|_| is_root()) else { return Ok(()) };
-    act_as(&owner)?;
-    // Switch back to root if the owner cannot access the data directory. This happens, for example, if the directory
-    // was copied into one of root's private directories.
-    if std::fs::read_dir(data).is_err() { restore_root() } else { Ok(()) }
+    named_file::user::switch_back();
+    if !is_root() {
+        return Ok(());
+    }
+    let entries = named_file::path::lookups(data).map_err(|error| CliError::unopened(data, &error))?;
+    let existing = || entries.iter().filter_map(|(path, meta)| Some((path, meta.as_ref()?)));
+    // The creator of a link must not be able to choose another user.
+    let link = existing().find(|(_, meta)| meta.is_symlink() && meta.uid() != 0 && !is_caller(meta.uid()));
+    let Some((dir, meta)) = link.or(existing().next_back()).filter(|(_, meta)| meta.uid() != 0) else { return Ok(()) };
+    // What root creates in a person's directory belongs to root, as with any other program.
+    let is_new = link.is_none() && matches!(entries.last(), Some((_, None)));
+    if is_new && (is_caller(meta.uid()) || dir.starts_with("/home")) {
+        return Ok(());
+    }
+    act_as(&Owner::new(dir.clone(), meta))?;
+    // Only root can use a copy in one of its private directories. The owner cannot cause this by locking itself out.
+    let outermost = existing().find(|(_, it)| it.uid() == meta.uid()).map_or(dir, |(path, _)| path);
+    if link.is_none() && Rights::after(outermost, &outermost.symlink_metadata()).is_ok_and(Rights::is_root) {
+        named_file::user::switch_back();
+    } else if let (Err(error), Ok(_)) = (data.try_exists(), dir.read_dir()) {
+        let hint = printable(&format!("give a path that its owner can follow, beginning with {}", dir.display()));
+        return Err(CliError { hint, ..CliError::unopened(data, &error) });
+    }
+    Ok(())
 }
 
-fn is_root() -> bool {
+/// Like [`for_directory`], for a command that only reads. Root reads what its own agent wrote in another user's directory.
+pub fn for_reading(data: &Path) -> Result<(), CliError> {
+    named_file::user::switch_back();
+    KEEPS_USER.store(data.metadata().is_ok_and(|meta| meta.mode() & 0o022 == 0), Ordering::Relaxed);
+    let is_roots = |name| data.join(name).symlink_metadata().is_ok_and(|meta| meta.uid() == 0);
+    let stays =
+        !cfg!(target_os = "linux") || is_roots("log") && is_roots("node.key") && owner_of(data.into()).is_some();
+    if stays { Ok(()) } else { for_directory(data) }
+}
+
+/// Returns whether the user `uid` has run this command through `sudo`.
+fn is_caller(uid: u32) -> bool {
+    std::env::var("SUDO_UID") == Ok(uid.to_string())
+}
+
+/// Returns whether the command acts as root.
+pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
 fn act_as(owner: &Owner) -> Result<(), CliError> {
-    switch_user(owner).map_err(|error| {
+    // Adopt the user's supplementary groups too: a private key may be readable only through one of them, as in
+    // /etc/ssl/private.
+    let name = owner.name.as_deref().unwrap_or_default();
+    let groups: Vec<_> =
+        lines("/etc/group").iter().filter_map(|line| group_of(line, name)).map(Gid::from_raw).collect();
+    named_file::user::act_as(owner.uid, owner.gid, &groups).map_err(|error| {
         let what = format!("{} belongs to the user {} ({error})", owner.dir.display(), display_name(owner));
         CliError::new(Exit::Error, what, format!("run: {}", sudo_command(owner, std::env::args().collect())))
     })
@@ -132,12 +185,7 @@ fn owner() -> Option<Owner> {
 /// choose the user.
 fn owner_of(dir: PathBuf) -> Option<Owner> {
     let meta = std::fs::symlink_metadata(&dir).ok().filter(std::fs::Metadata::is_dir)?;
-    let uid = meta.uid();
-    if uid == rustix::process::geteuid().as_raw() {
-        return None;
-    }
-    let name = lines("/etc/passwd").iter().find_map(|line| user(line, uid));
-    Some(Owner { dir, uid, gid: meta.gid(), name })
+    (meta.uid() != rustix::process::geteuid().as_raw()).then(|| Owner::new(dir, &meta))
 }
 
 /// Returns the user name in a line of `/etc/passwd`, if the line is for `uid`.
@@ -151,7 +199,7 @@ fn user(line: &str, uid: u32) -> Option<String> {
 fn group_of(line: &str, name: &str) -> Option<u32> {
     let mut fields = line.split(':');
     let gid = fields.nth(2)?.parse().ok()?;
-    fields.next()?.trim_end().split(',').any(|member| member == name).then_some(gid)
+    fields.next()?.trim_end().split(',').any(|member| member == name && !name.is_empty()).then_some(gid)
 }
 
 fn lines(file: &str) -> Vec<String> {
@@ -162,42 +210,6 @@ fn lines(file: &str) -> Vec<String> {
         return Vec::new();
     }
     String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
-}
-
-/// Sets the effective user and groups to those of `owner`, so that files are opened and created as that user.
-#[cfg(target_os = "linux")]
-fn switch_user(owner: &Owner) -> std::io::Result<()> {
-    use rustix::process::{Gid, Uid};
-    use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
-    // Adopt the user's supplementary groups too: a private key may be readable only through one of them, as in
-    // /etc/ssl/private.
-    let name = owner.name.as_deref().unwrap_or_default();
-    let groups =
-        lines("/etc/group").iter().filter_map(|line| group_of(line, name)).map(Gid::from_raw).collect::<Vec<_>>();
-    // These calls affect only this thread. No other thread exists yet, and later threads inherit its credentials.
-    set_thread_groups(&groups)?;
-    set_thread_res_gid(None, Gid::from_raw(owner.gid), None)?;
-    set_thread_res_uid(None, Uid::from_raw(owner.uid), None)?;
-    Ok(())
-}
-
-/// Restores root privileges, which is possible because the real user id is still root.
-#[cfg(target_os = "linux")]
-fn restore_root() -> Result<(), CliError> {
-    use rustix::process::{Gid, Uid};
-    let result = rustix::thread::set_thread_res_uid(None, Uid::ROOT, None)
-        .and_then(|()| rustix::thread::set_thread_res_gid(None, Gid::ROOT, None));
-    result.map_err(|error| CliError::system("cannot act as root again", &error, "report this"))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn restore_root() -> Result<(), CliError> {
-    Ok(())
-}
-
-#[cfg(not(target_os = "linux"))]
-fn switch_user(_owner: &Owner) -> std::io::Result<()> {
-    Err(std::io::Error::other("this system does not let a command act as another user"))
 }
 
 /// Returns the current command line as a `sudo` command that runs as `owner`.
@@ -236,6 +248,7 @@ mod tests {
         assert_eq!(user(line, 990), None);
         assert_eq!(group_of("ssl-cert:x:110:postgres,quorate", "quorate"), Some(110));
         assert_eq!(group_of("quorate:x:990:", "quorate"), None);
+        assert_eq!(group_of("root:x:0:", ""), None, "a user without a name is in no group");
         assert_eq!(group_of("broken", "quorate"), None);
     }
 }

@@ -29,6 +29,7 @@ use file::{CheckedFile, blocking};
 use imported::Imported;
 use plan::Plan;
 use quorate_client::client::InputWriter;
+use quorate_client::named_file;
 use quorate_protocol::api::pins::{EVENTS, SNAPSHOTS};
 use quorate_protocol::api::{Reason, WriteEffect};
 use quorate_protocol::events::EVENTS_STREAM;
@@ -36,7 +37,6 @@ use quorate_protocol::limits::{check_id, check_stream, printable};
 use reader::{Message, Reader};
 use serde::Serialize;
 use source::{Selection, Source};
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
@@ -191,7 +191,7 @@ fn open(path: &Path, has_id: bool, selection: &Selection) -> Result<Input, CliEr
     let display_path = printable(&path.display().to_string());
     let read_error =
         |error: io::Error| CliError::system(&format!("cannot read {display_path}"), &error, "nothing was appended");
-    let file = File::open(path).map_err(read_error)?;
+    let file = named_file::open(path).map_err(read_error)?;
     let kind = file.metadata().map_err(read_error)?.file_type();
     if kind.is_dir() {
         return Err(read_error(io::ErrorKind::IsADirectory.into()));

@@ -48,6 +48,10 @@ use global::{Global, pair, switch};
 /// Stubs for systems without Unix users.
 #[cfg(not(unix))]
 pub mod as_owner {
+    pub use for_directory as for_reading;
+    pub fn for_directory(_: &std::path::Path) -> Result<(), crate::output::CliError> {
+        Ok(())
+    }
     pub fn sudo_hint() -> Option<String> {
         None
     }

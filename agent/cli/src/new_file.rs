@@ -6,6 +6,7 @@
 
 use super::interrupt::{self, Cleanup};
 use super::output::{CliError, Exit};
+use quorate_client::named_file::{self, Rights, WithRights};
 use quorate_protocol::limits::printable;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -46,7 +47,7 @@ impl NewFile {
         if path == Path::new("-") {
             return Ok(new(Box::new(io::stdout()) as Box<dyn Write + Send>, None));
         }
-        if fs::symlink_metadata(path).is_ok() {
+        if named_file::access(path, fs::symlink_metadata).is_ok() {
             return Err(already_exists_error(path));
         }
         let created = Temporary::create(path).and_then(|temporary| Ok((temporary.file.try_clone()?, temporary)));
@@ -73,7 +74,7 @@ impl NewFile {
         let Some(temporary) = &self.temporary else { return Ok(None) };
         temporary.file.sync_all()?;
         evict_from_page_cache(&temporary.file);
-        Ok(Some(lock(&temporary.path).as_ref().ok_or(io::ErrorKind::Interrupted)?.to_path_buf()))
+        Ok(Some(lock(&temporary.path).value.as_ref().ok_or(io::ErrorKind::Interrupted)?.to_path_buf()))
     }
 
     /// Syncs the file, renames it to its final name, and syncs its directory.
@@ -117,9 +118,9 @@ impl Write for NewFile {
 /// An output file that still has its temporary name.
 struct Temporary {
     file: File,
-    /// The temporary path, which removes the file when dropped. Two parties can take the path out of the `Option`: the
+    /// The temporary path, which removes the file when dropped. Two parties can take the path out: the
     /// cleanup after a signal, and [`publish`](Self::publish). The first one to run gets it.
-    path: Arc<Mutex<Option<TempPath>>>,
+    path: Arc<Mutex<WithRights<TempPath>>>,
     target: PathBuf,
     _on_signal: Cleanup,
 }
@@ -131,28 +132,37 @@ impl Temporary {
         let mut prefix: String =
             name.char_indices().take_while(|(at, _)| *at < NAME_BYTES_MAX).map(|(_, c)| c).collect();
         prefix.push_str(".quorate-");
-        remove_abandoned(directory(target), &prefix);
 
-        let path = Arc::new(Mutex::new(None));
+        let path = Arc::new(Mutex::new(WithRights { value: None, rights: Rights::default() }));
         // Lock the mutex first, so that the cleanup after a signal cannot run between creating the file and storing its
         // path.
         let mut slot = lock(&path);
         let shared = Arc::clone(&path);
-        let on_signal = interrupt::on_signal(move || drop(lock(&shared).take()))?;
+        let on_signal = interrupt::on_signal(move || lock(&shared).clear())?;
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).rand_bytes(RANDOM_CHARS).suffix(SUFFIX);
-        let (file, created) = builder.tempfile_in(directory(target))?.into_parts();
+        let create = || {
+            remove_abandoned(directory(target), &prefix);
+            builder.tempfile_in(directory(target))
+        };
+        let attempt = create();
+        slot.rights = Rights::after(target, &attempt)?;
+        let (file, created) = attempt.or_else(|_| slot.rights.run(create))?.into_parts();
         // Ignore a failure to lock. On a file system without locks, `remove_abandoned` cannot lock the file either, so
         // it does not remove the file.
         let _ = file.lock();
-        *slot = Some(created);
+        slot.value = Some(created);
         drop(slot);
         Ok(Self { file, path, target: target.into(), _on_signal: on_signal })
     }
 
     fn publish(self) -> io::Result<()> {
         let mut slot = lock(&self.path);
-        let path = slot.take().ok_or(io::ErrorKind::Interrupted)?;
+        let path = slot.value.take().ok_or(io::ErrorKind::Interrupted)?;
+        slot.rights.run(|| self.rename_durably(path))
+    }
+
+    fn rename_durably(&self, path: TempPath) -> io::Result<()> {
         let renamed = path.persist_noclobber(&self.target).or_else(|failed| match failed.error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotFound => Err(failed.error),
             _ => replace_placeholder(failed.path, &self.target),
@@ -203,7 +213,7 @@ fn directory(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn lock(path: &Mutex<Option<TempPath>>) -> MutexGuard<'_, Option<TempPath>> {
+fn lock(path: &Mutex<WithRights<TempPath>>) -> MutexGuard<'_, WithRights<TempPath>> {
     path.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

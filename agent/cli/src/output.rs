@@ -162,6 +162,11 @@ impl CliError {
         Self::new(Exit::Error, format!("{what} ({why})"), hint)
     }
 
+    /// Creates the error for a named file that the command may not access.
+    pub fn unopened(path: &std::path::Path, why: &std::io::Error) -> Self {
+        Self::new(Exit::Config, printable(&format!("cannot open {} ({why})", path.display())), "check the path")
+    }
+
     /// Creates an error from a `[message, hint]` pair, as returned by `what_and_next`.
     pub fn from_parts(exit: Exit, [message, hint]: [String; 2]) -> Self {
         Self::new(exit, message, hint)

@@ -7,6 +7,7 @@
 
 pub mod client;
 pub mod id_map;
+pub mod named_file;
 pub mod state;
 #[cfg(feature = "trust")]
 pub mod trust;

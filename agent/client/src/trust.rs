@@ -43,7 +43,7 @@ pub struct Verifier {
 impl Verifier {
     /// Creates a verifier that trusts the certificates in a PEM file.
     pub fn load(path: &Path) -> Result<Self, String> {
-        let text = std::fs::read(path).map_err(|error| error.to_string())?;
+        let text = crate::named_file::access(path, std::fs::read).map_err(|error| error.to_string())?;
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
         let trusted: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(text).flatten().collect();
         let mut roots = RootCertStore::empty();

@@ -43,7 +43,7 @@ const LINE_CONTINUATION: &str = "            ";
 pub(crate) struct DoctorArgs {
     /// A data directory to inspect, whether or not its agent is running; nothing in it is changed
     #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
-    data: Option<PathBuf>,
+    pub(super) data: Option<PathBuf>,
     /// Another address to query if the agent does not respond; may be repeated
     #[arg(long, env = "QUORATE_JOIN", hide_env = true, value_name = "HOST:PORT", value_parser = super::unquoted::unquoted(str::parse::<Addresses>))]
     join: Vec<Addresses>,

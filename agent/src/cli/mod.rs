@@ -300,6 +300,9 @@ fn command() -> clap::Command {
 
 fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
     let Cli { global, command } = cli;
+    if let (Command::Doctor(doctor::DoctorArgs { data: Some(data), .. }), None) = (&command, &global.certs) {
+        as_owner::for_reading(data)?;
+    }
     match command {
         Command::Agent(args) => agent::run(&global, &args),
         Command::Certs(command) => certs::run(&global, command, ui),

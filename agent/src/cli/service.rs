@@ -7,6 +7,7 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::{Global, pair, services};
 use clap::{Args, Subcommand};
+use quorate_client::named_file;
 use quorate_protocol::duration;
 use quorate_protocol::fields;
 use quorate_protocol::services::{Instances, ServiceDefinition};
@@ -161,7 +162,8 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
 
 fn read_headers(path: &str) -> Result<String, CliError> {
     let mut text = String::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(HEADER_FILE_BYTES_MAX).read_to_string(&mut text));
+    let read =
+        named_file::open(path.as_ref()).and_then(|file| file.take(HEADER_FILE_BYTES_MAX).read_to_string(&mut text));
     let what = format!("cannot read the headers in {}", quorate_protocol::limits::shown(path));
     read.map(|_| text).map_err(|error| CliError::system(&what, &error, "name a text file in UTF-8"))
 }

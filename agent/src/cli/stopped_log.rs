@@ -7,8 +7,10 @@ use quorate_server::server::offline::shards::{ShardFolder, StoredShards};
 use quorate_server::server::{Error, OfflineDataDir};
 use std::path::Path;
 
-/// Opens the replica of `shard`, or the main log for `None` and 0. Returns `None` if its folder has no log.
+/// Opens the replica of `shard`, or the main log for `None` and 0. Returns `None` if its folder has no log. Root
+/// continues as the owner of `data`.
 pub(super) fn open(data: &Path, shard: Option<u32>) -> Result<Option<OfflineDataDir>, CliError> {
+    super::as_owner::for_reading(data)?;
     let Some(number @ 1..) = shard else { return OfflineDataDir::open(data).map_err(open_error) };
     let shards = StoredShards::read(data).map_err(open_error)?;
     OfflineDataDir::open_folder(data, &folder(data, &shards, number)?.path).map_err(open_error)

@@ -10,6 +10,7 @@ use super::target::{Logs, Target, lookup_error};
 use super::{Global, confirm, switch};
 use clap::{Args, Subcommand};
 use quorate_client::client::Client;
+use quorate_client::named_file::{self, Rights};
 use quorate_protocol::limits::{check_readable_stream, printable};
 use quorate_view::view::{Database, Mapping, Position, Postgres, Sqlite, TableComparison, View, ViewError};
 use serde_json::{Value, json};
@@ -139,11 +140,32 @@ fn database(command: &ViewCommand, mapping: Option<Mapping>) -> Result<Database,
             }
             mapping.iter().try_fold(postgres, Postgres::mapping).map(Database::from)
         }
-        ViewCommand::Sqlite { url, .. } => {
-            mapping.iter().try_fold(Sqlite::new(url), Sqlite::mapping).map(Database::from)
+        ViewCommand::Sqlite { url, args } => {
+            let unopened =
+                |why| CliError { exit: Exit::Error, ..CliError::unopened(url, &why) }.specific_code("database");
+            let rights = sqlite_rights(url, args).map_err(unopened)?;
+            mapping.iter().try_fold(Sqlite::new(url).with_rights(rights), Sqlite::mapping).map(Database::from)
         }
     };
     database.map_err(mapping_error)
+}
+
+/// Chooses the rights for a database, and for the journals that SQLite creates beside it at any time.
+fn sqlite_rights(path: &Path, args: &ViewArgs) -> std::io::Result<Rights> {
+    let file =
+        named_file::access(path, std::fs::canonicalize).or_else(|_| std::path::absolute(path)).unwrap_or_default();
+    let Some(dir) = file.parent() else { return Ok(Rights::default()) };
+    let attempt = match std::fs::File::options().read(true).write(!args.check).open(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+        _ => tempfile::tempfile_in(dir),
+    };
+    let rights = Rights::after(path, &attempt)?;
+    // The statements of a mapping run with these rights too, and can attach any file.
+    #[cfg(unix)]
+    for trusted in [dir, path].into_iter().chain(args.mapping.as_deref()).filter(|_| rights.is_root()) {
+        named_file::path::check(trusted, true)?;
+    }
+    Ok(rights)
 }
 
 fn read_mapping(path: &Path) -> Result<Mapping, CliError> {
@@ -152,7 +174,7 @@ fn read_mapping(path: &Path) -> Result<Mapping, CliError> {
 
 fn read_text(path: &Path) -> Result<String, CliError> {
     let mut text = String::new();
-    let why = match std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)) {
+    let why = match named_file::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)) {
         Ok(len) if len as u64 <= FILE_BYTES_MAX => return Ok(text),
         Ok(_) => format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20),
         Err(error) => error.to_string(),

@@ -9,6 +9,7 @@ use crate::cli::{Global, confirm};
 use clap::{ArgGroup, Args};
 use quorate_certs::{Identity, KeyHash, Principal};
 use quorate_client::client::{Client, ClientError};
+use quorate_client::named_file::{self, Rights};
 use quorate_protocol::access::{
     CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole, RevokeTarget, Revoked,
 };
@@ -78,8 +79,11 @@ impl RevokeArgs {
 
 /// Returns the key of the certificate at `path`, which must belong to the same cluster as `identity`.
 fn key_of(path: &Path, identity: &Identity) -> Result<RevokeTarget, CliError> {
-    let der = quorate_certs::read_certificate(path).map_err(|error| find::identity_error(&error))?;
-    let expires = quorate_certs::inspect(path).map_err(|error| find::identity_error(&error))?.not_after.unix();
+    let file = if named_file::is_dir(path).unwrap_or(false) { path.join("cert.pem") } else { path.into() };
+    let rights = Rights::after(&file, &std::fs::File::open(&file)).map_err(|why| CliError::unopened(path, &why))?;
+    let der = rights.run(|| quorate_certs::read_certificate(path)).map_err(|error| find::identity_error(&error))?;
+    let expires =
+        rights.run(|| quorate_certs::inspect(path)).map_err(|error| find::identity_error(&error))?.not_after.unix();
     let (Ok(principal), Some(key)) = (Principal::from_der(&der), KeyHash::of_certificate(&der)) else {
         let what = format!("{} is not the certificate of an agent or a client", path.display());
         return Err(CliError::new(Exit::Usage, what, "give the file cert.pem of the identity to revoke"));

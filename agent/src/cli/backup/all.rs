@@ -9,11 +9,12 @@ use crate::cli::new_file::NewFile;
 use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, shards::Failures};
 use quorate_client::client::Client;
+use quorate_client::named_file;
 use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState};
 use quorate_server::backup::{LogBackup, ShardOrigin, VerifiedBackup};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -57,7 +58,7 @@ struct TopicObject {
 
 /// Backs up all logs into `dir`. Each continues its file in the directory `since`, if its manifest lists one.
 pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &Ui) -> Result<(), CliError> {
-    if let Some(since) = since.filter(|since| !since.is_dir()) {
+    if let Some(since) = since.filter(|since| matches!(named_file::is_dir(since), Ok(false))) {
         let what = format!("--since {} is not a directory", input::name(since));
         return Err(CliError::new(Exit::Usage, what, "with --all, give the directory of the previous backup"));
     }
@@ -131,15 +132,15 @@ fn claim(dir: &Path) -> Result<(), CliError> {
     let failed = |error: io::Error| {
         CliError::system(&format!("cannot use the directory {name}"), &error, "give a new directory in one that exists")
     };
-    match fs::create_dir(dir) {
+    match named_file::access(dir, fs::create_dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         created => {
             created.map_err(failed)?;
             // Some file systems cannot sync a directory. The files in it are synced in any case.
-            let _ = File::open(dir.join("..")).and_then(|parent| parent.sync_all());
+            let _ = named_file::open(&dir.join("..")).and_then(|parent| parent.sync_all());
         }
     }
-    for entry in fs::read_dir(dir).map_err(failed)? {
+    for entry in named_file::access(dir, fs::read_dir).map_err(failed)? {
         let entry = entry.map_err(failed)?.file_name();
         if !["lost+found", ".snapshot", ".zfs"].iter().any(|of_volume| entry == *of_volume) {
             let what = format!("{name} is not empty (it contains {})", entry.to_string_lossy());
@@ -184,7 +185,7 @@ impl Run<'_> {
             Err(error) if shard == 0 && matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => {
                 return Err(error);
             }
-            Err(error) if error.exit == Exit::Refused && self.dir.join(&name).exists() => {
+            Err(error) if error.exit == Exit::Refused && named_file::metadata(&self.dir.join(&name)).is_ok() => {
                 let message = format!("another command writes into {} ({name} exists already)", input::name(self.dir));
                 return Err(CliError { message, hint: "give a new directory".into(), ..error });
             }
@@ -236,8 +237,8 @@ impl Manifest {
 
     fn read(dir: &Path) -> Result<Self, CliError> {
         let (path, hint) = (dir.join(MANIFEST), "each file in it can be verified and restored by itself");
-        let file = File::open(&path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if dir.is_dir() => {
+        let file = named_file::open(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if !named_file::is_missing(dir) => {
                 let what = format!("{} is not a complete backup (it has no {MANIFEST})", input::name(dir));
                 CliError::new(Exit::Corrupt, what, hint)
             }

@@ -3,6 +3,7 @@
 use crate::cli::output::{self, CliError, Exit};
 use crate::cli::recover::server_error;
 use indicatif::ProgressBar;
+use quorate_client::named_file;
 use quorate_protocol::limits::printable;
 use quorate_server::backup::{self, BackupError, UnusableBackup, VerifiedBackup};
 use quorate_server::server::Error;
@@ -34,7 +35,7 @@ pub(in crate::cli) fn check_stdin(files: &[PathBuf]) -> Result<(), CliError> {
 
 /// Fails if one of `files`, which a manifest lists, is missing.
 pub(in crate::cli) fn check_listed_exist(files: &[PathBuf]) -> Result<(), CliError> {
-    let Some(missing) = files.iter().find(|file| !file.exists()) else { return Ok(()) };
+    let Some(missing) = files.iter().find(|file| named_file::is_missing(file)) else { return Ok(()) };
     let what = format!("{} is missing", name(missing));
     Err(CliError::new(Exit::Corrupt, what, "copy it into the directory, or make another backup"))
 }
@@ -42,7 +43,7 @@ pub(in crate::cli) fn check_listed_exist(files: &[PathBuf]) -> Result<(), CliErr
 /// Returns a progress bar sized to the total length of `files`.
 pub(in crate::cli) fn progress_bar(files: &[PathBuf]) -> ProgressBar {
     let bar = output::bytes_bar();
-    bar.set_length(files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum());
+    bar.set_length(files.iter().filter_map(|file| Some(named_file::metadata(file).ok()?.len())).sum());
     bar
 }
 
@@ -65,7 +66,9 @@ pub(super) fn name(path: &Path) -> String {
 /// input, for use in the hint.
 pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> CliError {
     match unusable {
-        UnusableBackup::Invalid { path, .. } if !is_stdio(&path) && path.join(file_name(0)).exists() => {
+        UnusableBackup::Invalid { path, .. }
+            if !is_stdio(&path) && named_file::metadata(&path.join(file_name(0))).is_ok() =>
+        {
             let what = format!("{} is a directory with the backups of several logs", name(&path));
             let hint = format!(
                 "give one file, such as {}, or only directories, for which `backup` needs --all",

@@ -12,12 +12,12 @@ use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
 use clap::Args;
 use quorate_client::client::{Client, ClientError, Kv};
+use quorate_client::named_file;
 use quorate_protocol::access::Resource;
 use quorate_protocol::api::{Reason, WriteEffect};
 use quorate_protocol::kv::{TXN_BYTES_MAX, TXN_OPERATIONS_MAX};
 use quorate_protocol::limits::{printable, shown};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use tokio::task::JoinSet;
 
@@ -41,7 +41,7 @@ pub(super) async fn run(target: Target<'_>, args: &ImportArgs, ui: &Ui) -> Resul
         Dump::read(input::stdin("the keys", ui))?
     } else {
         let name = printable(&args.file.display().to_string());
-        let file = File::open(&args.file);
+        let file = named_file::open(&args.file);
         let file = file.map_err(|error| input_error(format!("cannot read {name} ({error})"), "check the path"))?;
         Dump::read(file).map_err(|error| CliError { message: format!("{name}: {}", error.message), ..error })?
     };

@@ -25,10 +25,8 @@ use steps::{archive_time, no_log_error, plan, refuse_if_unnecessary};
 
 /// Opens the data directory, and runs the selected kind of recovery.
 pub(crate) fn run(_global: &Global, args: &RecoverArgs, ui: &Ui) -> Result<(), CliError> {
-    // The owner of the data directory may not be allowed to read this file.
-    let catalog = args.catalog.as_deref().map(CatalogSource::read).transpose().map_err(server_error)?;
-    #[cfg(unix)]
     super::as_owner::for_directory(&args.data)?;
+    let catalog = args.catalog.as_deref().map(CatalogSource::read).transpose().map_err(server_error)?;
     let dir = OfflineDataDir::open(&args.data).map_err(server_error)?.ok_or_else(|| no_log_error(&args.data))?;
     if !dir.supports_locks() {
         let data = printable(&args.data.display().to_string());

@@ -6,9 +6,10 @@ mod selection;
 use super::backup::{all, input};
 use super::output::{CliError, Exit, Ui};
 use super::recover::{self, server_error};
-use super::{Global, interrupt};
+use super::{Global, as_owner, interrupt};
 use clap::Args;
 use quorate_certs::Identity;
+use quorate_client::named_file;
 use quorate_protocol::limits::printable;
 use quorate_server::backup::{
     self, AccessOptions, LogBackup, RestoreError, RestoreEvent, RestoreSources, RestoreTarget, Restored, Survivor,
@@ -62,6 +63,7 @@ impl RestoreArgs {
 
 pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), CliError> {
     input::check_stdin(&args.files)?;
+    as_owner::for_directory(&args.data)?;
     let stored = StoredShards::read(&args.data).unwrap_or_default();
     let has_catalog = !stored.catalogs.is_empty();
     // An interrupted restore has folders of shards too, but no main log.
@@ -70,13 +72,24 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
     selection::check_capacity(&sources, ui)?;
     let restored =
         if is_agent { restore_on_agent(args, &sources)? } else { restore_new(global, args, &mut sources, ui)? };
-    report::print(&restored, (&args.data_name(), is_agent), ui)
+    let data = args.data_name();
+    report::print(&restored, (&data, is_agent), ui)?;
+    #[cfg(unix)]
+    if as_owner::is_root() && !is_agent {
+        ui.note(&format!("the files belong to root; for an agent of another user, first run `chown -R USER: {data}`"));
+    }
+    Ok(())
 }
 
 /// Decides which backup becomes which log. `is_agent` says whether the data directory belongs to an agent with topics.
 fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, CliError> {
     let mut sources = RestoreSources::default();
-    if args.files.iter().all(|path| path.is_dir() && !input::is_stdio(path)) {
+    let is_dir = |path: &PathBuf| named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why));
+    if args
+        .files
+        .iter()
+        .try_fold(true, |all, path| Ok::<_, CliError>(all && !input::is_stdio(path) && is_dir(path)?))?
+    {
         let mut logs = all::logs(&args.files)?;
         if let Some(selection) = &args.shards {
             selection.retain(&mut logs)?;
@@ -115,8 +128,6 @@ fn progress_bar(sources: &RestoreSources) -> indicatif::ProgressBar {
 }
 
 fn restore_on_agent(args: &RestoreArgs, sources: &RestoreSources) -> Result<Restored, CliError> {
-    #[cfg(unix)]
-    super::as_owner::for_directory(&args.data)?;
     let Some(dir) = OfflineDataDir::open(&args.data).map_err(server_error)? else {
         let what = format!("{} is not empty, and no agent has run on it", args.data_name());
         return Err(CliError::new(Exit::Config, what, "start its agent once, or restore into a new directory"));
@@ -134,16 +145,20 @@ fn restore_new(
     sources: &mut RestoreSources,
     ui: &Ui,
 ) -> Result<Restored, CliError> {
+    // The certificates, the old directory and the new one may each have another owner.
+    global.certs.iter().try_for_each(|certs| as_owner::for_reading(&certs.join("key.pem")))?;
     let identity = global.certs.as_deref().map(Identity::load).transpose();
     // A certificate from the cluster's own authority cannot be that of the restored agent.
     let identity = identity.map_err(|error| server_error(error.into()))?.filter(|it| it.renews_at().is_none());
     let cluster = identity.map(|identity| identity.cluster());
+    args.access_from.as_deref().map_or(Ok(()), as_owner::for_reading)?;
     let read = |path| recover::with_progress(|progress| Survivor::read(path, progress));
     sources.access = AccessOptions {
         survivor: args.access_from.as_deref().map(read).transpose()?,
         name: args.name.clone().or_else(quorate_server::config::host_name),
         is_outside: cluster.is_some(),
     };
+    as_owner::for_directory(&args.data)?;
     let (data, entropy) = (args.data_name(), recover::entropy()?);
 
     let target = Arc::new(RestoreTarget::claim(&args.data).map_err(|error| match error {

@@ -7,6 +7,7 @@ mod data;
 pub(crate) mod doctor_report;
 mod history;
 mod network;
+mod root;
 mod services;
 pub(crate) mod shim;
 

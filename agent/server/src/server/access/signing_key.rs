@@ -40,9 +40,14 @@ pub(in crate::server) fn create(dir: &Path, authority: &OwnAuthority) -> Result<
 
 /// Returns the authority with this DER-encoded certificate, if its key is stored.
 pub(in crate::server) fn load(dir: &Path, certificate: &[u8]) -> Result<Option<OwnAuthority>, Error> {
+    select(&read(dir)?, certificate)
+}
+
+/// Returns the authority with this DER-encoded certificate, if its key is among `keys`.
+pub(in crate::server) fn select(keys: &[StoredKey], certificate: &[u8]) -> Result<Option<OwnAuthority>, Error> {
     let wanted = KeyHash::of_certificate(certificate);
-    let stored = read(dir)?.into_iter().find(|stored| Some(stored.key.hash()) == wanted);
-    Ok(stored.map(|stored| OwnAuthority::new(stored.key, certificate)).transpose()?)
+    let stored = keys.iter().find(|stored| Some(stored.key.hash()) == wanted);
+    Ok(stored.map(|stored| OwnAuthority::new(stored.key.clone(), certificate)).transpose()?)
 }
 
 /// Returns the stored keys. Skips a damaged one, because other voters have copies.

@@ -212,16 +212,14 @@ fn locked(data: &Path, diagnostics: &mut LocalFacts) {
 
 /// Records the node id derived from the node key. The key itself is not reported.
 fn read_node_id(data: &Path, diagnostics: &mut LocalFacts) {
-    let read = |name: &str| {
-        crate::server::data_dir::files::read(&data.join(name))
-            .ok()
-            .flatten()
-            .and_then(|bytes| NodeKey::load(&bytes).ok())
-    };
+    let read = |name: &str| NodeKey::load(&crate::server::data_dir::files::read(&data.join(name)).ok()??).ok();
     diagnostics.node = read(NODE_KEY).or_else(|| read(NODE_KEY_COPY)).map(|key| key.node());
     let has_log = data.join(crate::server::data_dir::archive::LOG).exists();
     if diagnostics.node.is_none() && has_log {
         let path = data.join(NODE_KEY);
+        if let Some(error) = File::open(&path).err().filter(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+            return add_io_error(diagnostics, &path, &error);
+        }
         add_problem(
             diagnostics,
             "foreign",

@@ -2,6 +2,7 @@
 
 use crate::server::data_dir::catalog_file;
 use crate::server::error::Error;
+use quorate_client::named_file::Rights;
 use quorate_node::machine::catalog::Catalog;
 use quorate_node::machine::catalog_command::CatalogCommand;
 use quorate_node::machine::registry::{Command, Registration, Registry};
@@ -24,7 +25,8 @@ impl CatalogSource {
             what: format!("is not a usable catalog ({why})"),
             next: "give a copy of the file `catalog` or `catalog.copy` from the data directory of an agent",
         };
-        let stored = catalog_file::read_copy(path).map_err(|why| unusable(why.to_string()))?.content;
+        let rights = Rights::after(path, &std::fs::File::open(path)).map_err(|why| unusable(why.to_string()))?;
+        let stored = rights.run(|| catalog_file::read_copy(path)).map_err(|why| unusable(why.to_string()))?.content;
         let level = stored.catalog.content().level;
         if level > FEATURE_LEVEL {
             return Err(unusable(format!("it has feature level {level}, and this program supports {FEATURE_LEVEL}")));

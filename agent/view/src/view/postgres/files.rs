@@ -1,8 +1,10 @@
 //! Reads libpq's service file and password file.
 
 use super::url::Settings;
+use quorate_client::named_file;
 use quorate_protocol::limits::shown;
 use std::env::{home_dir, var_os};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The directories of the system's service file on Debian and on Red Hat.
@@ -10,12 +12,12 @@ const SYSTEM_DIRECTORIES: [&str; 2] = ["/etc/postgresql-common", "/etc"];
 
 /// Returns the path of a file in the user's home directory, if that file exists.
 pub(super) fn in_home(name: &str) -> Option<PathBuf> {
-    home_dir().map(|home| home.join(name)).filter(|path| path.exists())
+    home_dir().map(|home| home.join(name)).filter(|path| named_file::metadata(path).is_ok())
 }
 
 /// Returns the lines of a file without its comments. A file that cannot be read has none.
 fn lines(path: &Path) -> Vec<String> {
-    let bytes = std::fs::read(path).unwrap_or_default();
+    let bytes = named_file::access(path, std::fs::read).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
     text.trim_start_matches('\u{feff}')
         .lines()
@@ -28,8 +30,12 @@ fn lines(path: &Path) -> Vec<String> {
 pub(super) fn service(name: &str) -> Result<Settings, String> {
     let own = var_os("PGSERVICEFILE").map(PathBuf::from).or_else(|| in_home(".pg_service.conf"));
     let directories = var_os("PGSYSCONFDIR").map_or(SYSTEM_DIRECTORIES.map(Into::into).into(), |named| vec![named]);
+    let mut denied = None;
     for path in own.into_iter().chain(directories.iter().map(|directory| Path::new(directory).join("pg_service.conf")))
     {
+        if let Some(why) = named_file::open(&path).err().filter(|why| why.kind() == ErrorKind::PermissionDenied) {
+            denied = Some(format!("cannot read {} ({why})", path.display()));
+        }
         let lines = lines(&path);
         let mut lines = lines.iter().map(|line| line.trim()).filter(|line| !line.is_empty());
         if lines.any(|line| line.starts_with(&format!("[{name}]"))) {
@@ -39,13 +45,15 @@ pub(super) fn service(name: &str) -> Result<Settings, String> {
             return settings.ok_or_else(|| format!("a line of the service {} has no =", shown(name)));
         }
     }
-    Err(format!("the service {} is not in PGSERVICEFILE, ~/.pg_service.conf or the system's file", shown(name)))
+    let places = "PGSERVICEFILE, ~/.pg_service.conf or the system's file";
+    Err(denied.unwrap_or_else(|| format!("the service {} is not in {places}", shown(name))))
 }
 
 /// Returns whether libpq would ignore a password file, because other users have access to it.
 pub(super) fn is_exposed(path: &Path) -> bool {
     #[cfg(unix)]
-    return path.metadata().is_ok_and(|metadata| std::os::unix::fs::MetadataExt::mode(&metadata) & 0o077 != 0);
+    return named_file::metadata(path)
+        .is_ok_and(|metadata| std::os::unix::fs::MetadataExt::mode(&metadata) & 0o077 != 0);
     #[cfg(not(unix))]
     false
 }

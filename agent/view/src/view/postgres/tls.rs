@@ -82,9 +82,10 @@ fn client_identity(settings: &mut Settings, ignored: &mut Vec<String>) -> Result
     let load = || {
         let files = certificate.zip(key.or_else(|| in_home(".postgresql/postgresql.key")));
         let (certificate, key) = files.ok_or("set both sslcert and sslkey, or neither")?;
-        let chain = CertificateDer::pem_file_iter(&certificate).and_then(Iterator::collect);
+        let open = |path: &PathBuf| quorate_client::named_file::open(path).map_err(|why| unreadable(path, why));
+        let chain: Result<_, _> = CertificateDer::pem_reader_iter(open(&certificate)?).collect();
         let chain: Vec<_> = chain.map_err(|why| unreadable(&certificate, why))?;
-        let private = PrivateKeyDer::from_pem_file(&key).map_err(|why| unreadable(&key, why))?;
+        let private = PrivateKeyDer::from_pem_reader(open(&key)?).map_err(|why| unreadable(&key, why))?;
         let private =
             quorate_certs::provider().key_provider.load_private_key(private).map_err(|why| unreadable(&key, why))?;
         if chain.first().and_then(|own| public_key(own).ok()) != private.public_key() {

@@ -3,6 +3,7 @@
 use crate::view::cursor::Cursor;
 use crate::view::database::{Failure, Operation};
 use crate::view::error::{BoxError, causes};
+use quorate_client::named_file::{self, Rights, WithRights};
 use quorate_protocol::limits::printable;
 use rusqlite::{Connection, Error, ErrorCode, ffi, params};
 use serde::{Deserialize, Serialize};
@@ -16,11 +17,11 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 const STATEMENTS_MAX: usize = 1024;
 
 /// State that only blocking threads use.
-pub(super) struct Blocking<T>(Arc<Mutex<T>>);
+pub(super) struct Blocking<T>(Arc<Mutex<WithRights<T>>>);
 
 impl<T: Send + 'static> Blocking<T> {
-    pub(super) fn new(state: T) -> Self {
-        Self(Arc::new(Mutex::new(state)))
+    pub(super) fn new(state: T, rights: Rights) -> Self {
+        Self(Arc::new(Mutex::new(WithRights { value: Some(state), rights })))
     }
 
     /// Runs `call` on a blocking thread. It completes even if the future is dropped.
@@ -29,7 +30,10 @@ impl<T: Send + 'static> Blocking<T> {
         call: impl FnOnce(&mut T) -> Result<R, Failure> + Send + 'static,
     ) -> Operation<'static, R> {
         let state = Arc::clone(&self.0);
-        let task = move || call(&mut state.lock().unwrap_or_else(PoisonError::into_inner));
+        let task = move || {
+            let WithRights { value, rights } = &mut *state.lock().unwrap_or_else(PoisonError::into_inner);
+            rights.run(|| call(value.as_mut().expect("the state is never cleared")))
+        };
         Box::pin(async move {
             match tokio::task::spawn_blocking(task).await {
                 Ok(result) => result,
@@ -47,7 +51,7 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
         return Err(Failure::permanent("an SQLite database is given by the path of its file"));
     }
     let absolute = std::path::absolute(path).map_err(Failure::permanent)?;
-    if !absolute.parent().is_some_and(Path::is_dir) {
+    if !absolute.parent().map_or(Ok(false), named_file::is_dir).map_err(Failure::permanent)? {
         return Err(Failure::permanent(format!("the directory of {} does not exist", printable(&text))));
     }
     Ok(absolute)

@@ -5,6 +5,7 @@ use super::file::{self, Blocking};
 use crate::view::cursor::{Cursor, Position};
 use crate::view::database::{Failure, Live, Operation};
 use quorate_client::client::Item;
+use quorate_client::named_file::{self, Rights};
 use rusqlite::{Connection, Transaction, TransactionBehavior, params};
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,7 @@ struct State {
 }
 
 impl LiveTables {
-    pub(super) fn open(path: &Path, effect: &Effect, name: &str) -> Result<Self, Failure> {
+    pub(super) fn open(path: &Path, rights: Rights, effect: &Effect, name: &str) -> Result<Self, Failure> {
         let state = State {
             path: file::resolve(path)?,
             connection: None,
@@ -29,7 +30,7 @@ impl LiveTables {
             effect: effect.clone(),
             name: name.into(),
         };
-        Ok(Self(Blocking::new(state)))
+        Ok(Self(Blocking::new(state, rights)))
     }
 
     /// Runs `call` with the connection and the view's name. Returns an empty result if the file does not exist.
@@ -38,7 +39,7 @@ impl LiveTables {
         call: impl FnOnce(&Connection, &str) -> Result<R, Failure> + Send + 'static,
     ) -> Operation<'_, R> {
         Box::pin(async move {
-            if self.0.run(|state| Ok(state.connection.is_none() && !state.path.exists())).await? {
+            if self.0.run(|state| Ok(state.connection.is_none() && named_file::is_missing(&state.path))).await? {
                 return Ok(R::default());
             }
             self.run(|connection, _, name| call(connection, name)).await

@@ -13,6 +13,7 @@ use super::statement::Dialect;
 use effect::Effect;
 use live::LiveTables;
 use quorate_client::client::Item;
+use quorate_client::named_file::Rights;
 use rusqlite::Connection;
 use scratch::ScratchTables;
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Sqlite {
     path: PathBuf,
+    rights: Rights,
     effect: Effect,
     warnings: Warnings,
 }
@@ -37,7 +39,14 @@ impl Sqlite {
     /// Uses the file at `path`. The view creates it if necessary, and puts it into WAL mode, so that other connections
     /// can read while the view writes.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), effect: Effect::DefaultTable { has_shard: false }, warnings: Warnings::default() }
+        let effect = Effect::DefaultTable { has_shard: false };
+        Self { path: path.into(), rights: Rights::default(), effect, warnings: Warnings::default() }
+    }
+
+    /// Makes all calls to SQLite with `rights`.
+    #[doc(hidden)]
+    pub fn with_rights(self, rights: Rights) -> Self {
+        Self { rights, ..self }
     }
 
     /// Applies records with the statements of `mapping`.
@@ -90,12 +99,12 @@ impl Driver for Sqlite {
     }
 
     fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>> {
-        Box::pin(async move { Ok(Box::new(LiveTables::open(&self.path, &self.effect, name)?) as _) })
+        Box::pin(async move { Ok(Box::new(LiveTables::open(&self.path, self.rights, &self.effect, name)?) as _) })
     }
 
     fn scratch<'a>(&'a self, name: &'a str, purpose: Purpose) -> Operation<'a, Box<dyn Scratch>> {
-        Box::pin(
-            async move { Ok(Box::new(ScratchTables::create(&self.path, &self.effect, name, purpose).await?) as _) },
-        )
+        Box::pin(async move {
+            Ok(Box::new(ScratchTables::create(&self.path, self.rights, &self.effect, name, purpose).await?) as _)
+        })
     }
 }

@@ -10,6 +10,7 @@ use crate::view::database::{Failure, Operation, Purpose, Scratch, name_taken, qu
 use crate::view::redirect::redirect;
 use crate::view::report::TableComparison;
 use quorate_client::client::Item;
+use quorate_client::named_file::Rights;
 use rusqlite::{Connection, ErrorCode, InterruptHandle};
 use std::path::Path;
 use std::time::Duration;
@@ -32,9 +33,15 @@ struct Replay {
 }
 
 impl ScratchTables {
-    pub(super) async fn create(path: &Path, effect: &Effect, name: &str, purpose: Purpose) -> Result<Self, Failure> {
+    pub(super) async fn create(
+        path: &Path,
+        rights: Rights,
+        effect: &Effect,
+        name: &str,
+        purpose: Purpose,
+    ) -> Result<Self, Failure> {
         let (path, effect, name) = (file::resolve(path)?, effect.clone(), name.to_owned());
-        let replay = Blocking::new(None);
+        let replay = Blocking::new(None, rights);
         let create = move |slot: &mut Option<Replay>| {
             let Replay { scratch, writer, .. } = slot.insert(Replay::create(&path, effect, name, purpose)?);
             Ok(writer.iter().chain([&*scratch]).map(Connection::get_interrupt_handle).collect::<Vec<_>>())

@@ -1,6 +1,7 @@
 //! Chooses the access table of a restored main log. A backup knows no later revocations, so its keys and tokens stay
 //! valid only if a surviving data directory provides the newest table.
 
+use crate::server::access::signing_key::{self, StoredKey};
 use crate::server::data_dir::archive::ACCESS;
 use crate::server::error::Error;
 use crate::server::offline::access::{self, AuthorityOutcome, SoleVoter};
@@ -27,6 +28,8 @@ pub struct Survivor {
     path: PathBuf,
     cluster: Option<ClusterId>,
     table: AccessTable,
+    /// Read in advance, because the restore may continue as another user.
+    keys: Vec<StoredKey>,
 }
 
 /// What a restore has done with the access table.
@@ -58,7 +61,7 @@ impl Survivor {
                 what: format!("has neither a valid file `{ACCESS}` nor an intact log"),
                 next: "give the data directory of another agent of the old cluster, or omit --access-from",
             })?;
-        Ok(Self { path: path.into(), cluster, table })
+        Ok(Self { path: path.into(), cluster, table, keys: signing_key::read(path)? })
     }
 
     /// Returns whether the old cluster has ever used its access table.
@@ -80,7 +83,7 @@ impl Survivor {
             return Err(self.unusable("has an older access table than the backup".into()));
         }
         *table = self.table.clone();
-        access::stored_authority(&self.path, table)
+        table.authority().map_or(Ok(None), |open| signing_key::select(&self.keys, &open.certificate))
     }
 
     fn unusable(&self, what: String) -> Error {

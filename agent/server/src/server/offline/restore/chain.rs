@@ -3,13 +3,13 @@
 //! Restore and verification both read through [`BackupChain`], so they accept the same files.
 
 use crate::server::offline::backup_format::{BackupError, Header, Reader, Summary};
+use quorate_client::named_file;
 use quorate_node::checkpoint;
 use quorate_node::machine::{ApplyContext, Machine, State};
 use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::codec;
 use quorate_protocol::shared_facts::{self, Fact, Facts};
 use quorate_raft::wal::Entry;
-use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
@@ -102,7 +102,7 @@ impl<'a> BackupFile<'a> {
         let inner: Box<dyn Read> = if path == Path::new("-") {
             Box::new(io::stdin())
         } else {
-            Box::new(File::open(path).map_err(|source| UnusableBackup::Unopened { path: path.into(), source })?)
+            Box::new(named_file::open(path).map_err(|source| UnusableBackup::Unopened { path: path.into(), source })?)
         };
         let buffered = BufReader::with_capacity(BUFFER_BYTES, ProgressReader { inner, progress });
         let (reader, bytes) = Reader::open(buffered).map_err(invalid(path))?;

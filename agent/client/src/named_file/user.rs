@@ -1,0 +1,55 @@
+//! Switches a thread between root and another user. The real user id stays root, which permits the way back.
+
+use rustix::process::{Gid, Uid, getegid, geteuid, getgid};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The ids alone do not show a switch: a child of `quorate lock` has the same ones, and so may a user of the library.
+static IS_SWITCHED: AtomicBool = AtomicBool::new(false);
+
+pub(super) fn is_switched() -> bool {
+    IS_SWITCHED.load(Ordering::Relaxed)
+}
+
+/// Sets the effective user and groups of this thread, and of the threads that it starts afterwards.
+pub fn act_as(uid: u32, gid: u32, groups: &[Gid]) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::thread::set_thread_groups(groups)?;
+    set_ids(Uid::from_raw(uid), Gid::from_raw(gid)).inspect(|()| IS_SWITCHED.store(true, Ordering::Relaxed))
+}
+
+/// Returns to root after [`act_as`].
+pub fn switch_back() {
+    if IS_SWITCHED.swap(false, Ordering::Relaxed) {
+        std::mem::forget(Raised::new());
+    }
+}
+
+/// Makes this thread root until it is dropped.
+pub(super) struct Raised(Uid, Gid);
+
+impl Raised {
+    pub(super) fn new() -> Self {
+        let previous = Self(geteuid(), getegid());
+        set_ids(Uid::ROOT, getgid()).expect("a thread may assume its real ids");
+        previous
+    }
+}
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        // A panic could be caught, and the thread would continue as root.
+        set_ids(self.0, self.1).unwrap_or_else(|_| std::process::abort());
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn set_ids(uid: Uid, gid: Gid) -> io::Result<()> {
+    rustix::thread::set_thread_res_gid(None, gid, None)?;
+    Ok(rustix::thread::set_thread_res_uid(None, uid, None)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn set_ids(_: Uid, _: Gid) -> io::Result<()> {
+    Err(io::Error::other("this system does not let a command act as another user"))
+}
