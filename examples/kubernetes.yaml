@@ -15,6 +15,18 @@ spec:
       port: 7373
       protocol: UDP
 ---
+# The HTTP API, for applications. This Service sends them only to pods that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-api
+spec:
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - name: https
+      port: 7381
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -44,6 +56,8 @@ spec:
         app.kubernetes.io/name: quorate
     spec:
       automountServiceAccountToken: false
+      # Otherwise Kubernetes sets variables such as QUORATE_API_PORT, which resemble the agent's settings.
+      enableServiceLinks: false
       # An agent shuts down within seconds.
       terminationGracePeriodSeconds: 30
       # One agent per machine, if there are enough machines.
@@ -51,6 +65,8 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted node, such as the control plane's, counts as an empty machine, and pods wait for it forever.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: quorate
@@ -70,6 +86,7 @@ spec:
             - --name=$(POD_NAME)
             - --data=/var/lib/quorate/data
             - --join=quorate:7373
+            - --api=0.0.0.0:7381 # EDIT: [::]:7381 if the pods have IPv6 addresses
           # Holds QUORATE_TOKEN, with which a pod that has an empty volume gets a certificate for a key of its own.
           envFrom:
             - secretRef:
@@ -83,6 +100,8 @@ spec:
             - name: quorate
               containerPort: 7373
               protocol: UDP
+            - name: https
+              containerPort: 7381
           # Passes if the agent responds, even without a quorum, so losing the quorum restarts no pod. The agent may take up to
           # an hour to start listening, for example while it waits for DNS or disk space.
           startupProbe:
@@ -99,7 +118,7 @@ spec:
             failureThreshold: 4
           # Passes if a quorum confirms that the agent has every acknowledged record, and the agent votes if it is needed.
           # Only then does an upgrade or an eviction stop the next pod.
-          # /readyz is not enough: it also passes while the agent lags. The Service lists unready pods, so clients can still reach them.
+          # /readyz is not enough: it also passes while the agent lags.
           readinessProbe:
             exec:
               command: [quorate, status, --ready, --timeout=5s]
