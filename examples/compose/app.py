@@ -44,6 +44,8 @@ def connect() -> HTTPConnection:
 def send(method: str, path: str, body: str | None, headers: dict[str, str]) -> tuple[int, str]:
     """Sends one request. The token is read each time, so that it can be replaced without a restart."""
     token = TOKEN_FILE.read_text().strip()
+    if not token:
+        raise OSError(f"{TOKEN_FILE} is empty")
     connection = connect()
     try:
         connection.request(method, path, body, {"Authorization": f"Bearer {token}", **headers})

@@ -1,5 +1,5 @@
-//! Tests `examples/Dockerfile`, `examples/kubernetes.yaml` and `docs/deploy.md` without a container engine, by
-//! reproducing their commands, users, file modes, volumes and names in Linux namespaces.
+//! Tests the Dockerfile, the Compose file, the Kubernetes manifests and `docs/deploy.md` without a container engine, by
+//! reproducing their commands, users, file modes, volumes and names in Linux namespaces. `.ci/image` uses an engine.
 //!
 //! The agent runs as PID 1 on a read-only root file system that contains only the binary and its libraries.
 #![cfg(target_os = "linux")]
@@ -21,6 +21,10 @@ use tempfile::TempDir;
 
 const DOCKERFILE: &str = include_str!("../../../../examples/Dockerfile");
 const MANIFEST: &str = include_str!("../../../../examples/kubernetes.yaml");
+const APP_MANIFEST: &str = include_str!("../../../../examples/kubernetes-app.yaml");
+const COMPOSE: &str = include_str!("../../../../examples/compose/compose.yaml");
+const COMPOSE_SETUP: &str = include_str!("../../../../examples/compose/setup.sh");
+const APP: &str = include_str!("../../../../examples/compose/app.py");
 const DEPLOY_DOC: &str = include_str!("../../../../docs/deploy.md");
 const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// The default `PATH` of container runtimes, used if the image sets none.
@@ -108,15 +112,19 @@ impl Host {
         File::create(root.join("etc/hosts")).unwrap();
         // Like DNS, the file must yield every address of a name. By default, glibc returns only the first.
         fs::write(root.join("etc/host.conf"), "multi on\n").unwrap();
-        for library in libraries() {
-            let mount_point = root.join(library.strip_prefix("/").unwrap());
-            fs::create_dir_all(mount_point.parent().unwrap()).unwrap();
-            copy_executable(&library, &mount_point);
-        }
+        host.copy_into_image(libraries(PROGRAM));
         let program = host.program();
         fs::create_dir_all(program.parent().unwrap()).unwrap();
         File::create(program).unwrap();
         Some(host)
+    }
+
+    fn copy_into_image(&self, executables: impl IntoIterator<Item = PathBuf>) {
+        for executable in executables {
+            let copy = self.root().join(executable.strip_prefix("/").unwrap());
+            fs::create_dir_all(copy.parent().unwrap()).unwrap();
+            copy_executable(&executable, &copy);
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -143,15 +151,16 @@ impl Host {
         volume
     }
 
-    /// Starts a container from the image in the network namespace `machine`.
-    fn start(
+    /// Returns a command that runs `words` in a new container, in the network namespace `machine`.
+    fn command(
         &self,
         machine: u32,
         hosts: &str,
-        env: Vec<(String, String)>,
+        env: &[(String, String)],
         volumes: &[(&str, Volume)],
-        args: &[String],
-    ) -> Container {
+        user: &str,
+        words: &[String],
+    ) -> Command {
         let (root, file) = (self.root(), self.path(&format!("hosts{machine}")));
         fs::write(&file, format!("127.0.0.1 localhost\n{hosts}")).unwrap();
         let root_path = root.display();
@@ -170,16 +179,29 @@ impl Host {
                 }
             };
         }
-        let (uid, gid) = (self.image.uid, self.image.gid);
+        let (uid, gid) = user.split_once(':').unwrap();
         script += &format!(
             "exec env -i \"$@\" setpriv --no-new-privs unshare --pid --fork --mount-proc --root={root_path} --setuid {uid} --setgid {gid} "
         );
-        script += &self.image.entry.iter().chain(args).map(|word| format!("'{word}' ")).collect::<String>();
+        script += &words.iter().map(|word| format!("'{word}' ")).collect::<String>();
         let mut command = Command::new("sh");
-        command.args(["-c", &script, "sh", &format!("PATH={PATH}")]);
+        command.args(["-c", &script, "sh", &format!("PATH={PATH}"), instruction("ENV")]);
         command.args(env.iter().map(|(name, value)| format!("{name}={value}")));
+        self.network.on(machine, &command)
+    }
+
+    /// Starts a container with the image's user and entry point.
+    fn start(
+        &self,
+        machine: u32,
+        hosts: &str,
+        env: Vec<(String, String)>,
+        volumes: &[(&str, Volume)],
+        args: &[String],
+    ) -> Container {
         let log = File::options().create(true).append(true).open(self.path(&format!("log{machine}"))).unwrap();
-        let mut command = self.network.on(machine, &command);
+        let words = [&self.image.entry, args].concat();
+        let mut command = self.command(machine, hosts, &env, volumes, instruction("USER"), &words);
         // The container stays in the test's process group, so that Ctrl-C reaches the agent. Otherwise the agent would
         // outlive the interrupted test.
         let mut child = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
@@ -196,6 +218,20 @@ impl Host {
             fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"quorate\n").then_some(pid)
         });
         Container { child, pid, env }
+    }
+
+    /// Runs `app.py` with this machine's Python until it has read back a record. The directory `app` stands for `/app`.
+    fn run_application<'a>(&self, hosts: &str, env: impl Iterator<Item = (&'a str, &'a str)>) {
+        let (machine, file) = (5, self.path("hosts-app"));
+        fs::write(&file, hosts).unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", "mount --bind \"$0\" /etc/hosts && exec python3 -c \"$1\""]).arg(file).arg(APP);
+        let dir = format!("{}/", self.path("app").display());
+        command.envs(env.map(|(name, value)| (name, value.replace("/app/", &dir))));
+        let log = File::create(self.path(&format!("log{machine}"))).unwrap();
+        let child = self.network.on(machine, &command).stdout(log).spawn().unwrap();
+        let _application = Container { pid: child.id(), child, env: Vec::new() };
+        wait_until("the application reads", || self.log(machine).contains(r#"read back {"order": 1}"#).then_some(()));
     }
 
     fn log(&self, machine: u32) -> String {
@@ -244,15 +280,15 @@ impl Drop for Container {
     }
 }
 
-/// Returns the shared libraries that the binary links against.
-fn libraries() -> Vec<PathBuf> {
-    let output = CommandOutput::run(Command::new("ldd").arg(PROGRAM));
+/// Returns the shared libraries that `program` links against.
+fn libraries(program: &str) -> Vec<PathBuf> {
+    let output = CommandOutput::run(Command::new("ldd").arg(program));
     output.ok().split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from).collect()
 }
 
 #[test]
 fn binary_links_only_libraries_of_debian_slim() {
-    let libraries = libraries();
+    let libraries = libraries(PROGRAM);
     assert!(libraries.len() > 1, "{libraries:?}");
     for library in libraries {
         let name = library.file_name().unwrap().to_str().unwrap();
@@ -273,7 +309,7 @@ fn words(line: &str) -> Vec<String> {
 #[test]
 fn documented_docker_commands_work() {
     let Some(host) = Host::new() else { return };
-    let block = block("docker build");
+    let block = block("options=");
     let (mut containers, mut token) = (Vec::new(), String::new());
     for line in block.replace("$options", block.split('"').nth(1).unwrap()).lines() {
         if let Some(command) = line.strip_prefix("docker exec agent ") {
@@ -308,27 +344,93 @@ fn documented_docker_commands_work() {
 }
 
 #[test]
+fn development_agent_starts_in_the_image() {
+    let Some(host) = Host::new() else { return };
+    let volumes = [("/tmp", Volume::Memory), ("/var/lib/quorate", Volume::Dir(host.image_volume(1)))];
+    let agent = host.start(1, "", Vec::new(), &volumes, &words("agent --dev"));
+    assert_eq!(host.exec(&agent, &words("quorate append hello --timeout 60s")).ok(), "0\n");
+    assert_eq!(host.stop(agent), 0, "{}", host.log(1));
+}
+
+/// Returns the named volumes and the tmpfs mounts of a Compose service. A new volume belongs to root.
+fn compose_volumes<'a>(host: &Host, service: &'a Value) -> Vec<(&'a str, Volume)> {
+    let named = list(&service["volumes"]).iter().map(text).filter(|volume| !volume.starts_with('.')).map(|volume| {
+        let (name, mount_point) = volume.split_once(':').unwrap();
+        fs::create_dir_all(host.path(name)).unwrap();
+        (mount_point, Volume::Dir(host.path(name)))
+    });
+    named.chain(list(&service["tmpfs"]).iter().map(|path| (text(path), Volume::Memory))).collect()
+}
+
+#[test]
+fn compose_file_creates_one_cluster_that_serves_the_application() {
+    let Some(host) = Host::new() else { return };
+    let services = &documents(COMPOSE)[0]["services"];
+    for tool in ["/bin/sh", "/bin/chown", "/bin/chmod", "/bin/sync", "/usr/bin/setpriv"] {
+        host.copy_into_image(libraries(tool).into_iter().chain([tool.into()]));
+    }
+    fs::write(host.root().join("setup.sh"), COMPOSE_SETUP).unwrap();
+    // The shell opens this file as the input of a background command.
+    fs::create_dir(host.root().join("dev")).unwrap();
+    File::create(host.root().join("dev/null")).unwrap();
+    for machine in 1..=5 {
+        host.network.set_address(machine.into(), Ipv4Addr::new(10, 73, 0, machine));
+    }
+    let setup = || {
+        let service = &services["setup"];
+        let (volumes, words) = (compose_volumes(&host, service), strings(&service["entrypoint"]));
+        CommandOutput::run(&mut host.command(4, "", &[], &volumes, text(&service["user"]), &words))
+    };
+    assert!(setup().ok().ends_with("created the cluster\n"));
+    assert_eq!(setup().ok(), "the cluster exists\n");
+
+    let agent = |n: u32| &services[format!("n{n}")];
+    let alias = |n| text(&agent(n)["networks"]["default"]["aliases"][0]);
+    let hosts: String = (1..=3).map(|n| format!("10.73.0.{n} {}\n", alias(n))).collect();
+    let agents = [1, 2, 3].map(|n| {
+        let env = vec![("QUORATE_NAME".into(), text(&agent(n)["hostname"]).into())];
+        host.start(n, &hosts, env, &compose_volumes(&host, agent(n)), &strings(&agent(n)["command"]))
+    });
+    host.exec(&agents[0], &words("quorate members --wait voters=3,alive=3 --timeout 60s")).ok();
+    let env = services["app"]["environment"].as_object().unwrap();
+    host.run_application(&hosts, env.iter().map(|(name, value)| (name.as_str(), text(value))));
+    assert_eq!(strings(&services["app"]["volumes"])[1..], ["app:/app:ro"], "it sees no secret of an agent");
+
+    drop(agents);
+    for lost in ["n1", "join"] {
+        fs::remove_dir_all(host.path(lost)).unwrap();
+        assert_eq!(setup().ok(), "the cluster exists\n", "without {lost}");
+    }
+}
+
+#[test]
 fn image_has_root_certificates_where_checks_look_for_them() {
     assert!(DOCKERFILE.rsplit("\nFROM ").next().unwrap().contains("/ca-certificates.crt /etc/ssl/certs/\n"));
 }
 
-/// Parses the YAML documents of the Kubernetes manifest.
-fn manifest() -> Vec<Value> {
+/// Parses YAML documents, and applies their merge keys (`<<`).
+fn documents(yaml: &str) -> Vec<Value> {
     fn value(yaml: &Yaml<'_>) -> Value {
         match yaml {
             Yaml::Value(Scalar::Boolean(is)) => (*is).into(),
             Yaml::Value(Scalar::Integer(number)) => (*number).into(),
             Yaml::Value(Scalar::String(text)) => text.to_string().into(),
             Yaml::Sequence(all) => all.iter().map(value).collect(),
-            Yaml::Mapping(all) => all.iter().map(|(key, inner)| (text(&value(key)).to_owned(), value(inner))).collect(),
+            Yaml::Mapping(all) => all
+                .iter()
+                .flat_map(|(key, inner)| match (text(&value(key)), value(inner)) {
+                    ("<<", Value::Object(merged)) => merged.into_iter().collect(),
+                    (key, inner) => vec![(key.to_owned(), inner)],
+                })
+                .collect(),
             other => panic!("{other:?} in the manifest"),
         }
     }
-    Yaml::load_from_str(MANIFEST).unwrap().iter().map(value).collect()
+    Yaml::load_from_str(yaml).unwrap().iter().map(value).collect()
 }
 
 fn of_kind(kind: &str) -> Value {
-    manifest().into_iter().find(|document| document["kind"] == kind).unwrap()
+    documents(MANIFEST).into_iter().find(|document| document["kind"] == kind).unwrap()
 }
 
 fn text(value: &Value) -> &str {
@@ -337,6 +439,10 @@ fn text(value: &Value) -> &str {
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().unwrap_or_else(|| panic!("{value} is no list"))
+}
+
+fn strings(value: &Value) -> Vec<String> {
+    list(value).iter().map(|word| text(word).to_owned()).collect()
 }
 
 /// Simulates the pods that Kubernetes would create from the manifest.
@@ -404,6 +510,23 @@ impl Pods {
                 _ => panic!("this test does not know the command {line}"),
             }
         }
+    }
+
+    /// Creates the application's credentials as documented, and runs it against the Service for the API.
+    fn run_application(&self) {
+        fs::create_dir(self.host.path("app")).unwrap();
+        let block = block("kubectl exec quorate-0 -- quorate ca names");
+        for line in block.lines().filter_map(|line| line.strip_prefix("kubectl exec quorate-0 -- quorate ")) {
+            let (command, file) = line.split_once(" > ").unwrap_or((line, "output"));
+            let output = self.quorate(0, &command.split(' ').collect::<Vec<_>>());
+            fs::write(self.host.path("app").join(file), output.ok()).unwrap();
+        }
+        let service = &documents(MANIFEST)[1];
+        assert_eq!(service["spec"]["selector"], self.set["spec"]["template"]["metadata"]["labels"]);
+        assert_eq!(service["spec"]["ports"][0]["port"], self.container()["ports"][1]["containerPort"]);
+        let hosts = format!("{} {}\n", self.addrs[1], text(&service["metadata"]["name"]));
+        let env = &documents(APP_MANIFEST)[0]["spec"]["template"]["spec"]["containers"][0]["env"];
+        self.host.run_application(&hosts, list(env).iter().map(|it| (text(&it["name"]), text(&it["value"]))));
     }
 
     /// Starts or stops pods, as a change of `replicas` does.
@@ -498,7 +621,7 @@ impl Pods {
     /// Runs the named probe in pod `n` and returns its exit code.
     fn probe(&self, n: usize, probe: &str) -> i32 {
         let probe = &self.container()[probe];
-        let words: Vec<String> = list(&probe["exec"]["command"]).iter().map(|word| text(word).to_owned()).collect();
+        let words = strings(&probe["exec"]["command"]);
         let output = self.host.exec(self.running[n].as_ref().unwrap(), &words);
         println!("{words:?} in pod {n}: {} after {:?}", output.code, output.took);
         output.code
@@ -569,6 +692,14 @@ fn kubernetes_manifest_pods_form_one_cluster() {
     for n in 0..3 {
         assert!(pods.quorate(n, &["tail"]).ok().ends_with("  kept\n"), "pod {n}");
         assert!(!pods.host.log(u32::try_from(n).unwrap() + 1).contains(PERMISSIONS_WARNING), "pod {n}");
+    }
+    pods.run_application();
+}
+
+#[test]
+fn kubernetes_manifest_spreads_pods_only_over_untainted_nodes() {
+    for constraint in list(&of_kind("StatefulSet")["spec"]["template"]["spec"]["topologySpreadConstraints"]) {
+        assert_eq!(constraint["nodeTaintsPolicy"], "Honor");
     }
 }
 

@@ -29,6 +29,7 @@ const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `to
 const HTTP_CLIENTS: BlockTest = Skipped("`.ci/http` runs it, also over TLS and behind nginx");
 const KAFKA_CLIENTS: BlockTest = Skipped("it needs kcat: `.ci/kafka/run` runs it");
 const SYSTEMD: BlockTest = Skipped("it needs systemd: `.ci/package-check` runs it in containers");
+const ENGINE: BlockTest = Skipped("it needs a container engine: `.ci/image` takes the same steps with Podman");
 const CONTAINERS: BlockTest =
     Skipped("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
 
@@ -91,6 +92,12 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/deploy.md", "systemctl stop", SYSTEMD),
     ("docs/deploy.md", "quorate restore", SYSTEMD),
     ("docs/deploy.md", "docker build", CONTAINERS),
+    ("docs/deploy.md", "docker run", ENGINE),
+    ("docs/deploy.md", "options=", CONTAINERS),
+    ("docs/deploy.md", "cd examples/compose", CONTAINERS),
+    ("docs/deploy.md", "docker compose kill", ENGINE),
+    ("docs/deploy.md", "docker compose exec", ENGINE),
+    ("docs/deploy.md", "kubectl exec", CONTAINERS),
     ("docs/deploy.md", "kubectl create", CONTAINERS),
     ("docs/deploy.md", "for n in 4 3", CONTAINERS),
     ("docs/embedding.md", "quorate agent --dev", Pasted { before: "", after: "quorate append hello" }),
