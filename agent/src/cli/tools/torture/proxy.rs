@@ -8,11 +8,10 @@
 //! its advertised address and replies there. Any other sender is a client, and gets its own socket toward the agent so
 //! that responses can be routed back.
 
-use super::link::{Deliveries, Link, LinkCounters, LinkPolicy};
+use super::link::{Link, LinkCounters, LinkPolicy};
 use super::rng::SplitMix64;
 use crate::cli::output::CliError;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -47,32 +46,6 @@ impl OutgoingDatagram {
     }
 }
 
-struct DelayedDatagram {
-    at: Instant,
-    number: u64,
-    datagram: OutgoingDatagram,
-}
-
-impl PartialEq for DelayedDatagram {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.number) == (other.at, other.number)
-    }
-}
-
-impl Eq for DelayedDatagram {}
-
-impl PartialOrd for DelayedDatagram {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for DelayedDatagram {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
-    }
-}
-
 /// The proxy's socket for one client talking to one agent.
 struct ClientSocket {
     socket: Arc<UdpSocket>,
@@ -91,7 +64,8 @@ struct State {
     real: Vec<Option<SocketAddr>>,
     /// The links, indexed by sender and receiver. The last row and column represent the clients.
     links: Vec<Vec<Link>>,
-    delayed: BinaryHeap<Reverse<DelayedDatagram>>,
+    /// The delayed datagrams, by due time and then in the order of their arrival.
+    delayed: BTreeMap<(Instant, u64), OutgoingDatagram>,
     number: u64,
     client_sockets: BTreeMap<(SocketAddr, usize), ClientSocket>,
 }
@@ -106,31 +80,23 @@ impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl State {
-    fn clients_index(&self) -> usize {
-        self.real.len()
-    }
-
-    /// Sends each copy of a datagram in `deliveries` now, or queues it if it has a delay. Returns true if a copy was
-    /// queued.
-    fn deliver(&mut self, deliveries: Deliveries, now: Instant, datagram: impl Fn() -> OutgoingDatagram) -> bool {
-        let mut is_new = false;
-        for delay in deliveries.into_iter().flatten() {
+    /// Passes `bytes` over the link between two agents, where `None` is a client. Each copy that the link delivers is
+    /// sent through `socket` to `to`, at once or after its delay.
+    fn forward(&self, link: [Option<usize>; 2], socket: &Arc<UdpSocket>, to: SocketAddr, bytes: &[u8]) {
+        let now = Instant::now();
+        let state = &mut *self.state();
+        let [sender, receiver] = link.map(|agent| agent.unwrap_or(state.real.len()));
+        for delay in state.links[sender][receiver].pass(now, bytes.len()).into_iter().flatten() {
+            let datagram = OutgoingDatagram { socket: socket.clone(), to, bytes: bytes.to_vec() };
             if delay.is_zero() {
-                datagram().send();
-            } else if self.delayed.len() < DELAYED_MAX {
-                self.number += 1;
-                self.delayed.push(Reverse(DelayedDatagram {
-                    at: now + delay,
-                    number: self.number,
-                    datagram: datagram(),
-                }));
-                is_new = true;
+                datagram.send();
+            } else if state.delayed.len() < DELAYED_MAX {
+                state.number += 1;
+                state.delayed.insert((now + delay, state.number), datagram);
+                self.wakeup.notify_one();
             }
         }
-        is_new
     }
 }
 
@@ -155,7 +121,7 @@ impl Proxy {
         let state = State {
             real: vec![None; agents],
             links,
-            delayed: BinaryHeap::new(),
+            delayed: BTreeMap::new(),
             number: 0,
             client_sockets: BTreeMap::new(),
         };
@@ -245,16 +211,9 @@ async fn serve(to: usize, sockets: Vec<Arc<UdpSocket>>, shared: Arc<Shared>) {
             None => client_socket(source, to, &sockets[to], &shared),
         };
         let Some(socket) = socket else { continue };
-        let now = Instant::now();
-        let mut state = shared.state();
         // Drop the datagram if the receiving agent's real address has not been set yet.
-        let Some(real) = state.real[to] else { continue };
-        let from = known.unwrap_or(state.clients_index());
-        let deliveries = state.links[from][to].pass(now, len);
-        let datagram = || OutgoingDatagram { socket: socket.clone(), to: real, bytes: buffer[..len].to_vec() };
-        if state.deliver(deliveries, now, datagram) {
-            shared.wakeup.notify_one();
-        }
+        let Some(real) = shared.state().real[to] else { continue };
+        shared.forward([known, Some(to)], &socket, real, &buffer[..len]);
     }
 }
 
@@ -299,14 +258,7 @@ async fn forward_responses(
             tokio::task::yield_now().await;
             continue;
         };
-        let now = Instant::now();
-        let mut state = shared.state();
-        let clients_index = state.clients_index();
-        let deliveries = state.links[from][clients_index].pass(now, len);
-        let datagram = || OutgoingDatagram { socket: public.clone(), to: source, bytes: buffer[..len].to_vec() };
-        if state.deliver(deliveries, now, datagram) {
-            shared.wakeup.notify_one();
-        }
+        shared.forward([Some(from), None], &public, source, &buffer[..len]);
     }
 }
 
@@ -316,12 +268,10 @@ async fn send_delayed(shared: Arc<Shared>) {
         let next = {
             let mut state = shared.state();
             let now = Instant::now();
-            while state.delayed.peek().is_some_and(|Reverse(delayed)| delayed.at <= now) {
-                if let Some(Reverse(delayed)) = state.delayed.pop() {
-                    delayed.datagram.send();
-                }
+            while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now) {
+                due.remove().send();
             }
-            state.delayed.peek().map(|Reverse(delayed)| delayed.at.saturating_duration_since(now))
+            state.delayed.keys().next().map(|(at, _)| at.saturating_duration_since(now))
         };
         let wait = next.unwrap_or(Duration::from_secs(3_600));
         tokio::select! {
