@@ -190,7 +190,12 @@ impl FaultKind {
     /// Returns whether the fault targets the current leader, in which case the fault's description says "the leader"
     /// instead of an agent's name.
     pub(super) fn is_for_leader(&self) -> bool {
-        match self {
+        *self == Self::Transfer || self.victim() == Some(FaultTarget::Leader)
+    }
+
+    /// Returns the agent whose process or files the fault affects, if the schedule names one.
+    pub(super) fn victim(&self) -> Option<FaultTarget> {
+        match *self {
             Self::Kill(target)
             | Self::CrashLoop(target, _)
             | Self::Pause(target)
@@ -200,9 +205,9 @@ impl FaultKind {
             | Self::OfflineDuringTrim(target)
             | Self::LoseCheckpoints(target, _)
             | Self::LoseReplica(target)
-            | Self::Damage(target, _) => *target == FaultTarget::Leader,
-            Self::Transfer => true,
-            _ => false,
+            | Self::Damage(target, _) => Some(target),
+            Self::Clone(nth) | Self::Rollback(nth) => Some(FaultTarget::Nth(nth)),
+            _ => None,
         }
     }
 

@@ -27,6 +27,18 @@ impl Nemesis<'_> {
         Ok(Some(ActiveFault::Down(agents.to_vec())))
     }
 
+    /// Kills `victim`, and then lets `damage` change its files.
+    pub(super) async fn kill_and_damage(
+        &mut self,
+        number: usize,
+        victim: usize,
+        damage: impl FnOnce(&mut Self) -> Result<(), CliError>,
+    ) -> Result<Option<ActiveFault>, CliError> {
+        self.mark_damaged(victim);
+        let active = self.kill(number, &[victim]).await?;
+        damage(self).map(|()| active)
+    }
+
     pub(super) fn pause(&mut self, number: usize, agents: &[usize]) -> Result<Option<ActiveFault>, CliError> {
         for agent in agents {
             self.reserve(number, *agent);

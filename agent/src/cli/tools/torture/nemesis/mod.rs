@@ -228,13 +228,17 @@ impl<'a> Nemesis<'a> {
         self.topic.as_ref()?.problem()
     }
 
+    fn resolve(&self, victim: FaultTarget) -> usize {
+        match victim {
+            FaultTarget::Nth(nth) => nth,
+            FaultTarget::Leader => self.watch.leader().unwrap_or(0),
+        }
+    }
+
     /// Returns the agent that `victim` refers to. If another fault is already affecting that agent, returns the next
     /// unaffected one.
     fn choose(&self, victim: FaultTarget) -> Option<usize> {
-        let first = match victim {
-            FaultTarget::Nth(nth) => nth,
-            FaultTarget::Leader => self.watch.leader().unwrap_or(0),
-        };
+        let first = self.resolve(victim);
         let nodes = self.fleet.len();
         (0..nodes).map(|by| (first + by) % nodes).find(|agent| self.is_free(*agent))
     }
@@ -304,19 +308,11 @@ impl<'a> Nemesis<'a> {
                 self.overlay(number, partition::degrade(policy, Some(nth), self.fleet.len()))
             }
             FaultKind::Leave(_) => self.leave(number, victim)?,
-            FaultKind::Wipe(_) => {
-                self.mark_damaged(victim);
-                let active = self.kill(number, &[victim]).await?;
-                self.wipe_data_dir(victim)?;
-                active
-            }
+            FaultKind::Wipe(_) => self.kill_and_damage(number, victim, |this| this.wipe_data_dir(victim)).await?,
             FaultKind::Clone(_) => self.start_clone(number, victim).await?,
             FaultKind::Rollback(_) => self.roll_back(number, victim).await?,
             FaultKind::Damage(_, corruption) => {
-                self.mark_damaged(victim);
-                let active = self.kill(number, &[victim]).await?;
-                self.damage(victim, corruption, LogPart::Any)?;
-                active
+                self.kill_and_damage(number, victim, |this| this.damage(victim, corruption, LogPart::Any)).await?
             }
             FaultKind::DamageAll(corruption) => self.damage_all(number, corruption).await?,
             FaultKind::DiskFull => self.fill_disk(number)?,
@@ -330,22 +326,12 @@ impl<'a> Nemesis<'a> {
                 Some(ActiveFault::Offline(victim, TRIMS_WHILE_OFFLINE))
             }
             FaultKind::LoseCheckpoints(_, loss) => {
-                self.mark_damaged(victim);
-                let active = self.kill(number, &[victim]).await?;
-                self.lose_checkpoints(victim, loss)?;
-                active
+                self.kill_and_damage(number, victim, |this| this.lose_checkpoints(victim, loss)).await?
             }
-            FaultKind::LoseReplica(_) => {
-                self.mark_damaged(victim);
-                let active = self.kill(number, &[victim]).await?;
-                self.lose_replica(victim)?;
-                active
-            }
+            FaultKind::LoseReplica(_) => self.kill_and_damage(number, victim, |this| this.lose_replica(victim)).await?,
         };
         if let Some(active) = active {
-            let step = self.step(number, &active);
-            self.timers.push(Reverse((now + step, number)));
-            self.active.insert(number, active);
+            self.schedule(number, active, now);
         }
         Ok(())
     }
@@ -355,16 +341,6 @@ impl<'a> Nemesis<'a> {
     fn target(&self, kind: &FaultKind) -> Result<usize, &'static str> {
         let one = |victim| self.choose(victim).ok_or("no agent is free");
         match *kind {
-            FaultKind::Kill(victim)
-            | FaultKind::CrashLoop(victim, _)
-            | FaultKind::Pause(victim)
-            | FaultKind::Restart(victim)
-            | FaultKind::Leave(victim)
-            | FaultKind::Wipe(victim)
-            | FaultKind::OfflineDuringTrim(victim)
-            | FaultKind::LoseCheckpoints(victim, _)
-            | FaultKind::LoseReplica(victim)
-            | FaultKind::Damage(victim, _) => one(victim),
             FaultKind::Trim(_) => one(FaultTarget::Leader),
             FaultKind::DiskFull => match self.small_disk.as_ref().map(SmallDisk::agent) {
                 Some(agent) if self.is_free(agent) => Ok(agent),
@@ -374,7 +350,6 @@ impl<'a> Nemesis<'a> {
             // An agent that meets a clone without being connected to the original rejects the original permanently. So no
             // agent may be starting, or lag so far that it restarts itself to reset its log.
             FaultKind::Clone(_) if !self.has_settled() => Err("an agent is starting or catching up"),
-            FaultKind::Clone(nth) | FaultKind::Rollback(nth) => one(FaultTarget::Nth(nth)),
             FaultKind::Transfer => self.watch.leader().ok_or("there is no leader"),
             FaultKind::KillAll | FaultKind::PauseAll if self.free().is_empty() => Err("no agent is free"),
             FaultKind::Partition(
@@ -382,16 +357,9 @@ impl<'a> Nemesis<'a> {
                 | PartitionKind::Mute(victim)
                 | PartitionKind::Deaf(victim)
                 | PartitionKind::Flap(victim, _),
-            ) => Ok(match victim {
-                FaultTarget::Nth(nth) => nth,
-                FaultTarget::Leader => self.watch.leader().unwrap_or(0),
-            }),
+            ) => Ok(self.resolve(victim)),
             FaultKind::Partition(PartitionKind::Bridge(nth)) | FaultKind::DegradeLinksOf(nth, _) => Ok(nth),
-            FaultKind::KillAll
-            | FaultKind::PauseAll
-            | FaultKind::Partition(PartitionKind::Halves(_))
-            | FaultKind::DegradeNetwork(_)
-            | FaultKind::DamageAll(_) => Ok(0),
+            _ => kind.victim().map_or(Ok(0), one),
         }
     }
 
@@ -421,9 +389,7 @@ impl<'a> Nemesis<'a> {
             if let Some(other) = self.choose(FaultTarget::Leader) {
                 self.trim(other, 1_000)?;
             }
-            let step = self.step(number, &active);
-            self.active.insert(number, ActiveFault::Offline(victim, left - 1));
-            self.timers.push(Reverse((now + step, number)));
+            self.schedule(number, ActiveFault::Offline(victim, left - 1), now);
             return Ok(());
         }
         let ActiveFault::CrashLoop(victim, left) = active else { return self.end(number, active).await };
@@ -436,20 +402,20 @@ impl<'a> Nemesis<'a> {
         } else {
             return self.end(number, active).await;
         };
-        let step = self.step(number, &active);
-        self.active.insert(number, ActiveFault::CrashLoop(victim, left));
-        self.timers.push(Reverse((now + step, number)));
+        self.schedule(number, ActiveFault::CrashLoop(victim, left), now);
         Ok(())
     }
 
-    /// Returns the time until a fault ends or takes its next step.
-    fn step(&self, number: usize, active: &ActiveFault) -> Duration {
+    /// Records the state of a fault, and sets the timer for its end or its next step.
+    fn schedule(&mut self, number: usize, active: ActiveFault, now: Duration) {
         let ScheduledFault { duration: lasts, kind, .. } = self.faults[number];
-        match (active, kind) {
+        let step = match (&active, kind) {
             (ActiveFault::CrashLoop(..), FaultKind::CrashLoop(_, kills)) => lasts / (2 * u32::from(kills.max(1))),
             (ActiveFault::Offline(..), _) => lasts / (u32::from(TRIMS_WHILE_OFFLINE) + 1),
             _ => lasts,
-        }
+        };
+        self.timers.push(Reverse((now + step, number)));
+        self.active.insert(number, active);
     }
 
     /// Ends a fault and restarts the agents that it took down.
@@ -467,7 +433,7 @@ impl<'a> Nemesis<'a> {
                 agents
             }
             ActiveFault::DiskFull(agent) => {
-                self.free_small_disk()?;
+                self.small_disk.as_ref().map_or(Ok(()), SmallDisk::free_space)?;
                 vec![agent]
             }
             ActiveFault::Clone(agent, mut clone) => {
@@ -494,9 +460,5 @@ impl<'a> Nemesis<'a> {
             }
         }
         Ok(())
-    }
-
-    fn free_small_disk(&self) -> Result<(), CliError> {
-        self.small_disk.as_ref().map_or(Ok(()), SmallDisk::free_space)
     }
 }
