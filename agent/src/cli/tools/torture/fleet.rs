@@ -230,19 +230,16 @@ impl Fleet {
         Ok(())
     }
 
-    /// Sends SIGTERM and waits for the process to exit. Returns false if it had to be killed.
-    pub(super) async fn stop(&mut self, agent: usize) -> Result<bool, CliError> {
+    /// Sends SIGTERM and waits for the process to exit. Kills it after [`STOP_TIMEOUT`].
+    pub(super) async fn stop(&mut self, agent: usize) -> Result<(), CliError> {
         self.states[agent].exit_expected = true;
         let agent = &mut self.agents[agent];
         agent.signal(Signal::TERM)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
-        let mut has_ended = false;
-        while !has_ended && Instant::now() < deadline {
+        while agent.process.is_some() && agent.exit_status().is_none() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            has_ended = agent.process.is_none() || agent.exit_status().is_some();
         }
-        agent.kill().await?;
-        Ok(has_ended)
+        agent.kill().await
     }
 
     pub(super) fn pause(&mut self, agent: usize) -> Result<(), CliError> {

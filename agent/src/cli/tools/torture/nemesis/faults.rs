@@ -131,9 +131,7 @@ impl Nemesis<'_> {
     /// calls reuse it.
     pub(super) async fn roll_back(&mut self, number: usize, victim: usize) -> Result<Option<ActiveFault>, CliError> {
         self.reserve(number, victim);
-        if !self.fleet.stop(victim).await? {
-            self.tally.add("stop_took_too_long", 1);
-        }
+        self.fleet.stop(victim).await?;
         let backup = match self.backups.get(&victim) {
             Some(backup) => backup.clone(),
             None => {
@@ -189,7 +187,6 @@ impl Nemesis<'_> {
         // different part of its log. With unequal lengths those parts could overlap, so the same entry could be
         // corrupted on several agents.
         if most - least > least / 20 {
-            self.tally.add("helical_skipped", 1);
             self.narrator.step("  their files differ too much: nothing is damaged");
             return Ok(ongoing);
         }

@@ -291,9 +291,7 @@ impl<'a> Nemesis<'a> {
             FaultKind::PauseAll => self.pause(number, &self.free())?,
             FaultKind::Restart(_) => {
                 self.reserve(number, victim);
-                if !self.fleet.stop(victim).await? {
-                    self.tally.add("stop_took_too_long", 1);
-                }
+                self.fleet.stop(victim).await?;
                 Some(ActiveFault::Down(vec![victim]))
             }
             FaultKind::Transfer => {

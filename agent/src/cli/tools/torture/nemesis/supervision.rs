@@ -20,7 +20,6 @@ impl Nemesis<'_> {
             if !leaving.is_finished() {
                 self.leaving.push((agent, leaving));
             } else if let Ok(Err(error)) = leaving.await {
-                self.tally.add("leave_refused", 1);
                 self.narrator.step(&format!("{} failed to leave: {error}", self.fleet.name(agent)));
                 // The agent was expected to leave and restart, but its leave request failed. The agent may now stay in
                 // the cluster, or may still leave later and be restarted. A restart is no longer certain, so stop
