@@ -14,8 +14,8 @@ pub(super) const TIMEOUT_MS: (u64, u64) = (300, 5_000);
 /// connects only to that agent.
 #[derive(Clone)]
 pub(super) struct Clients {
-    failover: Option<Client>,
-    pinned: Vec<Client>,
+    all: Vec<Client>,
+    is_pinned: bool,
 }
 
 impl Clients {
@@ -23,41 +23,27 @@ impl Clients {
     /// `None`, creates one client per agent instead, each without failover.
     pub(super) fn new(shared: &Shared, failover_from: Option<usize>) -> Result<Self, CliError> {
         let directory = &shared.directory;
-        let request_timeout = Duration::from_millis(TIMEOUT_MS.1);
-        Ok(match failover_from {
-            Some(first) => {
-                Self { failover: Some(directory.failover_client(first, request_timeout)?), pinned: Vec::new() }
-            }
-            None => {
-                let agents = 0..directory.public.len();
-                let pinned = agents.map(|agent| directory.pinned(agent, request_timeout)).collect::<Result<_, _>>()?;
-                Self { failover: None, pinned }
-            }
-        })
+        let timeout = Duration::from_millis(TIMEOUT_MS.1);
+        let all = match failover_from {
+            Some(first) => vec![directory.failover_client(first, timeout)?],
+            None => (0..directory.public.len()).map(|i| directory.pinned(i, timeout)).collect::<Result<_, _>>()?,
+        };
+        Ok(Self { all, is_pinned: failover_from.is_none() })
     }
 
     /// Returns the corresponding clients of the shard `number`.
     pub(super) async fn of_shard(&self, number: u32) -> Result<Self, CliError> {
-        let mut clients = Self { failover: None, pinned: Vec::new() };
-        let failed = |e: quorate_client::client::ClientError| CliError::from_parts(Exit::Error, e.what_and_next());
-        if let Some(client) = &self.failover {
-            clients.failover = Some(client.shard(number).await.map_err(failed)?);
-        }
-        for client in &self.pinned {
-            clients.pinned.push(client.shard(number).await.map_err(failed)?);
+        let mut clients = self.clone();
+        for client in &mut clients.all {
+            *client = client.shard(number).await.map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
         }
         Ok(clients)
     }
 
     /// Picks the client for the next request. Also returns the index of its agent if the client connects to only one.
     pub(super) fn pick(&self, rng: &mut SplitMix64) -> (&Client, Option<usize>) {
-        match &self.failover {
-            Some(client) => (client, None),
-            None => {
-                let agent = rng.below(self.pinned.len() as u64) as usize;
-                (&self.pinned[agent], Some(agent))
-            }
-        }
+        let agent = self.is_pinned.then(|| rng.below(self.all.len() as u64) as usize);
+        (&self.all[agent.unwrap_or(0)], agent)
     }
 }
 
