@@ -9,44 +9,35 @@ use super::plan::PartitionKind;
 /// index after the last agent represents all clients.
 pub(super) type Overlay = Vec<(usize, usize, LinkPolicy)>;
 
-const LINK_DOWN: LinkPolicy =
-    LinkPolicy { cut: true, flap_ms: 0, delay_ms: 0, jitter_ms: 0, loss: 0, duplicate: 0, reorder: 0, rate: 0 };
-
 /// Returns the links that a partition cuts. `target` is the agent to isolate, for the kinds of partition that have one.
 /// Clients can still reach every agent, because the test checks how agents respond during a partition.
 pub(super) fn cut(cut: PartitionKind, target: usize, nodes: usize) -> Overlay {
-    let mut overlay = Vec::new();
-    for from in 0..nodes {
-        for to in (0..nodes).filter(|to| *to != from) {
-            let is_cut = match cut {
-                PartitionKind::Halves(half) => (from < half) != (to < half),
-                PartitionKind::Isolate(_) => from == target || to == target,
-                PartitionKind::Bridge(bridge) => {
-                    let side = |agent: usize| (agent + nodes - bridge) % nodes <= nodes / 2;
-                    from != bridge && to != bridge && side(from) != side(to)
-                }
-                PartitionKind::Mute(_) => from == target,
-                PartitionKind::Deaf(_) => to == target,
-                PartitionKind::Flap(_, flap_ms) => {
-                    if from == target || to == target {
-                        overlay.push((from, to, LinkPolicy { flap_ms, ..LinkPolicy::default() }));
-                    }
-                    false
-                }
-            };
-            if is_cut {
-                overlay.push((from, to, LINK_DOWN));
-            }
+    let is_cut = |&(from, to): &(usize, usize)| match cut {
+        PartitionKind::Halves(half) => (from < half) != (to < half),
+        PartitionKind::Isolate(_) | PartitionKind::Flap(..) => from == target || to == target,
+        PartitionKind::Bridge(bridge) => {
+            let side = |agent: usize| (agent + nodes - bridge) % nodes <= nodes / 2;
+            from != bridge && to != bridge && side(from) != side(to)
         }
-    }
-    overlay
+        PartitionKind::Mute(_) => from == target,
+        PartitionKind::Deaf(_) => to == target,
+    };
+    let policy = match cut {
+        PartitionKind::Flap(_, flap_ms) => LinkPolicy { flap_ms, ..LinkPolicy::default() },
+        _ => LinkPolicy { cut: true, ..LinkPolicy::default() },
+    };
+    links(nodes).filter(is_cut).map(|(from, to)| (from, to, policy)).collect()
+}
+
+/// Returns the sender and the receiver of each link between `ends` parties.
+fn links(ends: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..ends).flat_map(move |from| (0..ends).map(move |to| (from, to))).filter(|(from, to)| from != to)
 }
 
 /// Applies `policy` in both directions to the links of agent `of`. If `of` is `None`, applies it to all links,
 /// including those of clients.
 pub(super) fn degrade(policy: LinkPolicy, of: Option<usize>, nodes: usize) -> Overlay {
-    let all = (0..=nodes).flat_map(|from| (0..=nodes).map(move |to| (from, to)));
-    let affected = all.filter(|(from, to)| from != to && of.is_none_or(|of| *from == of || *to == of));
+    let affected = links(nodes + 1).filter(|(from, to)| of.is_none_or(|of| *from == of || *to == of));
     affected.map(|(from, to)| (from, to, policy)).collect()
 }
 
