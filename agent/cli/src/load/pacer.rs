@@ -2,8 +2,6 @@
 //!
 //! The schedule never waits for an append: a late append keeps its original due time.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -20,7 +18,6 @@ const QUEUE_CAPACITY: usize = 4_096;
 /// Emits the times at which appends are due, until the pacer is dropped or the schedule ends.
 pub(crate) struct Pacer {
     due: mpsc::Receiver<Instant>,
-    stop: Arc<AtomicBool>,
 }
 
 impl Pacer {
@@ -32,12 +29,10 @@ impl Pacer {
     /// The thread blocks while [`QUEUE_CAPACITY`] due times are queued, then resumes without skipping any.
     pub(crate) fn start(per_second: f64, phase: f64, from: Instant, to: Instant) -> std::io::Result<Self> {
         let (sender, due) = mpsc::channel(QUEUE_CAPACITY);
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
         let due_time = move |n: u64| from + Duration::from_secs_f64((n as f64 + phase) / per_second);
         std::thread::Builder::new().name("pacer".into()).spawn(move || {
             let mut n = 0;
-            while !stopped.load(Ordering::Relaxed) {
+            while !sender.is_closed() {
                 let now = Instant::now();
                 let mut next = due_time(n);
                 while next <= now && next < to {
@@ -53,25 +48,19 @@ impl Pacer {
                 std::thread::sleep(next.saturating_duration_since(Instant::now()).clamp(SLEEP_MIN, SLEEP_MAX));
             }
         })?;
-        Ok(Self { due, stop })
+        Ok(Self { due })
     }
 
     /// Creates a pacer that reads its due times from a channel.
     #[cfg(test)]
     pub(crate) fn from_channel(due: mpsc::Receiver<Instant>) -> Self {
-        Self { due, stop: Arc::default() }
+        Self { due }
     }
 
     /// Waits until appends are due, and adds up to `limit` of their scheduled times to `due_times`. Returns how many
     /// were added, or 0 when the schedule has ended.
     pub(crate) async fn due(&mut self, due_times: &mut Vec<Instant>, limit: usize) -> usize {
         self.due.recv_many(due_times, limit).await
-    }
-}
-
-impl Drop for Pacer {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
     }
 }
 

@@ -7,7 +7,6 @@ use super::arguments::{BenchArgs, Via};
 use super::floor::{Floor, FloorConfig};
 use super::notes;
 use super::processes::Workers;
-use super::progress::Progress;
 use super::report::{AgentObject, ClusterObject, LoadObject, Report, Row, ShardRow, Summary};
 use super::table;
 use super::target::{RunTarget, Target};
@@ -15,6 +14,7 @@ use super::usage;
 use super::verify::{self, Checker, VerifyResult};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
+use indicatif::ProgressBar;
 use quorate_cli::load::generator::{Job, LoadGenerator, Pace, Workload};
 use quorate_cli::load::keys::{KeySpace, STORE};
 use quorate_cli::load::run::{Measurements, Window};
@@ -34,7 +34,7 @@ pub(super) struct Bench<'a> {
     /// The keys to put or get. `None` for appends.
     pub(super) keys: Option<&'a KeySpace>,
     pub(super) ui: &'a Ui,
-    pub(super) progress: &'a Progress,
+    pub(super) progress: &'a ProgressBar,
 }
 
 impl Bench<'_> {
@@ -49,7 +49,7 @@ impl Bench<'_> {
         self.line(&table::header(scheduled))?;
         for run in 1..=self.args.runs {
             for pace in paces {
-                self.progress.set_message(&format!("run {run} of {}, {}", self.args.runs, describe_pace(pace)));
+                self.progress.set_message(format!("run {run} of {}, {}", self.args.runs, describe_pace(pace)));
                 let (row, verdict) = self.run_once(*pace).await?;
                 self.delete_keys().await?;
                 let before = report.floors.last().cloned().unwrap_or_default();
@@ -365,10 +365,7 @@ pub(super) async fn choose_keys(args: &BenchArgs, target: &Target) -> Result<Opt
 }
 
 fn random_id() -> Result<u64, CliError> {
-    let mut id = [0; 8];
-    getrandom::fill(&mut id)
-        .map_err(|e| CliError::system("cannot get random bytes from the system", &e, "run it again"))?;
-    Ok(u64::from_le_bytes(id))
+    getrandom::u64().map_err(|e| CliError::system("cannot get random bytes from the system", &e, "run it again"))
 }
 
 fn describe_pace(pace: &Pace) -> String {

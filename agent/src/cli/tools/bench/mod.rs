@@ -8,7 +8,6 @@ mod floor;
 mod measure;
 mod notes;
 mod processes;
-mod progress;
 mod report;
 mod table;
 mod target;
@@ -22,10 +21,10 @@ use super::home::ClusterDir;
 use super::interrupt::unless_interrupted;
 use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
-use crate::cli::output::{CliError, Exit, Ui};
+use crate::cli::output::{CliError, Exit, Ui, stderr_bar};
 use floor::FloorConfig;
+use indicatif::{ProgressBar, ProgressStyle};
 use measure::Bench;
-use progress::Progress;
 use quorate_cli::load::generator::Pace;
 use quorate_cli::load::keys::KeySpace;
 use quorate_cli::runtime::block_on;
@@ -60,7 +59,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs, ui: &Ui) -> Result<(), CliE
 
 /// Benchmarks a cluster that is already running.
 async fn bench_existing_cluster(global: &Global, args: &BenchArgs, paces: &[Pace], ui: &Ui) -> Result<(), CliError> {
-    let progress = Progress::begin();
+    let progress = spinner();
     progress.set_message("inspecting the cluster");
     let route = find::route(global, AgentTarget::Any)?;
     let target = Target::inspect(route, args, global.timeout, &descriptor::find().alive).await?;
@@ -102,7 +101,7 @@ fn bench_temporary_cluster(
 ) -> Result<(), CliError> {
     let home = ClusterDir::temporary("quorate-bench-", args.dir.as_deref(), "give a directory with --dir")?;
     let result = Cluster::run(runtime, home.path(), nodes.into(), async |cluster| {
-        let progress = Progress::begin();
+        let progress = spinner();
         progress.set_message("a cluster forms");
         cluster.start_all(STEP_TIMEOUT).await?;
         cluster.wait_for_voters(STEP_TIMEOUT).await?;
@@ -114,6 +113,17 @@ fn bench_temporary_cluster(
         finish_report(bench.run(paces).await?, ui)
     });
     result.map_err(|error| home.after_failure(error, LOG_LINES, ui))
+}
+
+/// Shows a spinner on stderr, if that is a terminal, until the result is dropped.
+fn spinner() -> ProgressBar {
+    let bar = stderr_bar(None);
+    if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} ...") {
+        bar.set_style(style);
+    }
+    // Redraw rarely, to avoid disturbing the measurement.
+    bar.enable_steady_tick(Duration::from_millis(500));
+    bar
 }
 
 fn floor_config(args: &BenchArgs, target: &Target, dir: Option<PathBuf>) -> FloorConfig {

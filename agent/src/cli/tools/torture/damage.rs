@@ -5,7 +5,8 @@
 use super::plan::Corruption;
 use super::rng::SplitMix64;
 use std::fs::{self, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Number of bytes at the end of the log that the test never overwrites with zeros. Zeros there look like unwritten
@@ -111,16 +112,14 @@ fn locate(segments: &[LogFile], at: u64, to: u64) -> Option<(PathBuf, u64, u64)>
 
 /// Flips one bit, or zeroes `bytes` bytes if `bit` is `None`. Returns false if they were already zero.
 fn change(path: &Path, offset: u64, bytes: u64, bit: Option<u8>) -> io::Result<bool> {
-    let mut file = OpenOptions::new().read(true).write(true).open(path)?;
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut before = vec![0; usize::try_from(bytes).unwrap_or(0)];
-    file.seek(SeekFrom::Start(offset))?;
-    file.read_exact(&mut before)?;
+    file.read_exact_at(&mut before, offset)?;
     let after: Vec<u8> = match bit {
         Some(bit) => before.iter().map(|byte| byte ^ (1 << bit)).collect(),
         None => vec![0; before.len()],
     };
-    file.seek(SeekFrom::Start(offset))?;
-    file.write_all(&after)?;
+    file.write_all_at(&after, offset)?;
     file.sync_all()?;
     Ok(after != before)
 }
