@@ -20,6 +20,7 @@ use quorate_cli::load::keys::{KeySpace, STORE};
 use quorate_cli::load::run::{Measurements, Window};
 use quorate_cli::load::shards::LoadedShard;
 use quorate_protocol::limits::printable;
+use quorate_server::descriptor::Descriptor;
 
 /// Maximum number of append outcomes recorded per run, across all processes and logs. Each takes 32 bytes during verification.
 const OUTCOMES_MAX: usize = 32 << 20;
@@ -41,7 +42,6 @@ impl Bench<'_> {
     /// Measures every load level `--runs` times and returns the report.
     pub(super) async fn run(&self, paces: &[Pace]) -> Result<Report, CliError> {
         let scheduled = paces.iter().any(|pace| matches!(pace, Pace::Rate { .. }));
-        let mut agents = self.agents();
         let mut report = self.empty_report();
         self.line(&self.headline())?;
         report.floors.push(self.floor().await?);
@@ -66,10 +66,9 @@ impl Bench<'_> {
                 }
             }
         }
-        for agent in &mut agents {
-            agent.1.after = usage::process(agent.0);
+        for (object, agent) in report.agents.iter_mut().zip(&self.target.local) {
+            object.after = usage::process(agent.pid);
         }
-        report.agents = agents.into_iter().map(|(_, agent)| agent).collect();
         report.stages = self
             .target
             .prepare_run()
@@ -144,7 +143,9 @@ impl Bench<'_> {
     }
 
     fn empty_report(&self) -> Report {
-        let (args, target) = (self.args, self.target);
+        let target = self.target;
+        let agent =
+            |it: &Descriptor| AgentObject { name: it.name.clone(), before: usage::process(it.pid), after: None };
         Report {
             v: 1,
             cluster: ClusterObject {
@@ -155,38 +156,35 @@ impl Bench<'_> {
                 local: target.is_local(),
                 cpus: usage::cpus(),
             },
-            load: LoadObject {
-                size: args.size,
-                batch: args.batch,
-                clients: args.clients,
-                processes: args.processes,
-                warm_up_s: args.warm_up.as_secs_f64(),
-                duration_s: args.duration.as_secs_f64(),
-                workload: args.workload,
-                keys: self.keys.map(|keys| keys.per_process * u64::from(args.processes)),
-                topic: target.selection.as_ref().map(|selection| selection.topic.name.clone()),
-            },
+            load: self.load(),
             runs: Vec::new(),
             floors: Vec::new(),
             summary: Vec::new(),
-            agents: Vec::new(),
+            agents: target.local.iter().map(agent).collect(),
             stages: None,
             verify: None,
             notes: Vec::new(),
         }
     }
 
+    fn load(&self) -> LoadObject {
+        let (args, target) = (self.args, self.target);
+        LoadObject {
+            size: args.size,
+            batch: args.batch,
+            clients: args.clients,
+            processes: args.processes,
+            warm_up_s: args.warm_up.as_secs_f64(),
+            duration_s: args.duration.as_secs_f64(),
+            workload: args.workload,
+            keys: self.keys.map(|keys| keys.per_process * u64::from(args.processes)),
+            topic: target.selection.as_ref().map(|selection| selection.topic.name.clone()),
+        }
+    }
+
     /// Returns the shards under load, or none for the main log.
     fn shards(&self) -> &[LoadedShard] {
         self.target.selection.as_ref().map_or(&[], |selection| &selection.shards)
-    }
-
-    fn agents(&self) -> Vec<(u32, AgentObject)> {
-        let of = |agent: &super::target::LocalAgent| {
-            let object = AgentObject { name: agent.name.clone(), before: usage::process(agent.pid), after: None };
-            (agent.pid, object)
-        };
-        self.target.local.iter().map(of).collect()
     }
 
     async fn floor(&self) -> Result<Floor, CliError> {
@@ -236,7 +234,7 @@ impl Bench<'_> {
             let what = format!("no record was acknowledged during the measurement ({why})");
             return Err(CliError::new(Exit::NoQuorum, what, "check `quorate status`, or measure for a longer time"));
         }
-        let row = Row::of(&merged, pace, &self.empty_report().load, self.args.duration).with_usage(used);
+        let row = Row::of(&merged, pace, &self.load(), self.args.duration).with_usage(used);
         if self.args.workload == Workload::Get {
             let checked = merged.issued - merged.not_applied - merged.unknown;
             let verdict = VerifyResult::of_gets(checked, merged.wrong_values);
@@ -262,7 +260,7 @@ impl Bench<'_> {
         if self.shards().is_empty() {
             return Ok(Vec::new());
         }
-        let (after, load) = (self.target.prepare_run().await?, self.empty_report().load);
+        let (after, load) = (self.target.prepare_run().await?, self.load());
         let states = before.logs.iter().zip(after.logs);
         let rows = self.shards().iter().zip(states).enumerate().map(|(log, (shard, ((_, before), (_, after))))| {
             let mut merged = Measurements::default();

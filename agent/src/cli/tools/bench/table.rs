@@ -10,21 +10,6 @@ use quorate_cli::load::latency::Percentiles;
 use quorate_protocol::api::{AppendStages, Latency};
 use quorate_protocol::limits::printable;
 
-/// The table columns that follow the load level and the run number.
-struct Columns {
-    records_per_s: f64,
-    mb_per_s: Option<f64>,
-    latencies_us: [f64; 5],
-    /// The meaning of this column depends on the mode. In a closed loop, it is the p99 latency corrected for
-    /// coordinated omission. At a constant rate, it is the p99 of the delay between an append's scheduled time and its
-    /// actual send time.
-    other_us: Option<f64>,
-    cpu_s_per_100k: Option<f64>,
-    sync_us: Option<f64>,
-    round_trip_us: Option<f64>,
-    floor_ratio: Option<f64>,
-}
-
 /// Returns the table header. `scheduled` is true if the benchmark sends at constant rates (`--rate`) instead of in a
 /// closed loop.
 pub(super) fn header(scheduled: bool) -> String {
@@ -35,20 +20,22 @@ pub(super) fn header(scheduled: bool) -> String {
     )
 }
 
-fn line(level: &str, run: &str, f: &Columns) -> String {
+fn line(level: &str, run: &str, mb_per_s: Option<f64>, row: &Row) -> String {
     let dash = || "-".to_owned();
     let time = |us: Option<f64>| us.map_or_else(dash, format_micros);
     let number = |n: Option<f64>, digits: usize| n.map_or_else(dash, |n| format!("{n:.digits$}"));
-    let [p50, p90, p99, p999, max] = f.latencies_us.map(format_micros);
+    let l = &row.latency;
+    let [p50, p90, p99, p999, max] = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(format_micros);
     format!(
         "{level:>9} {run:>3} {:>9} {:>7} {p50:>8} {p90:>8} {p99:>8} {p999:>8} {max:>8} {:>8} {:>8} {:>8} {:>8} {:>7}",
-        thousands(f.records_per_s.round() as u64),
-        number(f.mb_per_s, 1),
-        time(f.other_us),
-        f.cpu_s_per_100k.map_or_else(dash, |s| format!("{s:.2} s")),
-        time(f.sync_us),
-        time(f.round_trip_us),
-        number(f.floor_ratio, 2),
+        thousands(row.records_per_s.round() as u64),
+        number(mb_per_s, 1),
+        // A closed loop has the corrected latency, and a constant rate has the lateness.
+        time(row.corrected.or(row.lateness).map(|other| other.p99_us)),
+        row.agents_cpu_s_per_100k.map_or_else(dash, |s| format!("{s:.2} s")),
+        time(row.sync_us),
+        time(row.round_trip_us),
+        number(row.floor_ratio, 2),
     )
 }
 
@@ -61,18 +48,7 @@ pub(super) fn row(row: &Row) -> String {
 }
 
 fn labelled_row(label: &str, row: &Row) -> String {
-    let l = &row.latency;
-    let columns = Columns {
-        records_per_s: row.records_per_s,
-        mb_per_s: Some(row.mb_per_s),
-        latencies_us: [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us],
-        other_us: row.corrected.or(row.lateness).map(|other| other.p99_us),
-        cpu_s_per_100k: row.agents_cpu_s_per_100k,
-        sync_us: row.sync_us,
-        round_trip_us: row.round_trip_us,
-        floor_ratio: row.floor_ratio,
-    };
-    let mut line = line(label, &row.run.to_string(), &columns);
+    let mut line = line(label, &row.run.to_string(), Some(row.mb_per_s), row);
     let mut remark = |n: u64, what: &str| {
         if n > 0 {
             line.push_str(&format!("  {} {what}", thousands(n)));
@@ -101,18 +77,19 @@ pub(super) fn shard_row(shard: &ShardRow) -> String {
 pub(super) fn summary(all: &Summary) -> String {
     let median = |spread: Option<Spread>| spread.map(|spread| spread.median);
     let or_zero = |spread: Option<Spread>| median(spread).unwrap_or(0.0);
-    let columns = Columns {
+    let [p50_us, p90_us, p99_us, p999_us, max_us] =
+        [all.p50_us, all.p90_us, all.p99_us, all.p999_us, all.max_us].map(or_zero);
+    let medians = Row {
         records_per_s: or_zero(all.records_per_s),
-        mb_per_s: None,
-        latencies_us: [all.p50_us, all.p90_us, all.p99_us, all.p999_us, all.max_us].map(or_zero),
-        other_us: None,
-        cpu_s_per_100k: median(all.agents_cpu_s_per_100k),
+        latency: Percentiles { p50_us, p90_us, p99_us, p999_us, max_us, ..Percentiles::default() },
+        agents_cpu_s_per_100k: median(all.agents_cpu_s_per_100k),
         sync_us: median(all.sync_us),
         round_trip_us: median(all.round_trip_us),
         floor_ratio: median(all.floor_ratio),
+        ..Row::default()
     };
     let spread = all.records_per_s.map_or(0.0, |spread| spread.relative() * 100.0);
-    format!("{}  spread {spread:.0} %", line(&level(all.in_flight, all.rate), "med", &columns))
+    format!("{}  spread {spread:.0} %", line(&level(all.in_flight, all.rate), "med", None, &medians))
 }
 
 /// Formats one floor (disk and network baseline) measurement, or returns `None` if it is empty.

@@ -19,14 +19,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An agent that runs on this machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LocalAgent {
-    pub(super) name: String,
-    pub(super) pid: u32,
-    pub(super) data: PathBuf,
-}
-
 /// The state of the cluster just before a run.
 pub(super) struct RunTarget {
     /// Agent addresses as `HOST:PORT`, in order of preference.
@@ -51,7 +43,7 @@ pub(super) struct Target {
     /// Number of agents that vote in the main log, or in a selected shard.
     pub(super) voters: usize,
     /// The voters that run on this machine.
-    pub(super) local: Vec<LocalAgent>,
+    pub(super) local: Vec<Descriptor>,
     /// Whether all voters listen on loopback.
     pub(super) loopback: bool,
     /// Median round trip between the queried agent and the other voters, as measured by that agent, in microseconds.
@@ -91,17 +83,12 @@ impl Target {
             None => has_vote(&member.raft),
         };
         let voting: Vec<_> = members.iter().filter(votes).collect();
-        let is_local = |member: &&&Member| {
+        let local_descriptor = |member: &&Member| {
             let node = format!("{:016x}", member.id);
             running.iter().find(|descriptor| descriptor.node == node && descriptor.cluster == status.cluster)
         };
-        let local = voting.iter().filter_map(|member| is_local(&member)).map(|descriptor| LocalAgent {
-            name: descriptor.name.clone(),
-            pid: descriptor.pid,
-            data: descriptor.data.clone(),
-        });
         Ok(Self {
-            local: local.collect(),
+            local: voting.iter().filter_map(local_descriptor).cloned().collect(),
             loopback: voting.iter().all(|member| is_loopback(&member.addr)),
             round_trip_us: median_round_trip_us(&voting),
             voters: voting.len(),
