@@ -4,6 +4,7 @@
 
 use quorate_cli::load::run::Window;
 use serde::Serialize;
+use std::fs;
 use tokio::time::sleep_until;
 
 /// A snapshot of one process's resource usage.
@@ -79,106 +80,85 @@ pub(super) fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, Into::into)
 }
 
+/// Converts clock ticks to seconds.
 #[cfg(target_os = "linux")]
-mod kernel {
-    use super::{Machine, Process};
-    use std::fs;
-
-    fn ticks_per_s() -> f64 {
-        rustix::param::clock_ticks_per_second() as f64
-    }
-
-    /// Parses user plus system CPU ticks from `/proc/PID/stat`. They are the 12th and 13th fields after the command
-    /// name. The name may itself contain `)`, so counting starts at the last `)`.
-    fn stat_cpu_ticks(stat: &str) -> Option<u64> {
-        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-        let mut next = || fields.next()?.parse::<u64>().ok();
-        Some(next()? + next()?)
-    }
-
-    /// Parses a line such as `VmRSS: 1234 kB` from `/proc/PID/status` into bytes.
-    fn status_bytes(status: &str, key: &str) -> Option<u64> {
-        let line = status.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
-        Some(line.split_ascii_whitespace().next()?.parse::<u64>().ok()? * 1024)
-    }
-
-    /// Parses the busy and stolen ticks from `/proc/stat`. The line format is `cpu user nice system idle iowait irq
-    /// softirq steal guest guest_nice`.
-    fn machine_ticks(stat: &str) -> Option<(u64, u64)> {
-        let line = stat.lines().find(|line| line.starts_with("cpu "))?;
-        let fields: Option<Vec<u64>> = line.split_ascii_whitespace().skip(1).map(|n| n.parse().ok()).collect();
-        let fields = fields?;
-        let at = |i: usize| fields.get(i).copied().unwrap_or(0);
-        Some((at(0) + at(1) + at(2) + at(5) + at(6), at(7)))
-    }
-
-    pub(super) fn cpu_s(pid: u32) -> Option<f64> {
-        Some(stat_cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)? as f64 / ticks_per_s())
-    }
-
-    pub(super) fn process(pid: u32) -> Option<Process> {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
-        Some(Process {
-            cpu_s: cpu_s(pid)?,
-            rss: status_bytes(&status, "VmRSS")?,
-            rss_peak: status_bytes(&status, "VmHWM")?,
-            descriptors: descriptors as u64,
-        })
-    }
-
-    pub(super) fn machine() -> Option<Machine> {
-        let (busy, stolen) = machine_ticks(&fs::read_to_string("/proc/stat").ok()?)?;
-        Some(Machine { busy_s: busy as f64 / ticks_per_s(), stolen_s: stolen as f64 / ticks_per_s() })
-    }
-
-    #[cfg(test)]
-    mod tests {
-        use super::*;
-
-        #[test]
-        fn proc_stat_and_status_files_are_parsed() {
-            let stat = "42 (a) b) c) S 1 42 42 0 -1 4194560 1 2 3 4 700 31 0 0 20 0 4 0 9 10 11";
-            assert_eq!(stat_cpu_ticks(stat), Some(731));
-            let status = "Name:\tx\nVmHWM:\t  2048 kB\nVmRSS:\t    10 kB\n";
-            assert_eq!(status_bytes(status, "VmHWM"), Some(2 << 20));
-            assert_eq!(status_bytes(status, "VmSwap"), None);
-            let machine = "cpu  100 20 30 1000 5 6 7 8 0 0\ncpu0 1 1 1 1 1 1 1 1 0 0\n";
-            assert_eq!(machine_ticks(machine), Some((163, 8)));
-            for junk in ["", "42", "42 (x) S 1", "cpu x y"] {
-                assert_eq!((stat_cpu_ticks(junk), machine_ticks(junk)), (None, None), "{junk}");
-            }
-        }
-
-        #[test]
-        fn resource_usage_of_current_process_is_readable() {
-            let usage = process(std::process::id()).unwrap();
-            assert!(usage.rss > 0 && usage.rss_peak >= usage.rss && usage.descriptors >= 3, "{usage:?}");
-            assert!(machine().unwrap().busy_s > 0.0);
-        }
-    }
+fn seconds(ticks: u64) -> Option<f64> {
+    Some(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 #[cfg(not(target_os = "linux"))]
-mod kernel {
-    use super::{Machine, Process};
-
-    pub(super) fn cpu_s(_: u32) -> Option<f64> {
-        None
-    }
-
-    pub(super) fn process(_: u32) -> Option<Process> {
-        None
-    }
-
-    pub(super) fn machine() -> Option<Machine> {
-        None
-    }
+fn seconds(_: u64) -> Option<f64> {
+    None
 }
 
-use kernel::{cpu_s, machine};
+/// Parses user plus system CPU ticks from `/proc/PID/stat`. They are the 12th and 13th fields after the command
+/// name. The name may itself contain `)`, so counting starts at the last `)`.
+fn stat_cpu_ticks(stat: &str) -> Option<u64> {
+    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
+    let mut next = || fields.next()?.parse::<u64>().ok();
+    Some(next()? + next()?)
+}
+
+/// Parses a line such as `VmRSS: 1234 kB` from `/proc/PID/status` into bytes.
+fn status_bytes(status: &str, key: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
+    Some(line.split_ascii_whitespace().next()?.parse::<u64>().ok()? * 1024)
+}
+
+/// Parses the busy and stolen ticks from `/proc/stat`. The line format is `cpu user nice system idle iowait irq
+/// softirq steal guest guest_nice`.
+fn machine_ticks(stat: &str) -> Option<(u64, u64)> {
+    let line = stat.lines().find(|line| line.starts_with("cpu "))?;
+    let fields: Option<Vec<u64>> = line.split_ascii_whitespace().skip(1).map(|n| n.parse().ok()).collect();
+    let fields = fields?;
+    let at = |i: usize| fields.get(i).copied().unwrap_or(0);
+    Some((at(0) + at(1) + at(2) + at(5) + at(6), at(7)))
+}
+
+fn cpu_s(pid: u32) -> Option<f64> {
+    seconds(stat_cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?)
+}
 
 /// Returns the current resource usage of process `pid`.
 pub(super) fn process(pid: u32) -> Option<Process> {
-    kernel::process(pid)
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
+    Some(Process {
+        cpu_s: cpu_s(pid)?,
+        rss: status_bytes(&status, "VmRSS")?,
+        rss_peak: status_bytes(&status, "VmHWM")?,
+        descriptors: descriptors as u64,
+    })
+}
+
+fn machine() -> Option<Machine> {
+    let (busy, stolen) = machine_ticks(&fs::read_to_string("/proc/stat").ok()?)?;
+    Some(Machine { busy_s: seconds(busy)?, stolen_s: seconds(stolen)? })
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proc_stat_and_status_files_are_parsed() {
+        let stat = "42 (a) b) c) S 1 42 42 0 -1 4194560 1 2 3 4 700 31 0 0 20 0 4 0 9 10 11";
+        assert_eq!(stat_cpu_ticks(stat), Some(731));
+        let status = "Name:\tx\nVmHWM:\t  2048 kB\nVmRSS:\t    10 kB\n";
+        assert_eq!(status_bytes(status, "VmHWM"), Some(2 << 20));
+        assert_eq!(status_bytes(status, "VmSwap"), None);
+        let machine = "cpu  100 20 30 1000 5 6 7 8 0 0\ncpu0 1 1 1 1 1 1 1 1 0 0\n";
+        assert_eq!(machine_ticks(machine), Some((163, 8)));
+        for junk in ["", "42", "42 (x) S 1", "cpu x y"] {
+            assert_eq!((stat_cpu_ticks(junk), machine_ticks(junk)), (None, None), "{junk}");
+        }
+    }
+
+    #[test]
+    fn resource_usage_of_current_process_is_readable() {
+        let usage = process(std::process::id()).unwrap();
+        assert!(usage.rss > 0 && usage.rss_peak >= usage.rss && usage.descriptors >= 3, "{usage:?}");
+        assert!(machine().unwrap().busy_s > 0.0);
+    }
 }
