@@ -5,8 +5,8 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui, time};
+use super::table::table;
 use clap::{Args, Subcommand};
-use comfy_table::Table;
 use quorate_node::machine::settings::{AllSettings, Settings, URGENT_KEY};
 use quorate_protocol::api::{AutopilotDecision, AutopilotMember, AutopilotState};
 use quorate_protocol::limits::{check_name, printable};
@@ -241,11 +241,9 @@ fn state_lines(state: &AutopilotState) -> Vec<String> {
         state.voters_target,
     )];
     lines.extend(state.step.as_ref().map(|step| format!("under way: {}", printable(step))));
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(["NAME", "RAFT", "SHOULD", "HEALTHY", "STABLE", "FLAPS", "ZONE", "VERSION", "LEVEL", "WHY"]);
-    for m in &state.members {
-        table.add_row([
+    let header = ["NAME", "RAFT", "SHOULD", "HEALTHY", "STABLE", "FLAPS", "ZONE", "VERSION", "LEVEL", "WHY"];
+    let rows = state.members.iter().map(|m| {
+        [
             printable(&m.name),
             printable(&m.raft),
             printable(&m.should),
@@ -256,12 +254,9 @@ fn state_lines(state: &AutopilotState) -> Vec<String> {
             printable(&m.version),
             level(m.supports),
             printable(&m.why),
-        ]);
-    }
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
-    }
-    lines.extend(table.trim_fmt().lines().map(str::to_owned));
+        ]
+    });
+    lines.extend(table(header, rows).lines().map(str::to_owned));
     lines.extend(decisions(&state.decisions));
     lines
 }

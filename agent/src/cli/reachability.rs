@@ -5,7 +5,6 @@ use super::find::{self, AgentTarget};
 use super::measuring::{measure, query_timeout};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
-use comfy_table::Table;
 use quorate_protocol::cluster_size::{self, MESH_MAX};
 use quorate_protocol::events::{PathsSeen, SeenFrom, SeenTo};
 use quorate_protocol::limits::printable;
@@ -132,23 +131,18 @@ fn path<'a>(from: &'a str, to: &'a str, link: Option<&SeenTo>, received: Option<
 }
 
 fn table(names: &BTreeSet<&str>, paths: &[PathObject<'_>]) -> String {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
     let columns: BTreeSet<&str> = names.iter().copied().filter(|name| paths.iter().any(|p| p.to == *name)).collect();
     let rows: BTreeSet<&str> = names.iter().copied().filter(|name| paths.iter().any(|p| p.from == *name)).collect();
-    table.set_header(std::iter::once("FROM \\ TO".to_owned()).chain(columns.iter().map(|name| printable(name))));
-    for from in rows {
+    let header = std::iter::once("FROM \\ TO".to_owned()).chain(columns.iter().map(|name| printable(name)));
+    let rows = rows.into_iter().map(|from| {
         let cell = |to: &&str| match paths.iter().find(|path| path.from == from && path.to == *to) {
             Some(path) => path.label().to_owned(),
             None if *to == from => "-".into(),
             None => "?".into(),
         };
-        table.add_row(std::iter::once(printable(from)).chain(columns.iter().map(cell)));
-    }
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
-    }
-    table.trim_fmt()
+        std::iter::once(printable(from)).chain(columns.iter().map(cell)).collect::<Vec<_>>()
+    });
+    super::table::table(header, rows)
 }
 
 #[cfg(test)]
