@@ -11,7 +11,7 @@ use quorate_protocol::access::{
 };
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec;
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 
@@ -148,11 +148,11 @@ impl Client {
     /// Sends a request, and repeats it while its outcome is unknown.
     pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
         let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
-        let frame = |id, timeout_ms| Request::Ask(RequestKind::Access { call: call.clone(), timeout_ms }).encode(id);
+        let kind = |timeout_ms| RequestKind::Access { call: call.clone(), timeout_ms };
         let what = if matches!(request, AccessRequest::DnsNames(_)) { "manage DNS names" } else { "manage access" };
         let level = RequiredLevel { level: request.level().into(), what };
         let retries = Retries::repeatable(request.is_query(), deadline).at_level(level);
-        match self.request(retries.expecting(Expectation::Delayed), frame).await? {
+        match self.request(retries.expecting(Expectation::Delayed), kind).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("access")),
             _ => Err(unexpected("access")),
         }

@@ -27,8 +27,8 @@ impl Client {
     /// If the future is dropped, the agent may still leave.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let frame = |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Leave { timeout_ms }).encode(id);
-        match self.main_log().request(Retries::once(deadline).local(), frame).await? {
+        let kind = |timeout_ms| RequestKind::Leave { timeout_ms };
+        match self.main_log().request(Retries::once(deadline).local(), kind).await? {
             Response::Answer(ResponseKind::Removed) => Ok(()),
             _ => Err(unexpected("leave")),
         }
@@ -40,10 +40,8 @@ impl Client {
     /// If the future is dropped, leadership may still be transferred.
     pub async fn transfer(&self, to: Option<&str>) -> Result<Transferred, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let frame = |id: u64, timeout_ms: u32| {
-            Request::Ask(RequestKind::Transfer { to: to.map(str::to_owned), timeout_ms }).encode(id)
-        };
-        match self.request(Retries::once(deadline), frame).await.map_err(|error| error.advised(Repeat::TRANSFER))? {
+        let kind = |timeout_ms| RequestKind::Transfer { to: to.map(str::to_owned), timeout_ms };
+        match self.request(Retries::once(deadline), kind).await.map_err(|error| error.advised(Repeat::TRANSFER))? {
             Response::Answer(ResponseKind::Transferred(transferred)) => Ok(transferred),
             _ => Err(unexpected("transfer")),
         }
@@ -86,10 +84,8 @@ impl Client {
 
     async fn autopilot(&self, request: AutopilotRequest) -> Result<AutopilotResponse, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let frame = |id: u64, timeout_ms: u32| {
-            Request::Ask(RequestKind::Autopilot { ask: request.clone(), timeout_ms }).encode(id)
-        };
-        match self.request(Retries::repeatable(!request.changes(), deadline), frame).await? {
+        let kind = |timeout_ms| RequestKind::Autopilot { ask: request.clone(), timeout_ms };
+        match self.request(Retries::repeatable(!request.changes(), deadline), kind).await? {
             Response::Answer(ResponseKind::Autopilot(answer)) => Ok(*answer),
             _ => Err(unexpected("autopilot")),
         }
@@ -104,10 +100,8 @@ impl Client {
     /// If the future is dropped, the agent may still be forgotten.
     pub async fn forget(&self, name: &str) -> Result<Vec<u64>, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let frame = |id: u64, timeout_ms: u32| {
-            Request::Ask(RequestKind::Forget { name: name.to_owned(), timeout_ms }).encode(id)
-        };
-        match self.request(Retries::idempotent(deadline), frame).await? {
+        let kind = |timeout_ms| RequestKind::Forget { name: name.to_owned(), timeout_ms };
+        match self.request(Retries::idempotent(deadline), kind).await? {
             Response::Answer(ResponseKind::Forgotten { nodes, .. }) => Ok(nodes),
             _ => Err(unexpected("forget")),
         }
@@ -120,12 +114,12 @@ impl Client {
     /// If the future is dropped, the tags may still be changed.
     pub async fn tags(&self, name: Option<&str>, change: &TagsChange) -> Result<TagsOf, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let frame = |id: u64, timeout_ms: u32| {
+        let kind = |timeout_ms| {
             let (name, change) = (name.map(str::to_owned), change.clone());
-            Request::Ask(RequestKind::Tags { name, change, timeout_ms }).encode(id)
+            RequestKind::Tags { name, change, timeout_ms }
         };
         let retries = if change.is_empty() { Retries::read(deadline) } else { Retries::once(deadline) };
-        match self.main_log().request(retries.local(), frame).await? {
+        match self.main_log().request(retries.local(), kind).await? {
             Response::Answer(ResponseKind::Tags(tags)) => Ok(tags),
             _ => Err(unexpected("tags")),
         }

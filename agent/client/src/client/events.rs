@@ -76,8 +76,8 @@ impl Client {
     /// If the future is dropped, the event may still be sent.
     pub async fn event(&self, name: &str, payload: &[u8], coalesce: bool) -> Result<u64, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let request = Request::Ask(RequestKind::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce });
-        match self.request(Retries::once(deadline).local(), |id, _| request.encode(id)).await? {
+        let request = RequestKind::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce };
+        match self.request(Retries::once(deadline).local(), |_| request.clone()).await? {
             Response::Told(Notification::Sent { ltime }) => Ok(ltime),
             _ => Err(unexpected("event")),
         }
@@ -194,10 +194,7 @@ impl Client {
     /// This method is cancel safe.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        match self
-            .request(Retries::read(deadline).local(), |id, _| Request::Ask(RequestKind::Overview).encode(id))
-            .await?
-        {
+        match self.request(Retries::read(deadline).local(), |_| RequestKind::Overview).await? {
             Response::Overview(overview) => Ok(*overview),
             _ => Err(unexpected("overview")),
         }
@@ -228,8 +225,8 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         // Writing the same value twice is idempotent, so the request can be retried.
         let retries = Retries::repeatable(change.is_none(), deadline).local();
-        let request = Request::Ask(RequestKind::SharedFacts { change });
-        match self.request(retries, |id, _| request.encode(id)).await? {
+        let request = RequestKind::SharedFacts { change };
+        match self.request(retries, |_| request.clone()).await? {
             Response::Told(Notification::Facts(facts)) => Ok(facts),
             _ => Err(unexpected("facts")),
         }

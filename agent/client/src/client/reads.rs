@@ -4,14 +4,14 @@ use super::error::ClientError;
 use super::retries::Retries;
 use super::{Client, unexpected};
 use quorate_protocol::api::{RequestKind, ResponseKind};
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use tokio::time::Instant;
 
 impl Client {
     /// Asks the connected agent about its own state.
     pub(super) async fn ask_agent(&self, ask: RequestKind) -> Result<ResponseKind, ClientError> {
-        let (request, retries) = (Request::Ask(ask), Retries::read(Instant::now() + self.timeout).local());
-        match self.request(retries, |id, _| request.encode(id)).await? {
+        let retries = Retries::read(Instant::now() + self.timeout).local();
+        match self.request(retries, |_| ask.clone()).await? {
             Response::Answer(answer) => Ok(answer),
             _ => Err(unexpected("question")),
         }
@@ -19,8 +19,7 @@ impl Client {
 
     /// Sends a request that waits until the agent can serve certain records: a read barrier, or a wait for an offset.
     pub(super) async fn readable(&self, ask: RequestKind, deadline: Instant) -> Result<u64, ClientError> {
-        let request = Request::Ask(ask);
-        match self.request(Retries::read(deadline), |id, _| request.encode(id)).await? {
+        match self.request(Retries::read(deadline), |_| ask.clone()).await? {
             Response::Answer(ResponseKind::Readable { next }) => Ok(next),
             _ => Err(unexpected("barrier")),
         }

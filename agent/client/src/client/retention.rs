@@ -5,7 +5,7 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::{Client, unexpected};
 use quorate_protocol::api::{Effect, Failure, PARTIAL_TRIM, RequestKind, RetentionRequest, RetentionStatus};
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use tokio::time::Instant;
 
 impl Client {
@@ -22,10 +22,9 @@ impl Client {
     pub async fn keep(&self, request: RetentionRequest) -> Result<RetentionStatus, ClientError> {
         let deadline = Instant::now() + self.timeout;
         let needed = RequiredLevel { level: request.level().into(), what: "handle this retention request" };
-        let frame =
-            |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Keep { ask: request.clone(), timeout_ms }).encode(id);
+        let kind = |timeout_ms| RequestKind::Keep { ask: request.clone(), timeout_ms };
         let retries = Retries::repeatable(request == RetentionRequest::Show, deadline).at_level(needed);
-        match self.request(retries, frame).await {
+        match self.request(retries, kind).await {
             Ok(Response::Kept(status)) => Ok(status),
             Ok(_) => Err(unexpected("keep")),
             Err(ClientError::Failed(failure)) if (failure.code, failure.effect) == PARTIAL_TRIM => {

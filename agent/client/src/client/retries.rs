@@ -6,8 +6,8 @@ use super::error::{ClientError, error_from_failure};
 use super::level::RequiredLevel;
 use super::session::{Attempt, CallError, Expectation, Session};
 use bytes::Bytes;
-use quorate_protocol::api::{Code, Effect, Failure, WriteEffect};
-use quorate_protocol::wire::rpc::Response;
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WriteEffect};
+use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,13 +184,13 @@ impl Client {
     /// Sends a request until it has a result, or `retries` permits no further attempt. The error reports the effect of
     /// all attempts.
     ///
-    /// `frame` encodes the request, given its id and the milliseconds within which the agent must respond.
+    /// `kind` builds the request, given the milliseconds within which the agent must respond.
     pub(super) async fn request(
         &self,
         mut retries: Retries,
-        frame: impl Fn(u64, u32) -> Vec<Bytes>,
+        kind: impl Fn(u32) -> RequestKind,
     ) -> Result<Response, ClientError> {
-        let result = self.retry(&mut retries, move |id, timeout_ms, _| frame(id, timeout_ms)).await;
+        let result = self.retry(&mut retries, move |id, timeout_ms, _| Request::Ask(kind(timeout_ms)).encode(id)).await;
         result.map_err(|error| error.after(retries.effect))
     }
 
@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Like [`request`](Self::request), but the error describes a single attempt. The caller must combine it with the
-    /// effect in `retries`, which `frame` also gets.
+    /// effect in `retries`. `frame` encodes the request, given its id, the agent's timeout and that effect.
     pub(super) fn retry(
         &self,
         retries: &mut Retries,

@@ -88,7 +88,7 @@ impl Client {
     pub async fn streams(&self, ask: &StreamsRequest) -> Result<Vec<StreamInfo>, ClientError> {
         let deadline = Instant::now() + self.timeout;
         // Send an explicit page size, because agents before version 0.1.1 treat a limit of zero as a limit of one.
-        let request = Request::Ask(RequestKind::Streams(StreamsRequest { limit: ask.page_size(), ..ask.clone() }));
+        let request = RequestKind::Streams(StreamsRequest { limit: ask.page_size(), ..ask.clone() });
         loop {
             let mut current = None;
             if self.reads_own_writes {
@@ -96,7 +96,7 @@ impl Client {
                 self.readable(RequestKind::Barrier, deadline).await?;
             }
             let retries = Retries::read(deadline).at_level(REQUIRED_LEVEL).local();
-            let Response::Streams(streams) = self.request(retries, |id, _| request.encode(id)).await? else {
+            let Response::Streams(streams) = self.request(retries, |_| request.clone()).await? else {
                 return Err(unexpected("streams"));
             };
             let Some(before) = current else { return Ok(streams) };

@@ -13,7 +13,7 @@ use quorate_protocol::api::{
 };
 use quorate_protocol::fields;
 use quorate_protocol::record::Record;
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
@@ -216,10 +216,8 @@ impl Client {
     #[doc(hidden)]
     pub async fn open_producer(&self, name: &str, claim: u64) -> Result<OpenProducerResponse, ClientError> {
         let request = OpenProducerRequest { who: String::new(), name: name.into(), claim };
-        let frame = |id: u64, timeout_ms: u32| {
-            Request::Ask(RequestKind::Open { opening: request.clone(), timeout_ms }).encode(id)
-        };
-        match self.request(Retries::idempotent(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), frame).await? {
+        let kind = |timeout_ms| RequestKind::Open { opening: request.clone(), timeout_ms };
+        match self.request(Retries::idempotent(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), kind).await? {
             Response::Opened(opened) => Ok(opened),
             _ => Err(unexpected("producer")),
         }

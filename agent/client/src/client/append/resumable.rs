@@ -13,7 +13,7 @@ use quorate_protocol::api::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, Producer
 use quorate_protocol::api::{AppendOptions, Code, Failure, Idempotency, RequestKind, WriteEffect};
 use quorate_protocol::fields;
 use quorate_protocol::record::Record;
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
@@ -105,11 +105,11 @@ impl Client {
     ) -> Result<Option<Vec<Option<ProducerState>>>, ClientError> {
         let mut states = Vec::with_capacity(names.len());
         for names in names.chunks(LOOKUP_NAMES_MAX) {
-            let frame = |id: u64, timeout_ms: u32| {
+            let kind = |timeout_ms| {
                 let lookup = ProducerLookup { who: String::new(), names: names.to_vec(), min_token };
-                Request::Ask(RequestKind::Producers { lookup, timeout_ms }).encode(id)
+                RequestKind::Producers { lookup, timeout_ms }
             };
-            match self.request(Retries::read(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), frame).await {
+            match self.request(Retries::read(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), kind).await {
                 Ok(Response::Producers(found)) if found.len() == names.len() => states.extend(found),
                 Ok(_) => return Err(unexpected("lookup")),
                 Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => return Ok(None),

@@ -6,18 +6,17 @@ use crate::client::shard_stream::REQUIRED_LEVEL;
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{RequestKind, WorkerRequest};
 use quorate_protocol::codec;
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 impl Client {
     /// Sends a request through one agent. If that agent cannot reach the leader, the next request goes to another one.
     pub(super) async fn worker_request<T: DeserializeOwned>(&self, request: WorkerRequest) -> Result<T, ClientError> {
-        let frame =
-            |id, timeout_ms| Request::Ask(RequestKind::Workers { request: request.clone(), timeout_ms }).encode(id);
+        let kind = |timeout_ms| RequestKind::Workers { request: request.clone(), timeout_ms };
         // The leader keeps the members of a group only in memory.
         let retries = Retries::read(Instant::now() + ATTEMPT_TIMEOUT).at_level(REQUIRED_LEVEL);
-        match self.request(retries.with_attempt_timeout(ATTEMPT_TIMEOUT), frame).await? {
+        match self.request(retries.with_attempt_timeout(ATTEMPT_TIMEOUT), kind).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("workers")),
             _ => Err(unexpected("workers")),
         }

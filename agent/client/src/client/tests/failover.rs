@@ -103,5 +103,5 @@ async fn long_attempt_of_a_renewal_leaves_an_agent_without_a_leader() {
     let mut rules = crate::client::retries::Retries::idempotent(Instant::now());
     rules.resume(client.timeout, client.timeout);
     client.limit_to_one_agent(&mut rules).await.unwrap();
-    assert!(client.request(rules, |id, _| Request::Ask(RequestKind::Barrier).encode(id)).await.is_ok());
+    assert!(client.request(rules, |_| RequestKind::Barrier).await.is_ok());
 }

@@ -12,7 +12,7 @@ use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
 use quorate_protocol::topics::{
     TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name,
 };
-use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -201,9 +201,8 @@ impl Client {
     }
 
     async fn topic_request(&self, request: &TopicRequest, retries: Retries) -> Result<TopicResponse, ClientError> {
-        let frame =
-            |id, timeout_ms| Request::Ask(RequestKind::Topics { request: request.clone(), timeout_ms }).encode(id);
-        match self.request(retries.at_level(REQUIRED_LEVEL), frame).await? {
+        let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
+        match self.request(retries.at_level(REQUIRED_LEVEL), kind).await? {
             Response::Topics(response) => Ok(response),
             _ => Err(unexpected("topics")),
         }
