@@ -7,6 +7,7 @@
 
 pub mod client;
 pub mod id_map;
+pub mod mutex;
 pub mod named_file;
 pub mod state;
 #[cfg(feature = "trust")]

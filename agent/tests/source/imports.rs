@@ -40,7 +40,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
         ],
     ),
     ("agent/node", &["bootstrap", "machine", "checkpoint", "node", "start wire", "sim"]),
-    ("agent/client", &["id_map named_file", "trust", "client", "state"]),
+    ("agent/client", &["id_map mutex named_file", "trust", "client", "state"]),
     ("agent/server", &["accept config", "descriptor", "json", "gateway", "server", "backup"]),
 ];
 

@@ -6,11 +6,12 @@ use super::latency::Latencies;
 use super::pacer::Pacer;
 use super::payload::Payload;
 use quorate_client::client::{Class, Client, ClientError, Producer};
+use quorate_client::mutex::lock;
 use quorate_protocol::api::{Code, Effect};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -150,10 +151,6 @@ impl Recorder {
         Self { window, max_outcomes, stop: AtomicBool::new(false), state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, RecorderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_over(&self) -> bool {
         self.stop.load(Ordering::Relaxed) || Instant::now() >= self.window.to
     }
@@ -161,7 +158,7 @@ impl Recorder {
     /// Allocates the number of the next append. If outcomes are kept, the append is listed as `Outcome::Unknown` until
     /// it completes.
     fn issue(&self) -> u64 {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let number = state.measured.issued;
         state.measured.issued += 1;
         if self.max_outcomes > 0 {
@@ -177,7 +174,7 @@ impl Recorder {
     /// Allocates the number of an append that was due at `due`, and records how late it is.
     fn issue_late(&self, due: Instant) -> u64 {
         if self.window.contains(due) {
-            self.state().measured.lateness.record(due.elapsed());
+            lock(&self.state).measured.lateness.record(due.elapsed());
         }
         self.issue()
     }
@@ -185,7 +182,7 @@ impl Recorder {
     /// Records an append that was due at `due` but will never be issued. The time since then counts as its latency.
     fn never_issued(&self, due: Instant) {
         if self.window.contains(due) {
-            let measured = &mut self.state().measured;
+            let measured = &mut lock(&self.state).measured;
             measured.unissued += 1;
             measured.latency.record(due.elapsed());
         }
@@ -194,7 +191,7 @@ impl Recorder {
     /// Records the result of an append, with its latency measured from `since`. Returns whether it succeeded.
     fn complete(&self, number: u64, since: Instant, result: Result<u64, ClientError>) -> bool {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let outcome = match result {
             Ok(offset) => {
                 state.measured.acked += u64::from(self.window.contains(now));
@@ -225,7 +222,7 @@ impl Recorder {
     }
 
     fn finish(&self) -> Result<Measurements, ClientError> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         match state.fatal.take() {
             Some(error) => Err(error),
             None => Ok(std::mem::take(&mut state.measured)),

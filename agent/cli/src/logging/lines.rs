@@ -4,10 +4,11 @@
 //! Lines that do not fit in the queue are dropped and counted, and the count is logged before the next line that fits.
 //! A dedicated thread writes the lines; at exit, the process waits briefly for it.
 
+use quorate_client::mutex::lock;
 use quorate_server::config::LogFormat;
 use serde_json::{Map, Value};
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::BorrowedFormatItem;
@@ -61,7 +62,7 @@ pub(super) fn start(format: LogFormat) {
 /// Sets the agent name that is added to each JSON line.
 pub(super) fn set_agent_name(agent: &str) {
     if let Some(writer) = LOG_WRITER.get() {
-        writer.queue().agent = Some(agent.to_owned());
+        lock(&writer.queue).agent = Some(agent.to_owned());
     }
 }
 
@@ -78,7 +79,7 @@ pub(super) struct Lines;
 impl Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match LOG_WRITER.get() {
-            Some(writer) => writer.queue().line(line),
+            Some(writer) => lock(&writer.queue).line(line),
             None => io::stderr().write_all(line)?,
         }
         Ok(line.len())
@@ -116,13 +117,9 @@ impl LogWriter {
         Self { queue: Mutex::new(queue), progress, _thread: thread }
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn flush(&self, timeout: Duration) {
-        let sent = self.queue().sent;
-        let lines = self.progress.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = lock(&self.queue).sent;
+        let lines = lock(&self.progress.lines);
         drop(self.progress.changed.wait_timeout_while(lines, timeout, |lines| *lines < sent));
     }
 }
@@ -178,7 +175,7 @@ impl<W: Write> Write for CountingOutput<W> {
                 Err(_) => break,
             }
         }
-        *self.progress.lines.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *lock(&self.progress.lines) += 1;
         self.progress.changed.notify_all();
         Ok(line.len())
     }
@@ -213,17 +210,17 @@ mod tests {
     fn log_lines_are_dropped_and_counted_when_stderr_blocks() {
         let ((write_started, on_write_started), (out, read)) = (mpsc::channel(), mpsc::sync_channel(0));
         let writer = LogWriter::new(BlockingWriter(write_started, out), LogFormat::Json, 4);
-        writer.queue().line(b"{\"n\":0}\n");
+        lock(&writer.queue).line(b"{\"n\":0}\n");
         on_write_started.recv().unwrap();
         for n in 1..100 {
-            writer.queue().line(format!("{{\"n\":{n}}}\n").as_bytes());
+            lock(&writer.queue).line(format!("{{\"n\":{n}}}\n").as_bytes());
         }
         writer.flush(Duration::ZERO);
-        writer.queue().agent = Some("a\"1".into());
+        lock(&writer.queue).agent = Some("a\"1".into());
         for n in 0..=4 {
             assert_eq!(read.recv().unwrap(), format!("{{\"n\":{n}}}\n"));
         }
-        writer.queue().line(b"{\"n\":100}\n");
+        lock(&writer.queue).line(b"{\"n\":100}\n");
         let warning: Value = serde_json::from_str(&read.recv().unwrap()).unwrap();
         assert_eq!((&warning["missing"], &warning["agent"]), (&95.into(), &"a\"1".into()), "{warning}");
         assert_eq!(read.recv().unwrap(), "{\"n\":100,\"agent\":\"a\\\"1\"}\n");

@@ -3,8 +3,8 @@
 use super::Client;
 use super::error::ClientError;
 use super::level::Fencing;
+use crate::mutex::lock;
 use quorate_protocol::api::{Code, Failure, LEVEL_FENCING, LevelProtocol};
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,7 +15,7 @@ impl Client {
     /// Returns whether this client's log has reached [`LEVEL_FENCING`]. A result of `false` may be out of date.
     #[doc(hidden)]
     pub async fn is_fencing(&self) -> Result<bool, ClientError> {
-        let cached = || self.shared.fencing.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = || lock(&self.shared.fencing);
         let known = *cached();
         let asked_at = match known {
             Fencing::Reached => return Ok(true),

@@ -1,9 +1,10 @@
 //! The directory from which a client reloads its identity, and the progress of its renewal.
 
 use super::connection::Connection;
+use crate::mutex::lock;
 use quorate_certs::Identity;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ impl IdentityFiles {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, RenewalState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Starts a renewal if the agent's certificate shows that the authority of `identity` was rotated.

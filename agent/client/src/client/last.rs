@@ -3,9 +3,10 @@
 //! Only the offsets of matches are kept in memory, and the scan stops as soon as it has enough.
 
 use crate::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom};
+use crate::mutex::lock;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// Number of records in the first backward step.
 const STEP: u64 = 1_000;
@@ -135,7 +136,7 @@ impl Newest {
     }
 
     fn offer(&self, time: i64, shard: u32, offset: u64) {
-        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = lock(&self.records);
         records.push(Reverse((time, shard, offset)));
         if records.len() as u64 > self.limit {
             records.pop();
@@ -144,7 +145,7 @@ impl Newest {
 
     /// Returns the offset of the oldest of the newest records that are in `shard`.
     pub fn first_in(&self, shard: u32) -> Option<u64> {
-        let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let records = lock(&self.records);
         let offsets = records.iter().filter(|Reverse((_, of, _))| *of == shard).map(|Reverse((.., offset))| *offset);
         offsets.min()
     }

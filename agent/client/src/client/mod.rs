@@ -93,6 +93,7 @@ pub use topic::{
     TopicProducerError, TopicStopped, TopicTail, TopicWriter,
 };
 
+use crate::mutex::lock;
 use append::merged::Merger;
 use attempts::{agent_timeout_ms, bounded};
 use connection::Connector;
@@ -108,7 +109,7 @@ use quorate_transport::{BindError, Limits};
 use session::{CallError, Session};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use write_session::WriteSession;
@@ -489,11 +490,11 @@ impl Shared {
     }
 
     fn addrs(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
-        self.addrs.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.addrs)
     }
 
     fn diallers(&self) -> std::sync::MutexGuard<'_, Diallers> {
-        self.common.rpc.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.common.rpc)
     }
 
     fn identity(&self) -> Option<Arc<Identity>> {

@@ -6,9 +6,10 @@
 use super::connect::connect_any;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
+use crate::mutex::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -84,10 +85,6 @@ impl Pooled {
     fn streams(&self) -> usize {
         Arc::strong_count(&self.connection) - 1
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Pool {

@@ -5,8 +5,9 @@
 
 use super::error::ClientError;
 use super::health::Health;
+use crate::mutex::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -22,10 +23,6 @@ pub(super) struct TailRetryState {
 }
 
 impl TailRetryState {
-    fn lock(&self) -> MutexGuard<'_, Option<ClientError>> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the tail retry temporary errors indefinitely.
     pub(super) fn set_persistent(&self) {
         self.persistent.store(true, Ordering::Relaxed);
@@ -36,17 +33,17 @@ impl TailRetryState {
     }
 
     pub(super) fn last_error(&self) -> Option<ClientError> {
-        self.lock().clone().or_else(|| self.stall())
+        lock(&self.last_error).clone().or_else(|| self.stall())
     }
 
     /// Returns whether the last attempt to read has failed.
     pub(super) fn is_retrying(&self) -> bool {
-        self.lock().is_some()
+        lock(&self.last_error).is_some()
     }
 
     /// Returns why the agent that serves the tail receives no entries, if it is stalled.
     pub(super) fn stall(&self) -> Option<ClientError> {
-        let agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
+        let agent = lock(&self.agent);
         match &*agent.as_ref()?.borrow() {
             Health::Stalled(why) => Some(why.clone()),
             Health::Current | Health::Replaced => None,
@@ -62,14 +59,14 @@ impl TailRetryState {
     }
 
     pub(super) fn set_agent(&self, health: Option<watch::Receiver<Health>>) {
-        *self.agent.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        *lock(&self.agent) = health;
     }
 
     pub(super) fn set_error(&self, why: ClientError) {
-        *self.lock() = Some(why);
+        *lock(&self.last_error) = Some(why);
     }
 
     pub(super) fn clear_error(&self) {
-        *self.lock() = None;
+        *lock(&self.last_error) = None;
     }
 }

@@ -2,8 +2,9 @@
 
 use super::error::ClientError;
 use super::pool::Link;
+use crate::mutex::lock;
 use quorate_protocol::topics::{ShardInfo, TopicInfo};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,12 +27,12 @@ impl Routes {
     }
 
     pub(super) fn topic(&self) -> Arc<TopicInfo> {
-        Arc::clone(&self.topic.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.topic))
     }
 
     /// Replaces the routes, unless `topic` is another topic.
     pub(super) fn update(&self, topic: TopicInfo) {
-        let mut known = self.topic.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.topic);
         if is_same_topic(&known, &topic) {
             *known = Arc::new(topic);
         }
@@ -64,7 +65,7 @@ impl Route {
 
     /// Makes [`sort`](Self::sort) prefer other agents to the one at `addr` for a while.
     pub(super) fn avoid(&self, addr: &str) {
-        let mut avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut avoided = lock(&self.avoided);
         avoided.retain(|(other, at)| other != addr && at.elapsed() < AVOID_FOR);
         avoided.push((addr.into(), Instant::now()));
     }
@@ -73,7 +74,7 @@ impl Route {
     pub(super) fn sort(&self, links: &mut [Arc<Link>]) {
         let topic = self.routes.topic();
         let shard = &topic.shards[self.index];
-        let avoided = self.avoided.lock().unwrap_or_else(PoisonError::into_inner);
+        let avoided = lock(&self.avoided);
         links.sort_by_cached_key(|link| {
             let avoidance = avoided.iter().position(|(addr, at)| *addr == link.addr && at.elapsed() < AVOID_FOR);
             (link.is_suspect(), !is_holder(shard, link), avoidance, !is_leader(shard, link), !link.is_connected())

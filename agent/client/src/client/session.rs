@@ -12,11 +12,12 @@ use super::pool::{Lane, StreamSlot};
 use super::shard_stream::{BoundStream, ShardTarget};
 use super::tail_connections::TailConnections;
 use crate::id_map::IdMap;
+use crate::mutex::lock;
 use bytes::Bytes;
 use quorate_protocol::api::{RequestKind, ResponseKind, Status};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
@@ -182,11 +183,6 @@ impl Drop for ShardBinding {
         self.reader.abort();
         self.activity.notify_one();
     }
-}
-
-fn lock(state: &Mutex<SessionState>) -> MutexGuard<'_, SessionState> {
-    // No code panics while holding this lock, and the map would stay consistent if it did.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Session {

@@ -1,7 +1,8 @@
 //! The client's side of the session that makes key writes take effect at most once.
 
+use crate::mutex::lock;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,17 +42,13 @@ impl WriteSession {
         Self { id, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn id(&self) -> u64 {
         self.id
     }
 
     /// Numbers a new write.
     pub(super) fn begin(&self) -> Numbered<'_> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let seq = state.next_seq;
         state.next_seq += 1;
         state.awaited.insert(seq);
@@ -60,24 +57,24 @@ impl WriteSession {
 
     /// Returns the lowest number of a write in progress.
     pub(super) fn awaited(&self) -> u64 {
-        let state = self.state();
+        let state = lock(&self.state);
         state.awaited.first().copied().unwrap_or(state.next_seq)
     }
 
     /// Returns a log index that was applied recently, if one is known.
     pub(super) fn recent_index(&self) -> Option<u64> {
-        self.state().applied.filter(|(_, at)| at.elapsed() < INDEX_AGE_MAX).map(|(index, _)| index)
+        lock(&self.state).applied.filter(|(_, at)| at.elapsed() < INDEX_AGE_MAX).map(|(index, _)| index)
     }
 
     /// Returns the memory to reserve for a response with values. A guess that is too low costs a round trip.
     pub(super) fn response_bytes(&self) -> u32 {
-        self.state().response_bytes.saturating_mul(2).max(RESPONSE_BYTES_MIN)
+        lock(&self.state).response_bytes.saturating_mul(2).max(RESPONSE_BYTES_MIN)
     }
 
     /// Records the applied log index and the size of a response. The index replaces a higher one, because that may be
     /// from a log which has since been restored.
     pub(super) fn observe(&self, applied: u64, response_bytes: u32) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.applied = Some((applied, Instant::now()));
         state.response_bytes = response_bytes.max(state.response_bytes - state.response_bytes / 16);
     }
@@ -85,7 +82,7 @@ impl WriteSession {
 
 impl Drop for Numbered<'_> {
     fn drop(&mut self) {
-        self.session.state().awaited.remove(&self.seq);
+        lock(&self.session.state).awaited.remove(&self.seq);
     }
 }
 

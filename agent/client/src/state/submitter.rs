@@ -5,10 +5,11 @@ use super::error::{Error, StopReason};
 use super::interpreter::Outcome;
 use super::snapshots;
 use crate::client::{Appended, Client, ClientError, Code, Expect, Item, Producer};
+use crate::mutex::lock;
 use quorate_protocol::api::MachineInfo;
 use quorate_protocol::record::Record;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -45,12 +46,8 @@ impl<O> Sent<O> {
         Self { prefix: format!("{handle:x}."), batches: Mutex::new(Ok(BTreeMap::new())) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Result<BTreeMap<u64, SentBatch<O>>, StopReason>> {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn remove(&self, number: u64) -> Option<Vec<Reply<O>>> {
-        Some(self.lock().as_mut().ok()?.remove(&number)?.replies)
+        Some(lock(&self.batches).as_mut().ok()?.remove(&number)?.replies)
     }
 
     /// If `item` is the first command of one of these batches, returns the replies for it and the commands after it.
@@ -61,7 +58,7 @@ impl<O> Sent<O> {
     /// Answers the batches that begin before the offset `position`, which a snapshot has skipped, and those that the
     /// replica has not reached within `timeout`.
     pub(super) fn expire(&self, position: u64, timeout: Duration) {
-        let Ok(batches) = &mut *self.lock() else { return };
+        let Ok(batches) = &mut *lock(&self.batches) else { return };
         batches.retain(|_, batch| match batch.committed {
             Some((first, at)) if first < position || at.elapsed() > timeout => {
                 output_unknown(first, batch.replies.drain(..));
@@ -73,7 +70,7 @@ impl<O> Sent<O> {
 
     /// Drops all replies, and refuses further batches.
     pub(super) fn stop(&self, reason: StopReason) {
-        *self.lock() = Err(reason);
+        *lock(&self.batches) = Err(reason);
     }
 }
 
@@ -172,7 +169,7 @@ impl<O> Submitter<O> {
         let Some(first) = records.first_mut() else { return Ok(()) };
         self.batches += 1;
         first.headers.push((BATCH_HEADER.into(), format!("{}{}", self.sent.prefix, self.batches)));
-        match &mut *self.sent.lock() {
+        match &mut *lock(&self.sent.batches) {
             Ok(batches) => drop(batches.insert(self.batches, SentBatch { replies, committed: None })),
             Err(reason) => {
                 fail(replies, &reason.clone().into());
@@ -186,7 +183,7 @@ impl<O> Submitter<O> {
         }
         match result {
             Ok(appended) => {
-                if let Some(batch) = self.sent.lock().as_mut().ok().and_then(|all| all.get_mut(&self.batches)) {
+                if let Some(batch) = lock(&self.sent.batches).as_mut().ok().and_then(|all| all.get_mut(&self.batches)) {
                     batch.committed = Some((appended.first, Instant::now()));
                 }
                 Ok(())

@@ -8,7 +8,6 @@ mod home;
 mod interrupt;
 mod keyed_load;
 mod launcher;
-mod mutex;
 mod numbered;
 mod process;
 mod recorder;

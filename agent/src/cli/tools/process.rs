@@ -3,8 +3,8 @@
 //! No child is left running, even after a panic. Only processes started here are signalled.
 
 use super::launcher::command::{Launch, isolated};
-use super::mutex::lock;
 use crate::cli::output::CliError;
+use quorate_client::mutex::lock;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Mutex;

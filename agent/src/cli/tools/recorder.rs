@@ -1,7 +1,7 @@
 //! Numbers the appends of concurrent clients and records their outcomes, for the checkers of `history`.
 
-use super::mutex::lock;
 use quorate_client::client::{Appended, ClientError};
+use quorate_client::mutex::lock;
 use quorate_protocol::api::Effect;
 use quorate_protocol::history::{Append, History, Outcome, Span};
 use std::sync::Mutex;

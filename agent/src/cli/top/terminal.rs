@@ -5,6 +5,7 @@
 //! terminal on an exit, a panic or a signal. Frames that are drawn while the terminal is released are discarded.
 
 use crate::cli::interrupt::{self, Cleanup};
+use quorate_client::mutex::lock;
 use ratatui::Frame;
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::cursor::Show;
@@ -16,7 +17,7 @@ use ratatui::crossterm::terminal::{
 };
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 /// How long `release` waits for a terminal that does not accept output. The wait is bounded so that a signal can still
@@ -40,10 +41,6 @@ struct Ownership {
 }
 
 impl Terminal {
-    fn ownership(&self) -> MutexGuard<'_, Ownership> {
-        self.ownership.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns `false` if the process is suspended, in the background or exiting.
     fn is_available(&self) -> bool {
         !self.is_closed.load(Ordering::SeqCst) && !self.is_suspended.load(Ordering::SeqCst) && job::is_foreground()
@@ -53,7 +50,7 @@ impl Terminal {
     ///
     /// Returns whether it switched. The screen is then blank, and must be redrawn.
     pub(super) fn acquire(&self) -> io::Result<bool> {
-        let mut ownership = self.ownership();
+        let mut ownership = lock(&self.ownership);
         if ownership.is_held || !self.is_available() {
             return Ok(false);
         }
@@ -70,7 +67,7 @@ impl Terminal {
     ///
     /// This does not wait. A wait could span a suspension, and would then read input that is meant for the shell.
     pub(super) fn try_read(&self) -> io::Result<Option<Event>> {
-        let ownership = self.ownership();
+        let ownership = lock(&self.ownership);
         if ownership.is_held && self.is_available() && event::poll(Duration::ZERO)? {
             event::read().map(Some)
         } else {
@@ -82,7 +79,7 @@ impl Terminal {
     fn release(self: &Arc<Self>) {
         let (terminal, (done, released)) = (Arc::clone(self), mpsc::channel());
         let _ = std::thread::Builder::new().spawn(move || {
-            let mut ownership = terminal.ownership();
+            let mut ownership = lock(&terminal.ownership);
             if std::mem::take(&mut ownership.is_held) {
                 restore_modes();
                 let _ = execute!(io::stdout(), ResetColor, LeaveAlternateScreen, Show);
@@ -127,7 +124,7 @@ impl Write for FrameWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         let frame = std::mem::take(&mut self.buffer);
-        let ownership = self.terminal.ownership();
+        let ownership = lock(&self.terminal.ownership);
         if *ownership != (Ownership { is_held: true, epoch: self.epoch }) {
             return Ok(());
         }
@@ -169,7 +166,7 @@ impl Canvas {
     }
 
     pub(super) fn draw(&mut self, render: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
-        let epoch = self.terminal.ownership().epoch;
+        let epoch = lock(&self.terminal.ownership).epoch;
         let (_, renderer) = match &mut self.renderer {
             Some(current) if current.0 == epoch => current,
             outdated => {

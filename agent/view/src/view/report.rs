@@ -1,9 +1,10 @@
 //! What a view reports to its caller: notices while it runs, and the result of a check.
 
 use super::cursor::Position;
+use quorate_client::mutex::lock;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// A change in the state of a running view. See [`View::on_notice`](super::View::on_notice).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +79,7 @@ pub(super) struct Warnings(Arc<Mutex<BTreeMap<&'static str, Option<String>>>>);
 impl Warnings {
     /// Adds a warning, unless there has been one with this code.
     pub(super) fn add(&self, code: &'static str, text: impl FnOnce() -> String) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(code).or_insert_with(|| Some(text()));
+        lock(&self.0).entry(code).or_insert_with(|| Some(text()));
     }
 
     pub(super) fn add_lossy_columns(&self, columns: Option<String>, exact: &str) {
@@ -88,7 +89,7 @@ impl Warnings {
 
     /// Returns the warnings that were added since the last call.
     pub(super) fn take(&self) -> Vec<Notice> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         all.iter_mut().filter_map(|(code, text)| Some(Notice::Warning { code, text: text.take()? })).collect()
     }
 }

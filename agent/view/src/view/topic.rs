@@ -12,11 +12,12 @@ use super::resume::resume;
 use super::shared::share;
 use super::sources::{Source, Sources};
 use quorate_client::client::new_nonce;
+use quorate_client::mutex::lock;
 use quorate_protocol::limits::check_readable_stream;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -114,7 +115,7 @@ impl TopicView {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn wait_for(&self, shard: u32, offset: u64) -> Result<Position, ViewError> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = lock(&self.known).clone();
         // The topic may have been replaced since the last lookup.
         if let Some(known) = known
             && let Ok(position) = self.wait_in(&known, shard, offset).await
@@ -229,7 +230,7 @@ impl TopicView {
         let topic = self.definition.client.topic(&self.topic).await?;
         let database = share(self.definition.database.clone(), &self.definition.name);
         let definition = Definition { database, tail_group: Some(new_nonce()?), ..self.definition.clone() };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.known);
         known.take_if(|known| !known.sources.logs.iter().map(|source| &source.log_id).eq(&topic.log_ids()));
         let new = || {
             let progress = topic.shards().iter().map(|_| Progress::default()).collect();

@@ -6,12 +6,13 @@
 use super::offsets::{MISMATCH, matches_record_count};
 use crate::client::attempts::agent_timeout_ms;
 use crate::client::session::{Attempt, CallError, Session, SharedCall};
+use crate::mutex::lock;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::api::{Append, AppendOptions, Appended};
 use quorate_protocol::append_options::{LEVEL_MERGED_APPENDS, is_resent_singly};
 use quorate_protocol::record::{self, Record};
 use quorate_protocol::wire::rpc::{Request, Response};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,10 +41,6 @@ struct Merged {
 /// Merges the appends of the clients of one log into the latest request. Only its appends keep that request alive.
 #[derive(Default)]
 pub(in crate::client) struct Merger(Mutex<Weak<Merged>>);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn bytes_of(records: &[Record]) -> usize {
     records.iter().map(Record::encoded_len).sum()

@@ -6,6 +6,7 @@ use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::{Client, new_nonce, unexpected};
+use crate::mutex::lock;
 use bytes::Bytes;
 use quorate_protocol::api::{
     AppendOptions, Appended, Code, Commit, Effect, Expect, Failure, Idempotency, OpenProducerRequest,
@@ -15,7 +16,7 @@ use quorate_protocol::fields;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
 /// The feature level (cluster-wide format version) that agents need for producers.
@@ -110,15 +111,11 @@ struct ProducerRequest {
 }
 
 impl ProducerShared {
-    fn lock(&self) -> MutexGuard<'_, ProducerQueue> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a request after the unconfirmed ones and sends them all. If the future is dropped, the next call sends
     /// the rest.
     async fn append(&self, client: &Client, request: ProducerRequest) -> Result<Appended, ClientError> {
         let _guard = self.send_lock.lock().await;
-        self.lock().unconfirmed.push_back(request);
+        lock(&self.state).unconfirmed.push_back(request);
         self.send_all(client).await?.ok_or_else(|| unexpected("append"))
     }
 
@@ -133,7 +130,7 @@ impl ProducerShared {
         let mut last = None;
         loop {
             let (at, sent, effect) = {
-                let mut state = self.lock();
+                let mut state = lock(&self.state);
                 let Some(sent) = state.unconfirmed.front().cloned() else { return Ok(last) };
                 (state.appended, sent, std::mem::replace(&mut state.effect, WriteEffect::Unknown))
             };
@@ -144,7 +141,7 @@ impl ProducerShared {
                     .build();
             let deadline = Instant::now() + client.timeout;
             let result = client.append_with_options(&options, &batch, records, deadline, effect).await;
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             match result {
                 Ok(appended) if matches_record_count(&appended, records) => {
                     state.appended = at + records as u64;
@@ -248,7 +245,7 @@ impl Producer {
     /// previous owners.
     #[must_use]
     pub fn appended(&self) -> u64 {
-        self.shared.lock().appended
+        lock(&self.shared.state).appended
     }
 
     /// Appends `records` atomically after all previously submitted batches, and returns their offsets.
@@ -349,7 +346,7 @@ impl Producer {
     async fn queue_deferred(&mut self) {
         while let Some(records) = self.deferred.front().filter(|_| self.gap.is_none()) {
             match encode(records, self.client.value_max(records).await) {
-                Ok(batch) => self.shared.lock().unconfirmed.push_back(ProducerRequest {
+                Ok(batch) => lock(&self.shared.state).unconfirmed.push_back(ProducerRequest {
                     batch,
                     records: records.len(),
                     commit: None,
@@ -371,9 +368,9 @@ impl Producer {
     ) -> Result<Appended, ClientError> {
         // Flush earlier batches first. One of the unconfirmed requests may already commit the same consumer position.
         // This call is then a retry of that request, and returns that request's outcome.
-        let is_retry = self.shared.lock().unconfirmed.iter().any(|sent| sent.commit.as_ref() == Some(&commit));
+        let is_retry = lock(&self.shared.state).unconfirmed.iter().any(|sent| sent.commit.as_ref() == Some(&commit));
         let flushed = self.flush().await;
-        if let Some((_, appended)) = self.shared.lock().committed.as_ref().filter(|(last, _)| *last == commit) {
+        if let Some((_, appended)) = lock(&self.shared.state).committed.as_ref().filter(|(last, _)| *last == commit) {
             return Ok(Appended { deduped: true, ..*appended });
         }
         flushed.map_err(|error| if is_retry { error } else { error_for_later_batch(error) })?;

@@ -9,13 +9,14 @@ use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, Stopped};
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::{Client, ClientError, unexpected};
+use crate::mutex::lock;
 use quorate_protocol::api::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
 use quorate_protocol::api::{AppendOptions, Code, Failure, Idempotency, RequestKind, WriteEffect};
 use quorate_protocol::fields;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
 const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_PROGRESS as u64, what: "look up producers" };
@@ -86,10 +87,6 @@ impl ProgressQueue {
         let done = self.ends.partition_point(|(end, _)| *end <= self.appended);
         self.ends.drain(..done);
     }
-}
-
-fn lock(queue: &Mutex<ProgressQueue>) -> MutexGuard<'_, ProgressQueue> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Client {

@@ -6,11 +6,11 @@
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::cluster::Cluster;
-use crate::cli::tools::mutex::lock;
 use crate::cli::tools::numbered::NumberedRecords;
 use crate::cli::tools::recorder::{Recorder, outcome};
 use quorate_cli::load::run::is_permanent;
 use quorate_client::client::{Appended, Client, ClientError, Producer};
+use quorate_client::mutex::lock;
 use quorate_protocol::history::{Append, History};
 use quorate_protocol::record::Record;
 use std::sync::{Arc, Mutex};

@@ -3,9 +3,9 @@
 use super::fleet::AgentDirectory;
 use super::keys::KeyRecording;
 use super::payload::{RECORDS, number};
-use crate::cli::tools::mutex::lock;
 use crate::cli::tools::recorder::{Recorder, outcome};
 use quorate_client::client::{Appended, ClientError, Item};
+use quorate_client::mutex::lock;
 use quorate_protocol::api::Code;
 use quorate_protocol::history::{ObservedRead, Outcome, Tail};
 use quorate_protocol::topics::shard_index;

@@ -11,9 +11,10 @@
 use super::link::{Link, LinkCounters, LinkPolicy};
 use super::rng::SplitMix64;
 use crate::cli::output::CliError;
+use quorate_client::mutex::lock;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
@@ -77,15 +78,11 @@ struct Shared {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Passes `bytes` over the link between two agents, where `None` is a client. Each copy that the link delivers is
     /// sent through `socket` to `to`, at once or after its delay.
     fn forward(&self, link: [Option<usize>; 2], socket: &Arc<UdpSocket>, to: SocketAddr, bytes: &[u8]) {
         let now = Instant::now();
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         let [sender, receiver] = link.map(|agent| agent.unwrap_or(state.real.len()));
         for delay in state.links[sender][receiver].pass(now, bytes.len()).into_iter().flatten() {
             let datagram = OutgoingDatagram { socket: socket.clone(), to, bytes: bytes.to_vec() };
@@ -143,7 +140,7 @@ impl Proxy {
                     }
                     tasks.spawn(send_delayed(shared.clone()));
                     let _ = stopped.wait_for(|stop| *stop).await;
-                    shared.state().client_sockets.clear();
+                    lock(&shared.state).client_sockets.clear();
                 });
             }
         };
@@ -158,13 +155,13 @@ impl Proxy {
 
     /// Sets the real listen address of this agent.
     pub(super) fn set_real(&self, agent: usize, real: SocketAddr) {
-        self.shared.state().real[agent] = Some(real);
+        lock(&self.shared.state).real[agent] = Some(real);
     }
 
     /// Sets each link's faults, in addition to the base policy. Indexed by sender and receiver; the last index
     /// represents the clients.
     pub(super) fn set_policies(&self, policies: &[Vec<LinkPolicy>]) {
-        let mut state = self.shared.state();
+        let mut state = lock(&self.shared.state);
         for (links, policies) in state.links.iter_mut().zip(policies) {
             for (link, policy) in links.iter_mut().zip(policies) {
                 link.policy = policy.and(self.base_policy);
@@ -174,7 +171,7 @@ impl Proxy {
 
     /// Returns the counters of every link.
     pub(super) fn counts(&self) -> Vec<Vec<LinkCounters>> {
-        let state = self.shared.state();
+        let state = lock(&self.shared.state);
         state.links.iter().map(|links| links.iter().map(|link| link.counts).collect()).collect()
     }
 }
@@ -205,14 +202,14 @@ async fn serve(to: usize, sockets: Vec<Arc<UdpSocket>>, shared: Arc<Shared>) {
             tokio::task::yield_now().await;
             continue;
         };
-        let known = shared.state().real.iter().position(|real| *real == Some(source));
+        let known = lock(&shared.state).real.iter().position(|real| *real == Some(source));
         let socket = match known {
             Some(from) => Some(sockets[from].clone()),
             None => client_socket(source, to, &sockets[to], &shared),
         };
         let Some(socket) = socket else { continue };
         // Drop the datagram if the receiving agent's real address has not been set yet.
-        let Some(real) = shared.state().real[to] else { continue };
+        let Some(real) = lock(&shared.state).real[to] else { continue };
         shared.forward([known, Some(to)], &socket, real, &buffer[..len]);
     }
 }
@@ -226,14 +223,14 @@ fn client_socket(
     shared: &Arc<Shared>,
 ) -> Option<Arc<UdpSocket>> {
     let now = Instant::now();
-    if let Some(client_socket) = shared.state().client_sockets.get_mut(&(source, at)) {
+    if let Some(client_socket) = lock(&shared.state).client_sockets.get_mut(&(source, at)) {
         client_socket.last = now;
         return Some(client_socket.socket.clone());
     }
     let socket = Arc::new(bind().ok()?);
     let reader =
         tokio::spawn(forward_responses(source, at, socket.clone(), public.clone(), shared.clone())).abort_handle();
-    let mut state = shared.state();
+    let mut state = lock(&shared.state);
     if state.client_sockets.len() >= CLIENTS_MAX
         && let Some(oldest) =
             state.client_sockets.iter().min_by_key(|(_, client_socket)| client_socket.last).map(|(key, _)| *key)
@@ -266,7 +263,7 @@ async fn forward_responses(
 async fn send_delayed(shared: Arc<Shared>) {
     loop {
         let next = {
-            let mut state = shared.state();
+            let mut state = lock(&shared.state);
             let now = Instant::now();
             while let Some(due) = state.delayed.first_entry().filter(|first| first.key().0 <= now) {
                 due.remove().send();

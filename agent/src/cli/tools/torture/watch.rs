@@ -3,7 +3,7 @@
 
 use super::fleet::AgentDirectory;
 use crate::cli::tools::launcher::wait::has_vote;
-use crate::cli::tools::mutex::lock;
+use quorate_client::mutex::lock;
 use quorate_protocol::api::Status;
 use quorate_protocol::diagnosis::Cause;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Polls the state of the topic, to learn when its shards have all their replicas and how many have moved.
 
-use crate::cli::tools::mutex::lock;
 use crate::cli::tools::torture::fleet::AgentDirectory;
+use quorate_client::mutex::lock;
 use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

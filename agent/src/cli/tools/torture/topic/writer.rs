@@ -1,11 +1,11 @@
 //! A client that pipelines records with many keys through a topic's writer, and the check of their order.
 
-use crate::cli::tools::mutex::lock;
 use crate::cli::tools::torture::clients::millis;
 use crate::cli::tools::torture::notes::{Burst, Shared};
 use crate::cli::tools::torture::payload::RECORDS;
 use crate::cli::tools::torture::rng::SplitMix64;
 use quorate_client::client::Topic;
+use quorate_client::mutex::lock;
 use quorate_protocol::history::Outcome;
 use std::collections::BTreeMap;
 use std::sync::Arc;
