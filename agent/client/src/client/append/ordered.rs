@@ -155,6 +155,14 @@ pub(super) struct BatchError {
     record: Option<u64>,
 }
 
+impl BatchError {
+    /// Returns the error for the first of `records` that is invalid.
+    fn first_invalid<'a>(records: impl IntoIterator<Item = &'a Record>, value_max: usize) -> Option<Self> {
+        let (index, why) = (0..).zip(records).find_map(|(i, record)| Some((i, record.check(value_max).err()?)))?;
+        Some(Self { cause: ClientError::Invalid { why: why.to_string() }, record: Some(index) })
+    }
+}
+
 impl From<ClientError> for BatchError {
     fn from(cause: ClientError) -> Self {
         Self { cause, record: None }
@@ -227,13 +235,8 @@ impl Client {
                 // offending record.
                 let value_max = self.fetch_value_max().await.unwrap_or(usize::MAX);
                 let stored = decode_batch(batch).unwrap_or_default();
-                let mut checked = (0..).zip(&stored).map(|(i, stored)| (i, stored.record.check(value_max)));
-                Err(match checked.find_map(|(i, checked)| Some((i, checked.err()?))) {
-                    Some((i, why)) => {
-                        BatchError { cause: ClientError::Invalid { why: why.to_string() }, record: Some(i) }
-                    }
-                    None => ClientError::Failed(failure).into(),
-                })
+                let invalid = BatchError::first_invalid(stored.iter().map(|stored| &stored.record), value_max);
+                Err(invalid.unwrap_or_else(|| ClientError::Failed(failure).into()))
             }
             result => Ok(result?),
         }
@@ -251,13 +254,8 @@ impl OrderedWriter {
     /// This method is cancel safe: if the future is dropped, the batch was not submitted.
     pub async fn send(&mut self, records: &[Record]) -> Result<Pending, Stopped> {
         let value_max = self.client.value_max(records).await;
-        let batch = encode(records, value_max).map_err(|cause| {
-            let record = (0..).zip(records).find_map(|(i, record)| Some((i, record.check(value_max).err()?)));
-            match record {
-                Some((i, why)) => BatchError { cause: ClientError::Invalid { why: why.to_string() }, record: Some(i) },
-                None => cause.into(),
-            }
-        });
+        let batch = encode(records, value_max)
+            .map_err(|cause| BatchError::first_invalid(records, value_max).unwrap_or_else(|| cause.into()));
         let bytes = batch.as_ref().map_or(0, Bytes::len) + BATCH_OVERHEAD_BYTES;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.capacity_bytes);
         let capacity = self.capacity.clone().acquire_many_owned(bytes).await.map_err(|_| self.stop_reason())?;
