@@ -37,59 +37,30 @@ pub struct AppendArgs {
     #[arg(last = true, value_name = "VALUE")]
     literal: Option<OsString>,
     /// The value as a flag, taken literally; for scripts: --value "$v"
-    #[arg(
-        id = "text",
-        long = "value",
-        env = "QUORATE_VALUE",
-        hide_env = true,
-        value_name = "TEXT",
-        allow_hyphen_values = true
-    )]
+    #[arg(id = "text", long = "value", env = "QUORATE_VALUE", value_name = "TEXT", allow_hyphen_values = true)]
     text: Option<OsString>,
     /// The stream to append to
-    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM", default_value = STREAM_DEFAULT)]
+    #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM", default_value = STREAM_DEFAULT)]
     stream: String,
     /// The record key; with --topic it selects the shard
-    #[arg(
-        long,
-        env = "QUORATE_KEY",
-        hide_env = true,
-        value_name = "KEY",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "QUORATE_KEY", value_name = "KEY", default_value = "", hide_default_value = true)]
     key: String,
     /// When reading from stdin (-): each line is a key, this separator and the value; \t means a tab
     #[arg(long, value_name = "SEP", allow_hyphen_values = true, value_parser = parse_separator)]
     key_separator: Option<String>,
     /// The record type, such as order.created
-    #[arg(
-        long,
-        env = "QUORATE_TYPE",
-        hide_env = true,
-        value_name = "TYPE",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "QUORATE_TYPE", value_name = "TYPE", default_value = "", hide_default_value = true)]
     r#type: String,
     /// A record header; may be repeated
-    #[arg(short = 'H', long, env = "QUORATE_HEADER", hide_env = true, value_name = "KEY=VALUE", value_parser = pair)]
+    #[arg(short = 'H', long, env = "QUORATE_HEADER", value_name = "KEY=VALUE", value_parser = pair)]
     header: Vec<(String, String)>,
     /// Correlation id: identifies the request that the record belongs to
-    #[arg(
-        long,
-        env = "QUORATE_CORRELATION",
-        hide_env = true,
-        value_name = "ID",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, env = "QUORATE_CORRELATION", value_name = "ID", default_value = "", hide_default_value = true)]
     correlation: String,
     /// When reading from stdin (-): the number of lines per batch; a batch of up to 4 MiB is appended atomically
     #[arg(
         long,
         env = "QUORATE_BATCH",
-        hide_env = true,
         value_name = "N",
         default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=BATCH_RECORDS_MAX as i64)
@@ -97,22 +68,22 @@ pub struct AppendArgs {
     batch: u32,
     /// Idempotency key. A retry appends nothing and prints the original offset. When reading from stdin (-), a retry
     /// verifies and skips the lines already appended with this key, and appends the rest
-    #[arg(long, env = "QUORATE_ID", hide_env = true, value_name = "ID")]
+    #[arg(long, env = "QUORATE_ID", value_name = "ID")]
     id: Option<String>,
     /// Append only if the record gets this offset
-    #[arg(long, env = "QUORATE_EXPECT_NEXT", hide_env = true, value_name = "OFFSET", value_parser = parse_u64)]
+    #[arg(long, env = "QUORATE_EXPECT_NEXT", value_name = "OFFSET", value_parser = parse_u64)]
     expect_next: Option<u64>,
     /// Append only if the record gets this sequence number in its stream; numbers start at 1
-    #[arg(long, env = "QUORATE_EXPECT_STREAM_NEXT", hide_env = true, value_name = "NUMBER", value_parser = parse_u64)]
+    #[arg(long, env = "QUORATE_EXPECT_STREAM_NEXT", value_name = "NUMBER", value_parser = parse_u64)]
     expect_stream_next: Option<u64>,
     /// Append only if the stream has no record with this key at or after this offset
-    #[arg(long, env = "QUORATE_EXPECT_KEY_UNTOUCHED_SINCE", hide_env = true, value_name = "OFFSET", value_parser = parse_u64)]
+    #[arg(long, env = "QUORATE_EXPECT_KEY_UNTOUCHED_SINCE", value_name = "OFFSET", value_parser = parse_u64)]
     expect_key_untouched_since: Option<u64>,
     /// Append only if this lock is held with this fencing token, such as "reports:$QUORATE_FENCE" under `quorate lock`
-    #[arg(long, env = "QUORATE_EXPECT_HELD", hide_env = true, value_name = "LOCK:TOKEN", value_parser = parse_held)]
+    #[arg(long, env = "QUORATE_EXPECT_HELD", value_name = "LOCK:TOKEN", value_parser = parse_held)]
     expect_held: Option<(String, u64)>,
     /// The store of the lock in --expect-held
-    #[arg(long, env = "QUORATE_STORE", hide_env = true, value_name = "STORE", default_value = STORE_DEFAULT, value_parser = crate::global::parse_store)]
+    #[arg(long, env = "QUORATE_STORE", value_name = "STORE", default_value = STORE_DEFAULT, value_parser = crate::global::parse_store)]
     store: String,
     #[command(flatten)]
     target: Target,

@@ -8,7 +8,7 @@ use quorate_client::client::Client;
 #[derive(Debug, Args)]
 pub struct SpreadArg {
     /// Read from a follower or learner that is caught up, and from the leader only if there is none
-    #[arg(long, env = "QUORATE_SPREAD", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_SPREAD", value_parser = switch())]
     spread: bool,
 }
 

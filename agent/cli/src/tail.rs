@@ -49,7 +49,6 @@ pub struct TailArgs {
         short = 'o',
         long,
         env = "QUORATE_OFFSET",
-        hide_env = true,
         value_name = "SPEC",
         default_value = "start",
         allow_hyphen_values = true,
@@ -57,16 +56,16 @@ pub struct TailArgs {
     )]
     offset: LogPosition,
     /// At the end of the log, wait for new records
-    #[arg(short = 'f', long, env = "QUORATE_FOLLOW", hide_env = true, value_parser = switch())]
+    #[arg(short = 'f', long, env = "QUORATE_FOLLOW", value_parser = switch())]
     follow: bool,
     /// Stop after this many records
-    #[arg(short = 'n', long, env = "QUORATE_NUMBER", hide_env = true, value_name = "N")]
+    #[arg(short = 'n', long, env = "QUORATE_NUMBER", value_name = "N")]
     number: Option<u64>,
     /// Only records of this stream
-    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
+    #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM")]
     stream: Option<String>,
     /// Only records with this key; with --topic, only its shard is read
-    #[arg(long, env = "QUORATE_KEY", hide_env = true, value_name = "KEY")]
+    #[arg(long, env = "QUORATE_KEY", value_name = "KEY")]
     key: Option<String>,
     // The next three flags have no environment variables, because values exported for `append` must not filter reads.
     /// Only records of this type
@@ -80,7 +79,7 @@ pub struct TailArgs {
     correlation: Option<String>,
     /// Read consistency: committed (what the agent knows to be committed), linear (all records acknowledged before this
     /// command) or after=OFFSET (wait until that offset can be read)
-    #[arg(long, env = "QUORATE_READ", hide_env = true, value_name = "LEVEL", default_value = "committed", value_parser = read_level)]
+    #[arg(long, env = "QUORATE_READ", value_name = "LEVEL", default_value = "committed", value_parser = read_level)]
     read: ReadLevel,
     /// For scripts: the format of each record, such as '%offset\t%key\t%{value:escaped}\n' or '%value\n'
     ///
@@ -88,7 +87,7 @@ pub struct TailArgs {
     /// and %{headers.NAME}. Other text is written literally: \t \n \r \0 \\ \x1f are single bytes, %% is a percent
     /// sign, and no newline is added. %value is written unchanged. %{value:escaped} writes it on one line, which
     /// `printf %b` decodes. %{value:base64} writes it as base64.
-    #[arg(long, env = "QUORATE_PRINT", hide_env = true, value_name = "FORMAT", allow_hyphen_values = true, value_parser = print::parse)]
+    #[arg(long, env = "QUORATE_PRINT", value_name = "FORMAT", allow_hyphen_values = true, value_parser = print::parse)]
     print: Option<print::Template>,
     #[command(flatten)]
     spread: SpreadArg,

@@ -29,7 +29,7 @@ pub(crate) enum AutopilotCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ConfigArgs {
     /// Change a setting for the whole cluster, such as replace_after=5m; may be repeated
-    #[arg(long, env = "QUORATE_SET", hide_env = true, value_name = "KEY=VALUE", value_parser = assignment)]
+    #[arg(long, env = "QUORATE_SET", value_name = "KEY=VALUE", value_parser = assignment)]
     set: Vec<(String, String)>,
 }
 

@@ -47,7 +47,7 @@ enum ConsumerCommand {
         #[arg(value_name = "SPEC", allow_negative_numbers = true, value_parser = parse_start, required_unless_present = "offset")]
         to: Option<LogPosition>,
         /// The next record to read, given as a flag instead of as the SPEC argument
-        #[arg(short = 'o', long, env = "QUORATE_OFFSET", hide_env = true, value_name = "SPEC", allow_hyphen_values = true, value_parser = parse_start)]
+        #[arg(short = 'o', long, env = "QUORATE_OFFSET", value_name = "SPEC", allow_hyphen_values = true, value_parser = parse_start)]
         offset: Option<LogPosition>,
         /// Do not ask for confirmation
         #[arg(long)]

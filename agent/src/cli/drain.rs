@@ -24,10 +24,10 @@ pub(crate) struct DrainArgs {
     name: String,
     /// End the drain: the agent serves clients again, and may vote and lead. Also cancels a `remove` or `leave` that
     /// still waits for replicas to move
-    #[arg(long, env = "QUORATE_UNDO", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_UNDO", value_parser = super::switch())]
     undo: bool,
     /// If draining is not safe yet, wait until it is, up to --timeout
-    #[arg(long, env = "QUORATE_WHEN_SAFE", hide_env = true, conflicts_with = "undo", value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_WHEN_SAFE", conflicts_with = "undo", value_parser = super::switch())]
     when_safe: bool,
 }
 

@@ -20,10 +20,10 @@ pub(crate) struct EventArgs {
     #[arg(value_name = "PAYLOAD|-", allow_negative_numbers = true, default_value = "", hide_default_value = true)]
     payload: OsString,
     /// If several events with this name arrive within a second, handlers receive only the last one
-    #[arg(long, env = "QUORATE_COALESCE", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_COALESCE", value_parser = super::switch())]
     coalesce: bool,
     /// Append the event to the log, so that it is ordered and never lost. Needs a quorum; prints the offset
-    #[arg(long, env = "QUORATE_DURABLE", hide_env = true, conflicts_with = "coalesce", value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_DURABLE", conflicts_with = "coalesce", value_parser = super::switch())]
     durable: bool,
 }
 

@@ -30,20 +30,20 @@ pub(crate) struct RetentionArgs {
     #[command(flatten)]
     sources: LimitSources,
     /// Delete records older than this, such as 30d
-    #[arg(long, env = "QUORATE_AGE", hide_env = true, value_name = "SPAN", value_parser = age, conflicts_with = "off")]
+    #[arg(long, env = "QUORATE_AGE", value_name = "SPAN", value_parser = age, conflicts_with = "off")]
     age: Option<Duration>,
     /// Delete the oldest records when the log exceeds this size, such as 200GiB
-    #[arg(long, env = "QUORATE_BYTES", hide_env = true, value_name = "SIZE", value_parser = size, conflicts_with = "off")]
+    #[arg(long, env = "QUORATE_BYTES", value_name = "SIZE", value_parser = size, conflicts_with = "off")]
     bytes: Option<Size>,
     /// Delete the oldest records when the log exceeds this number of records
-    #[arg(long, env = "QUORATE_RECORDS", hide_env = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
+    #[arg(long, env = "QUORATE_RECORDS", value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
         conflicts_with = "off")]
     records: Option<u64>,
     /// Remove all retention limits, so that no records are deleted
-    #[arg(long, env = "QUORATE_OFF", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_OFF", value_parser = super::switch())]
     off: bool,
     /// Show what the policy would delete now, and change nothing
-    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_DRY_RUN", value_parser = super::switch())]
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]

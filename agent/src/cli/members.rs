@@ -39,20 +39,20 @@ pub(crate) struct MembersArgs {
     name: Option<String>,
     /// Only members in this state: alive, suspect, leaving, left, failed, or unseen (not seen since the responding
     /// agent started)
-    #[arg(long, env = "QUORATE_STATE", hide_env = true, value_name = "STATE", value_parser = STATES)]
+    #[arg(long, env = "QUORATE_STATE", value_name = "STATE", value_parser = STATES)]
     state: Option<String>,
     /// Only members with this tag, or with all of several separated by commas; may be repeated. Write a comma in a value as \,
-    #[arg(long, env = TAG_VARIABLE, hide_env = true, value_name = "KEY=VALUE", value_parser = tags::parse)]
+    #[arg(long, env = TAG_VARIABLE, value_name = "KEY=VALUE", value_parser = tags::parse)]
     tag: Vec<tags::TagList>,
     /// Only members with a tag whose entire value matches this regular expression; may be repeated
-    #[arg(long = "match", env = "QUORATE_MATCH", hide_env = true, value_name = "KEY=REGEX", value_parser = matching::parse)]
+    #[arg(long = "match", env = "QUORATE_MATCH", value_name = "KEY=REGEX", value_parser = matching::parse)]
     matching: Vec<Pattern>,
     /// Also show node ids and full tag values
-    #[arg(long, env = "QUORATE_DETAILED", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_DETAILED", value_parser = super::switch())]
     detailed: bool,
     /// Wait for a condition, such as alive=3, voters=3, NAME=failed or leader; exits with 124 if --timeout expires
     /// first
-    #[arg(long, env = "QUORATE_WAIT", hide_env = true, value_name = "COND", value_delimiter = ',', value_parser = Condition::parse)]
+    #[arg(long, env = "QUORATE_WAIT", value_name = "COND", value_delimiter = ',', value_parser = Condition::parse)]
     wait: Vec<Condition>,
 }
 

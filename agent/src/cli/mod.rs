@@ -295,7 +295,12 @@ fn command() -> clap::Command {
             .mut_args(expand_if_path)
             .mut_subcommands(bind_environment)
     }
-    help::in_groups(bind_environment(Cli::command()))
+    help::in_groups(bind_environment(hide_variables(Cli::command())))
+}
+
+/// Omits the environment variables from the help of all flags, because [`AFTER_HELP`] explains how they are named.
+fn hide_variables(command: clap::Command) -> clap::Command {
+    command.mut_args(|arg| arg.hide_env(true)).mut_subcommands(hide_variables)
 }
 
 fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
@@ -310,7 +315,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
         Command::Bench(args) => bench::run(&global, &args, ui),
         Command::Verify(args) => verify::run(&global, &args, ui),
         Command::Explain(args) => explain::run(&args, ui),
-        Command::Generate(command) => generate::run(&command, Cli::command(), ui),
+        Command::Generate(command) => generate::run(&command, hide_variables(Cli::command()), ui),
         Command::Log(command) => log::run(&global, command, ui),
         Command::Recover(args) => recover::run(&global, &args, ui),
         Command::Backup(args) if args.verify => backup::verify(&args, ui),

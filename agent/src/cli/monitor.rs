@@ -11,7 +11,7 @@ use serde::Serialize;
 #[derive(Debug, Args)]
 pub(crate) struct MonitorArgs {
     /// Show lines of this level and more severe levels
-    #[arg(long, env = "QUORATE_LEVEL", hide_env = true, value_name = "LEVEL", default_value = "info", ignore_case = true, value_parser = ["error", "warn", "info", "debug", "trace"])]
+    #[arg(long, env = "QUORATE_LEVEL", value_name = "LEVEL", default_value = "info", ignore_case = true, value_parser = ["error", "warn", "info", "debug", "trace"])]
     level: String,
 }
 

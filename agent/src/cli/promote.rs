@@ -17,10 +17,10 @@ pub(crate) struct RoleChangeArgs {
     #[arg(value_name = "NAME", value_parser = super::name)]
     name: String,
     /// Allow an even number of voters, although 4 voters, for example, tolerate no more failures than 3
-    #[arg(long, env = "QUORATE_ALLOW_EVEN", hide_env = true, value_parser = super::switch(), conflicts_with = "undo")]
+    #[arg(long, env = "QUORATE_ALLOW_EVEN", value_parser = super::switch(), conflicts_with = "undo")]
     allow_even: bool,
     /// Unpin the role, so that the autopilot decides again whether the agent votes
-    #[arg(long, env = "QUORATE_UNDO", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_UNDO", value_parser = super::switch())]
     undo: bool,
 }
 

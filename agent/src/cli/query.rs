@@ -25,13 +25,13 @@ pub(crate) struct QueryArgs {
     #[arg(value_name = "PAYLOAD|-", allow_negative_numbers = true, default_value = "", hide_default_value = true)]
     payload: OsString,
     /// Query only this member; may be repeated
-    #[arg(long, env = "QUORATE_MEMBER", hide_env = true, value_name = "NAME", value_parser = super::name)]
+    #[arg(long, env = "QUORATE_MEMBER", value_name = "NAME", value_parser = super::name)]
     member: Vec<String>,
     /// Query only members with a tag whose entire value matches this regular expression; may be repeated
-    #[arg(long = "match", env = "QUORATE_MATCH", hide_env = true, value_name = "KEY=REGEX", value_parser = matching::parse)]
+    #[arg(long = "match", env = "QUORATE_MATCH", value_name = "KEY=REGEX", value_parser = matching::parse)]
     matching: Vec<Pattern>,
     /// Exit with 9 if fewer than N members respond; a failed handler does not count as a response
-    #[arg(long, env = "QUORATE_REQUIRE", hide_env = true, value_name = "N")]
+    #[arg(long, env = "QUORATE_REQUIRE", value_name = "N")]
     require: Option<u32>,
 }
 

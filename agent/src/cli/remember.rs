@@ -15,10 +15,10 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub(crate) struct DedupWindowArgs {
     /// How long each idempotency key is remembered, such as 1h; the log holds up to 1,048,576 keys
-    #[arg(long, env = "QUORATE_IDS", hide_env = true, value_name = "SPAN", value_parser = seconds)]
+    #[arg(long, env = "QUORATE_IDS", value_name = "SPAN", value_parser = seconds)]
     ids: Option<u32>,
     /// How long each producer is remembered after its last append; the log holds up to 65,536 producers
-    #[arg(long, env = "QUORATE_PRODUCERS", hide_env = true, value_name = "SPAN", value_parser = seconds)]
+    #[arg(long, env = "QUORATE_PRODUCERS", value_name = "SPAN", value_parser = seconds)]
     producers: Option<u32>,
     /// Do not ask for confirmation
     #[arg(long)]

@@ -19,7 +19,7 @@ pub(crate) struct RemoveArgs {
     name: String,
     /// A learner that replaces the removed agent as a voter. Once the learner has caught up, one membership change both
     /// removes the agent and promotes the learner
-    #[arg(long, env = "QUORATE_REPLACE_WITH", hide_env = true, value_name = "NAME", value_parser = super::name)]
+    #[arg(long, env = "QUORATE_REPLACE_WITH", value_name = "NAME", value_parser = super::name)]
     replace_with: Option<String>,
 }
 

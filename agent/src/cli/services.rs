@@ -15,7 +15,7 @@ pub(crate) struct ServicesArgs {
     #[arg(value_name = "NAME", value_parser = name)]
     name: Option<String>,
     /// Also show unhealthy instances, with the reason
-    #[arg(long, env = "QUORATE_ALL", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_ALL", value_parser = super::switch())]
     all: bool,
 }
 

@@ -26,10 +26,10 @@ use screen::{Scope, screen};
   removed    this agent was removed from the cluster")]
 pub(crate) struct StatusArgs {
     /// Exit with 9 if the main log or a shard has a problem
-    #[arg(long, env = "QUORATE_CHECK", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_CHECK", value_parser = switch())]
     check: bool,
     /// Fail unless the agent has every acknowledged record, and is a voter or is not needed as one; for readiness probes
-    #[arg(long, env = "QUORATE_READY", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_READY", value_parser = switch())]
     ready: bool,
     #[command(flatten)]
     log: OneLog,

@@ -51,17 +51,17 @@ struct StreamRetentionArgs {
     #[arg(value_name = "STREAM", value_parser = stream)]
     stream: String,
     /// Hide records older than this, such as 7d
-    #[arg(long, env = "QUORATE_AGE", hide_env = true, value_name = "SPAN", value_parser = age, conflicts_with = "off")]
+    #[arg(long, env = "QUORATE_AGE", value_name = "SPAN", value_parser = age, conflicts_with = "off")]
     age: Option<Duration>,
     /// Hide the oldest records when the stream exceeds this number of records
-    #[arg(long, env = "QUORATE_RECORDS", hide_env = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
+    #[arg(long, env = "QUORATE_RECORDS", value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
         conflicts_with = "off")]
     records: Option<u64>,
     /// Remove the stream's retention limits
-    #[arg(long, env = "QUORATE_OFF", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_OFF", value_parser = switch())]
     off: bool,
     /// Show what the policy would hide now, and change nothing
-    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_DRY_RUN", value_parser = switch())]
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]

@@ -19,10 +19,10 @@ pub(crate) struct TagsArgs {
     #[arg(value_name = "NAME", value_parser = super::name)]
     name: Option<String>,
     /// Set the tag KEY to VALUE; may be repeated
-    #[arg(long, env = "QUORATE_SET", hide_env = true, value_name = "KEY=VALUE", value_parser = pair)]
+    #[arg(long, env = "QUORATE_SET", value_name = "KEY=VALUE", value_parser = pair)]
     set: Vec<(String, String)>,
     /// Delete the tag KEY; may be repeated
-    #[arg(long, env = "QUORATE_DELETE", hide_env = true, value_name = "KEY", value_parser = key)]
+    #[arg(long, env = "QUORATE_DELETE", value_name = "KEY", value_parser = key)]
     delete: Vec<String>,
 }
 

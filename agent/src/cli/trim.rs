@@ -22,10 +22,10 @@ const AHEAD_MAX_US: i64 = 3_600_000_000;
 pub(crate) struct TrimArgs {
     /// The first record to keep: an offset, -N for the last N records, or a time such as @-30d. With --topic, -N
     /// counts for each shard, and an offset needs --shard
-    #[arg(long, env = "QUORATE_BEFORE", hide_env = true, value_name = "PLACE", value_parser = position, allow_hyphen_values = true)]
+    #[arg(long, env = "QUORATE_BEFORE", value_name = "PLACE", value_parser = position, allow_hyphen_values = true)]
     before: String,
     /// Show what would be deleted, and delete nothing
-    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_DRY_RUN", value_parser = super::switch())]
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]

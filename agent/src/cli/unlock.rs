@@ -23,7 +23,7 @@ pub(crate) struct UnlockArgs {
     #[arg(value_name = "NAME", value_parser = |text: &str| check_id("lock name", text).map(|()| text.to_owned()))]
     name: String,
     /// Only show the holder
-    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_DRY_RUN", value_parser = super::switch())]
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]

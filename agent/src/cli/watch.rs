@@ -12,10 +12,10 @@ use quorate_protocol::limits::printable;
 pub(crate) struct WatchArgs {
     /// Only events of these comma-separated types: member, user, query, leader, service, or a handler filter such as
     /// member-failed, user:deploy, record:orders or fact
-    #[arg(long, env = "QUORATE_TYPE", hide_env = true, value_name = "TYPE", value_parser = Filter::with_groups)]
+    #[arg(long, env = "QUORATE_TYPE", value_name = "TYPE", value_parser = Filter::with_groups)]
     r#type: Option<Filter>,
     /// Stop after this many events
-    #[arg(short, long, env = "QUORATE_NUMBER", hide_env = true, value_name = "N")]
+    #[arg(short, long, env = "QUORATE_NUMBER", value_name = "N")]
     number: Option<u64>,
 }
 

@@ -14,7 +14,7 @@ use quorate_protocol::limits::Illegal;
 #[derive(Debug, Args)]
 pub(in crate::cli) struct StoreArg {
     /// The store; each store has its own keys and locks
-    #[arg(long, global = true, env = "QUORATE_STORE", hide_env = true, value_name = "STORE", default_value = STORE_DEFAULT,
+    #[arg(long, global = true, env = "QUORATE_STORE", value_name = "STORE", default_value = STORE_DEFAULT,
         value_parser = parse_store)]
     pub(in crate::cli) store: String,
 }

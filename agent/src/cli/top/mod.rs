@@ -39,7 +39,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     /// How often to refresh the screen
-    #[arg(long, env = "QUORATE_INTERVAL", hide_env = true, value_name = "SPAN", default_value = "1s", value_parser = parse_interval)]
+    #[arg(long, env = "QUORATE_INTERVAL", value_name = "SPAN", default_value = "1s", value_parser = parse_interval)]
     interval: Duration,
 }
 

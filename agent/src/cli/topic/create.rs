@@ -17,10 +17,10 @@ pub(crate) struct CreateArgs {
     #[arg(value_name = "NAME", value_parser = parse_topic)]
     name: String,
     /// The number of shards, 1 to 128. It never changes, so choose the most agents or workers that you expect
-    #[arg(long, env = "QUORATE_SHARDS", hide_env = true, value_name = "N")]
+    #[arg(long, env = "QUORATE_SHARDS", value_name = "N")]
     shards: u32,
     /// The number of replicas of each shard: 3 or 5
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env = true, value_name = "N", default_value_t = 3)]
+    #[arg(long, env = "QUORATE_REPLICAS", value_name = "N", default_value_t = 3)]
     replicas: u32,
 }
 

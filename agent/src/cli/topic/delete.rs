@@ -20,7 +20,7 @@ pub(crate) struct DeleteArgs {
     #[arg(value_name = "NAME", value_parser = parse_topic)]
     name: String,
     /// Show what would be deleted, and delete nothing
-    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_DRY_RUN", value_parser = switch())]
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]

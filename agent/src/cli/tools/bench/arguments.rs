@@ -98,23 +98,16 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", value_parser = parse_shard, conflicts_with = "topic")]
     shard: Option<u32>,
     /// What to measure: appends of records, puts of new keys, or linearizable gets
-    #[arg(long, env = "QUORATE_WORKLOAD", hide_env = true, value_enum, value_name = "KIND", default_value = "append")]
+    #[arg(long, env = "QUORATE_WORKLOAD", value_enum, value_name = "KIND", default_value = "append")]
     pub(super) workload: Workload,
     /// Maximum number of distinct keys [default: 10000 for get; as many as fit for put]
-    #[arg(
-        long,
-        env = "QUORATE_KEYS",
-        hide_env = true,
-        value_name = "N",
-        value_parser = clap::value_parser!(u64).range(1..)
-    )]
+    #[arg(long, env = "QUORATE_KEYS", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     keys: Option<u64>,
     /// Records in flight per process [default: 64]. Several values, such as 1,64,256, are measured in turn. With
     /// --rate, the maximum number of records in flight [default: 8192]
     #[arg(
         long,
         env = "QUORATE_IN_FLIGHT",
-        hide_env = true,
         value_name = "N",
         value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=IN_FLIGHT_MAX)
@@ -124,7 +117,6 @@ pub(crate) struct BenchArgs {
     #[arg(
         long,
         env = "QUORATE_RATE",
-        hide_env = true,
         value_name = "N",
         value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=RATE_MAX)
@@ -134,7 +126,6 @@ pub(crate) struct BenchArgs {
     #[arg(
         long,
         env = "QUORATE_SIZE",
-        hide_env = true,
         value_name = "BYTES",
         default_value_t = 256,
         value_parser = clap::value_parser!(u32).range(SIZE_MIN as i64..=SIZE_MAX as i64)
@@ -144,7 +135,6 @@ pub(crate) struct BenchArgs {
     #[arg(
         long,
         env = "QUORATE_BATCH",
-        hide_env = true,
         value_name = "N",
         default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=BATCH_RECORDS_MAX as i64)
@@ -154,83 +144,53 @@ pub(crate) struct BenchArgs {
     #[arg(
         long,
         env = "QUORATE_CLIENTS",
-        hide_env = true,
         value_name = "N",
         default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=CLIENTS_MAX)
     )]
     pub(super) clients: u32,
     /// Append through one idempotent producer per connection, so that no record is duplicated
-    #[arg(long, env = "QUORATE_PRODUCER", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_PRODUCER", value_parser = switch())]
     pub(super) producer: bool,
     /// Number of processes that send records concurrently
     #[arg(
         long,
         env = "QUORATE_PROCESSES",
-        hide_env = true,
         value_name = "N",
         default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX)
     )]
     pub(super) processes: u32,
     /// How long to measure
-    #[arg(
-        long,
-        env = "QUORATE_DURATION",
-        hide_env = true,
-        value_name = "SPAN",
-        default_value = "8s",
-        value_parser = nonzero_duration
-    )]
+    #[arg(long, env = "QUORATE_DURATION", value_name = "SPAN", default_value = "8s", value_parser = nonzero_duration)]
     pub(super) duration: Duration,
     /// How long to send records before the measurement begins
-    #[arg(
-        long,
-        env = "QUORATE_WARM_UP",
-        hide_env = true,
-        value_name = "SPAN",
-        default_value = "2s",
-        value_parser = span
-    )]
+    #[arg(long, env = "QUORATE_WARM_UP", value_name = "SPAN", default_value = "2s", value_parser = span)]
     pub(super) warm_up: Duration,
     /// Number of runs. With more than one, medians and their spread are printed too
     #[arg(
         long,
         env = "QUORATE_RUNS",
-        hide_env = true,
         value_name = "N",
         default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=100)
     )]
     pub(super) runs: u32,
     /// Read all records back, and check that each acknowledged record is at its offset, unchanged and not duplicated
-    #[arg(long, env = "QUORATE_VERIFY", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_VERIFY", value_parser = switch())]
     pub(super) verify: bool,
     /// How long to measure the raw disk latency and the raw network latency (the floor), before and after each run; 0s
     /// skips these measurements
-    #[arg(
-        long,
-        env = "QUORATE_FLOOR",
-        hide_env = true,
-        value_name = "SPAN",
-        default_value = "500ms",
-        value_parser = span
-    )]
+    #[arg(long, env = "QUORATE_FLOOR", value_name = "SPAN", default_value = "500ms", value_parser = span)]
     pub(super) floor: Duration,
     /// Start a temporary cluster of N agents (1 to 7) and measure it
-    #[arg(
-        long,
-        env = "QUORATE_NODES",
-        hide_env = true,
-        value_name = "N",
-        value_parser = clap::value_parser!(u16).range(1..=7)
-    )]
+    #[arg(long, env = "QUORATE_NODES", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub(super) nodes: Option<u16>,
     /// A directory on the disk to measure; with --nodes, the data of the agents is stored there
-    #[arg(long, env = "QUORATE_DIR", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DIR", value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
     /// Which agent to connect to
-    #[arg(long, env = "QUORATE_VIA", hide_env = true, value_enum, value_name = "AGENT", default_value = "leader")]
+    #[arg(long, env = "QUORATE_VIA", value_enum, value_name = "AGENT", default_value = "leader")]
     pub(super) via: Via,
     /// Run as a load-generating child process that reads its job from stdin
     #[arg(long, env = "QUORATE_WORKER", hide = true, value_parser = switch())]

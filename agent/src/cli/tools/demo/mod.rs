@@ -36,7 +36,6 @@ pub(crate) struct DemoArgs {
     #[arg(
         long,
         env = "QUORATE_NODES",
-        hide_env = true,
         value_name = "N",
         default_value_t = 3,
         value_parser = clap::value_parser!(u16).range(3..=7)
@@ -46,23 +45,16 @@ pub(crate) struct DemoArgs {
     #[arg(
         long,
         env = "QUORATE_RECORDS",
-        hide_env = true,
         value_name = "N",
         default_value_t = 5_000,
         value_parser = clap::value_parser!(u64).range(1..=10_000_000)
     )]
     records: u64,
     /// Show topics instead: three agents grow to six under load, and the replicas of 12 shards spread over them
-    #[arg(
-        long,
-        env = "QUORATE_TOPICS",
-        hide_env = true,
-        conflicts_with_all = ["nodes", "records"],
-        value_parser = crate::cli::switch()
-    )]
+    #[arg(long, env = "QUORATE_TOPICS", conflicts_with_all = ["nodes", "records"], value_parser = crate::cli::switch())]
     topics: bool,
     /// Keep certificates, data and logs in this directory, which must not exist yet
-    #[arg(long, env = "QUORATE_KEEP", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_KEEP", value_name = "DIR")]
     keep: Option<PathBuf>,
 }
 

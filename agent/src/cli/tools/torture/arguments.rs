@@ -65,16 +65,15 @@ Exits with 0 if every guarantee held, and with 1 if not. Then logs, data and rec
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct TortureArgs {
     /// Seed of the fault schedule [default: random]
-    #[arg(long, env = "QUORATE_SEED", hide_env = true, value_name = "N")]
+    #[arg(long, env = "QUORATE_SEED", value_name = "N")]
     pub(super) seed: Option<u64>,
     /// How long to inject faults, in minutes
-    #[arg(long, env = "QUORATE_MINUTES", hide_env = true, value_name = "M", default_value = "1", value_parser = minutes)]
+    #[arg(long, env = "QUORATE_MINUTES", value_name = "M", default_value = "1", value_parser = minutes)]
     pub(super) minutes: f64,
     /// The number of agents: 3 or 5. With --shards, the default is 5
     #[arg(
         long,
         env = "QUORATE_NODES",
-        hide_env = true,
         value_name = "N",
         default_value = "3",
         default_value_if("shards", ArgPredicate::IsPresent, "5"),
@@ -82,45 +81,31 @@ pub(crate) struct TortureArgs {
     )]
     pub(super) nodes: String,
     /// Also test a topic with N shards, whose replicas move between the agents
-    #[arg(long, env = "QUORATE_SHARDS", hide_env = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))]
+    #[arg(long, env = "QUORATE_SHARDS", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))]
     pub(super) shards: Option<u32>,
     /// The directory for the files of the run [default: the system's directory for temporary files]
-    #[arg(long, env = "QUORATE_DIR", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DIR", value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
     /// Keep certificates, data and logs even if every guarantee held
-    #[arg(long, env = "QUORATE_KEEP", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_KEEP", value_parser = switch())]
     pub(super) keep: bool,
     /// Write every operation on a key to FILE, as one line of JSON each, for other linearizability checkers
-    #[arg(long, env = "QUORATE_KEY_HISTORY", hide_env = true, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_KEY_HISTORY", value_name = "FILE")]
     pub(super) key_history: Option<PathBuf>,
     /// Faults to omit, separated by commas
     #[arg(
         long,
         env = "QUORATE_WITHOUT",
-        hide_env = true,
         value_name = "FAULT",
         value_delimiter = ',',
         value_parser = PossibleValuesParser::new(NAMES)
     )]
     pub(super) without: Vec<String>,
     /// The round trip time between agents, and between agents and clients
-    #[arg(
-        long,
-        env = "QUORATE_ROUND_TRIP",
-        hide_env = true,
-        value_name = "TIME",
-        default_value = "0",
-        value_parser = round_trip
-    )]
+    #[arg(long, env = "QUORATE_ROUND_TRIP", value_name = "TIME", default_value = "0", value_parser = round_trip)]
     pub(super) round_trip: Duration,
     /// The bandwidth of each link in each direction, in Mb/s [default: no limit]
-    #[arg(
-        long,
-        env = "QUORATE_MEGABITS",
-        hide_env = true,
-        value_name = "N",
-        value_parser = clap::value_parser!(u32).range(1..)
-    )]
+    #[arg(long, env = "QUORATE_MEGABITS", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) megabits: Option<u32>,
 }
 
