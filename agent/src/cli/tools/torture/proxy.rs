@@ -51,13 +51,7 @@ impl OutgoingDatagram {
 struct ClientSocket {
     socket: Arc<UdpSocket>,
     last: Instant,
-    reader: tokio::task::AbortHandle,
-}
-
-impl Drop for ClientSocket {
-    fn drop(&mut self) {
-        self.reader.abort();
-    }
+    _reader: JoinSet<()>,
 }
 
 struct State {
@@ -228,8 +222,7 @@ fn client_socket(
         return Some(client_socket.socket.clone());
     }
     let socket = Arc::new(bind().ok()?);
-    let reader =
-        tokio::spawn(forward_responses(source, at, socket.clone(), public.clone(), shared.clone())).abort_handle();
+    let _reader = JoinSet::from_iter([forward_responses(source, at, socket.clone(), public.clone(), shared.clone())]);
     let mut state = lock(&shared.state);
     if state.client_sockets.len() >= CLIENTS_MAX
         && let Some(oldest) =
@@ -237,7 +230,7 @@ fn client_socket(
     {
         state.client_sockets.remove(&oldest);
     }
-    state.client_sockets.insert((source, at), ClientSocket { socket: socket.clone(), last: now, reader });
+    state.client_sockets.insert((source, at), ClientSocket { socket: socket.clone(), last: now, _reader });
     Some(socket)
 }
 

@@ -9,7 +9,7 @@ use quorate_protocol::diagnosis::Cause;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// Interval between status requests.
@@ -31,7 +31,7 @@ pub(super) struct StatusMonitor {
     /// times that the agent has been started, because each restart resets the agent's counter.
     repaired: Arc<Mutex<BTreeMap<(usize, u64), u64>>>,
     directory: Arc<AgentDirectory>,
-    tasks: Vec<JoinHandle<()>>,
+    _tasks: JoinSet<()>,
 }
 
 impl StatusMonitor {
@@ -39,9 +39,8 @@ impl StatusMonitor {
         let agents = directory.public.len();
         let last = Arc::new(Mutex::new(vec![None; agents]));
         let repaired = Arc::new(Mutex::new(BTreeMap::new()));
-        let begin = |agent| tokio::spawn(poll_status(agent, directory.clone(), last.clone(), repaired.clone()));
-        let tasks = (0..agents).map(begin).collect();
-        Self { last, repaired, directory: directory.clone(), tasks }
+        let _tasks = (0..agents).map(|i| poll_status(i, directory.clone(), last.clone(), repaired.clone())).collect();
+        Self { last, repaired, directory: directory.clone(), _tasks }
     }
 
     /// Returns the latest status of each responding agent. A status from before a restart is discarded.
@@ -114,12 +113,6 @@ impl StatusMonitor {
         let term = leader.and_then(|leader| self.of(leader)).map_or(0, |status| status.term);
         let leader = leader.map_or("nobody", |leader| names[leader].as_str());
         format!("{leader} leads in term {term}, {} records", self.next())
-    }
-}
-
-impl Drop for StatusMonitor {
-    fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 

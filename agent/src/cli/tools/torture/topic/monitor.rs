@@ -6,7 +6,7 @@ use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -18,7 +18,7 @@ const HEALTHY_FOR: Duration = Duration::from_secs(4);
 /// The latest state of the topic.
 pub(in crate::cli::tools::torture) struct TopicMonitor {
     observed: Arc<Mutex<Observed>>,
-    task: JoinHandle<()>,
+    _task: JoinSet<()>,
 }
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Observed {
 impl TopicMonitor {
     pub(in crate::cli::tools::torture) fn begin(directory: &Arc<AgentDirectory>) -> Self {
         let observed = Arc::<Mutex<Observed>>::default();
-        let monitor = Self { task: tokio::spawn(poll(directory.clone(), observed.clone())), observed };
+        let monitor = Self { _task: JoinSet::from_iter([poll(directory.clone(), observed.clone())]), observed };
         monitor.distrust();
         monitor
     }
@@ -57,12 +57,6 @@ impl TopicMonitor {
     /// Returns the names of the voters of a shard.
     pub(super) fn voters(&self, shard: u32) -> Vec<String> {
         lock(&self.observed).voters.get(&shard).map(|(_, voters)| voters.clone()).unwrap_or_default()
-    }
-}
-
-impl Drop for TopicMonitor {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
