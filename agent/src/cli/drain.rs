@@ -163,10 +163,7 @@ fn report_lines(done: &Operated, undo: bool) -> Vec<String> {
     };
     let undo =
         format!("{}: run `quorate drain --undo {name}` when the work on its machine is finished", tolerance(done));
-    successor.into_iter().fold(vec![format!("{first}; {undo}")], |mut lines, successor| {
-        lines.push(successor);
-        lines
-    })
+    [format!("{first}; {undo}")].into_iter().chain(successor).collect()
 }
 
 #[cfg(test)]

@@ -100,7 +100,6 @@ impl ProgressSnapshot {
 /// Returns the closing clause of a command's output, such as `the cluster tolerates 1 failure now`.
 pub(super) fn tolerance(done: &Operated) -> String {
     match done.tolerates {
-        0 => "the cluster tolerates 0 failures now".to_owned(),
         1 => "the cluster tolerates 1 failure now".to_owned(),
         n => format!("the cluster tolerates {n} failures now"),
     }

@@ -4,8 +4,8 @@
 //! records are trimmed before it reads them.
 
 use super::notes::Shared;
-use quorate_client::client::{ClientError, ReadLevel, Start, TailFrom};
-use quorate_protocol::api::Code;
+use quorate_client::client::{ReadLevel, Start, TailFrom};
+use quorate_client::mutex::lock;
 use quorate_protocol::history::{Level, Tail};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(super) async fn follow(shared: Arc<Shared>, agent: usize) {
                     // The next record was trimmed while this agent was offline. The readers of the other agents have
                     // already received the trimmed records, so this reader can restart at the first record that is
                     // still available.
-                    if matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound) {
+                    if error.is_not_found() {
                         next = None;
                     }
                     break;
@@ -50,7 +50,9 @@ pub(super) async fn follow(shared: Arc<Shared>, agent: usize) {
                 Err(_) => {}
             }
         }
-        shared.record_tail(tail);
+        if !tail.seen.is_empty() {
+            lock(&shared.recorder.history).tails.push(tail);
+        }
         client.close().await;
         sleep(POLL_INTERVAL).await;
     }

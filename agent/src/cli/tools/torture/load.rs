@@ -12,9 +12,8 @@ use super::payload::RECORDS;
 use super::rng::SplitMix64;
 use super::topic::{self, TestedShard};
 use crate::cli::output::{CliError, Exit};
-use quorate_client::client::{AppendOptions, Client, ClientError, Idempotency, ReadLevel, Start, TailFrom};
+use quorate_client::client::{AppendOptions, Client, Idempotency, ReadLevel, Start, TailFrom};
 use quorate_client::mutex::lock;
-use quorate_protocol::api::Code;
 use quorate_protocol::history::{History, Level, Outcome, Read, Span, Tail};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -313,8 +312,7 @@ async fn tail(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
             match timeout(left, items.next()).await {
                 Ok(Some(Ok(item))) => tail.seen.push(shared.seen(&item)),
                 Ok(Some(Err(error))) => {
-                    let is_trimmed = matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound);
-                    if is_trimmed && level != Level::Committed {
+                    if error.is_not_found() && level != Level::Committed {
                         let next = tail.seen.last().map_or(from, |seen| seen.offset + 1);
                         shared.trimmed_before.fetch_max(next + 1, Ordering::Relaxed);
                     }

@@ -7,7 +7,7 @@ use crate::cli::tools::recorder::{Recorder, outcome};
 use quorate_client::client::{Appended, ClientError, Item};
 use quorate_client::mutex::lock;
 use quorate_protocol::api::Code;
-use quorate_protocol::history::{ObservedRead, Outcome, Tail};
+use quorate_protocol::history::{ObservedRead, Outcome};
 use quorate_protocol::topics::shard_index;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -125,13 +125,5 @@ impl Shared {
     pub(super) fn seen(&self, item: &Item) -> ObservedRead<u64> {
         lock(&self.keys).observe(item.offset, &item.stored.record);
         ObservedRead { offset: item.offset, value: number(&item.stored.record, item.offset), at: self.now() }
-    }
-
-    /// Adds the records that a background reader (see `follow`) received in one finished tail request to the history.
-    /// Does nothing if the reader received no records.
-    pub(super) fn record_tail(&self, tail: Tail<u64>) {
-        if !tail.seen.is_empty() {
-            lock(&self.recorder.history).tails.push(tail);
-        }
     }
 }
