@@ -70,7 +70,8 @@ pub const FLAPS_MAX: u32 = 16;
 pub(crate) const LEVEL_URGENT: u32 = 10;
 /// The key of the setting that [`AllSettings`] adds to [`KEYS`].
 pub const URGENT_KEY: &str = "replace_urgent_after";
-pub(crate) const REPLACE_URGENT_AFTER_MS_DEFAULT: u64 = 2 * MINUTE_MS;
+/// The default of [`URGENT_KEY`], in milliseconds.
+pub const REPLACE_URGENT_AFTER_MS_DEFAULT: u64 = 2 * MINUTE_MS;
 const REPLACE_AFTER_MS_DEFAULT: u64 = 10 * MINUTE_MS;
 
 /// The keys of [`Settings`], as written on the command line.

@@ -31,12 +31,13 @@ fn misspelled_variables_get_a_suggestion() {
 #[test]
 fn variables_with_another_purpose_get_no_warning() {
     let root = Cli::command();
-    let commands = "JOIN TOKEN TOKEN_FILE RUNTIME_DIR ADDR AGENTS AGE STREAM DIR";
+    let commands = "JOIN TOKEN TOKEN_FILE RUNTIME_DIR ADDR AGENT AGE STREAM DIR";
     let kubernetes = "PORT PORT_7373_UDP PORT_7373_UDP_ADDR SERVICE_HOST SERVICE_PORT SERVICE_PORT_API API_PORT \
                       API_SERVICE_HOST KAFKA_PORT KAFKA_SERVICE_HOST KAFKA_SERVICE_PORT_KAFKA 0_PORT";
     let children = "EVENT SELF_NAME SELF_ROLE TAG_A TAG_DIR USER_EVENT USER_LTIME QUERY_NAME QUERY_LTIME SERVICE_NAMES \
                     LEADER RECORD_STREAM RECORD_KEY RECORD_TYPE RECORD_OFFSET RECORD_TOMBSTONE FACT_KEY FENCE SHARD";
-    let tests = "TEST_BINARY OLD_BINARY SEED SEEDS MUTANT FUZZ_SECONDS GOLDEN SWEEP BENCH_DIR GOSSIP_PROFILE SOURCE";
+    let tests = "TEST_BINARY OLD_BINARY SEED SEEDS MUTANT FUZZ_SECONDS GOLDEN SWEEP BENCH_DIR GOSSIP_PROFILE \
+                 HEAL_SCRUB_MIB_PER_SECOND";
     for name in [commands, kubernetes, children, tests].join(" ").split(' ') {
         assert_eq!(near_miss(&root, &format!("QUORATE_{name}")), None);
     }

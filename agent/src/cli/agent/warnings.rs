@@ -66,7 +66,9 @@ pub(super) fn near_miss(root: &Command, variable: &str) -> Option<String> {
     let stem = SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(&name);
     // `nearest` misses swapped letters in short names, as in JION.
     let has_same_letters = |it: &&str| it.len() == stem.len() && it.chars().all(|c| stem.contains(c));
-    let meant = keys::argument(nearest(&name, names()).or_else(|| names().find(has_same_letters))?);
+    // A whole additional word is not a typo.
+    let typo = nearest(&name, names()).filter(|it| name.len() <= it.len() + 3);
+    let meant = keys::argument(typo.or_else(|| names().find(has_same_letters))?);
     Some(match known.iter().any(|it| it == meant) {
         true => format!("{variable} is ignored; did you mean {PREFIX}{}?", meant.to_uppercase()),
         false => format!("{variable} is ignored; `{meant}` can be set only in the configuration file"),

@@ -272,7 +272,10 @@ fn flags_override_environment_which_overrides_config_file() {
         test_env.write("q.toml", &format!("name = \"x\"\ncerts = {:?}\ndata = \"d\"\n", test_env.path("certs/a1")));
     let agent = ["agent", "--config", file.as_str()];
     assert!(test_env.run(&agent).one_error(78).contains("--name x "));
-    assert!(capture(test_env.command(&agent).env("QUORATE_NAME", "y")).one_error(78).contains("--name y "));
+    let mut overridden = capture(test_env.command(&agent).env("QUORATE_NAME", "y"));
+    let warning: String = overridden.err.drain(..=overridden.err.find('\n').unwrap()).collect();
+    assert!(warning.contains("QUORATE_NAME overrides `name`"), "{warning}");
+    assert!(overridden.one_error(78).contains("--name y "));
     let flagged = [&agent[..], &["--name", "z"]].concat();
     assert!(capture(test_env.command(&flagged).env("QUORATE_NAME", "y")).one_error(78).contains("--name z "));
     // An empty environment variable counts as unset.

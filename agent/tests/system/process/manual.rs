@@ -3,7 +3,7 @@
 //!
 //! `pasted.rs` runs the manual's shell blocks.
 
-use quorate::machine::settings::Settings;
+use quorate_node::machine::settings::{REPLACE_URGENT_AFTER_MS_DEFAULT, Settings, URGENT_KEY};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -154,8 +154,11 @@ fn manual_mentions_only_existing_commands_flags_and_error_codes() {
 fn manual_lists_actual_autopilot_defaults() {
     let page = fs::read_to_string(root().join("docs/configuration.md")).unwrap();
     let table = page.split("\n\n").find(|table| table.starts_with("| setting | default |")).unwrap();
-    assert_eq!(table.lines().skip(2).count(), Settings::default().pairs().len());
-    for (key, value) in Settings::default().pairs() {
+    let mut defaults = Settings::default().pairs();
+    let urgent = std::time::Duration::from_millis(REPLACE_URGENT_AFTER_MS_DEFAULT);
+    defaults.push((URGENT_KEY, quorate_protocol::duration::written(urgent)));
+    assert_eq!(table.lines().skip(2).count(), defaults.len());
+    for (key, value) in defaults {
         assert!(page.contains(&format!("| `{key}` | `{value}` |")), "{key} is {value}");
     }
 }
