@@ -10,6 +10,8 @@
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The environment variable that names the runtime directory, where agents publish the descriptor files by which local
@@ -144,10 +146,13 @@ pub fn usable(dir: &Path, make: bool) -> Result<bool, DescriptorError> {
     if !meta.is_dir() {
         return refuse("it is not a directory", "remove it, or set QUORATE_RUNTIME_DIR to a directory of your own");
     }
-    if !is_owned_by_user(&meta) {
+    // Other platforms rely on each user having a private temporary directory.
+    #[cfg(unix)]
+    if meta.uid() != rustix::process::geteuid().as_raw() {
         return refuse("it belongs to another user", "set QUORATE_RUNTIME_DIR to a directory of your own");
     }
-    if !is_private(&meta) {
+    #[cfg(unix)]
+    if meta.mode() & 0o077 != 0 {
         return refuse("other users have access to it", "run chmod 700 on it");
     }
     Ok(true)
@@ -155,36 +160,12 @@ pub fn usable(dir: &Path, make: bool) -> Result<bool, DescriptorError> {
 
 #[cfg(unix)]
 fn make_private(dir: &Path) -> io::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
     fs::DirBuilder::new().mode(0o700).create(dir)
 }
 
 #[cfg(not(unix))]
 fn make_private(dir: &Path) -> io::Result<()> {
     fs::create_dir(dir)
-}
-
-#[cfg(unix)]
-fn is_owned_by_user(meta: &fs::Metadata) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    meta.uid() == rustix::process::geteuid().as_raw()
-}
-
-/// Always returns `true`. Platforms other than Unix rely on each user having a private temporary directory.
-#[cfg(not(unix))]
-fn is_owned_by_user(_: &fs::Metadata) -> bool {
-    true
-}
-
-#[cfg(unix)]
-fn is_private(meta: &fs::Metadata) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    meta.mode() & 0o077 == 0
-}
-
-#[cfg(not(unix))]
-fn is_private(_: &fs::Metadata) -> bool {
-    true
 }
 
 #[cfg(unix)]
@@ -265,7 +246,7 @@ fn write(dir: &Path, descriptor: &Descriptor) -> Result<(PathBuf, File), Descrip
     let text = serde_json::to_vec_pretty(descriptor).map_err(|e| io(&temporary)(e.into()))?;
     let written = (|| {
         let mut file = new_private_file(&temporary)?;
-        lock(&file)?;
+        file.try_lock()?;
         file.write_all(&text)?;
         fs::rename(&temporary, &path)?;
         Ok(file)
@@ -283,21 +264,11 @@ fn new_private_file(path: &Path) -> io::Result<File> {
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create_new(true);
     #[cfg(unix)]
-    {
-        use std::os::unix::fs::OpenOptionsExt;
-        options.mode(0o600);
-    }
+    options.mode(0o600);
     options.open(path)
 }
 
-// `File::try_lock` is stable since Rust 1.89; there is no exclusive lock in `std` before it.
-#[allow(clippy::incompatible_msrv)]
-fn lock(file: &File) -> io::Result<()> {
-    file.try_lock().map_err(io::Error::from)
-}
-
 /// Returns `true` if the file is locked, which means that its agent is running.
-#[allow(clippy::incompatible_msrv)]
 fn is_locked(file: &File) -> bool {
     matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock))
 }

@@ -7,7 +7,7 @@ use crate::cli::{find, interrupt};
 use indicatif::ProgressBar;
 use quorate_client::client::Client;
 use quorate_server::backup::{
-    self, Backup, CreateError, CreateEvent, Created, ReadBackError, ShardOrigin, Summary, VerifiedBackup,
+    Backup, CreateError, CreateEvent, Created, ShardOrigin, Summary, VerifiedBackup,
 };
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
@@ -76,15 +76,10 @@ pub(super) fn read_one(path: &Path) -> Result<Option<VerifiedBackup>, CliError> 
 /// Reads the temporary file back from disk and compares it with `summary`.
 fn check_written(path: &Path, summary: &Summary) -> Result<(), CliError> {
     let hint = "check that disk, and make another backup";
-    let bar = input::progress_bar(&[path.into()]);
-    let checked = backup::check_written(path, summary, &|read| bar.inc(read));
-    bar.finish_and_clear();
-    checked.map_err(|error| match error {
-        ReadBackError::Mismatch => {
-            CliError::new(Exit::Corrupt, "the file does not hold what was written, and was removed", hint)
-        }
-        ReadBackError::Unusable(unusable) => CliError { hint: hint.into(), ..input::error(unusable, None) },
-    })
+    match read_one(path).map_err(|error| CliError { hint: hint.into(), ..error })? {
+        Some(read) if read.summary == *summary => Ok(()),
+        _ => Err(CliError::new(Exit::Corrupt, "the file does not hold what was written, and was removed", hint)),
+    }
 }
 
 fn show_progress(event: CreateEvent, bar: &LazyCell<ProgressBar>, ui: &Ui) {

@@ -12,7 +12,7 @@ use quorate_certs::Identity;
 use quorate_client::named_file;
 use quorate_protocol::limits::printable;
 use quorate_server::backup::{
-    self, AccessOptions, LogBackup, RestoreError, RestoreEvent, RestoreSources, RestoreTarget, Restored, Survivor,
+    self, AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, Survivor,
     UnusableBackup,
 };
 use quorate_server::server::offline::newer_catalog::CatalogSource;
@@ -179,17 +179,15 @@ fn restore_new(
     .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
 
     let bar = progress_bar(sources);
-    let restored = backup::restore(&target, sources, cluster, entropy, &|event| match event {
-        RestoreEvent::Read { bytes } => bar.inc(bytes),
-        RestoreEvent::RollingBack => {
-            bar.finish_and_clear();
-            // The input may have ended early only because Ctrl-C also killed the program that feeds the pipe. In that
-            // case, let the signal handler abort the restore instead of rolling it back. A rollback would leave an
-            // empty data directory, and an agent would start on it without the backup's records.
-            interrupt::yield_to_signal();
-        }
-    });
+    let restored = backup::restore(&target, sources, cluster, entropy, &|bytes| bar.inc(bytes));
     bar.finish_and_clear();
+    if restored.is_err() {
+        // The input may have ended early only because Ctrl-C also killed the program that feeds the pipe. In that
+        // case, let the signal handler abort the restore instead of rolling it back. A rollback would leave an
+        // empty data directory, and an agent would start on it without the backup's records.
+        interrupt::yield_to_signal();
+        target.roll_back();
+    }
     restored.map_err(|error| restore_error(error, args))
 }
 

@@ -110,7 +110,7 @@ impl From<Error> for RestoreError {
 ///
 /// `cluster` overrides the backups' trust domain. `random` and `seed` determine the new main log's id and seed.
 /// `progress` is called with the number of bytes of each read.
-pub(crate) fn restore(
+pub fn restore(
     target: &RestoreTarget,
     sources: &RestoreSources,
     cluster: Option<ClusterId>,

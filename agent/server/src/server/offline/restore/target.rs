@@ -99,7 +99,7 @@ impl RestoreTarget {
 
     /// Undoes a failed restore. The `RESTORING` marker file stays if an earlier restore left it, or if some data cannot
     /// be removed.
-    pub(crate) fn roll_back(&self) {
+    pub fn roll_back(&self) {
         let Some(_ended) = self.end() else { return };
         if self.remove_data().is_ok() && !self.is_retry {
             let _ = self.remove_file(RESTORING).and_then(|()| self.remove_file(LOCK));
