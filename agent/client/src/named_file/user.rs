@@ -4,7 +4,7 @@ use rustix::process::{Gid, Uid, getegid, geteuid, getgid};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The ids alone do not show a switch: a child of `quorate lock` has the same ones, and so may a user of the library.
+/// The ids alone do not show a switch: a program that uses the library may have dropped its rights in the same way.
 static IS_SWITCHED: AtomicBool = AtomicBool::new(false);
 
 pub(super) fn is_switched() -> bool {

@@ -6,9 +6,7 @@ use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, interrupt};
 use indicatif::ProgressBar;
 use quorate_client::client::Client;
-use quorate_server::backup::{
-    Backup, CreateError, CreateEvent, Created, ShardOrigin, Summary, VerifiedBackup,
-};
+use quorate_server::backup::{Backup, CreateError, CreateEvent, Created, ShardOrigin, Summary, VerifiedBackup};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::io;

@@ -12,8 +12,7 @@ use quorate_certs::Identity;
 use quorate_client::named_file;
 use quorate_protocol::limits::printable;
 use quorate_server::backup::{
-    self, AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, Survivor,
-    UnusableBackup,
+    self, AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, Survivor, UnusableBackup,
 };
 use quorate_server::server::offline::newer_catalog::CatalogSource;
 use quorate_server::server::offline::shard_target::ShardTarget;

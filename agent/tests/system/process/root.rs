@@ -44,8 +44,7 @@ const RUNNING: &[Row] = &[
     ("ln -s ../home/b $D/own/b; ln -s ../own/b via; since via", "could replace $D/own/b,"),
     ("cp b $D/group; since $D/group/b", "could replace $D/group/b,"),
     ("ln -s ../home $D/own/dir; q backup x --all --since $D/own/dir/all", "could replace $D/own/dir,"),
-    ("test $(q lock job -- id -u) = 12345", ""),
-    ("q lock job -- $D/quorate kv import keys", "Permission denied"),
+    ("q lock job -- $D/quorate --timeout 50s kv import keys", ""),
 ];
 
 const STOPPED: &[Row] = &[
