@@ -138,6 +138,7 @@ fn agent_down(view: &CaseView<'_>) -> Finding {
                 local.boot, local.term
             ));
         }
+        _ if local.troubles.iter().any(|trouble| trouble.word == "permission") => {}
         (None, Some(node)) => {
             finding = finding.evidence(format!("the directory belongs to node {node:016x}, which has no log yet"))
         }
