@@ -106,7 +106,7 @@ const LEVEL_9: [&str; 19] = [
 /// Enum variants that need feature level 10.
 const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 /// Enum variants that no release knows. They need feature level 11.
-const LEVEL_11: [&str; 2] = ["Fence", "FencedCommit"];
+const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
