@@ -1,6 +1,7 @@
 //! Read-only inspection of certificates on disk: reports the fields of one certificate, or validates a whole directory.
 //! Private keys are checked only for their file mode and for matching the certificate.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use rustls_pki_types::CertificateDer;
@@ -163,12 +164,14 @@ pub fn verify(dir: &Path) -> Vec<Finding> {
         verify_identity(&identity, authority.as_deref(), &mut findings);
     }
     if findings.is_empty() {
-        findings.push(Finding {
-            path: dir.to_owned(),
-            severity: Severity::Error,
-            text: "there are no certificates in this directory (neither ca.key nor cert.pem); give the directory that `quorate certs` made"
+        let text = match std::fs::read_dir(dir.join(".")) {
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                crate::files::io_error(dir, "read", error).to_string()
+            }
+            _ => "there are no certificates in this directory (neither ca.key nor cert.pem); give the directory that `quorate certs` made"
                 .to_owned(),
-        });
+        };
+        findings.push(Finding { path: dir.to_owned(), severity: Severity::Error, text });
     }
     findings
 }

@@ -156,6 +156,10 @@ fn api_certificate_is_issued_renewed_and_reloaded() {
     let issued = certs(&cluster, &issue).json();
     assert_eq!((&issued["kind"], &issued["hosts"]), (&"api".into(), &vec!["127.0.0.1", "::1", &host].into()));
     assert!(cluster.run(&["certs", "verify", text(&pki)]).ok().contains("the HTTP API web at 127.0.0.1, ::1"));
+    // Not even root can read a link to itself.
+    std::os::unix::fs::symlink("loop", cluster.path("loop")).unwrap();
+    let unreadable = cluster.run(&["certs", "verify", text(&cluster.path("loop"))]);
+    assert!(unreadable.out.contains("symbolic links"), "{}{}", unreadable.out, unreadable.err);
     for (args, code, reason) in [
         (&["other", "--host", "api.example.com"][..], 2, "limited to host names that end in"),
         (&["other", "--ip", "0.0.0.0"], 2, "not the one to listen on"),
