@@ -278,3 +278,22 @@ fn operator_command_without_leader_fails_as_not_applied() {
     w.act(&Action::Heal);
     w.wait_converged(20 * SECOND);
 }
+
+/// A new learner restarts by itself if the log has been trimmed, just when an operator names it as a replacement. The
+/// removal waits for it, and is refused only once gossip has declared it failed.
+#[test]
+fn removal_waits_for_replacement_that_restarts() {
+    for (down_us, returns) in [(SECOND, true), (600 * SECOND, false)] {
+        let mut w = World::formed(4);
+        let (leader, learner) = (w.leader().expect("one leads"), w.any_learner());
+        let voter = (0..4).find(|m| ![leader, learner].contains(m)).expect("another voter");
+        w.act(&Action::Stop { agent: learner, down_us });
+        w.run_to(w.at + SECOND / 2);
+        if returns {
+            w.run_command(leader, removal(voter, Some(learner))).expect("the learner returns");
+        } else {
+            assert!(w.expect_refusal(leader, removal(voter, Some(learner))).contains("is failed; start it"));
+        }
+        assert_eq!((w.votes(learner), w.votes(voter)), (returns, !returns));
+    }
+}

@@ -80,7 +80,12 @@ fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, Verd
         return Err(Verdict::refused(format!("{shown} is drained"), format!("`quorate drain --undo {shown}` first")));
     }
     if !group.is_present(successor.get()) {
-        let state = group.host.members.member(successor.get()).map_or("unknown".into(), |m| m.state.to_string());
+        let state = group.host.members.state_of(successor.get());
+        // A new learner disconnects for a moment if it must begin its log at a snapshot.
+        if state.is_some_and(|state| state.is_present()) {
+            return Err(Verdict::Wait(format!("{shown} to connect to the leader")));
+        }
+        let state = state.map_or("unknown".into(), |state| state.to_string());
         return Err(Verdict::refused(format!("{shown} is {state}"), "start it, or name another learner"));
     }
     if !configuration.learners.contains(&successor) {
