@@ -28,11 +28,11 @@ pub struct ExportArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Where to start, as for `quorate tail`: an offset, -N (the last N that match), A:B, or a time such as @-1h
-    #[arg(short, long, env = "QUORATE_OFFSET", hide_env = true, value_name = "PLACE", default_value = "start",
+    #[arg(short, long, env = "QUORATE_OFFSET", value_name = "PLACE", default_value = "start",
         allow_hyphen_values = true, value_parser = parse_position)]
     offset: LogPosition,
     /// Only records of this stream. Streams that begin with $, and those of state machines, are exported only if they are named here
-    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM", value_parser = stream)]
+    #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM", value_parser = stream)]
     stream: Option<String>,
     /// Only records with this key; with --topic, only its shard is read
     #[arg(long, value_name = "KEY", value_parser = key)]

@@ -14,20 +14,19 @@ use std::time::{Duration, Instant};
 pub struct Global {
     /// The address of the agent to connect to; needs --certs. With several comma-separated addresses, the first that
     /// responds is used. Commands that change one agent (leave, tags) accept only a single address
-    #[arg(long, global = true, env = "QUORATE_ADDR", hide_env = true, value_name = "HOST:PORT", value_parser = unquoted(addresses))]
+    #[arg(long, global = true, env = "QUORATE_ADDR", value_name = "HOST:PORT", value_parser = unquoted(addresses))]
     pub addr: Option<String>,
     /// The name of the local agent to connect to
-    #[arg(long, global = true, env = "QUORATE_AGENT", hide_env = true, value_name = "NAME", value_parser = unquoted(name))]
+    #[arg(long, global = true, env = "QUORATE_AGENT", value_name = "NAME", value_parser = unquoted(name))]
     pub agent: Option<String>,
     /// The directory with ca.pem, cert.pem and key.pem
-    #[arg(long, global = true, env = "QUORATE_CERTS", hide_env = true, value_name = "DIR")]
+    #[arg(long, global = true, env = "QUORATE_CERTS", value_name = "DIR")]
     pub certs: Option<PathBuf>,
     /// The format of results and errors
     #[arg(
         long,
         global = true,
         env = "QUORATE_FORMAT",
-        hide_env = true,
         value_parser = unquoted(Format::parser()),
         ignore_case = true,
         default_value = "text"
@@ -38,14 +37,13 @@ pub struct Global {
         long,
         global = true,
         env = "QUORATE_TIMEOUT",
-        hide_env = true,
         value_name = "SPAN",
         default_value = "10s",
         value_parser = unquoted(span)
     )]
     pub timeout: Duration,
     /// The log level for stderr: error, warn, info, debug or trace; also per module, such as info,quorate=debug
-    #[arg(long, global = true, env = "QUORATE_LOG", hide_env = true, value_name = "LEVEL")]
+    #[arg(long, global = true, env = "QUORATE_LOG", value_name = "LEVEL")]
     pub log: Option<String>,
     /// The command's start time. All waits for a local agent share one deadline, which is this time plus `timeout`.
     #[arg(skip = Instant::now())]

@@ -54,11 +54,11 @@ pub struct ImportArgs {
     file: PathBuf,
     /// An id for this input; the log stores under this id how much of the input was imported. Without an id, a file is
     /// identified by its first records
-    #[arg(long, env = "QUORATE_ID", hide_env = true, value_name = "ID")]
+    #[arg(long, env = "QUORATE_ID", value_name = "ID")]
     id: Option<String>,
     /// Import only this stream. By default all records are imported, except events sent with `quorate event --durable`:
     /// importing those would run their handlers again
-    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
+    #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM")]
     stream: Option<String>,
     #[command(flatten)]
     target: Target,

@@ -28,78 +28,76 @@ use std::time::Duration;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AgentArgs {
     /// The configuration file; flags and environment variables take precedence over it
-    #[arg(long, env = "QUORATE_CONFIG", hide_env = true, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// The agent's name; must match its certificate if it has one [default: the name of the host]
-    #[arg(long, env = "QUORATE_NAME", hide_env = true, value_name = "NAME", value_parser = unquoted(StringValueParser::new()))]
+    #[arg(long, env = "QUORATE_NAME", value_name = "NAME", value_parser = unquoted(StringValueParser::new()))]
     name: Option<String>,
     /// The data directory, which holds the log and the node key; required without --dev
-    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
     /// The UDP address to listen on [default: [::]:7373]
-    #[arg(long, env = "QUORATE_BIND", hide_env = true, value_name = "ADDR", value_parser = unquoted(addresses::socket))]
+    #[arg(long, env = "QUORATE_BIND", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
     bind: Option<SocketAddr>,
     /// The address at which other agents reach this one [default: the address that they observe]
-    #[arg(long, env = "QUORATE_ADVERTISE", hide_env = true, value_name = "HOST:PORT", value_parser = unquoted(address))]
+    #[arg(long, env = "QUORATE_ADVERTISE", value_name = "HOST:PORT", value_parser = unquoted(address))]
     advertise: Option<String>,
     /// Comma-separated addresses of agents to join. A host name expands to all its addresses; the agent skips its own
-    #[arg(long, env = "QUORATE_JOIN", hide_env = true, value_name = "HOST:PORT", value_parser = unquoted(str::parse::<Addresses>))]
+    #[arg(long, env = "QUORATE_JOIN", value_name = "HOST:PORT", value_parser = unquoted(str::parse::<Addresses>))]
     join: Vec<Addresses>,
     /// Bootstrap a new cluster if no agent responds at the --join addresses; ignored once the agent has a log
-    #[arg(long, env = "QUORATE_BOOTSTRAP", hide_env = true, optional_switch())]
+    #[arg(long, env = "QUORATE_BOOTSTRAP", optional_switch())]
     bootstrap: Option<bool>,
     /// Bootstrap a new cluster when N agents are connected: 1, 3, 5 or 7, the same on every agent; ignored once the
     /// agent has a log
-    #[arg(long, env = "QUORATE_EXPECT", hide_env = true, value_name = "N", value_parser = unquoted(value_parser!(u32)))]
+    #[arg(long, env = "QUORATE_EXPECT", value_name = "N", value_parser = unquoted(value_parser!(u32)))]
     expect: Option<u32>,
     /// Create a new cluster with its own certificate authority, which other agents join with a token; ignored once the
     /// agent has a certificate. With --join, fails if another agent answers there within 10 s
-    #[arg(long, env = "QUORATE_INIT", hide_env = true, optional_switch())]
+    #[arg(long, env = "QUORATE_INIT", optional_switch())]
     init: Option<bool>,
     /// With --init: the lifetime of the agents' certificates, which they renew automatically [default: 30d]
-    #[arg(long, env = "QUORATE_CERT_TTL", hide_env = true, value_name = "SPAN", value_parser = unquoted(super::global::span))]
+    #[arg(long, env = "QUORATE_CERT_TTL", value_name = "SPAN", value_parser = unquoted(super::global::span))]
     cert_ttl: Option<Duration>,
     /// A file with the token from `quorate token create agent`; ignored once the agent has a certificate [default: the
     /// token in the variable QUORATE_TOKEN]
-    #[arg(long, env = "QUORATE_TOKEN_FILE", hide_env = true, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// A tag visible to all members, or several separated by commas; may be repeated. Write a comma in a value as \,
-    #[arg(long, env = "QUORATE_TAG", hide_env = true, value_name = "KEY=VALUE", value_parser = tags::parse)]
+    #[arg(long, env = "QUORATE_TAG", value_name = "KEY=VALUE", value_parser = tags::parse)]
     tag: Vec<tags::TagList>,
     /// A command to run for each event, optionally filtered by event type; may be repeated
-    #[arg(long, env = "QUORATE_EVENT_HANDLER", hide_env = true, value_name = "[FILTER=]COMMAND", value_parser = str::parse::<Handler>)]
+    #[arg(long, env = "QUORATE_EVENT_HANDLER", value_name = "[FILTER=]COMMAND", value_parser = str::parse::<Handler>)]
     event_handler: Vec<Handler>,
     /// A local service that the agent checks and advertises: web=:8080, or web=:8080/health for an HTTP check. Separate
     /// several with commas; may be repeated
     #[arg(
         long,
         env = "QUORATE_SERVICE",
-        hide_env = true,
         value_name = "NAME=ADDRESS",
         value_delimiter = ',',
         value_parser = unquoted(str::parse::<CheckedService>)
     )]
     service: Vec<CheckedService>,
     /// The TCP address at which to serve metrics and health over HTTP, such as 127.0.0.1:7380 [default: none]
-    #[arg(long, env = "QUORATE_HTTP", hide_env = true, value_name = "ADDR", value_parser = unquoted(addresses::socket))]
+    #[arg(long, env = "QUORATE_HTTP", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
     http: Option<SocketAddr>,
     /// The address at which to answer DNS queries for services, such as 127.0.0.1:7353 [default: none]
-    #[arg(long, env = "QUORATE_DNS", hide_env = true, value_name = "ADDR", value_parser = unquoted(addresses::socket))]
+    #[arg(long, env = "QUORATE_DNS", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
     dns: Option<SocketAddr>,
     /// The TCP address at which to serve the HTTP API and the web console. A port alone, such as 7381, means loopback;
     /// other addresses use TLS [default: none]
-    #[arg(long, env = "QUORATE_API", hide_env = true, value_name = "ADDR", value_parser = unquoted(api::address))]
+    #[arg(long, env = "QUORATE_API", value_name = "ADDR", value_parser = unquoted(api::address))]
     api: Option<SocketAddr>,
     /// The directory with cert.pem and key.pem for --api and --kafka, which are reloaded on SIGHUP [default: a certificate from the
     /// cluster's own authority; none on loopback]
-    #[arg(long, env = "QUORATE_API_CERTS", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_API_CERTS", value_name = "DIR")]
     api_certs: Option<PathBuf>,
     /// The origin of a web page that may call --api, such as `https://app.example.com`. Separate several with commas; may
     /// be repeated
     #[arg(
         long,
         env = "QUORATE_API_ORIGIN",
-        hide_env = true,
         value_name = "URL",
         value_delimiter = ',',
         value_parser = unquoted(api::origin)
@@ -107,13 +105,12 @@ pub(crate) struct AgentArgs {
     api_origin: Vec<String>,
     /// The TCP address at which to serve Kafka clients. A port alone, such as 9092, means loopback; other addresses use
     /// TLS [default: none]
-    #[arg(long, env = "QUORATE_KAFKA", hide_env = true, value_name = "ADDR", value_parser = unquoted(api::address))]
+    #[arg(long, env = "QUORATE_KAFKA", value_name = "ADDR", value_parser = unquoted(api::address))]
     kafka: Option<SocketAddr>,
     /// The address at which Kafka clients reach this agent [default: that of --kafka]
     #[arg(
         long,
         env = "QUORATE_KAFKA_ADVERTISE",
-        hide_env = true,
         value_name = "HOST:PORT",
         value_parser = unquoted(|text: &str| api::check_advertised(text).map(|()| text.to_owned()))
     )]
@@ -121,19 +118,19 @@ pub(crate) struct AgentArgs {
     /// The highest feature level (cluster-wide format version) that this agent advertises. While any agent keeps the
     /// cluster at the previous version's level, all agents can be rolled back to that version [default: the highest
     /// that the agent supports]
-    #[arg(long, env = "QUORATE_FEATURE_LEVEL_MAX", hide_env = true, value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
+    #[arg(long, env = "QUORATE_FEATURE_LEVEL_MAX", value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     feature_level_max: Option<u32>,
     /// The maximum number of replicas of shards that this agent is given, from 0 to 128 [default: 64]
-    #[arg(long, env = "QUORATE_SHARD_REPLICAS_MAX", hide_env = true, value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
+    #[arg(long, env = "QUORATE_SHARD_REPLICAS_MAX", value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     shard_replicas_max: Option<u32>,
     /// Try Quorate on one machine: generates certificates and needs no configuration
-    #[arg(long, env = "QUORATE_DEV", hide_env = true, optional_switch())]
+    #[arg(long, env = "QUORATE_DEV", optional_switch())]
     dev: Option<bool>,
     /// The format of log lines [default: text]
-    #[arg(long, env = "QUORATE_LOG_FORMAT", hide_env = true, value_name = "FORMAT", ignore_case = true, value_parser = unquoted(Format::parser()))]
+    #[arg(long, env = "QUORATE_LOG_FORMAT", value_name = "FORMAT", ignore_case = true, value_parser = unquoted(Format::parser()))]
     log_format: Option<Format>,
     /// Gossip timing profile: for one machine, one site or several sites [default: lan; local with --dev]
-    #[arg(long, env = "QUORATE_PROFILE", hide_env = true, value_name = "PROFILE", ignore_case = true, value_parser = unquoted(EnumValueParser::<Profile>::new()))]
+    #[arg(long, env = "QUORATE_PROFILE", value_name = "PROFILE", ignore_case = true, value_parser = unquoted(EnumValueParser::<Profile>::new()))]
     profile: Option<Profile>,
     #[arg(skip)]
     pub(super) environment: warnings::Environment,

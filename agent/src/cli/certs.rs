@@ -21,10 +21,10 @@ pub(crate) enum CertsCommand {
     /// Create the certificate authority (CA) of a new cluster: OUT/ca.pem and OUT/ca.key
     Init {
         /// The directory for the two files; keep ca.key off the machines that run agents
-        #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
+        #[arg(long, env = "QUORATE_OUT", value_name = "DIR")]
         out: PathBuf,
         /// The id of an existing cluster, to replace its authority [default: a new cluster]
-        #[arg(long, env = "QUORATE_CLUSTER", hide_env = true, value_name = "ID")]
+        #[arg(long, env = "QUORATE_CLUSTER", value_name = "ID")]
         cluster: Option<ClusterId>,
     },
     /// Issue a certificate for an agent, a client or the HTTP API: OUT/NAME/{ca.pem,cert.pem,key.pem}
@@ -39,10 +39,10 @@ pub(crate) enum CertsCommand {
         #[arg(value_name = "NAME", required_unless_present = "authority", value_parser = full_name)]
         name: Option<String>,
         /// Renew the certificate of the authority; certificates that it has issued stay valid
-        #[arg(long, env = "QUORATE_AUTHORITY", hide_env = true, value_parser = super::switch())]
+        #[arg(long, env = "QUORATE_AUTHORITY", value_parser = super::switch())]
         authority: bool,
         /// The directory of the authority
-        #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
+        #[arg(long, env = "QUORATE_OUT", value_name = "DIR")]
         out: PathBuf,
         /// Replace files without asking
         #[arg(long)]
@@ -71,7 +71,7 @@ pub(crate) enum Issue {
         #[arg(value_name = "NAME")]
         name: AgentName,
         /// The directory of the authority; the new files go to DIR/NAME
-        #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
+        #[arg(long, env = "QUORATE_OUT", value_name = "DIR")]
         out: PathBuf,
     },
     /// Issue a certificate for a client: a program or a person that uses the cluster
@@ -80,10 +80,10 @@ pub(crate) enum Issue {
         #[arg(value_name = "NAME", value_parser = full_name)]
         name: String,
         /// The role of the client: read, append or admin; each role includes the ones before it
-        #[arg(long, env = "QUORATE_ROLE", hide_env = true, value_name = "ROLE")]
+        #[arg(long, env = "QUORATE_ROLE", value_name = "ROLE")]
         role: Role,
         /// The directory of the authority; the new files go to DIR/NAME
-        #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
+        #[arg(long, env = "QUORATE_OUT", value_name = "DIR")]
         out: PathBuf,
     },
     /// Issue a server certificate for the HTTP API, to be used with `quorate agent --api-certs`
@@ -99,7 +99,7 @@ pub(crate) enum Issue {
         #[arg(long, value_name = "HOST", value_delimiter = ',')]
         host: Vec<String>,
         /// The directory of the authority; the new files go to DIR/NAME
-        #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
+        #[arg(long, env = "QUORATE_OUT", value_name = "DIR")]
         out: PathBuf,
     },
 }

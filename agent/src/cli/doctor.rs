@@ -42,16 +42,16 @@ const LINE_CONTINUATION: &str = "            ";
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
     /// A data directory to inspect, whether or not its agent is running; nothing in it is changed
-    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
     /// Another address to query if the agent does not respond; may be repeated
-    #[arg(long, env = "QUORATE_JOIN", hide_env = true, value_name = "HOST:PORT", value_parser = super::unquoted::unquoted(str::parse::<Addresses>))]
+    #[arg(long, env = "QUORATE_JOIN", value_name = "HOST:PORT", value_parser = super::unquoted::unquoted(str::parse::<Addresses>))]
     join: Vec<Addresses>,
     /// With --data: check every checksum of the main log and the shards; this reads them completely
-    #[arg(long, env = "QUORATE_VERIFY", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_VERIFY", value_parser = super::switch())]
     verify: bool,
     /// With --data, while the agent is stopped: measure the latency of 32 synced writes of 4 KiB
-    #[arg(long, env = "QUORATE_MEASURE", hide_env = true, value_parser = super::switch())]
+    #[arg(long, env = "QUORATE_MEASURE", value_parser = super::switch())]
     measure: bool,
 }
 

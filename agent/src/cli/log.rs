@@ -35,13 +35,13 @@ pub(crate) enum LogCommand {
 #[derive(Debug, Args)]
 pub(crate) struct DumpArgs {
     /// The data directory of a stopped agent
-    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     data: PathBuf,
     /// List the replica of this shard instead of the main log
     #[arg(long, value_name = "N", value_parser = super::target::parse_shard)]
     shard: Option<u32>,
     /// List every entry, including those superseded by later ones
-    #[arg(long, env = "QUORATE_ENTRIES", hide_env = true, value_parser = super::switch(), num_args = 0..=1,
+    #[arg(long, env = "QUORATE_ENTRIES", value_parser = super::switch(), num_args = 0..=1,
         require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true,
         hide_possible_values = true)]
     entries: bool,

@@ -22,7 +22,7 @@ const REPEAT_HINT: &str = "repeat the command: that costs no further use of the 
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
     /// A file with the token from `quorate token create client` [default: the token in the variable QUORATE_TOKEN]
-    #[arg(long, env = "QUORATE_TOKEN_FILE", hide_env = true, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
 

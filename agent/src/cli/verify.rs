@@ -26,7 +26,7 @@ use std::time::Instant;
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
     /// The data directory of a stopped agent
-    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     data: PathBuf,
     /// Verify only the replica of this shard; 0 is the main log [default: the main log and all shards]
     #[arg(long, value_name = "N", value_parser = super::target::parse_shard)]

@@ -28,10 +28,10 @@ pub(crate) enum ViewCommand {
     Postgres {
         /// The database, as postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full. Other users can see a command line,
         /// so put the password into PGPASSWORD, QUORATE_URL or --password-file
-        #[arg(long, env = "QUORATE_URL", hide_env = true, value_name = "URL")]
+        #[arg(long, env = "QUORATE_URL", value_name = "URL")]
         url: String,
         /// Read the password from the first line of this file
-        #[arg(long, env = "QUORATE_PASSWORD_FILE", hide_env = true, value_name = "FILE")]
+        #[arg(long, env = "QUORATE_PASSWORD_FILE", value_name = "FILE")]
         password_file: Option<PathBuf>,
         #[command(flatten)]
         args: ViewArgs,
@@ -39,7 +39,7 @@ pub(crate) enum ViewCommand {
     /// Apply records to an SQLite file
     Sqlite {
         /// The path of the database file, which is created if necessary
-        #[arg(long, env = "QUORATE_URL", hide_env = true, value_name = "FILE")]
+        #[arg(long, env = "QUORATE_URL", value_name = "FILE")]
         url: PathBuf,
         #[command(flatten)]
         args: ViewArgs,
@@ -50,22 +50,22 @@ pub(crate) enum ViewCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ViewArgs {
     /// The name of the view and of its default table; it must be unique within the log
-    #[arg(long, env = "QUORATE_NAME", hide_env = true, value_name = "NAME")]
+    #[arg(long, env = "QUORATE_NAME", value_name = "NAME")]
     name: String,
     /// Apply only the records of this stream
-    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
+    #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM")]
     stream: Option<String>,
     /// A TOML file with a schema and the SQL statements to run for each record, instead of the default table
-    #[arg(long, env = "QUORATE_MAPPING", hide_env = true, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_MAPPING", value_name = "FILE")]
     mapping: Option<PathBuf>,
     /// Stop at the current end of the log instead of waiting for new records
-    #[arg(long, env = "QUORATE_UNTIL_END", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_UNTIL_END", value_parser = switch())]
     until_end: bool,
     /// Replay the log into temporary tables, and exit with 9 if the view's tables differ
-    #[arg(long, env = "QUORATE_CHECK", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_CHECK", value_parser = switch())]
     check: bool,
     /// Replay the log into new tables, replace the view's tables with them, and exit
-    #[arg(long, env = "QUORATE_REBUILD", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_REBUILD", value_parser = switch())]
     rebuild: bool,
     /// Keep the tables, bind the view to a restored or recovered log, and exit. After a recovery, state the offset at
     /// which the recovered history ended: --resume=OFFSET, or --resume=SHARD/OFFSET,... for a topic
@@ -75,16 +75,16 @@ pub(crate) struct ViewArgs {
     #[arg(long)]
     yes: bool,
     /// Keep records from being deleted until the view has applied them, even while it is stopped
-    #[arg(long, env = "QUORATE_PIN", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_PIN", value_parser = switch())]
     pin: bool,
     /// Like --pin, but only until the log reaches twice the limits of `quorate log keep`
-    #[arg(long, env = "QUORATE_HOLD_BACK", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_HOLD_BACK", value_parser = switch())]
     hold_back: bool,
     /// Take over the view immediately, instead of waiting as a standby for the process that runs it
-    #[arg(long, env = "QUORATE_TAKE_OVER", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_TAKE_OVER", value_parser = switch())]
     take_over: bool,
     /// If records were trimmed before the view applied them, continue without them
-    #[arg(long, env = "QUORATE_SKIP_TRIMMED", hide_env = true, value_parser = switch())]
+    #[arg(long, env = "QUORATE_SKIP_TRIMMED", value_parser = switch())]
     skip_trimmed: bool,
     #[command(flatten)]
     spread: SpreadArg,

@@ -27,7 +27,7 @@ pub(crate) struct BackupArgs {
     #[arg(value_name = "MORE", requires = "verify")]
     more: Vec<PathBuf>,
     /// Make an incremental backup, with only the records that are newer than this backup
-    #[arg(long, env = "QUORATE_SINCE", hide_env = true, value_name = "FILE")]
+    #[arg(long, env = "QUORATE_SINCE", value_name = "FILE")]
     since: Option<PathBuf>,
     /// Check that FILE can be restored instead of making a backup; needs no agent
     // `--verify` has no environment variable. QUORATE_VERIFY is meant for `doctor --verify`. If this command read it

@@ -19,10 +19,10 @@ If the cluster has topics, run it with --rejoin on each other surviving disk aft
 )]
 pub(crate) struct RecoverArgs {
     /// The data directory of a stopped agent
-    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     pub(super) data: PathBuf,
     /// The id of the old log, to confirm without a prompt
-    #[arg(long, env = "QUORATE_CONFIRM", hide_env = true, value_name = "LOG-ID")]
+    #[arg(long, env = "QUORATE_CONFIRM", value_name = "LOG-ID")]
     confirm: Option<String>,
     /// Recover this shard instead of the main log
     #[arg(long, value_name = "N", value_parser = crate::cli::target::parse_shard, group = "mode")]

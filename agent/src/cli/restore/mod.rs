@@ -37,7 +37,7 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "FILE", required = true, num_args = 1..)]
     files: Vec<PathBuf>,
     /// The data directory to create; for shards, also that of a stopped agent
-    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     data: PathBuf,
     /// Restore only these logs of a directory, such as 0-40 or 3,7. The main log is 0
     #[arg(long, value_name = "LIST")]
