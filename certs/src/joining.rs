@@ -15,12 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rcgen::{CertificateParams, KeyPair};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{DigitallySignedStruct, DistinguishedName, PeerIncompatible, SignatureScheme};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -28,6 +25,7 @@ use crate::anchors::Anchors;
 use crate::certificates::is_link;
 use crate::dialling::dialling_config;
 use crate::trust::{Expected, Trust};
+use crate::verifier::{Chain, Verifier};
 use crate::{CertsError, Date, Identity, JoinToken, KeyHash, KeyStatus, Policy, Principal, Refusal, Verdict, provider};
 
 /// The ALPN protocol id for joining and renewal.
@@ -53,20 +51,17 @@ pub(crate) struct Acceptor {
     /// Whether the last ClientHello offered only [`JOIN_ALPN`].
     is_joining: AtomicBool,
     certified: Arc<CertifiedKey>,
-    /// The verifier for all other protocols.
-    ordinary: Arc<dyn ClientCertVerifier>,
     trust: Trust,
-    verdict: Verdict,
 }
 
 impl Acceptor {
-    pub(crate) fn new(
-        certified: Arc<CertifiedKey>,
-        ordinary: Arc<dyn ClientCertVerifier>,
-        trust: Trust,
-        verdict: Verdict,
-    ) -> Self {
-        Self { is_joining: AtomicBool::new(false), certified, ordinary, trust, verdict }
+    pub(crate) fn new(certified: Arc<CertifiedKey>, trust: Trust) -> Self {
+        Self { is_joining: AtomicBool::new(false), certified, trust }
+    }
+
+    /// Verifies the chain of a peer that asks to join. Returns `None` in a handshake for any other protocol.
+    pub(crate) fn verify_joiner(&self, (leaf, others): Chain<'_>) -> Option<Result<(), Refusal>> {
+        self.is_joining.load(Ordering::SeqCst).then(|| admit(&self.trust, leaf, others).map(drop))
     }
 }
 
@@ -81,47 +76,6 @@ impl ResolvesServerCert for Acceptor {
         // A token contains only the hash of the authority's key, so its holder needs the certificate.
         let chain = [self.certified.cert.as_slice(), self.trust.own_authorities().unwrap_or_default()].concat();
         Some(Arc::new(CertifiedKey::new(chain, self.certified.key.clone())))
-    }
-}
-
-impl ClientCertVerifier for Acceptor {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.ordinary.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        if !self.is_joining.load(Ordering::SeqCst) {
-            return self.ordinary.verify_client_cert(leaf, intermediates, now);
-        }
-        admit(&self.trust, leaf, intermediates).map_err(|why| self.verdict.refuse(why))?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(PeerIncompatible::Tls12NotOffered.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.ordinary.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.ordinary.supported_verify_schemes()
     }
 }
 
@@ -166,24 +120,21 @@ impl Joiner {
 
     /// Builds the client configuration for one handshake. It ignores the server name.
     pub fn client(&self, verdict: &Verdict) -> Result<rustls::ClientConfig, CertsError> {
-        let verifier = AgentVerifier { agents: self.agents.clone(), verdict: verdict.clone() };
-        dialling_config(Arc::new(verifier), self.nameless.clone(), JOIN_ALPN)
+        let (agents, refusals) = (self.agents.clone(), verdict.clone());
+        let check = move |chain: Chain<'_>, _: &ServerName<'_>, now| {
+            agents.verify(chain, Date::of(now)).map_err(|why| refusals.refuse(why))
+        };
+        dialling_config(Arc::new(Verifier { check, verdict: verdict.clone() }), self.nameless.clone(), JOIN_ALPN)
     }
 }
 
-/// The requester's verifier for the agent's certificate.
-struct AgentVerifier {
-    agents: TrustedAgents,
-    verdict: Verdict,
-}
-
-impl AgentVerifier {
-    fn verify(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: Date) -> Result<(), Refusal> {
+impl TrustedAgents {
+    fn verify(&self, (leaf, others): Chain<'_>, now: Date) -> Result<(), Refusal> {
         // All these certificates have one name. The self-signed ones would only multiply the paths to try.
         let links: Vec<_> = others.iter().filter(|der| is_link(der)).cloned().collect();
-        match &self.agents {
-            TrustedAgents::Known(trust) => trust.verify(leaf, &links, now, Expected::Agent),
-            TrustedAgents::Pinned(pin) => {
+        match self {
+            Self::Known(trust) => trust.verify(leaf, &links, now, Expected::Agent),
+            Self::Pinned(pin) => {
                 // The agent may have forged everything in this anchor but its key, which must have signed the chain.
                 let anchor = others.iter().find(|der| KeyHash::of_certificate(der) == Some(*pin));
                 let anchors = Anchors::of(std::slice::from_ref(anchor.ok_or(Refusal::OtherAuthority)?));
@@ -191,43 +142,6 @@ impl AgentVerifier {
                 Trust::new(claimed.subject().cluster, anchors).verify(leaf, &links, now, Expected::Agent)
             }
         }
-    }
-}
-
-impl ServerCertVerifier for AgentVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify(leaf, others, Date::of(now)).map_err(|why| self.verdict.refuse(why))?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(PeerIncompatible::Tls12NotOffered.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
-            .map_err(|error| self.verdict.record_signature_error(error))
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -240,11 +154,5 @@ impl fmt::Debug for Acceptor {
 impl fmt::Debug for Joiner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Joiner").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for AgentVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AgentVerifier").finish_non_exhaustive()
     }
 }

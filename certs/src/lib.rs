@@ -76,6 +76,7 @@ mod tls;
 mod token;
 mod trust;
 mod verdict;
+mod verifier;
 
 pub use api_certificate::ApiCertificate;
 pub use api_subject::{ApiHost, ApiSubject};

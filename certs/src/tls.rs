@@ -5,17 +5,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::client::danger::ServerCertVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::dialling::dialling_config;
 use crate::joining::{self, Acceptor};
 use crate::trust::{Expected, Trust};
+use crate::verifier::{Chain, Verifier};
 use crate::{CertsError, Date, Identity, JOIN_ALPN, KeyHash, Peer, Policy, Refusal, Subject, Verdict, proof, provider};
 
 /// The TLS state shared by all handshakes of one identity. Building a configuration from it for each handshake is
@@ -62,18 +61,25 @@ impl Tls {
     /// a second handshake, and the caller must pass the peer's chain to [`joining_key`](Self::joining_key) if that
     /// protocol is negotiated.
     pub fn server(&self, alpns: &[&[u8]], verdict: &Verdict) -> Result<rustls::ServerConfig, CertsError> {
-        let verifier = Arc::new(ClientPolicy { inner: self.clients.clone(), checks: self.checks(verdict) });
-        let builder = rustls::ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|e| CertsError::crypto("prepare TLS", e))?;
         let offers_joining = alpns.contains(&JOIN_ALPN) && self.trust.own_authorities().is_some();
-        let mut config = if offers_joining {
-            let acceptor =
-                Arc::new(Acceptor::new(self.certified.clone(), verifier, self.trust.clone(), verdict.clone()));
-            builder.with_client_cert_verifier(acceptor.clone()).with_cert_resolver(acceptor)
-        } else {
-            builder.with_client_cert_verifier(verifier).with_cert_resolver(self.resolver())
+        let acceptor = offers_joining.then(|| Arc::new(Acceptor::new(self.certified.clone(), self.trust.clone())));
+        let resolver: Arc<dyn ResolvesServerCert> = match &acceptor {
+            Some(acceptor) => acceptor.clone(),
+            None => self.resolver(),
         };
+        let (clients, checks) = (self.clients.clone(), self.checks(verdict));
+        let check = move |(leaf, others): Chain<'_>, now| {
+            if let Some(admitted) = acceptor.as_ref().and_then(|acceptor| acceptor.verify_joiner((leaf, others))) {
+                return admitted.map_err(|why| checks.verdict.refuse(why));
+            }
+            // The certificate must name exactly one agent or client of our cluster.
+            checks.validate((leaf, others), now, Expected::Anyone, || clients.verify_client_cert(leaf, others, now))
+        };
+        let mut config = rustls::ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(|e| CertsError::crypto("prepare TLS", e))?
+            .with_client_cert_verifier(Arc::new(Verifier { check, verdict: verdict.clone() }))
+            .with_cert_resolver(resolver);
         let offered = alpns.iter().filter(|alpn| offers_joining || **alpn != JOIN_ALPN);
         config.alpn_protocols = offered.map(|alpn| alpn.to_vec()).collect();
         // Disable resumption: a resumed session skips the verifier, and would bypass expiry, revocation and CA changes.
@@ -85,8 +91,12 @@ impl Tls {
 
     /// Builds the client configuration for one handshake, offering only the protocol `alpn`.
     pub fn client(&self, alpn: &[u8], verdict: &Verdict) -> Result<rustls::ClientConfig, CertsError> {
-        let verifier = ServerPolicy { inner: self.servers.clone(), checks: self.checks(verdict) };
-        dialling_config(Arc::new(verifier), self.resolver(), alpn)
+        let (servers, checks) = (self.servers.clone(), self.checks(verdict));
+        let check = move |(leaf, others): Chain<'_>, name: &ServerName<'_>, now| {
+            let standard = || servers.verify_server_cert(leaf, others, name, &[], now);
+            checks.validate((leaf, others), now, Expected::Agent, standard)
+        };
+        dialling_config(Arc::new(Verifier { check, verdict: verdict.clone() }), self.resolver(), alpn)
     }
 
     /// Checks whether the current policy still accepts a peer that has completed a handshake.
@@ -141,20 +151,6 @@ pub fn client_config(identity: &Identity, alpn: &[u8]) -> Result<rustls::ClientC
     Tls::new(identity)?.client(alpn, &Verdict::new())
 }
 
-/// Verifies the certificate of a peer that connects to us. Runs the standard checks, and requires the certificate to
-/// name exactly one agent or client of our cluster.
-struct ClientPolicy {
-    inner: Arc<dyn ClientCertVerifier>,
-    checks: PeerChecks,
-}
-
-/// Verifies the certificate of a peer that we connect to. Runs the standard checks, and requires the peer to be an
-/// agent of our cluster.
-struct ServerPolicy {
-    inner: Arc<WebPkiServerVerifier>,
-    checks: PeerChecks,
-}
-
 /// The checks that client and server apply in addition to standard certificate verification.
 struct PeerChecks {
     trust: Trust,
@@ -166,7 +162,7 @@ impl PeerChecks {
     /// Then applies all remaining checks. Records the reason for a rejection.
     fn validate<T>(
         &self,
-        (end_entity, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+        (end_entity, intermediates): Chain<'_>,
         now: UnixTime,
         expected: Expected,
         standard: impl FnOnce() -> Result<T, rustls::Error>,
@@ -200,99 +196,5 @@ fn name_mismatch_reason(presented: &CertificateDer<'_>) -> Refusal {
         Ok(subject) if subject.is_agent() => Refusal::OtherCluster { theirs: Some(subject.cluster) },
         Ok(_) => Refusal::WrongRole,
         Err(why) => Refusal::Nameless(Some(why)),
-    }
-}
-
-impl ClientCertVerifier for ClientPolicy {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Send no hints about acceptable CAs. Such hints would reveal the CA's name to unauthenticated peers. Our
-        // clients do not need them, because each client has only one certificate.
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let standard = || self.inner.verify_client_cert(end_entity, intermediates, now);
-        self.checks.validate((end_entity, intermediates), now, Expected::Anyone, standard)?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
-            .verify_tls13_signature(message, cert, dss)
-            .map_err(|error| self.checks.verdict.record_signature_error(error))
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
-}
-
-impl ServerCertVerifier for ServerPolicy {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let standard = || self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        self.checks.validate((end_entity, intermediates), now, Expected::Agent, standard)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
-            .verify_tls13_signature(message, cert, dss)
-            .map_err(|error| self.checks.verdict.record_signature_error(error))
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
-}
-
-impl fmt::Debug for ClientPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientPolicy").field("cluster", &self.checks.trust.cluster).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for ServerPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerPolicy").field("cluster", &self.checks.trust.cluster).finish_non_exhaustive()
     }
 }
