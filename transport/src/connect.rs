@@ -87,7 +87,7 @@ pub(crate) async fn register(inner: &Arc<Inner>, established: Established) -> Re
         return Err(why);
     }
     for change in inner.table().insert(&link) {
-        permits.send(change.into());
+        permits.send(change);
     }
     drop(permits);
     inner.scopes.learn(link.conn.remote_address());

@@ -22,7 +22,7 @@ use crate::refusals::Refusals;
 use crate::scope::Scopes;
 use crate::session::Sessions;
 use crate::source_prefix::SourcePrefix;
-use crate::table::{Change, Class, ConnectionTable, Link};
+use crate::table::{Class, ConnectionTable, Link};
 use crate::tuning::Transport;
 use crate::{Code, Event, Gate, Limits, LocalNode, LogId, Reason, Refused, SendError};
 
@@ -117,7 +117,7 @@ impl Inner {
         let permits = self.events.reserve(1).await;
         let change = self.table().remove(link, reason);
         if let (Some(mut permits), Some(change)) = (permits, change) {
-            permits.send(change.into());
+            permits.send(change);
         }
         link.removed();
     }
@@ -132,16 +132,6 @@ impl Inner {
         let suppressed = lock(&self.refusals).record(kind, SourcePrefix::of(from));
         if let Some(suppressed) = suppressed {
             self.events.try_send(Event::Refused { from, why, refusal, suppressed });
-        }
-    }
-}
-
-impl From<Change> for Event {
-    fn from(change: Change) -> Self {
-        match change {
-            Change::Up(info) => Self::PeerUp(info),
-            Change::Down { node, reason } => Self::PeerDown { node, reason },
-            Change::Lost { node, class } => Self::FramesLost { node, bulk: class == Class::Bulk },
         }
     }
 }

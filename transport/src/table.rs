@@ -15,7 +15,7 @@ use crate::outbox::Outbox;
 use crate::quota::ConnectionPermit;
 use crate::session::Session;
 use crate::stall::StallDetector;
-use crate::{Code, PeerInfo, Reason, Refused};
+use crate::{Code, Event, PeerInfo, Reason, Refused};
 
 /// The type of an agent connection: regular peer traffic or bulk transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,21 +134,6 @@ impl LinkPair {
     }
 }
 
-/// A change in peer connectivity, to be reported as an event.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Change {
-    Up(PeerInfo),
-    Down {
-        node: u64,
-        reason: Reason,
-    },
-    /// One connection to a peer closed while others remain open. Frames in flight on the closed connection may be lost.
-    Lost {
-        node: u64,
-        class: Class,
-    },
-}
-
 /// Whether a new connection conflicts with an existing connection from another process that has the same node id.
 #[derive(Debug)]
 pub(crate) enum InstanceConflict {
@@ -197,7 +182,7 @@ impl ConnectionTable {
 
     /// Inserts a connection. Closes all connections to other processes of the same node, and any older connection of
     /// the same class and direction.
-    pub(crate) fn insert(&mut self, link: &Arc<Link>) -> Vec<Change> {
+    pub(crate) fn insert(&mut self, link: &Arc<Link>) -> Vec<Event> {
         let (node, boot_id) = (link.info.node, link.info.boot_id);
         let superseded = Refused::from(Code::Superseded);
         let mut changes = Vec::new();
@@ -207,7 +192,7 @@ impl ConnectionTable {
             if stale && let Some(pair) = self.pairs.remove(&(node, class)) {
                 pair.both().for_each(|old| old.close(&superseded));
                 if class == Class::Peer {
-                    changes.push(Change::Down { node, reason: Reason::Local(superseded.clone()) });
+                    changes.push(Event::PeerDown { node, reason: Reason::Local(superseded.clone()) });
                 }
             }
         }
@@ -215,17 +200,17 @@ impl ConnectionTable {
         let first = pair.preferred().is_none();
         if let Some(old) = pair.slot(link.info.dialled).replace(link.clone()) {
             old.close(&superseded);
-            changes.push(Change::Lost { node, class: link.class });
+            changes.push(Event::FramesLost { node, bulk: link.class == Class::Bulk });
         }
         if first && link.class == Class::Peer {
-            changes.push(Change::Up(link.info.clone()));
+            changes.push(Event::PeerUp(link.info.clone()));
         }
         assert!(changes.len() <= CHANGES_MAX, "more changes than were announced");
         changes
     }
 
     /// Removes a closed connection, and returns the change to report, if any.
-    pub(crate) fn remove(&mut self, link: &Link, reason: Reason) -> Option<Change> {
+    pub(crate) fn remove(&mut self, link: &Link, reason: Reason) -> Option<Event> {
         let key = (link.info.node, link.class);
         let pair = self.pairs.get_mut(&key)?;
         let slot = pair.slot(link.info.dialled);
@@ -234,13 +219,13 @@ impl ConnectionTable {
         }
         *slot = None;
         let (node, class) = key;
-        let lost = Change::Lost { node, class };
+        let lost = Event::FramesLost { node, bulk: class == Class::Bulk };
         if pair.preferred().is_some() {
             return Some(lost);
         }
         self.pairs.remove(&key);
         match class {
-            Class::Peer => Some(Change::Down { node, reason }),
+            Class::Peer => Some(Event::PeerDown { node, reason }),
             Class::Bulk => self.link(node, Class::Peer).is_some().then_some(lost),
         }
     }
