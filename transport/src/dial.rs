@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Connection, ConnectionError, SendStream, WriteError};
+use quinn::{Connection, ConnectionError, SendStream};
 use quorate_certs::{Refusal, Verdict};
 use tokio::time::Instant;
 
@@ -255,9 +255,5 @@ pub(crate) async fn write_frame(send: &mut SendStream, body: &[u8]) -> Result<()
     // Handshake messages are far smaller than `u32::MAX` bytes.
     let length = u32::try_from(body.len()).map_err(|_| FrameError::Closed)?;
     let mut chunks = [Bytes::copy_from_slice(&length.to_be_bytes()), Bytes::copy_from_slice(body)];
-    send.write_all_chunks(&mut chunks).await.map_err(|error| match error {
-        WriteError::ConnectionLost(error) => FrameError::Lost(error),
-        WriteError::Stopped(code) => FrameError::Reset(code),
-        WriteError::ClosedStream | WriteError::ZeroRttRejected => FrameError::Closed,
-    })
+    Ok(send.write_all_chunks(&mut chunks).await?)
 }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quinn::{ConnectionError, ReadError, RecvStream, ResetError, VarInt};
+use quinn::{ConnectionError, ReadError, RecvStream, ResetError, VarInt, WriteError};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout};
 
@@ -54,6 +54,16 @@ impl FrameError {
             Self::Truncated => Some(Refused::new(Code::Malformed, "the stream ended within a frame")),
             Self::Deadline => Some(Refused::new(Code::Deadline, "a frame did not arrive in time")),
             Self::Reset(_) | Self::Lost(_) | Self::Closed => None,
+        }
+    }
+}
+
+impl From<WriteError> for FrameError {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Stopped(code) => Self::Reset(code),
+            WriteError::ConnectionLost(error) => Self::Lost(error),
+            WriteError::ClosedStream | WriteError::ZeroRttRejected => Self::Closed,
         }
     }
 }
@@ -135,11 +145,6 @@ impl FrameDecoder {
         Ok(Some(length))
     }
 
-    /// Returns the length of the current frame if its prefix has been read but its payload is incomplete.
-    fn pending_length(&self) -> Option<usize> {
-        self.expected
-    }
-
     /// Returns whether `chunk` starts with a complete, valid frame.
     fn starts_with_complete_frame(&self, chunk: &Bytes, max: usize) -> bool {
         let Some((header, body)) = chunk.split_first_chunk::<HEADER_BYTES>() else { return false };
@@ -208,6 +213,11 @@ impl FrameReader {
         }
     }
 
+    /// Reads a frame that the protocol requires, so the end of the stream is an error.
+    pub(crate) async fn required(&mut self) -> Result<Frame, FrameError> {
+        self.next().await?.ok_or(FrameError::Truncated)
+    }
+
     /// Returns the next frame if it is already fully buffered. Invalid data is left for [`next`](Self::next) to report.
     pub(crate) fn next_buffered(&mut self) -> Option<Frame> {
         if self.decoder.has_partial_frame() || !self.decoder.starts_with_complete_frame(&self.chunk, self.max) {
@@ -219,7 +229,7 @@ impl FrameReader {
 
     /// Reads more bytes of a partial frame, subject to the receive budget and the frame timeouts.
     async fn read_more(&mut self) -> Result<(), FrameError> {
-        let pending = self.decoder.pending_length().unwrap_or(0);
+        let pending = self.decoder.expected.unwrap_or(0);
         // A large frame must reserve its length in the memory budget for received frames before its payload is read.
         if pending > self.budget.small_bytes && self.permit.is_none() {
             self.permit = Some(self.acquire_budget(pending).await?);

@@ -53,11 +53,7 @@ pub(crate) async fn outgoing(
     let mut recv = FrameReader::new(recv, inner.limits.hello_bytes_max, inner.budget.clone());
     let hello = encode_hello(inner, Kind::Hello, conn).map_err(refuse)?;
     write_frame(&mut send, &hello).await.map_err(failed)?;
-    let response = match recv.next().await {
-        Ok(Some(frame)) => frame.bytes,
-        Ok(None) => return Err(failed(FrameError::Truncated)),
-        Err(error) => return Err(failed(error)),
-    };
+    let response = recv.required().await.map_err(failed)?.bytes;
     let verified = verify_hello(inner, Kind::Welcome, &response, &opened.session, class).map_err(refuse)?;
     let found = verified.hello.node;
     if found == inner.node() {

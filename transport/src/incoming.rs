@@ -5,11 +5,7 @@ use crate::{Code, Reason, Refused};
 
 /// Reads the next handshake frame on an incoming connection.
 pub(crate) async fn read_handshake_frame(recv: &mut FrameReader) -> Result<bytes::Bytes, Refused> {
-    match recv.next().await {
-        Ok(Some(frame)) => Ok(frame.bytes),
-        Ok(None) => Err(handshake_aborted(FrameError::Truncated)),
-        Err(error) => Err(handshake_aborted(error)),
-    }
+    Ok(recv.required().await.map_err(handshake_aborted)?.bytes)
 }
 
 /// Converts a read or write error during an incoming handshake into a close reason.

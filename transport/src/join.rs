@@ -61,7 +61,7 @@ async fn exchange(conn: &Connection, request: &[u8]) -> Result<Bytes, FrameError
     // If the stream is already closed, the read below reports it.
     let _ = send.finish();
     let mut reader = FrameReader::new(recv, RESPONSE_BYTES_MAX, Budget::of_bytes(0, RESPONSE_BYTES_MAX));
-    Ok(reader.next().await?.ok_or(FrameError::Truncated)?.bytes)
+    Ok(reader.required().await?.bytes)
 }
 
 /// Interprets an agent's TLS alert. Two alerts have a meaning of their own in this protocol.

@@ -147,11 +147,7 @@ async fn side_stream(inner: Arc<Inner>, link: Arc<Link>, mut send: SendStream, m
 
 async fn serve_exchange(inner: &Inner, link: &Link, send: &mut SendStream, recv: RecvStream) -> Result<(), Code> {
     let mut reader = FrameReader::new(recv, inner.limits.exchange_bytes_max, inner.budget.clone());
-    let request = match reader.next().await {
-        Ok(Some(frame)) => frame,
-        Ok(None) => return Err(Code::Malformed),
-        Err(error) => return Err(error.close_reason().map_or(Code::Malformed, |why| why.code)),
-    };
+    let request = reader.required().await.map_err(|e| e.close_reason().map_or(Code::Malformed, |why| why.code))?;
     let (reply, response_result) = oneshot::channel();
     let event = Event::Exchange { node: link.info.node, request: request.bytes, reply };
     if !inner.events.send(event, request.permit, || link.is_active()).await {
@@ -179,11 +175,7 @@ pub(crate) async fn exchange(inner: &Inner, link: &Link, request: Bytes) -> Resu
     // If the stream is already closed, the read below reports it.
     let _ = send.finish();
     let mut reader = FrameReader::new(recv, inner.limits.exchange_bytes_max, inner.budget.clone());
-    match reader.next().await {
-        Ok(Some(frame)) => Ok(frame.bytes),
-        Ok(None) => Err(ExchangeError::Declined(Code::Malformed)),
-        Err(error) => Err(failed(error)),
-    }
+    Ok(reader.required().await.map_err(failed)?.bytes)
 }
 
 /// Returns whether the peer responds to a probe within `probe_deadline`.

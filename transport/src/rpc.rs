@@ -73,11 +73,7 @@ impl From<FrameError> for RpcError {
 
 impl From<WriteError> for RpcError {
     fn from(error: WriteError) -> Self {
-        match error {
-            WriteError::ConnectionLost(error) => Self::Lost(Reason::of(&error)),
-            WriteError::Stopped(code) => Self::Reset(Code::from_number(code.into_inner())),
-            WriteError::ClosedStream | WriteError::ZeroRttRejected => Self::Closed,
-        }
+        FrameError::from(error).into()
     }
 }
 
@@ -443,11 +439,7 @@ impl RpcClient {
         let frame = hello::rpc_hello(&self.version, self.features).map_err(refuse)?;
         dial::write_frame(&mut send, &frame).await.map_err(failed)?;
         let _ = send.finish();
-        let response = match recv.next().await {
-            Ok(Some(frame)) => frame.bytes,
-            Ok(None) => return Err(failed(FrameError::Truncated)),
-            Err(error) => return Err(failed(error)),
-        };
+        let response = recv.required().await.map_err(failed)?.bytes;
         let welcome = hello::decode_rpc_welcome(&response).map_err(refuse)?;
         let cluster = subject.cluster.to_bytes();
         if welcome.name != subject.name().as_str() || *welcome.cluster != cluster {
