@@ -87,18 +87,22 @@ impl Transport {
     fn new(
         limits: &Limits,
         yields: bool,
-        adjust: impl Fn(&mut TransportConfig) -> Result<(), BindError>,
+        idle: Duration,
+        adjust: impl Fn(&mut TransportConfig) -> &mut TransportConfig,
     ) -> Result<Self, BindError> {
+        let idle = IdleTimeout::try_from(idle)
+            .map_err(|_| BindError::Option { what: "an idle timeout", next: "choose at most a few days" })?;
         let build = |mut mtu: MtuDiscoveryConfig| {
             mtu.upper_bound(MTU_MAX);
             let mut config = common(limits, yields, mtu);
-            adjust(&mut config).map(|()| Arc::new(config))
+            adjust(config.max_idle_timeout(Some(idle)));
+            Arc::new(config)
         };
         // Loopback carries every size, so a binary search would send nine probes, whose padding the peer parses byte by
         // byte. If the search's steps count as too small, only the upper bound is probed.
         let mut only_largest = MtuDiscoveryConfig::default();
         only_largest.minimum_change(MTU_MAX / 2);
-        Ok(Self { remote: build(MtuDiscoveryConfig::default())?, loopback: build(only_largest)? })
+        Ok(Self { remote: build(MtuDiscoveryConfig::default()), loopback: build(only_largest) })
     }
 
     pub(crate) fn to(&self, peer: SocketAddr) -> Arc<TransportConfig> {
@@ -134,37 +138,30 @@ fn common(limits: &Limits, yields: bool, mtu: MtuDiscoveryConfig) -> TransportCo
 /// Returns the transport settings for incoming connections, whose protocol is not known yet. If the dialler has a
 /// shorter idle timeout than these settings, the shorter timeout applies.
 pub(crate) fn accepting(limits: &Limits) -> Result<Transport, BindError> {
-    Transport::new(limits, false, |config| {
+    Transport::new(limits, false, limits.rpc_idle.max(limits.peer_idle), |config| {
         config
-            .max_idle_timeout(Some(idle(limits.rpc_idle.max(limits.peer_idle))?))
             .receive_window(VarInt::from_u32(HANDSHAKE_WINDOW_BYTES))
             // A small send window bounds the memory held for a peer that never acknowledges data.
             .send_window(u64::from(HANDSHAKE_WINDOW_BYTES))
             .max_concurrent_bidi_streams(VarInt::from_u32(HANDSHAKE_STREAMS))
             // Keep-alives from the accepting side would keep attackers' connections open.
-            .keep_alive_interval(None);
-        Ok(())
+            .keep_alive_interval(None)
     })
 }
 
 /// Returns the transport settings for outgoing peer connections.
 pub(crate) fn dialling_peer(limits: &Limits) -> Result<Transport, BindError> {
-    Transport::new(limits, false, |config| {
-        config.max_idle_timeout(Some(idle(limits.peer_idle)?)).keep_alive_interval(Some(limits.peer_keep_alive));
-        Ok(())
-    })
+    Transport::new(limits, false, limits.peer_idle, |config| config.keep_alive_interval(Some(limits.peer_keep_alive)))
 }
 
 /// Returns the transport settings for outgoing bulk connections, which carry large frames between agents. These
 /// connections send no keep-alives, so an unused one times out.
 pub(crate) fn dialling_bulk(limits: &Limits) -> Result<Transport, BindError> {
-    Transport::new(limits, true, |config| {
+    Transport::new(limits, true, limits.rpc_idle, |config| {
         config
-            .max_idle_timeout(Some(idle(limits.rpc_idle)?))
             .keep_alive_interval(None)
             // Datagrams are a protocol violation on bulk connections.
-            .datagram_receive_buffer_size(None);
-        Ok(())
+            .datagram_receive_buffer_size(None)
     })
 }
 
@@ -180,26 +177,24 @@ pub(crate) enum RpcOrigin {
 /// Returns the transport settings for outgoing RPC connections. Keep-alives prevent a client that tails an idle log
 /// from timing out.
 pub(crate) fn dialling_rpc(limits: &Limits, origin: RpcOrigin) -> Result<Transport, BindError> {
-    Transport::new(limits, false, |config| rpc(config, limits, origin))
+    Transport::new(limits, false, limits.rpc_idle, |config| rpc(config, limits, origin))
 }
 
 /// Returns the transport settings for outgoing RPC connections that keep the queue in front of the agent short.
 pub(crate) fn dialling_rpc_with_short_queue(limits: &Limits, origin: RpcOrigin) -> Result<Transport, BindError> {
-    Transport::new(limits, false, |config| {
+    Transport::new(limits, false, limits.rpc_idle, |config| {
         rpc(config.congestion_controller_factory(Arc::new(ShortQueueFactory)), limits, origin)
     })
 }
 
-fn rpc(config: &mut TransportConfig, limits: &Limits, origin: RpcOrigin) -> Result<(), BindError> {
+fn rpc<'a>(config: &'a mut TransportConfig, limits: &Limits, origin: RpcOrigin) -> &'a mut TransportConfig {
     if origin == RpcOrigin::Client {
         config.receive_window(VarInt::MAX);
     }
     config
-        .max_idle_timeout(Some(idle(limits.rpc_idle)?))
         .keep_alive_interval(Some(limits.rpc_idle / 3))
         .datagram_receive_buffer_size(None)
-        .max_concurrent_bidi_streams(VarInt::from_u32(0));
-    Ok(())
+        .max_concurrent_bidi_streams(VarInt::from_u32(0))
 }
 
 /// Raises a connection's window and stream limits after the peer has completed the handshake and been admitted.
@@ -230,11 +225,6 @@ pub(crate) fn server(
         .incoming_buffer_size_total(INCOMING_BYTES_TOTAL)
         .validation_token_config(tokens);
     config
-}
-
-fn idle(timeout: Duration) -> Result<IdleTimeout, BindError> {
-    IdleTimeout::try_from(timeout)
-        .map_err(|_| BindError::Option { what: "an idle timeout", next: "choose at most a few days" })
 }
 
 #[cfg(test)]
