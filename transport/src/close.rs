@@ -151,11 +151,7 @@ impl Refused {
 
     /// Returns the reason bytes for the close frame, truncated at a character boundary.
     pub(crate) fn reason_bytes(&self) -> &[u8] {
-        let mut end = self.text.len().min(Self::TEXT_BYTES_MAX);
-        while !self.text.is_char_boundary(end) {
-            end -= 1;
-        }
-        &self.text.as_bytes()[..end]
+        crate::sanitize::prefix(&self.text, Self::TEXT_BYTES_MAX).as_bytes()
     }
 
     pub(crate) fn received(code: quinn::VarInt, text: &[u8]) -> Self {

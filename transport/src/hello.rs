@@ -44,6 +44,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use crate::key::{PUBLIC_KEY_BYTES, SIGNATURE_BYTES, node_id, verify_signature};
+use crate::sanitize::prefix;
 use crate::{Code, LocalNode, LogId, NodeKey, PeerHello, Refused, sanitize};
 
 /// The lowest and highest protocol version that this build supports.
@@ -177,8 +178,7 @@ pub(crate) fn encode_signed(
     key: &NodeKey,
     export: Export<'_>,
 ) -> Result<Vec<u8>, Refused> {
-    let mut frame = vec![kind as u8];
-    encode(payload, &mut frame)?;
+    let mut frame = encode(kind, payload)?;
     let signature = key.sign(&exported(&frame, export)?);
     frame.extend_from_slice(&signature);
     Ok(frame)
@@ -193,15 +193,9 @@ pub(crate) fn decode_verified(
     bulk: bool,
     export: Export<'_>,
 ) -> Result<VerifiedHello, Refused> {
-    let malformed = || Refused::new(Code::Malformed, "the hello message is malformed");
     let split = frame.len().checked_sub(SIGNATURE_BYTES).filter(|&at| at > 1).ok_or_else(malformed)?;
     let (signed, signature) = frame.split_at(split);
-    if signed[0] != kind as u8 {
-        return Err(malformed());
-    }
-    // Check the version range first, because the rest of a message from another version may not be decodable.
-    check_version_overlap(&decode::<VersionRange>(&signed[1..])?)?;
-    let payload: HelloPayload = decode(&signed[1..])?;
+    let payload: HelloPayload = decode_message(kind, signed)?;
     if *payload.cluster != cluster.to_bytes() {
         return Err(Refused::new(
             Code::ClusterMismatch,
@@ -240,49 +234,40 @@ pub(crate) fn decode_verified(
 
 /// Encodes an RPC client's Hello frame.
 pub(crate) fn rpc_hello(version: &str, features: u64) -> Result<Vec<u8>, Refused> {
-    let mut frame = vec![Kind::RpcHello as u8];
-    let version = truncate_version(version);
-    encode(&RpcHello { min: PROTOCOL.0, max: PROTOCOL.1, version, features }, &mut frame)?;
-    Ok(frame)
+    encode(Kind::RpcHello, &RpcHello { min: PROTOCOL.0, max: PROTOCOL.1, version: truncate_version(version), features })
 }
 
 /// Encodes the Welcome frame for an RPC client.
 pub(crate) fn rpc_welcome(welcome: &RpcWelcome) -> Result<Vec<u8>, Refused> {
-    let mut frame = vec![Kind::RpcWelcome as u8];
-    encode(welcome, &mut frame)?;
-    Ok(frame)
+    encode(Kind::RpcWelcome, welcome)
 }
 
 /// Decodes an RPC client's Hello frame and checks its protocol versions.
 pub(crate) fn decode_rpc_hello(frame: &[u8]) -> Result<RpcHello, Refused> {
-    let body = strip_kind(Kind::RpcHello, frame)?;
-    check_version_overlap(&decode::<VersionRange>(body)?)?;
-    decode(body)
+    decode_message(Kind::RpcHello, frame)
 }
 
 /// Decodes an agent's RPC Welcome frame and checks its protocol versions.
 pub(crate) fn decode_rpc_welcome(frame: &[u8]) -> Result<RpcWelcome, Refused> {
-    let body = strip_kind(Kind::RpcWelcome, frame)?;
-    check_version_overlap(&decode::<VersionRange>(body)?)?;
-    let mut welcome: RpcWelcome = decode(body)?;
+    let mut welcome: RpcWelcome = decode_message(Kind::RpcWelcome, frame)?;
     welcome.version = sanitize(&welcome.version);
     Ok(welcome)
 }
 
 /// Truncates a version string to `VERSION_BYTES_MAX` at a character boundary.
 fn truncate_version(version: &str) -> String {
-    let mut end = version.len().min(VERSION_BYTES_MAX);
-    while !version.is_char_boundary(end) {
-        end -= 1;
-    }
-    version[..end].to_owned()
+    prefix(version, VERSION_BYTES_MAX).to_owned()
 }
 
-fn strip_kind(kind: Kind, frame: &[u8]) -> Result<&[u8], Refused> {
-    match frame.split_first() {
-        Some((&first, body)) if first == kind as u8 => Ok(body),
-        _ => Err(Refused::new(Code::Malformed, "the hello message is malformed")),
-    }
+/// Decodes a message of `kind`. The versions are checked first, because another version may have other fields.
+fn decode_message<T: DeserializeOwned>(kind: Kind, frame: &[u8]) -> Result<T, Refused> {
+    let body = frame.strip_prefix(&[kind as u8]).ok_or_else(malformed)?;
+    check_version_overlap(&decode::<VersionRange>(body)?)?;
+    decode(body)
+}
+
+fn malformed() -> Refused {
+    Refused::new(Code::Malformed, "the hello message is malformed")
 }
 
 fn check_version_overlap(theirs: &VersionRange) -> Result<(), Refused> {
@@ -311,20 +296,20 @@ fn exported(context: &[u8], export: Export<'_>) -> Result<[u8; EXPORT_BYTES], Re
     }
 }
 
-fn encode<T: Serialize>(value: &T, frame: &mut Vec<u8>) -> Result<(), Refused> {
-    rmp_serde::encode::write_named(frame, value)
+fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>, Refused> {
+    rmp_serde::to_vec_named(value)
+        .map(|body| [&[kind as u8], &body[..]].concat())
         .map_err(|_| Refused::new(Code::Malformed, "this side's hello message cannot be encoded"))
 }
 
 /// Decodes MessagePack with a depth limit, and rejects trailing bytes.
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refused> {
-    let malformed = |_| Refused::new(Code::Malformed, "the hello message is malformed");
     let mut rest = bytes;
     #[expect(clippy::disallowed_methods, reason = "this is the one place of this crate")]
     let mut deserializer = rmp_serde::Deserializer::new(&mut rest);
     deserializer.set_max_depth(DEPTH_MAX);
-    let value = T::deserialize(&mut deserializer).map_err(malformed)?;
-    if rest.is_empty() { Ok(value) } else { Err(Refused::new(Code::Malformed, "the hello message is malformed")) }
+    let value = T::deserialize(&mut deserializer).map_err(|_| malformed())?;
+    if rest.is_empty() { Ok(value) } else { Err(malformed()) }
 }
 
 #[cfg(test)]
@@ -430,8 +415,7 @@ mod tests {
             max: u16,
             novelty: bool,
         }
-        let mut frame = vec![Kind::Hello as u8];
-        encode(&Later { min: 5, max: 6, novelty: true }, &mut frame).unwrap();
+        let mut frame = encode(Kind::Hello, &Later { min: 5, max: 6, novelty: true }).unwrap();
         let signature = local.key.sign(&exported(&frame, &exporter).unwrap());
         frame.extend_from_slice(&signature);
         let refused = read(Kind::Hello, &frame).unwrap_err();

@@ -30,6 +30,11 @@ fn invisible(c: char) -> bool {
         | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
+/// Returns the longest prefix of `text` that has at most `bytes_max` bytes.
+pub(crate) fn prefix(text: &str, bytes_max: usize) -> &str {
+    (0..=bytes_max).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
