@@ -92,16 +92,7 @@ impl Replica {
 pub(super) fn input(event: DiskEvent) -> Option<Input> {
     Some(match event {
         DiskEvent::Written(ticket) => Input::Written { ticket },
-        DiskEvent::HardStateWritten(ticket) => Input::HardStateWritten { ticket },
-        DiskEvent::Space { space, waits } => Input::Space { free: space.free, total: space.total, waits },
-        DiskEvent::Refused { why } => Input::WriteRefused { why },
-        DiskEvent::Checkpointed { index, result } => Input::Checkpointed { index, result },
-        DiskEvent::StateRead { token, found } => Input::StateRead { token, found },
-        DiskEvent::StateChecked { id, result } => Input::StateChecked { id, result },
-        DiskEvent::StatesDamaged { kept, damaged } => Input::StatesDamaged { kept, damaged },
-        DiskEvent::Fetched { token, entries } => Input::Fetched { token, entries },
-        DiskEvent::Damaged { ranges } => Input::Damaged { ranges },
-        DiskEvent::Repaired { id, result } => Input::Repaired { id, result },
+        DiskEvent::Other(input) => *input,
         DiskEvent::Size(_) => return None,
     })
 }

@@ -3,10 +3,10 @@
 //!
 //! A large state takes seconds to process, so log reads and writes never wait for this thread.
 
-use super::completion::DiskEvent;
 use super::open_log::OpenLog;
 use super::pace::RateLimiter;
 use quorate_node::checkpoint::{Checkpoint, Store, check, read_range};
+use quorate_node::node::Input;
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::File;
@@ -73,10 +73,10 @@ pub(super) fn serve(jobs: &mpsc::Receiver<CheckpointJob>, pace: &RateLimiter, sc
                     continue;
                 };
                 let sent_bytes = match &event {
-                    DiskEvent::StateRead { found: Some((_, bytes)), .. } => bytes.len() as u64,
+                    Input::StateRead { found: Some((_, bytes)), .. } => bytes.len() as u64,
                     _ => 0,
                 };
-                checkpoints.log.done.send(event);
+                checkpoints.log.done.input(event);
                 if sent_bytes > 0 {
                     pace.record_and_wait(sent_bytes);
                 }
@@ -107,13 +107,13 @@ impl Checkpoints {
         if scrubs && activity.scrubbed_at.elapsed() >= SCRUB_INTERVAL {
             activity.scrubbed_at = Instant::now();
             if let Some(event) = self.log.with_files(|| self.store.as_ref().ok().and_then(scrub)).flatten() {
-                self.log.done.send(event);
+                self.log.done.input(event);
             }
         }
     }
 
     /// Executes a command, and returns its result if the node expects one.
-    fn execute(&self, command: CheckpointCommand) -> Option<DiskEvent> {
+    fn execute(&self, command: CheckpointCommand) -> Option<Input> {
         let store = self.store.as_ref().map_err(Clone::clone);
         match command {
             CheckpointCommand::Save(checkpoint) => {
@@ -122,7 +122,7 @@ impl Checkpoints {
                 if let Ok(written) = result {
                     log::debug!("wrote the checkpoint of entry {}, {} bytes", checkpoint.index(), written.bytes);
                 }
-                Some(DiskEvent::Checkpointed { index: checkpoint.index(), result })
+                Some(Input::Checkpointed { index: checkpoint.index(), result })
             }
             CheckpointCommand::Read { token, index, at, bytes_max } => {
                 let open_transfers = &mut self.activity().open_transfers;
@@ -130,9 +130,9 @@ impl Checkpoints {
                     open_transfers.remove(&index).map(|(file, _)| file).or_else(|| store.ok()?.open(index).ok()?);
                 let chunk = file.as_ref().and_then(|file| read_range(file.as_ref(), at, bytes_max).ok());
                 open_transfers.extend(file.map(|file| (index, (file, Instant::now()))));
-                Some(DiskEvent::StateRead { token, found: chunk })
+                Some(Input::StateRead { token, found: chunk })
             }
-            CheckpointCommand::Validate { id, bytes } => Some(DiskEvent::StateChecked { id, result: check(&bytes) }),
+            CheckpointCommand::Validate { id, bytes } => Some(Input::StateChecked { id, result: check(&bytes) }),
             CheckpointCommand::SetConfirmed { is_confirmed } => {
                 if let Err(error) =
                     store.and_then(|store| store.set_confirmed(is_confirmed).map_err(|error| error.to_string()))
@@ -152,10 +152,10 @@ impl Checkpoints {
 }
 
 /// Scrubs the stored checkpoints, and returns a report if any are corrupt.
-fn scrub(store: &Store) -> Option<DiskEvent> {
+fn scrub(store: &Store) -> Option<Input> {
     match store.scrub() {
         Ok((_, damaged)) if damaged.is_empty() => None,
-        Ok((intact, damaged)) => Some(DiskEvent::StatesDamaged { kept: intact, damaged }),
+        Ok((intact, damaged)) => Some(Input::StatesDamaged { kept: intact, damaged }),
         Err(error) => {
             log::warn!("cannot read the checkpoints to look for damage: {error}");
             None

@@ -25,7 +25,7 @@ use fatal::fatal;
 use index::StreamIndex;
 use open_log::OpenLog;
 use quorate_node::checkpoint::Store;
-use quorate_node::node::{FetchFor, RepairFailed};
+use quorate_node::node::{FetchFor, Input, RepairFailed};
 use quorate_protocol::api::ScrubState;
 use quorate_protocol::log;
 use quorate_raft::wal::{
@@ -183,7 +183,7 @@ impl Disk {
             let mut repairer = repairer.lock().unwrap_or_else(PoisonError::into_inner);
             let prepared = log.with_files(|| segment_repair::prepare(&mut repairer, id, &entries, &writer));
             if let Some(result) = prepared.and_then(Result::transpose) {
-                log.done.send(DiskEvent::Repaired { id, result: result.map(Repaired::Wants) });
+                log.done.input(Input::Repaired { id, result: result.map(Repaired::Wants) });
             }
         });
     }
@@ -334,7 +334,7 @@ fn write_loop(mut state: WriterThread, commands: &mpsc::Receiver<WriterCommand>)
         }
         if let Err(why) = state.flush() {
             // The log has rejected a write, so stop writing. Later writes would leave a gap in the log.
-            state.log.done.send(DiskEvent::Refused { why });
+            state.log.done.input(Input::WriteRefused { why });
             return;
         }
         let is_closing = matches!(maintenance, Some(WriterCommand::Close));
@@ -410,7 +410,7 @@ impl WriterThread {
     /// Reports that the Raft term and vote of the blocked writes are durable, although their entries are still waiting.
     fn report_hard_state(&mut self, ahead: Option<(PersistTicket, HardState)>) {
         if let Some((ticket, _)) = ahead {
-            self.log.done.send(DiskEvent::HardStateWritten(ticket));
+            self.log.done.input(Input::HardStateWritten { ticket });
             // The agent sets aside disk space so that it can vote on a full disk, and writing this vote may have
             // released that space. Allocate the space again before the blocked writes consume it.
             self.maintain_reserve();
@@ -440,7 +440,7 @@ impl WriterThread {
             WriterCommand::InstallRepair { id, verified } => {
                 let result = self.writer.put_in_place(verified).map_err(|error| segment_repair::repair_failure(&error));
                 self.log.report_damage();
-                self.log.done.send(DiskEvent::Repaired { id, result });
+                self.log.done.input(Input::Repaired { id, result });
             }
             WriterCommand::AdvanceStart(start) => match self.writer.begin(start) {
                 Ok(files) => {
@@ -512,7 +512,7 @@ impl WriterThread {
         };
         if changed || self.reported.is_none_or(|(reported, _)| is_significant(reported)) {
             self.reported = Some((space, waits));
-            self.log.done.send(DiskEvent::Space { space, waits });
+            self.log.done.input(Input::Space { free: space.free, total: space.total, waits });
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The state of one open log that the disk threads share, and the guard that keeps them out of a closed log's files.
 
-use super::completion::{Completions, DiskEvent};
+use super::completion::Completions;
 use super::index::StreamIndex;
+use quorate_node::node::Input;
 use quorate_protocol::api::ScrubState;
 use quorate_raft::wal::{DamagedRange, Reader};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -73,7 +74,7 @@ impl OpenLog {
         let ranges = self.reader.damaged();
         if *reported != ranges {
             reported.clone_from(&ranges);
-            self.done.send(DiskEvent::Damaged { ranges });
+            self.done.input(Input::Damaged { ranges });
         }
     }
 }

@@ -3,10 +3,9 @@
 //! The threads make no decisions. Bulk reads are throttled in favor of writes, because the thread that sends the data
 //! of those reads also handles commits.
 
-use super::completion::DiskEvent;
 use super::open_log::OpenLog;
 use super::pace::{RateLimiter, RateLimits, Throttle};
-use quorate_node::node::FetchFor;
+use quorate_node::node::{FetchFor, Input};
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::Error;
@@ -73,6 +72,6 @@ pub(super) fn fetch(log: &OpenLog, Fetch { token, from, to, bytes_max, whom }: F
     let bytes = entries.iter().map(|entry| entry.bytes().len() as u64).sum();
     // The node must learn of any corruption first, so that it does not mistake a corrupt entry for a nonexistent one.
     log.report_damage();
-    log.done.send(DiskEvent::Fetched { token, entries });
+    log.done.input(Input::Fetched { token, entries });
     pace.throttle(whom, bytes);
 }

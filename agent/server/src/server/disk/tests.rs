@@ -26,11 +26,12 @@ fn entry(last: Option<&EntryHeader>, term: u64) -> Entry {
 
 fn wait_for_event(
     done: &mut async_mpsc::UnboundedReceiver<DiskEvent>,
-    mut predicate: impl FnMut(&DiskEvent) -> bool,
-) -> DiskEvent {
+    mut predicate: impl FnMut(&Input) -> bool,
+) -> Input {
     loop {
         let event = done.blocking_recv().expect("the threads live");
-        assert!(!matches!(event, DiskEvent::Space { waits: true, .. }), "the disk is not out of space");
+        let event = crate::server::replica::input(event).unwrap();
+        assert!(!matches!(event, Input::Space { waits: true, .. }), "the disk is not out of space");
         if predicate(&event) {
             return event;
         }
@@ -67,12 +68,12 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     threads.push(writer);
     let batch = Batch { truncate_from: Some(LogIndex(3)), ..Batch::default() };
     disk.write(WriteJob { ticket: PersistTicket(1), batch });
-    let damaged = wait_for_event(&mut done, |done| matches!(done, DiskEvent::Damaged { .. }));
+    let damaged = wait_for_event(&mut done, |done| matches!(done, Input::Damaged { .. }));
     let is_second = |ranges: &[DamagedRange]| ranges.iter().all(|r| (r.first, r.last) == (LogIndex(2), LogIndex(2)));
-    assert!(matches!(damaged, DiskEvent::Damaged { ranges } if is_second(&ranges)));
+    assert!(matches!(damaged, Input::Damaged { ranges } if is_second(&ranges)));
     disk.repair(5, vec![entries[1].clone()]);
-    wait_for_event(&mut done, |done| matches!(done, DiskEvent::Repaired { id: 5, result: Ok(Repaired::Whole { .. }) }));
-    wait_for_event(&mut done, |done| matches!(done, DiskEvent::Written(PersistTicket(1))));
+    wait_for_event(&mut done, |done| matches!(done, Input::Repaired { id: 5, result: Ok(Repaired::Whole { .. }) }));
+    wait_for_event(&mut done, |done| matches!(done, Input::Written { ticket: PersistTicket(1) }));
     drop(disk);
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
     let opened = wal::open(os, wal::Options::default()).expect("it opens");
