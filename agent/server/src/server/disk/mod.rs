@@ -29,7 +29,8 @@ use quorate_node::node::{FetchFor, Input, RepairFailed};
 use quorate_protocol::api::ScrubState;
 use quorate_protocol::log;
 use quorate_raft::wal::{
-    Batch, Entry, Error, Options, Proven, Queue, Reader, Repaired, Repairer, Space, Start, WriteBlocked, Writer,
+    Batch, Entry, Error, Options, Proven, Queue, Reader, RepairProgress, Repaired, Repairer, Space, Start,
+    WriteBlocked, Writer,
 };
 use quorate_raft::{HardState, PersistTicket};
 use readers::Fetch;
@@ -177,14 +178,26 @@ impl Disk {
 
     /// Queues a repair.
     pub(super) fn repair(&self, id: u64, entries: Vec<Entry>) {
-        let (log, repairer, writer) =
-            (Arc::clone(&self.log), Arc::clone(&self.repairer), WriterHandle(self.jobs.clone()));
+        let (log, repairer, writer) = (Arc::clone(&self.log), Arc::clone(&self.repairer), self.jobs.clone());
         self.workers.repairs.push(move |_| {
             let mut repairer = repairer.lock().unwrap_or_else(PoisonError::into_inner);
-            let prepared = log.with_files(|| segment_repair::prepare(&mut repairer, id, &entries, &writer));
-            if let Some(result) = prepared.and_then(Result::transpose) {
-                log.done.input(Input::Repaired { id, result: result.map(Repaired::Wants) });
-            }
+            let end_segment = || {
+                let (done, ended) = mpsc::channel();
+                let _ = writer.send(WriterCommand::EndSegment { done });
+                // If the writer thread has stopped, it has already reported the reason.
+                ended.recv().unwrap_or_else(|_| Err(RepairFailed::NoRoom("the log accepts no more writes".into())))
+            };
+            let report = |result| log.done.input(Input::Repaired { id, result });
+            log.with_files(|| match segment_repair::prepare(&mut repairer, &entries, end_segment) {
+                Ok(RepairProgress::Proven(verified)) => {
+                    drop(writer.send(WriterCommand::InstallRepair { id, verified }))
+                }
+                Ok(RepairProgress::Wants(next)) => report(Ok(Repaired::Wants(next))),
+                Ok(RepairProgress::Unsealed) => {
+                    report(Err(RepairFailed::Unfit("the damaged range has changed".into())))
+                }
+                Err(failure) => report(Err(failure)),
+            });
         });
     }
 
@@ -514,22 +527,6 @@ impl WriterThread {
             self.reported = Some((space, waits));
             self.log.done.input(Input::Space { free: space.free, total: space.total, waits });
         }
-    }
-}
-
-/// The repair thread's handle to the writer thread.
-struct WriterHandle(mpsc::Sender<WriterCommand>);
-
-impl segment_repair::RepairTarget for WriterHandle {
-    fn end_segment(&self) -> Result<(), RepairFailed> {
-        let (done, ended) = mpsc::channel();
-        let _ = self.0.send(WriterCommand::EndSegment { done });
-        // If the writer thread has stopped, it has already reported the reason.
-        ended.recv().unwrap_or_else(|_| Err(RepairFailed::NoRoom("the log accepts no more writes".into())))
-    }
-
-    fn install(&self, id: u64, verified: Proven) {
-        let _ = self.0.send(WriterCommand::InstallRepair { id, verified });
     }
 }
 
