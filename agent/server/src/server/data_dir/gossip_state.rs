@@ -21,55 +21,48 @@ pub(in crate::server) const FACTS: &str = "facts.json";
 /// times larger than those pairs.
 const FACTS_FILE_MAX: u64 = 128 << 20;
 
-/// The format of the tags file. The checksum covers the re-serialized `tags`, so it ignores whitespace.
-#[derive(Serialize, Deserialize)]
-struct TagsFile {
+/// The format of the three files. The checksum covers the re-serialized content, so it ignores whitespace.
+#[derive(Deserialize)]
+struct File<T> {
     v: u32,
     crc32c: u32,
-    tags: BTreeMap<String, String>,
+    #[serde(rename = "tags", alias = "facts", alias = "known")]
+    content: T,
 }
 
-fn tags_checksum(tags: &BTreeMap<String, String>) -> Option<u32> {
-    Some(crc32c::crc32c(&serde_json::to_vec(tags).ok()?))
+/// Writes the file `name`, with its content in `field`.
+fn write(dir: &Path, name: &str, field: &str, content: impl Serialize) -> Result<(), Error> {
+    let json = serde_json::to_string(&content).map_err(|e| Error::Options(e.to_string()))?;
+    let checksum = crc32c::crc32c(json.as_bytes());
+    files::write(dir, name, format!(r#"{{"v":1,"crc32c":{checksum},"{field}":{json}}}"#).as_bytes())
+}
+
+/// Decodes the file `name`. If it is corrupt, warns with the advice `next` and returns no content.
+fn decode<'a, T: Serialize + Deserialize<'a> + Default>(bytes: &'a [u8], name: &str, next: &str) -> T {
+    let checksum = |content: &T| serde_json::to_vec(content).ok().map(|json| crc32c::crc32c(&json));
+    match serde_json::from_slice::<File<T>>(bytes) {
+        Ok(file) if file.v == 1 && checksum(&file.content) == Some(file.crc32c) => file.content,
+        _ => {
+            log::warn!("{name} is damaged and is ignored; {next}");
+            T::default()
+        }
+    }
 }
 
 /// Durably stores the tags that were set at run time.
 pub(in crate::server) fn write_tags(path: &Path, tags: &BTreeMap<String, String>) -> Result<(), Error> {
-    let file = TagsFile { v: 1, crc32c: tags_checksum(tags).unwrap_or_default(), tags: tags.clone() };
-    let json = serde_json::to_vec(&file).map_err(|e| Error::Options(e.to_string()))?;
-    files::write(path, TAGS, &json)
+    write(path, TAGS, "tags", tags)
 }
 
 /// Reads the tags that were set at run time. A missing or corrupt file yields no tags and does not prevent startup.
 pub(super) fn read_tags(path: &Path) -> BTreeMap<String, String> {
     let Some(bytes) = files::read(&path.join(TAGS)).ok().flatten() else { return BTreeMap::new() };
-    match serde_json::from_slice::<TagsFile>(&bytes) {
-        Ok(file) if file.v == 1 && tags_checksum(&file.tags) == Some(file.crc32c) => file.tags,
-        _ => {
-            log::warn!("{TAGS} is damaged and is ignored; set the tags again with `quorate tags --set`");
-            BTreeMap::new()
-        }
-    }
-}
-
-/// The format of `facts.json`, which stores the gossiped key-value pairs. The checksum covers the re-serialized `facts`
-/// field, so it ignores whitespace.
-#[derive(Serialize, Deserialize)]
-struct FactsFile {
-    v: u32,
-    crc32c: u32,
-    facts: Facts,
-}
-
-fn facts_checksum(facts: &Facts) -> Option<u32> {
-    Some(crc32c::crc32c(&serde_json::to_vec(facts).ok()?))
+    decode(&bytes, TAGS, "set the tags again with `quorate tags --set`")
 }
 
 /// Durably stores the cluster's facts (gossiped key-value pairs).
 pub(in crate::server) fn write_facts(path: &Path, facts: Facts) -> Result<(), Error> {
-    let file = FactsFile { v: 1, crc32c: facts_checksum(&facts).unwrap_or_default(), facts };
-    let json = serde_json::to_vec(&file).map_err(|e| Error::Options(e.to_string()))?;
-    files::write(path, FACTS, &json)
+    write(path, FACTS, "facts", facts)
 }
 
 /// Reads the stored facts (gossiped key-value pairs). A missing or corrupt file yields no facts, which is harmless
@@ -78,32 +71,12 @@ pub(super) fn read_facts(path: &Path) -> Facts {
     let Some(bytes) = files::read_up_to(&path.join(FACTS), FACTS_FILE_MAX).ok().flatten() else {
         return Facts::default();
     };
-    match serde_json::from_slice::<FactsFile>(&bytes) {
-        Ok(file) if file.v == 1 && facts_checksum(&file.facts) == Some(file.crc32c) => file.facts,
-        _ => {
-            log::warn!("{FACTS} is damaged and is ignored; the agent gets the facts from the other members again");
-            Facts::default()
-        }
-    }
-}
-
-/// The format of the peers file. The checksum covers the re-serialized `known`, so it ignores whitespace.
-#[derive(Serialize, Deserialize)]
-struct PeersFile {
-    v: u32,
-    crc32c: u32,
-    known: Vec<KnownPeer>,
-}
-
-fn peers_checksum(known: &[KnownPeer]) -> Option<u32> {
-    Some(crc32c::crc32c(&serde_json::to_vec(known).ok()?))
+    decode(&bytes, FACTS, "the agent gets the facts from the other members again")
 }
 
 /// Stores the peer addresses. A failure only makes the next start slower.
 pub(in crate::server) fn write_peers(path: &Path, known: &[KnownPeer]) -> Result<(), Error> {
-    let peers = PeersFile { v: 1, crc32c: peers_checksum(known).unwrap_or_default(), known: known.to_vec() };
-    let json = serde_json::to_vec(&peers).map_err(|e| Error::Options(e.to_string()))?;
-    files::write(path, PEERS, &json)
+    write(path, PEERS, "known", known)
 }
 
 /// Reads the cached peer addresses. An unreadable or corrupt file yields none. A plain list without a checksum, as
@@ -113,13 +86,7 @@ pub(in crate::server) fn read_peers(path: &Path) -> Vec<KnownPeer> {
     if let Ok(known) = serde_json::from_slice::<Vec<KnownPeer>>(&bytes) {
         return known;
     }
-    match serde_json::from_slice::<PeersFile>(&bytes) {
-        Ok(peers) if peers.v == 1 && peers_checksum(&peers.known) == Some(peers.crc32c) => peers.known,
-        _ => {
-            log::warn!("{PEERS} is damaged and is ignored; the agent learns the addresses of the other members again");
-            Vec::new()
-        }
-    }
+    decode(&bytes, PEERS, "the agent learns the addresses of the other members again")
 }
 
 #[cfg(test)]
