@@ -73,8 +73,6 @@ struct Subscription {
 enum FollowExit {
     /// The subscriptions or the source of the log have changed.
     Changed,
-    /// A possibly transient error occurred.
-    Failed(String),
     /// The agent is shutting down.
     Stopped,
 }
@@ -128,9 +126,9 @@ impl RecordFollower {
                 continue;
             }
             match self.follow(&subscription).await {
-                FollowExit::Changed => {}
-                FollowExit::Stopped => return,
-                FollowExit::Failed(why) => {
+                Ok(FollowExit::Changed) => {}
+                Ok(FollowExit::Stopped) => return,
+                Err(why) => {
                     log::debug!("cannot follow the log for handlers: {why}");
                     tokio::select! {
                         () = sleep(RETRY_DELAY) => {}
@@ -141,7 +139,7 @@ impl RecordFollower {
         }
     }
 
-    async fn follow(&mut self, subscription: &Subscription) -> FollowExit {
+    async fn follow(&mut self, subscription: &Subscription) -> Result<FollowExit, String> {
         let mut published = self.context.published.clone();
         let mut stop = self.context.stop.clone();
         // Right after startup, the end of the log is not known yet. Wait until this agent knows either the end of the
@@ -152,7 +150,7 @@ impl RecordFollower {
             () = stopped(&mut stop) => false,
         };
         if !is_settled {
-            return FollowExit::Stopped;
+            return Ok(FollowExit::Stopped);
         }
         if !published.borrow().has_log {
             return self.follow_replica(subscription).await;
@@ -161,11 +159,11 @@ impl RecordFollower {
         let mut next = self.start_offset(subscription, end).await;
         loop {
             if self.subscription() != *subscription {
-                return FollowExit::Changed;
+                return Ok(FollowExit::Changed);
             }
             let view = Arc::clone(&published.borrow_and_update());
             if !view.has_log {
-                return FollowExit::Changed;
+                return Ok(FollowExit::Changed);
             }
             if next < view.first {
                 self.report_trim(subscription, next).await;
@@ -174,10 +172,10 @@ impl RecordFollower {
             }
             if next >= view.readable {
                 tokio::select! {
-                    changed = published.changed() => if changed.is_err() { return FollowExit::Stopped },
-                    _ = self.handlers.changed() => return FollowExit::Changed,
-                    () = self.context.watchers_changed.notified() => return FollowExit::Changed,
-                    () = stopped(&mut stop) => return FollowExit::Stopped,
+                    changed = published.changed() => if changed.is_err() { return Ok(FollowExit::Stopped) },
+                    _ = self.handlers.changed() => return Ok(FollowExit::Changed),
+                    () = self.context.watchers_changed.notified() => return Ok(FollowExit::Changed),
+                    () = stopped(&mut stop) => return Ok(FollowExit::Stopped),
                 }
                 continue;
             }
@@ -185,39 +183,32 @@ impl RecordFollower {
                 Ok(Some((entries, after))) => {
                     for entry in &entries {
                         if !self.deliver(subscription, entry, next).await {
-                            return FollowExit::Stopped;
+                            return Ok(FollowExit::Stopped);
                         }
                     }
                     next = after;
                     self.advance(subscription, next, false).await;
                 }
                 Ok(None) => sleep(DISK_POLL_INTERVAL).await,
-                Err(failure) => return FollowExit::Failed(failure.what),
+                Err(failure) => return Err(failure.what),
             }
         }
     }
 
     /// Follows the log through a replica, because this agent has no copy of it.
-    async fn follow_replica(&mut self, subscription: &Subscription) -> FollowExit {
-        let Some(addr) = self.context.published.borrow().replicas.first().copied() else {
-            return FollowExit::Failed("no agent with a copy of the log is known".into());
-        };
-        let failed = |why: String| FollowExit::Failed(why);
-        let connection = match self.context.peers.rpc_client().connect(addr, CONNECT_TIMEOUT).await {
-            Ok(connection) => connection,
-            Err(error) => return failed(error.to_string()),
-        };
-        let mut stream = match connection.open().await {
-            Ok(stream) => stream,
-            Err(error) => return failed(error.to_string()),
-        };
+    async fn follow_replica(&mut self, subscription: &Subscription) -> Result<FollowExit, String> {
+        let addr =
+            *self.context.published.borrow().replicas.first().ok_or("no agent with a copy of the log is known")?;
+        let rpc = self.context.peers.rpc_client();
+        let connection = rpc.connect(addr, CONNECT_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let mut stream = connection.open().await.map_err(|error| error.to_string())?;
         self.next = self.position(subscription);
         if self.next.is_none() && subscription.has_handlers {
             // A fixed start lets the handlers continue without a gap at another replica, or in this agent's own log.
             let Some(Response::Answer(ResponseKind::Readable { next })) =
                 self.context.request(RequestKind::Barrier, CONNECT_TIMEOUT).await
             else {
-                return failed("the end of the log is not known".into());
+                return Err("the end of the log is not known".into());
             };
             self.next = Some(next);
         }
@@ -228,46 +219,38 @@ impl RecordFollower {
         };
         let only = if subscription.streams.len() == 1 { subscription.streams.first().cloned() } else { None };
         let from = TailFrom { start, follow: true, stream: only, hops: 1, ..TailFrom::default() };
-        if let Err(error) = stream.send(Request::Tail(from).encode(0)).await {
-            return failed(error.to_string());
-        }
+        stream.send(Request::Tail(from).encode(0)).await.map_err(|error| error.to_string())?;
         let (mut stop, mut published) = (self.context.stop.clone(), self.context.published.clone());
         loop {
             let gets_log = async { published.wait_for(|published| published.has_log).await.is_ok() };
             let frame = tokio::select! {
                 frame = stream.recv() => frame,
                 // The position can be saved only with the id of this agent's log.
-                true = gets_log, if self.next.is_some() => return FollowExit::Changed,
-                _ = self.handlers.changed() => return FollowExit::Changed,
-                () = self.context.watchers_changed.notified() => return FollowExit::Changed,
-                () = stopped(&mut stop) => return FollowExit::Stopped,
+                true = gets_log, if self.next.is_some() => return Ok(FollowExit::Changed),
+                _ = self.handlers.changed() => return Ok(FollowExit::Changed),
+                () = self.context.watchers_changed.notified() => return Ok(FollowExit::Changed),
+                () = stopped(&mut stop) => return Ok(FollowExit::Stopped),
             };
-            let response = match frame {
-                Ok(Some(frame)) => Response::decode(frame),
-                Ok(None) => return failed("the other agent ended the tail".into()),
-                Err(error) => return failed(error.to_string()),
-            };
-            let entries = match (response, self.next) {
+            let frame = frame.map_err(|error| error.to_string())?.ok_or("the other agent ended the tail")?;
+            let entries = match (Response::decode(frame), self.next) {
                 (Ok((_, Response::Entries { entries, .. })), _) => entries,
                 (Ok((_, Response::Failed(failure))), Some(next)) if failure.code == Code::NotFound => {
                     self.warn_of_trim(subscription, next, subscription.streams.iter().map(String::as_str).collect());
                     self.is_behind_trim = true;
-                    return failed(failure.what);
+                    return Err(failure.what);
                 }
-                _ => return failed("the other agent cannot serve its log".into()),
+                _ => return Err("the other agent cannot serve its log".into()),
             };
-            let Ok(entries) = Entry::decode_many(entries, ENTRIES_MAX) else {
-                return failed("damaged entries".into());
-            };
+            let entries = Entry::decode_many(entries, ENTRIES_MAX).map_err(|_| "damaged entries")?;
             for entry in &entries {
                 let next = self.next.unwrap_or(entry.header().base_offset);
                 if !self.deliver(subscription, entry, next).await {
-                    return FollowExit::Stopped;
+                    return Ok(FollowExit::Stopped);
                 }
                 self.advance(subscription, entry.header().next_offset().max(next), false).await;
             }
             if self.subscription() != *subscription {
-                return FollowExit::Changed;
+                return Ok(FollowExit::Changed);
             }
         }
     }
