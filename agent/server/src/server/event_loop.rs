@@ -92,12 +92,6 @@ pub(super) enum LoopExit {
     Revoked(Vec<String>),
 }
 
-/// Agent state that changes at run time and that other tasks in this process watch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct AgentSummary {
-    pub(super) log_id: Option<[u8; 16]>,
-}
-
 /// A client request that waits for the node's response.
 pub(super) struct Waiter {
     replies: Replies,
@@ -120,7 +114,8 @@ pub(super) struct EventLoop {
     pub(super) shards: Shards,
     pub(super) access: Access,
     pub(super) gate: Arc<SharedGate>,
-    pub(super) summary: watch::Sender<AgentSummary>,
+    /// The id of the main log, once this agent belongs to one.
+    pub(super) log_id: watch::Sender<Option<[u8; 16]>>,
     /// Pending client requests by internal id.
     pub(super) waiters: IdMap<Waiter>,
     pub(super) next_request: u64,
@@ -477,7 +472,7 @@ impl EventLoop {
             }
             Output::JoinedLog { log_id } => {
                 self.endpoint.set_log_id(log_id);
-                self.summary.send_modify(|summary| summary.log_id = Some(log_id));
+                self.log_id.send_replace(Some(log_id));
             }
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),

@@ -6,7 +6,6 @@
 
 use crate::config::Handler;
 use crate::server::data_dir::files;
-use crate::server::event_loop::AgentSummary;
 use crate::server::extras::Handlers;
 use crate::server::handlers::DispatchHandle;
 use crate::server::rpc::context::{Context, TimedEvent, stopped};
@@ -52,7 +51,7 @@ pub(in crate::server) struct RecordFollower {
     context: Context,
     dispatch: DispatchHandle,
     handlers: watch::Receiver<Vec<Handler>>,
-    summary: watch::Receiver<AgentSummary>,
+    log_id: watch::Receiver<Option<[u8; 16]>>,
     data: PathBuf,
     next: Option<u64>,
     saved_at: Instant,
@@ -82,14 +81,14 @@ impl RecordFollower {
         context: Context,
         dispatch: DispatchHandle,
         handlers: &Handlers,
-        summary: watch::Receiver<AgentSummary>,
+        log_id: watch::Receiver<Option<[u8; 16]>>,
         data: PathBuf,
     ) -> Self {
         Self {
             context,
             dispatch,
             handlers: handlers.subscribe(),
-            summary,
+            log_id,
             data,
             next: None,
             saved_at: Instant::now(),
@@ -299,7 +298,7 @@ impl RecordFollower {
     }
 
     fn log_id(&self) -> Option<String> {
-        self.summary.borrow().log_id.map(hex::encode)
+        self.log_id.borrow().map(hex::encode)
     }
 
     /// Records that all offsets before `next` are handled. The position is saved at once if `force_save` is set, and

@@ -6,7 +6,6 @@
 
 use crate::config::AgentOptions;
 use crate::descriptor::{Descriptor, Published};
-use crate::server::event_loop::AgentSummary;
 use quorate_certs::Identity;
 use quorate_protocol::log;
 use std::net::SocketAddr;
@@ -35,15 +34,15 @@ impl DescriptorPublisher {
 
     /// Keeps the file by which local commands find this agent present and up to date. Dropping the future removes the
     /// file.
-    pub(super) async fn run(mut self, mut summary: watch::Receiver<AgentSummary>) {
+    pub(super) async fn run(mut self, mut log_id: watch::Receiver<Option<[u8; 16]>>) {
         loop {
             tokio::select! {
-                changed = summary.changed() => if changed.is_err() {
+                changed = log_id.changed() => if changed.is_err() {
                     return std::future::pending().await;
                 },
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
-            self.descriptor.log_id = summary.borrow_and_update().log_id.map(hex::encode);
+            self.descriptor.log_id = log_id.borrow_and_update().map(hex::encode);
             self.publish();
         }
     }

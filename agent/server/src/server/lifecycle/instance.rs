@@ -19,7 +19,7 @@ use crate::server::disk::workers::{Pace, Workers};
 use crate::server::disk::{Disk, LogFiles};
 use crate::server::endpoints;
 use crate::server::error::Error;
-use crate::server::event_loop::{self, AgentSummary, Clock, EventLoop, LoopExit, Sources};
+use crate::server::event_loop::{self, Clock, EventLoop, LoopExit, Sources};
 use crate::server::extras::Extras;
 use crate::server::handlers::DispatchHandle;
 use crate::server::handlers::log_follower;
@@ -123,15 +123,12 @@ pub(in crate::server) struct RunningAgent {
     data: DataDir,
     event_loop: EventLoop,
     sources: Sources,
-    endpoint: Endpoint,
     stopping: watch::Sender<bool>,
     identity: watch::Sender<Arc<Identity>>,
     identities: watch::Receiver<Option<Arc<Identity>>>,
-    summary: watch::Receiver<AgentSummary>,
     descriptor: descriptor::DescriptorPublisher,
     threads: Vec<thread::JoinHandle<()>>,
     api_thread: Option<thread::JoinHandle<()>>,
-    diagnostics: facts::DiagnosticsRecorder,
     follower: log_follower::RecordFollower,
     renewal: Renewal,
 }
@@ -260,7 +257,7 @@ impl RunningAgent {
 
         let (done_sender, done) = mpsc::unbounded_channel();
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
-        let (summary_sender, summary) = watch::channel(AgentSummary { log_id });
+        let log_ids = watch::Sender::new(log_id);
         let (stopping, stop_streams) = watch::channel(false);
         let store = store.map_err(|rejected| rejected.why);
         let files = LogFiles { writer, reader, store, streams: log_folder::stream_index(data.path()) };
@@ -321,7 +318,7 @@ impl RunningAgent {
             context.clone(),
             dispatch.clone(),
             &extras.handlers,
-            summary.clone(),
+            log_ids.subscribe(),
             data.path().to_path_buf(),
         );
         let (http, dns) = (ports.http(), ports.dns());
@@ -366,19 +363,19 @@ impl RunningAgent {
             clock,
             cluster: identity.cluster(),
             data: data.path().to_path_buf(),
-            endpoint: endpoint.clone(),
+            endpoint,
             main,
             shards,
             access,
             gate,
-            summary: summary_sender,
+            log_id: log_ids,
             waiters: Default::default(),
             next_request: 0,
             exchanges: BTreeMap::new(),
             inputs,
             context,
             streams: tokio::task::JoinSet::new(),
-            diagnostics: diagnostics.clone(),
+            diagnostics,
             diagnostics_fanouts: Arc::new(tokio::sync::Semaphore::new(event_loop::DIAGNOSTICS_FANOUTS_MAX)),
             exit: None,
         };
@@ -387,15 +384,12 @@ impl RunningAgent {
             data,
             event_loop,
             sources,
-            endpoint,
             stopping,
             identity: in_use.clone(),
             identities,
-            summary,
             descriptor,
             threads,
             api_thread,
-            diagnostics,
             follower,
             renewal,
         };
@@ -411,29 +405,14 @@ impl RunningAgent {
 
     /// Runs the event loop, shuts everything down, and returns whether to boot again.
     pub(in crate::server) async fn run(self) -> Result<BootOutcome, Error> {
-        let Self {
-            data,
-            event_loop,
-            sources,
-            endpoint,
-            stopping,
-            identity,
-            identities,
-            summary,
-            descriptor,
-            mut threads,
-            api_thread,
-            diagnostics,
-            follower,
-            renewal,
-            ..
-        } = self;
+        let Self { data, event_loop, sources, stopping, mut threads, api_thread, .. } = self;
+        let (endpoint, diagnostics) = (event_loop.endpoint.clone(), event_loop.diagnostics.clone());
         let (handlers, checks) = (event_loop.handlers.clone(), event_loop.context.checks.clone());
-        let mut follower = tokio::spawn(follower.run());
+        let mut follower = tokio::spawn(self.follower.run());
         let background_tasks = [
-            tokio::spawn(certificate::maintain(endpoint.clone(), identity, identities, diagnostics)),
-            tokio::spawn(renewal.run()),
-            tokio::spawn(descriptor.run(summary)),
+            tokio::spawn(certificate::maintain(endpoint.clone(), self.identity, self.identities, diagnostics)),
+            tokio::spawn(self.renewal.run()),
+            tokio::spawn(self.descriptor.run(event_loop.log_id.subscribe())),
             tokio::spawn(announce_settled(event_loop.context.clone(), handlers.clone())),
         ];
         let (exit, mut streams, shards) = event_loop.run(sources).await;
