@@ -1,7 +1,7 @@
 //! Outgoing requests to other agents. For example, an agent without a log reads the log from another agent, and relays
 //! the records to its client.
 
-use super::relay_pool::{Lease, RelayPool, send_bind};
+use super::relay_pool::{Lease, RelayPool, open_bound};
 use bytes::Bytes;
 use quorate_node::node::level::supported;
 use quorate_protocol::api::{Failure, RequestKind};
@@ -48,38 +48,25 @@ impl Peers {
     /// Starts a streaming read of the log on the agent at `addr`. `request` builds the request for that agent's feature
     /// level (format version).
     ///
-    /// Returns `None` if the agent is unreachable, or if the id of its log is not `log_id`.
+    /// Returns `None` if the agent is unreachable, or if the id of its log is not `log_id`. A `shard` has its own id.
     pub(super) async fn open_tail(
         &self,
         addr: SocketAddr,
         log_id: Option<[u8; 16]>,
+        shard: Option<Bind>,
         id: u64,
         request: impl FnOnce(u32) -> Request,
     ) -> Option<RemoteTail> {
         let connection = self.rpc_client().connect(addr, PROXY_CONNECT_TIMEOUT).await.ok()?;
         // The client expects records from the log whose id this agent reported. The agent at `addr` may now serve a
         // different log that was restored from a backup, so compare the ids.
-        if connection.welcome().log_id.map(|id| id.into_array()) != log_id {
-            return None;
-        }
-        let mut stream = connection.open().await.ok()?;
+        let mut stream = match shard {
+            None if connection.welcome().log() != log_id => return None,
+            None => connection.open().await.ok()?,
+            Some(bind) => tokio::time::timeout(PROXY_CONNECT_TIMEOUT, open_bound(&connection, bind)).await.ok()??,
+        };
         let request = request(supported(connection.welcome().features));
         stream.send(request.encode(id)).await.ok()?;
-        Some(RemoteTail { stream, _connection: connection })
-    }
-
-    /// Like [`open_tail`](Self::open_tail), for the shard that `bind` names.
-    pub(super) async fn open_shard_tail(
-        &self,
-        addr: SocketAddr,
-        bind: Bind,
-        id: u64,
-        request: impl FnOnce(u32) -> Request,
-    ) -> Option<RemoteTail> {
-        let connection = self.rpc_client().connect(addr, PROXY_CONNECT_TIMEOUT).await.ok()?;
-        let bound = tokio::time::timeout(PROXY_CONNECT_TIMEOUT, send_bind(&connection, bind)).await.ok()??;
-        let (mut stream, Response::Bound { .. }) = bound else { return None };
-        stream.send(request(supported(connection.welcome().features)).encode(id)).await.ok()?;
         Some(RemoteTail { stream, _connection: connection })
     }
 

@@ -110,7 +110,7 @@ impl RelayPool {
     ) -> Option<(RpcStream, Lease)> {
         let link = self.lease(addr, OWN_REQUESTS)?;
         let connection = connect(&link, rpc, addr).await.as_ref().ok()?;
-        if connection.welcome().log_id.map(|id| id.into_array()) != log_id {
+        if connection.welcome().log() != log_id {
             return None;
         }
         let stream = connection.open().await.ok()?;
@@ -160,11 +160,17 @@ pub(super) fn too_many_relays() -> Failure {
 }
 
 /// Opens a stream, sends `bind`, and returns the stream with the response.
-pub(in crate::server) async fn send_bind(connection: &RpcConnection, bind: Bind) -> Option<(RpcStream, Response)> {
+async fn send_bind(connection: &RpcConnection, bind: Bind) -> Option<(RpcStream, Response)> {
     let mut stream = connection.open().await.ok()?;
     stream.send(Request::Bind(bind).encode(1)).await.ok()?;
     let (_, response) = Response::decode(stream.recv().await.ok()??).ok()?;
     Some((stream, response))
+}
+
+/// Like [`send_bind`], but returns the stream only if it was bound.
+pub(super) async fn open_bound(connection: &RpcConnection, bind: Bind) -> Option<RpcStream> {
+    let (stream, response) = send_bind(connection, bind).await?;
+    matches!(response, Response::Bound { .. }).then_some(stream)
 }
 
 /// Closes `connection` when its agent stops responding, or when it has been idle for long or has left the pool.

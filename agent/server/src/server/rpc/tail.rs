@@ -559,15 +559,11 @@ async fn proxy(
     let leader = replicas.first().copied().filter(|_| tail.from.follow);
     for addr in replicas.iter().copied() {
         let request = |level| tail.to_request(level);
-        let upstream = match &context.shard {
-            Some(shard) => {
-                let relayed_for = Some(Caller::own_identity(&context.name));
-                let bind = Bind { shard: shard.key.number, log_id: shard.log_id, relayed_for };
-                context.peers.open_shard_tail(addr, bind, id, request).await
-            }
-            None => context.peers.open_tail(addr, log_id, id, request).await,
-        };
-        let Some(mut upstream) = upstream else { continue };
+        let shard = context.shard.as_ref().map(|shard| {
+            let relayed_for = Some(Caller::own_identity(&context.name));
+            Bind { shard: shard.key.number, log_id: shard.log_id, relayed_for }
+        });
+        let Some(mut upstream) = context.peers.open_tail(addr, log_id, shard, id, request).await else { continue };
         let mut has_forwarded = false;
         loop {
             let frame = tokio::select! {

@@ -3,7 +3,7 @@
 //!
 //! Requests to the leader have a short timeout, and the result is cached for one second.
 
-use crate::server::rpc::relay_pool::send_bind;
+use crate::server::rpc::relay_pool::open_bound;
 use quorate_protocol::api::{RequestKind, ResponseKind, Status};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::topics::Bind;
@@ -193,10 +193,7 @@ impl LeaderStatusCache {
 
 async fn fetch_status(connection: &RpcConnection, shard: Option<Bind>) -> Option<Box<Status>> {
     let mut stream = match shard {
-        Some(bind) => match send_bind(connection, bind).await? {
-            (stream, Response::Bound { .. }) => stream,
-            _ => return None,
-        },
+        Some(bind) => open_bound(connection, bind).await?,
         None => connection.open().await.ok()?,
     };
     stream.send(Request::Ask(RequestKind::Status).encode(1)).await.ok()?;
