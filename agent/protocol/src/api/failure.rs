@@ -130,3 +130,8 @@ pub struct Failure {
 pub fn not_applied(code: Code, what: impl Into<String>, hint: impl Into<String>) -> Failure {
     Failure { code, effect: Effect::NotApplied, what: what.into(), hint: hint.into() }
 }
+
+/// Creates the failure of a request that changes nothing.
+pub fn read_failed(code: Code, what: impl Into<String>, hint: impl Into<String>) -> Failure {
+    Failure { effect: Effect::None, ..not_applied(code, what, hint) }
+}

@@ -36,8 +36,7 @@ pub use autopilot::{
     AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotRequest, AutopilotResponse, AutopilotState,
 };
 pub use conflict::Conflict;
-pub use failure::{Code, Effect, Failure};
-pub use failure::{PARTIAL_TRIM, WriteEffect, not_applied};
+pub use failure::{Code, Effect, Failure, PARTIAL_TRIM, WriteEffect, not_applied, read_failed};
 pub use level::{LEVEL_FENCING, LevelProtocol};
 pub use machine::{MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};

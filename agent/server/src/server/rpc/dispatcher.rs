@@ -11,7 +11,7 @@ use super::permissions::{Permissions, PermissionsWatch};
 use super::sink::{ResponseSink, refuse};
 use super::source::{DecodedRequest, RequestSource};
 use super::{hold, monitor, pipeline, relay, saved_state, services, tail, watch};
-use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
+use quorate_protocol::api::{Code, Failure, RequestKind, read_failed};
 use quorate_protocol::services::ServiceRequest;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -164,10 +164,5 @@ async fn await_verdict(
 }
 
 fn too_many_tails() -> Failure {
-    Failure {
-        code: Code::Busy,
-        effect: Effect::None,
-        what: "too many tails are open".into(),
-        hint: "close one of them, or ask another agent".into(),
-    }
+    read_failed(Code::Busy, "too many tails are open", "close one of them, or ask another agent")
 }

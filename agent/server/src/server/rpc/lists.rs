@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_node::machine::teams::team_of;
 use quorate_protocol::api::pins::{PinProtocol, PinQuery, PinResponse};
 use quorate_protocol::api::{
-    CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Effect, Failure, MachineRequest, Protocol, ReadLevel,
-    RequestKind, StreamsRequest, WorkerRequest,
+    CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, MachineRequest, Protocol, ReadLevel, RequestKind,
+    StreamsRequest, WorkerRequest, read_failed,
 };
 use quorate_protocol::codec;
 use quorate_protocol::fields;
@@ -255,6 +255,5 @@ fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
 }
 
 fn unexpected_response() -> Failure {
-    let (what, hint) = ("this agent cannot read the leader's list".into(), "ask another agent".into());
-    Failure { code: Code::Unavailable, effect: Effect::None, what, hint }
+    read_failed(Code::Unavailable, "this agent cannot read the leader's list", "ask another agent")
 }

@@ -3,8 +3,8 @@
 //! The embedding program owns logging. The agent can be monitored only if that program forwards its lines to [`LINES`].
 
 use super::context::{Context, stopped};
-use super::sink::{ResponseSink, finish_stream};
-use quorate_protocol::api::{Code, Effect, Failure};
+use super::sink::{ResponseSink, finish_stream, refuse};
+use quorate_protocol::api::{Code, read_failed};
 use quorate_protocol::events::{LogLine, Notification};
 use quorate_protocol::wire::rpc::Response;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -94,46 +94,37 @@ impl Drop for LevelGuard {
 
 /// Streams log lines to one monitor until it disconnects or the agent stops.
 pub(super) async fn serve(id: u64, level: &str, mut send: impl ResponseSink, context: Context) {
-    let failure = |code, what: String, hint: &str| Failure { code, effect: Effect::None, what, hint: hint.into() };
-    let refused = match level.parse::<LevelFilter>() {
-        Ok(_) if !LINES.is_enabled.load(Ordering::Relaxed) => {
-            let what = "this agent runs inside another program, which handles its logging".to_owned();
-            Some(failure(Code::Unavailable, what, "look at the log of that program"))
-        }
-        Ok(level) => {
-            let mut lines = LINES.sender.subscribe();
-            let _level_guard = LevelGuard::new(level);
-            let mut stop = context.stop.clone();
-            let mut notification = Notification::Watching;
-            loop {
-                if send.send(id, Response::Told(notification)).await.is_err() {
-                    return;
-                }
-                notification = loop {
-                    let next = tokio::select! {
-                        next = lines.recv() => next,
-                        () = stopped(&mut stop) => Err(RecvError::Closed),
-                        () = send.closed() => return,
-                    };
-                    match next {
-                        // Filter here, because another monitor may have requested a more verbose level.
-                        Ok(line) if line.level.parse::<LevelFilter>().is_ok_and(|line_level| line_level <= level) => {
-                            break Notification::Line(Arc::unwrap_or_clone(line));
-                        }
-                        Ok(_) => {}
-                        Err(RecvError::Lagged(count)) => break Notification::LinesMissed(count),
-                        Err(RecvError::Closed) => return finish_stream(&mut send).await,
-                    }
-                };
-            }
-        }
-        Err(_) => {
-            let what = format!("{} is no level", quorate_protocol::limits::shown(level));
-            Some(failure(Code::Invalid, what, "use error, warn, info, debug or trace"))
-        }
+    let Ok(level) = level.parse::<LevelFilter>() else {
+        let what = format!("{} is no level", quorate_protocol::limits::shown(level));
+        return refuse(&mut send, id, read_failed(Code::Invalid, what, "use error, warn, info, debug or trace")).await;
     };
-    if let Some(failure) = refused {
-        let _ = send.send(id, Response::Failed(failure)).await;
+    if !LINES.is_enabled.load(Ordering::Relaxed) {
+        let what = "this agent runs inside another program, which handles its logging";
+        return refuse(&mut send, id, read_failed(Code::Unavailable, what, "look at the log of that program")).await;
     }
-    finish_stream(&mut send).await;
+    let mut lines = LINES.sender.subscribe();
+    let _level_guard = LevelGuard::new(level);
+    let mut stop = context.stop.clone();
+    let mut notification = Notification::Watching;
+    loop {
+        if send.send(id, Response::Told(notification)).await.is_err() {
+            return;
+        }
+        notification = loop {
+            let next = tokio::select! {
+                next = lines.recv() => next,
+                () = stopped(&mut stop) => Err(RecvError::Closed),
+                () = send.closed() => return,
+            };
+            match next {
+                // Filter here, because another monitor may have requested a more verbose level.
+                Ok(line) if line.level.parse::<LevelFilter>().is_ok_and(|line_level| line_level <= level) => {
+                    break Notification::Line(Arc::unwrap_or_clone(line));
+                }
+                Ok(_) => {}
+                Err(RecvError::Lagged(count)) => break Notification::LinesMissed(count),
+                Err(RecvError::Closed) => return finish_stream(&mut send).await,
+            }
+        };
+    }
 }

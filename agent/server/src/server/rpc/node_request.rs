@@ -5,8 +5,8 @@ use quorate_node::machine::dedup::hash_of;
 use quorate_node::node::RequestBody;
 use quorate_protocol::api::progress::ProducerLookup;
 use quorate_protocol::api::{
-    Append, Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, Protocol, RequestKind,
-    WorkerRequest,
+    Append, Code, ConsumerRequest, Failure, MachineRequest, OpenProducerRequest, Protocol, RequestKind, WorkerRequest,
+    not_applied, read_failed,
 };
 use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockProtocol};
@@ -64,8 +64,7 @@ fn override_owner(admin: &Caller, request: &mut MachineRequest) -> Result<(), Fa
     let is_lock_command = request.machine == LockProtocol::ID && !request.is_query;
     let command = codec::decode(&request.body, "command").ok().filter(|_| is_lock_command);
     let Some(LockCommand { lock, action: LockAction::ReleaseHeld { token }, .. }) = command else {
-        let what = "only the release of a lock can override its owner".into();
-        return Err(Failure { code: Code::Invalid, effect: Effect::NotApplied, what, hint: String::new() });
+        return Err(not_applied(Code::Invalid, "only the release of a lock can override its owner", ""));
     };
     let (name, store) = (shown(&lock.name), shown(&lock.store));
     log::info!("{} asks to end the lock {name} with the token {token} in the store {store}", admin.description);
@@ -167,6 +166,5 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
 }
 
 pub(super) fn needs_own_stream(what: &str) -> Failure {
-    let what = format!("{what} needs its own stream");
-    Failure { code: Code::Invalid, effect: Effect::None, what, hint: String::new() }
+    read_failed(Code::Invalid, format!("{what} needs its own stream"), "")
 }

@@ -17,7 +17,7 @@ use crate::server::disk::search::{ScanStep, TailScan};
 use bytes::Bytes;
 use quorate_node::node::Published;
 use quorate_protocol::api::{
-    Code, Effect, Failure, ReadLevel, RecordFilter, RequestKind, ResponseKind, Start, StreamsRequest, TailFrom,
+    Code, Failure, ReadLevel, RecordFilter, RequestKind, ResponseKind, Start, StreamsRequest, TailFrom, read_failed,
 };
 use quorate_protocol::record::kv::{STORE_STREAM, follows_directly};
 use quorate_protocol::topics::Bind;
@@ -53,10 +53,6 @@ const STARTUP_WAIT: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between progress frames while no record matches the client's filters.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-
-fn failure(code: Code, what: impl Into<String>, hint: &str) -> Failure {
-    Failure { code, effect: Effect::None, what: what.into(), hint: hint.into() }
-}
 
 /// A client's tail request, normalized across protocol versions.
 #[derive(Debug)]
@@ -122,7 +118,7 @@ pub(super) async fn serve(
         () = stopped(&mut stop) => Err(context.stop_reason()),
         failure = grant_removed => Err(failure),
         result = run(id, tail, feed.as_deref(), &mut send, &mut context) => result,
-        () = drained(&mut published) => Err(failure(Code::Unavailable, "this agent is drained", "ask another agent")),
+        () = drained(&mut published) => Err(read_failed(Code::Unavailable, "this agent is drained", "ask another agent")),
     };
     // A client that does not read must not keep the files of a deleted shard open.
     drop((feed, context));
@@ -204,7 +200,7 @@ async fn run(
     if next > end && !from.follow {
         let what = format!("offset {next} does not exist yet; the next record will get {end}");
         return Err(if is_current {
-            failure(Code::NotFound, what, "use -f to wait for it")
+            read_failed(Code::NotFound, what, "use -f to wait for it")
         } else {
             no_leader_yet(end)
         });
@@ -232,7 +228,7 @@ async fn run(
             if !published.has_log {
                 // This agent no longer has a usable copy of the log. The client retries, through this agent or another
                 // one, and is then served from another agent's copy.
-                return Err(failure(
+                return Err(read_failed(
                     Code::Unavailable,
                     "this agent's copy of the log is not kept up to date",
                     "ask another agent",
@@ -370,7 +366,7 @@ async fn step(
     let stepped = move |reader: &wal::Reader| search.step(reader, offsets, &published).map(|step| (search, step));
     match context.disk.query(stepped).await {
         Ok(stepped) => Ok(stepped),
-        Err(error) => Err(read_failure(context, next, &error).await),
+        Err(error) => Err(explain_read_error(context, next, &error).await),
     }
 }
 
@@ -384,7 +380,7 @@ async fn await_commit_index(context: &mut Context, from: &TailFrom) -> Result<bo
     let is_current = context.published.wait_for(|p| p.current);
     match timeout_at(started_at + STARTUP_WAIT, is_current).await {
         Ok(Ok(_)) => return Ok(true),
-        Ok(Err(_)) => return Err(failure(Code::Unavailable, "this agent is stopping", "ask another agent")),
+        Ok(Err(_)) => return Err(read_failed(Code::Unavailable, "this agent is stopping", "ask another agent")),
         Err(_) => {}
     }
     let known = context.published.borrow().readable;
@@ -406,7 +402,11 @@ fn no_leader_yet(known: u64) -> Failure {
             "this agent has not heard a leader since its start, so it does not know which records from offset {known} on are committed"
         ),
     };
-    failure(Code::NoQuorum, what, "start a majority of the voters (`quorate doctor` names them), or ask another agent")
+    read_failed(
+        Code::NoQuorum,
+        what,
+        "start a majority of the voters (`quorate doctor` names them), or ask another agent",
+    )
 }
 
 /// Sends a read barrier or wait request to the node, and returns the offset up to which the log is readable.
@@ -456,12 +456,12 @@ async fn offset_at(context: &Context, time: Wall, end: u64) -> Result<Option<u64
 /// Returns the error for a read of a trimmed offset.
 fn trimmed(offset: u64, first: u64) -> Failure {
     let what = format!("offset {offset} is trimmed; the first available offset is {first}");
-    failure(Code::NotFound, what, "read from there, or from the start")
+    read_failed(Code::NotFound, what, "read from there, or from the start")
 }
 
 fn unreadable(error: &wal::Error) -> Failure {
     let code = if matches!(error, wal::Error::Corrupt { .. }) { Code::Corrupt } else { Code::Unavailable };
-    failure(code, format!("this agent cannot read its log: {error}"), "ask another agent")
+    read_failed(code, format!("this agent cannot read its log: {error}"), "ask another agent")
 }
 
 /// Converts a log read error to a failure. For corruption, it names the affected offsets, because the records before
@@ -485,7 +485,7 @@ async fn corruption_failure(context: &Context, error: &wal::Error) -> Failure {
             behind.map_or_else(String::new, |behind| format!("read the records after them with -o {behind}; "));
         let hint =
             format!("{behind}restore a member from a backup, or discard the lost records with `quorate recover`");
-        return failure(Code::Corrupt, what, &hint);
+        return read_failed(Code::Corrupt, what, &hint);
     }
     let what = format!(
         "this agent cannot read the records at offsets {before} to {up_to} ({file} is damaged at byte {offset})"
@@ -496,7 +496,7 @@ async fn corruption_failure(context: &Context, error: &wal::Error) -> Failure {
         ),
         None => "they are being repaired if another member has them: retry, or ask another agent".to_owned(),
     };
-    failure(Code::Corrupt, what, &hint)
+    read_failed(Code::Corrupt, what, &hint)
 }
 
 /// Reads entries, starting with the one that contains offset `next`. Returns the entries and the offset after their
@@ -515,7 +515,7 @@ pub(in crate::server) async fn read(
     };
     let mut entries: Vec<Entry> = match context.disk.query(entries).await {
         Ok(entries) => entries,
-        Err(error) => return Err(read_failure(context, next, &error).await),
+        Err(error) => return Err(explain_read_error(context, next, &error).await),
     };
     entries.retain(|e| e.header().index <= last && e.header().base_offset < until);
     let after = entries.last().map_or(next, |e| e.header().next_offset()).min(published.readable);
@@ -523,7 +523,7 @@ pub(in crate::server) async fn read(
 }
 
 /// Converts an error from reading at offset `next` to a failure for the client.
-async fn read_failure(context: &Context, next: u64, error: &wal::Error) -> Failure {
+async fn explain_read_error(context: &Context, next: u64, error: &wal::Error) -> Failure {
     if !matches!(error, wal::Error::Trimmed { .. }) {
         return corruption_failure(context, error).await;
     }
@@ -594,7 +594,7 @@ async fn proxy(
 /// Returns the error of an agent that can neither serve nor proxy a tail.
 pub(super) fn no_log() -> Failure {
     let what = "this agent has no copy of the log, and no agent that has one answers";
-    failure(Code::Unavailable, what, "retry, or ask another agent")
+    read_failed(Code::Unavailable, what, "retry, or ask another agent")
 }
 
 /// Resolves when the first address in the published list of replicas is no longer `leader`. Never resolves if `leader`

@@ -3,7 +3,7 @@
 use crate::server::access::rights::{Namespace, Rights};
 use bytes::Bytes;
 use quorate_node::machine::access::AccessTable;
-use quorate_protocol::api::{Code, Effect, Failure, RecordFilter, TailFrom};
+use quorate_protocol::api::{Code, Failure, RecordFilter, TailFrom, read_failed};
 use quorate_protocol::limits::shown;
 use quorate_protocol::record::kv::STORE_STREAM;
 use quorate_protocol::wire::found::retain_found;
@@ -53,15 +53,14 @@ pub(super) async fn follow_rights(
     rights: watch::Sender<Rights>,
     mut tables: watch::Receiver<Option<AccessTable>>,
 ) -> Failure {
-    let failure = |code, what, hint: &str| Failure { code, effect: Effect::None, what, hint: hint.into() };
     loop {
         let old = rights.borrow().clone();
         let Some(new) = tables.borrow_and_update().as_ref().map(|table| Rights::new(old.team(), table)) else {
-            return failure(Code::Unavailable, "this agent has no valid access table".into(), "ask another agent");
+            return read_failed(Code::Unavailable, "this agent has no valid access table", "ask another agent");
         };
         if let Some(names) = selection.lost(&old, &new) {
             let what = format!("the team {} may no longer read {names}", old.team());
-            return failure(Code::NotAuthorised, what, "ask an admin why the grant was removed");
+            return read_failed(Code::NotAuthorised, what, "ask an admin why the grant was removed");
         }
         rights.send_replace(new);
         if tables.changed().await.is_err() {
@@ -81,10 +80,6 @@ pub(super) fn filter_proxied(frame: Bytes, rights: &Rights) -> Result<Response, 
         Ok((_, response @ (Response::End { .. } | Response::Failed(_)))) => Some(response),
         _ => None,
     };
-    filtered.ok_or_else(|| Failure {
-        code: Code::Unavailable,
-        effect: Effect::None,
-        what: "this agent has no copy of the log, and cannot filter the records that another agent has sent".into(),
-        hint: "ask another agent".into(),
-    })
+    let what = "this agent has no copy of the log, and cannot filter the records that another agent has sent";
+    filtered.ok_or_else(|| read_failed(Code::Unavailable, what, "ask another agent"))
 }
