@@ -11,7 +11,7 @@ use super::network::{self, SharedGate};
 use super::replica::{self, Replica};
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
-use super::rpc::diagnostics::path_probe::{self, PathProber};
+use super::rpc::diagnostics::path_probe::PathProber;
 use super::rpc::{quic, remote_streams};
 use super::shards::{Shards, StoppedShards, StorageEvent};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use quorate_node::node::{Input, Level, LogReset, Node, Output, Reply, Request, R
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
 use quorate_protocol::diagnostics::ClusterDiagnostics;
-use quorate_protocol::events::Event;
+use quorate_protocol::events::{Event, PATHS_QUERY};
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
 use quorate_protocol::shared_facts::Facts;
@@ -451,7 +451,8 @@ impl EventLoop {
                 self.publish_event(event.clone());
                 self.handlers.handle_event(event);
             }
-            Output::Asked { id, query } if path_probe::is_paths_query(&query.name) => {
+            // The agent answers the built-in path measurement itself.
+            Output::Asked { id, query } if query.name == PATHS_QUERY => {
                 let (inputs, measure) =
                     (self.inputs.clone(), self.paths.clone().measure(self.endpoint.clone(), query.payload));
                 tokio::spawn(async move {
@@ -521,7 +522,11 @@ impl EventLoop {
                 return self.respond_overview(overview, shard, (replies, id, cost));
             }
             Ok(Reply::Appended(appended)) => Response::Appended(appended),
-            Ok(Reply::Answer(respond)) => Response::Answer(self.with_rtts(respond)),
+            Ok(Reply::Answer(ResponseKind::Members(mut members))) => {
+                self.fill_rtts(&mut members);
+                Response::Answer(ResponseKind::Members(members))
+            }
+            Ok(Reply::Answer(answer)) => Response::Answer(answer),
             Err(failure) => Response::Failed(failure),
         };
         replies.send(id, cost, response);
@@ -622,17 +627,6 @@ impl EventLoop {
             leader_status.merge_into(&rpc, leader, &mut status).await;
             replies.send(id, cost, Response::Answer(ResponseKind::Status(status)));
         });
-    }
-
-    /// Adds measured round-trip times to a member list. Other responses pass through unchanged.
-    fn with_rtts(&self, response: ResponseKind) -> ResponseKind {
-        match response {
-            ResponseKind::Members(mut members) => {
-                self.fill_rtts(&mut members);
-                ResponseKind::Members(members)
-            }
-            other => other,
-        }
     }
 
     /// Persists the promises that the node has made to other agents in the protocol by which they agree on how to

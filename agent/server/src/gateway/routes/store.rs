@@ -16,13 +16,10 @@ pub(super) struct StoreParams {
 }
 
 impl StoreParams {
-    pub(super) fn name(&self) -> Result<&str, Problem> {
-        let store = self.store.as_deref().unwrap_or(STORE_DEFAULT);
-        Ok(check_store(store).map(|()| store)?)
-    }
-
     pub(super) fn open(&self, client: &Client) -> Result<Kv, Problem> {
-        Ok(client.kv(self.name()?))
+        let store = self.store.as_deref().unwrap_or(STORE_DEFAULT);
+        check_store(store)?;
+        Ok(client.kv(store))
     }
 }
 

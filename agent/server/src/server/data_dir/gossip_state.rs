@@ -55,7 +55,7 @@ pub(in crate::server) fn write_tags(path: &Path, tags: &BTreeMap<String, String>
 }
 
 /// Reads the tags that were set at run time. A missing or corrupt file yields no tags and does not prevent startup.
-pub(super) fn read_tags(path: &Path) -> BTreeMap<String, String> {
+pub(in crate::server) fn read_tags(path: &Path) -> BTreeMap<String, String> {
     let Some(bytes) = files::read(&path.join(TAGS)).ok().flatten() else { return BTreeMap::new() };
     decode(&bytes, TAGS, "set the tags again with `quorate tags --set`")
 }
@@ -67,7 +67,7 @@ pub(in crate::server) fn write_facts(path: &Path, facts: Facts) -> Result<(), Er
 
 /// Reads the stored facts (gossiped key-value pairs). A missing or corrupt file yields no facts, which is harmless
 /// because other agents supply them again.
-pub(super) fn read_facts(path: &Path) -> Facts {
+pub(in crate::server) fn read_facts(path: &Path) -> Facts {
     let Some(bytes) = files::read_up_to(&path.join(FACTS), FACTS_FILE_MAX).ok().flatten() else {
         return Facts::default();
     };

@@ -220,16 +220,6 @@ impl DataDir {
         }
     }
 
-    /// Returns the cluster's facts (gossiped key-value pairs) as last saved.
-    pub(super) fn facts(&self) -> quorate_protocol::shared_facts::Facts {
-        gossip_state::read_facts(&self.path)
-    }
-
-    /// Returns the tags that were set at run time during earlier runs of the agent.
-    pub(super) fn tags(&self) -> std::collections::BTreeMap<String, String> {
-        gossip_state::read_tags(&self.path)
-    }
-
     pub(super) fn path(&self) -> &Path {
         &self.path
     }

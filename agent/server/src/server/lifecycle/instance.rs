@@ -13,7 +13,7 @@ use crate::server::data_dir::DataDir;
 use crate::server::data_dir::archive::{INIT, LOG};
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
-use crate::server::data_dir::{access_file, keys, log_folder, recovered_shards, rejoin_file};
+use crate::server::data_dir::{access_file, gossip_state, keys, log_folder, recovered_shards, rejoin_file};
 use crate::server::disk::completion::Completions;
 use crate::server::disk::workers::{Pace, Workers};
 use crate::server::disk::{Disk, LogFiles};
@@ -238,9 +238,9 @@ impl RunningAgent {
         let node_options = node_options(&options, advertise.unwrap_or(addr), &random, (boot_id, level), keys);
         let persisted_state = PersistedState {
             known: data.cached_peers(),
-            tags: data.tags(),
+            tags: gossip_state::read_tags(data.path()),
             record,
-            facts: data.facts(),
+            facts: gossip_state::read_facts(data.path()),
             shards,
             access: access_file,
         };

@@ -136,14 +136,7 @@ impl ServiceLists {
     /// # Cancel safety
     /// Cancel safe: if the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Option<Vec<Service>> {
-        std::future::poll_fn(|context| self.poll(context)).await
-    }
-
-    fn poll(&mut self, context: &mut task::Context<'_>) -> Poll<Option<Vec<Service>>> {
-        self.0.poll(context, |(mut listed, name, last): Source| async move {
-            let next = next(&mut listed, name.as_deref(), last.as_ref()).await;
-            ((listed, name, next.clone()), next)
-        })
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 }
 
@@ -152,6 +145,9 @@ impl Stream for ServiceLists {
     type Item = Vec<Service>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Option<Vec<Service>>> {
-        self.get_mut().poll(context)
+        self.get_mut().0.poll(context, |(mut listed, name, last): Source| async move {
+            let next = next(&mut listed, name.as_deref(), last.as_ref()).await;
+            ((listed, name, next.clone()), next)
+        })
     }
 }

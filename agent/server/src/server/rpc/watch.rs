@@ -1,7 +1,7 @@
 //! Streams this agent's events to watching clients and to the embedding program, each at its own pace.
 
 use super::context::{Context, TimedEvent, stopped};
-use super::sink::{Closed, ResponseSink, finish_stream};
+use super::sink::{ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
 use futures_core::Stream;
 use quorate_protocol::events::{Event, FACT, Notification};
@@ -17,7 +17,7 @@ pub(super) async fn serve(id: u64, kinds: Vec<String>, mut send: impl ResponseSi
     let mut events = context.events.subscribe();
     context.watchers_changed.notify_one();
     let mut stop = context.stop.clone();
-    if send_notification(&mut send, id, Notification::Watching).await.is_err() {
+    if send.send(id, Response::Told(Notification::Watching)).await.is_err() {
         return;
     }
     loop {
@@ -28,7 +28,7 @@ pub(super) async fn serve(id: u64, kinds: Vec<String>, mut send: impl ResponseSi
         };
         let Some(TimedEvent { time, event }) = next else { break };
         let notification = Notification::Happened { time, event };
-        if send_notification(&mut send, id, notification).await.is_err() {
+        if send.send(id, Response::Told(notification)).await.is_err() {
             return;
         }
     }
@@ -60,10 +60,6 @@ async fn next_matching(events: &mut Receiver, kinds: &[String]) -> Option<TimedE
     }
 }
 
-async fn send_notification(send: &mut impl ResponseSink, id: u64, notification: Notification) -> Result<(), Closed> {
-    send.send(id, Response::Told(notification)).await
-}
-
 /// A subscription to the events of an embedded agent. Use [`next`](Self::next) or the [`Stream`] implementation.
 ///
 /// A subscriber that reads too slowly loses events and receives [`Event::Missed`] instead.
@@ -87,14 +83,7 @@ impl Events {
     /// # Cancel safety
     /// Cancel safe: if the future is dropped, no event is lost.
     pub async fn next(&mut self) -> Option<Event> {
-        std::future::poll_fn(|context| self.poll(context)).await
-    }
-
-    fn poll(&mut self, context: &mut task::Context<'_>) -> Poll<Option<Event>> {
-        self.0.poll(context, |mut receiver| async {
-            let event = next_matching(&mut receiver, &[]).await.map(|timed| timed.event);
-            (receiver, event)
-        })
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 }
 
@@ -103,6 +92,9 @@ impl Stream for Events {
     type Item = Event;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Option<Event>> {
-        self.get_mut().poll(context)
+        self.get_mut().0.poll(context, |mut receiver| async {
+            let event = next_matching(&mut receiver, &[]).await.map(|timed| timed.event);
+            (receiver, event)
+        })
     }
 }

@@ -325,7 +325,7 @@ pub async fn fetch_all(
     limit: Duration,
 ) -> Vec<Result<AgentDiagnostics, ConnectFailure>> {
     let mut all = JoinSet::new();
-    let count = addrs.len();
+    let mut results = vec![Err(failure("the attempt was interrupted".into())); addrs.len()];
     for (at, addr) in addrs.into_iter().enumerate() {
         let rpc = rpc.clone();
         all.spawn(async move {
@@ -335,16 +335,12 @@ pub async fn fetch_all(
             (at, result.unwrap_or_else(|_| Err(timed_out())))
         });
     }
-    let mut results: Vec<Option<Result<AgentDiagnostics, ConnectFailure>>> = (0..count).map(|_| None).collect();
     while let Some(joined) = all.join_next().await {
-        if let Ok((at, result)) = joined
-            && let Some(slot) = results.get_mut(at)
-        {
-            *slot = Some(result);
+        if let Ok((at, result)) = joined {
+            results[at] = result;
         }
     }
-    let failed = || Err(failure("the attempt was interrupted".into()));
-    results.into_iter().map(|result| result.unwrap_or_else(failed)).collect()
+    results
 }
 
 fn failure(text: String) -> ConnectFailure {

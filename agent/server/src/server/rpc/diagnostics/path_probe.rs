@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use quorate_node::node::level;
 use quorate_protocol::codec::{decode, encode};
-use quorate_protocol::events::{PATHS_QUERY, PAYLOAD_BYTES_MAX, PathsSeen};
+use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PathsSeen};
 use quorate_protocol::fields;
 use quorate_transport::Endpoint;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,11 +36,6 @@ type Counts = VecDeque<(u64, BTreeMap<u64, [u32; 2]>)>;
 /// Sends and counts the probe datagrams of network path measurements.
 #[derive(Clone, Debug, Default)]
 pub(in crate::server) struct PathProber(Arc<Mutex<Counts>>);
-
-/// Returns whether `query` is the built-in path measurement, which the agent answers itself.
-pub(in crate::server) fn is_paths_query(query: &str) -> bool {
-    query == PATHS_QUERY
-}
 
 impl PathProber {
     fn counts(&self) -> MutexGuard<'_, Counts> {
