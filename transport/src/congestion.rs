@@ -142,9 +142,7 @@ impl Controller for YieldingCubic {
             cubic: self.cubic.clone_box(),
             yields: self.yields.clone(),
             delay: self.delay.clone(),
-            bytes_per_second: self.bytes_per_second,
-            window_max: self.window_max,
-            mtu: self.mtu,
+            ..*self
         })
     }
 

@@ -342,10 +342,7 @@ fn is_full(error: &io::Error) -> bool {
 /// Returns whether an operator must fix the error, as with paths, owners and permissions. Other I/O errors may go away
 /// on a retry.
 pub fn needs_operator(error: &io::Error) -> bool {
-    use io::ErrorKind::{
-        AlreadyExists, InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound, PermissionDenied,
-        ReadOnlyFilesystem, Unsupported,
-    };
+    use io::ErrorKind::*;
     let kinds = [
         AlreadyExists,
         InvalidFilename,

@@ -48,7 +48,7 @@ pub(super) struct Throttle {
     state: Mutex<ThrottleState>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ThrottleState {
     cycle: u64,
     /// The fraction of its maximum rate that each kind of background work may use.
@@ -139,18 +139,7 @@ impl ThrottleState {
 
 impl Throttle {
     pub(super) fn new() -> Self {
-        let none = SyncStats::default();
-        let state = ThrottleState {
-            cycle: 0,
-            share: 1.0,
-            with_work: none,
-            without_work: none,
-            with_work_now: none,
-            without_work_now: none,
-            has_worked: false,
-            written_now: 0,
-            write_rate: 0.0,
-        };
+        let state = ThrottleState { share: 1.0, ..ThrottleState::default() };
         Self { origin: Instant::now(), state: Mutex::new(state) }
     }
 

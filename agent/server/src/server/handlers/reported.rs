@@ -28,7 +28,7 @@ struct Content {
     services: Vec<Service>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ReportedSet {
     /// The backing file. `None` after the agent has left the cluster.
     file: Option<ChecksummedFile>,
@@ -51,9 +51,7 @@ impl ReportedSet {
             file: Some(file),
             members: members.into_iter().map(|member| (member.id, member)).collect(),
             services: services.into_iter().map(|service| (instance(&service), service)).collect(),
-            unconfirmed_members: BTreeSet::new(),
-            unconfirmed_services: BTreeSet::new(),
-            is_unsaved: false,
+            ..Self::default()
         }
     }
 

@@ -6,7 +6,7 @@ use quorate_protocol::log;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 /// Interval between attempts to load unusable certificate files. Copying three small files takes less than this.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,13 +16,13 @@ const LOG_AGAIN_AFTER_ATTEMPTS: u64 = 64;
 /// Reloads the agent's identity from its certificate directory on demand.
 pub(super) struct CertificateReloader {
     certs: PathBuf,
-    /// Background task that keeps retrying after a failed reload.
-    retry_task: Option<JoinHandle<()>>,
+    /// Background task that keeps retrying after a failed reload. Dropping the set aborts it.
+    retry_task: JoinSet<()>,
 }
 
 impl CertificateReloader {
     pub(super) fn new(certs: &Path) -> Self {
-        Self { certs: certs.to_owned(), retry_task: None }
+        Self { certs: certs.to_owned(), retry_task: JoinSet::new() }
     }
 
     /// Reloads the certificate files and passes the new identity to the agent.
@@ -30,9 +30,7 @@ impl CertificateReloader {
     /// If the files are unusable, for example because they are still being copied, the agent keeps its current
     /// certificate and a background task retries until they load.
     pub(super) fn reload(&mut self, agent: &Agent) {
-        if let Some(retry_task) = self.retry_task.take() {
-            retry_task.abort();
-        }
+        self.retry_task = JoinSet::new();
         let (certs, name, current) = (self.certs.clone(), agent.name().to_owned(), agent.identity.clone());
         let error = match load(&certs, &name) {
             Ok(identity) => return drop(current.send_replace(Some(identity))),
@@ -40,7 +38,7 @@ impl CertificateReloader {
         };
         log::error!("SIGHUP: the new certificate cannot be used, the agent keeps the old one: {error}");
         log::info!("the agent retries loading the files in {} until they can be used", certs.display());
-        self.retry_task = Some(tokio::spawn(async move {
+        self.retry_task.spawn(async move {
             for attempts in 1_u64.. {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 match load(&certs, &name) {
@@ -52,15 +50,7 @@ impl CertificateReloader {
                     Err(_) => {}
                 }
             }
-        }));
-    }
-}
-
-impl Drop for CertificateReloader {
-    fn drop(&mut self) {
-        if let Some(retry_task) = &self.retry_task {
-            retry_task.abort();
-        }
+        });
     }
 }
 
