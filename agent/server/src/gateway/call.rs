@@ -3,7 +3,7 @@
 use super::backend::Backend;
 use super::body::{self, BodyRead, Limit, Payload};
 use super::caller::Caller;
-use super::logs::Logs;
+use super::logs::{Logs, TargetParams};
 use super::problem::{Problem, ProblemCode, ROLE_HINT};
 use super::query::{DurationParam, Query};
 use axum::body::Body;
@@ -170,8 +170,8 @@ impl<P: Sync> Call<P> {
     }
 
     /// Returns the logs that the parameters `topic` and `shard` select.
-    pub(super) async fn logs(&self, topic: Option<&str>, shard: Option<u32>) -> Result<Logs, Problem> {
-        self.caller.topics.resolve(&self.client, topic, shard).await
+    pub(super) async fn logs(&self, target: &TargetParams) -> Result<Logs, Problem> {
+        self.caller.topics.resolve(&self.client, target.topic.as_deref(), target.shard).await
     }
 
     /// Reads the request's body. It counts against the caller's quota until the result is dropped.

@@ -91,9 +91,7 @@ impl Cursor {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
-        Self::decode(text).ok_or_else(|| {
-            Problem::usage(format!("{} is not a cursor", shown(text)), "pass a response's cursor back unchanged")
-        })
+        Self::decode(text).ok_or_else(|| Problem::bad_cursor(format!("{} is not a cursor", shown(text))))
     }
 
     fn decode(text: &str) -> Option<Self> {
@@ -122,7 +120,7 @@ impl Cursor {
         self.tag.check(current)?;
         match self.positions.len() == logs {
             true => Ok(()),
-            false => Err(Problem::usage("the cursor is damaged", "pass a response's cursor back unchanged")),
+            false => Err(Problem::bad_cursor("the cursor is damaged")),
         }
     }
 }

@@ -112,6 +112,10 @@ impl Problem {
         Self::new(ProblemCode::Usage, what, hint)
     }
 
+    pub(super) fn bad_cursor(what: impl Into<String>) -> Self {
+        Self::usage(what, "pass a response's cursor back unchanged")
+    }
+
     pub(super) fn too_large(what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::usage(what, hint).with_status(StatusCode::PAYLOAD_TOO_LARGE)
     }

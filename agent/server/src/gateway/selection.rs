@@ -80,7 +80,7 @@ impl ReadParams {
         let position = parse_offset(self.offset.as_deref().unwrap_or("start"))?;
         let cursor = resume.or(self.cursor.as_deref()).map(Cursor::parse).transpose()?;
         call.check_serves_reads()?;
-        let logs = call.logs(target.topic.as_deref(), target.shard).await?;
+        let logs = call.logs(target).await?;
         let clients =
             key.as_deref().filter(|key| !key.is_empty()).map_or_else(|| logs.clients(), |it| vec![logs.of_key(it)]);
         check_position(position, clients.len())?;
@@ -146,10 +146,9 @@ impl Selection {
         }
         let end = async |(log, position): (&Client, &Position)| match self.end(log).await? {
             end if end >= position.next => Ok(end),
-            _ if self.from.read == ReadLevel::Linear => Err(Problem::usage(
-                "the cursor is beyond the end of the log",
-                "pass a response's cursor back unchanged",
-            )),
+            _ if self.from.read == ReadLevel::Linear => {
+                Err(Problem::bad_cursor("the cursor is beyond the end of the log"))
+            }
             _ => wait_for_record(log, position.next - 1).await,
         };
         let mut ends = Vec::new();

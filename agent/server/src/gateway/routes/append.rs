@@ -230,7 +230,7 @@ async fn send<P: Sync>(
     refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
     let first = outlines(batch).into_iter().flatten().flatten().find_map(|it| Some((it.stream, it.key().ok()?)));
     let options = options.resolve(call.idempotency_key()?, first.unwrap_or_default())?;
-    let log = choose_log(call.logs(target.topic.as_deref(), target.shard).await?, batch, &options)?;
+    let log = choose_log(call.logs(target).await?, batch, &options)?;
     let appended = log.append_batch(&options, batch, record::count(batch).unwrap_or(0) as usize).await;
     let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
         ClientError::Expired { .. } if log.shard_number() > 0 => {
@@ -297,7 +297,7 @@ struct OpenedProducerObject {
 async fn open_producer(call: Call<(ProducerParams, TargetParams)>) -> Result<Json<OpenedProducerObject>, Problem> {
     let (ProducerParams { name, key }, target) = &call.params;
     check_id("producer name", name)?;
-    let log = call.logs(target.topic.as_deref(), target.shard).await?.of_key(key.as_ref().unwrap_or(name));
+    let log = call.logs(target).await?.of_key(key.as_ref().unwrap_or(name));
     let opened = log.open_producer(name, call.claim("")?).await.map_err(Problem::of_idempotent_write)?;
     Ok(Json(OpenedProducerObject { v: 1, fence: opened.token, appended: opened.appended, shard: log.shard_number() }))
 }

@@ -125,7 +125,7 @@ struct StatusReport<'a> {
     responses((status = OK, description = "The report.", body = StatusReport))
 ))]
 async fn status(call: Call<TargetParams>) -> Result<Response, Problem> {
-    let Logs::One(client) = call.logs(call.params.topic.as_deref(), call.params.shard).await? else {
+    let Logs::One(client) = call.logs(&call.params).await? else {
         return Err(Problem::usage("a status describes one log", "add `shard`; GET /v1/topics?name= lists the shards"));
     };
     let gathered = Gathered::read(&client, client.timeout() / 2).await.map_err(Problem::of_read)?;

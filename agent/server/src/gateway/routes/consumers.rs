@@ -120,7 +120,7 @@ struct ChangedConsumerObject {
 /// Returns the logs of the consumer `name`, and their tag.
 async fn logs_of<P: Sync>(call: &Call<P>, name: &str, target: &TargetParams) -> Result<(LogTag, Vec<Client>), Problem> {
     check_id("consumer name", name)?;
-    LogTag::bind(&call.logs(target.topic.as_deref(), target.shard).await?.clients()).await
+    LogTag::bind(&call.logs(target).await?.clients()).await
 }
 
 fn parse_start(offset: &str, logs: usize) -> Result<Start, Problem> {

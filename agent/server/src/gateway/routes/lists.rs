@@ -204,7 +204,7 @@ struct Page<R> {
 async fn read_page<T: Table, P: Sync>(
     call: &Call<P>,
     table: &T,
-    TargetParams { topic, shard }: &TargetParams,
+    target @ TargetParams { topic, .. }: &TargetParams,
     PageParams { after, limit }: &PageParams,
 ) -> Result<Page<T::Row>, Problem> {
     let Some(limit) = Some(limit.unwrap_or(ROWS_DEFAULT)).filter(|limit| (1..=ROWS_MAX).contains(limit)) else {
@@ -212,7 +212,7 @@ async fn read_page<T: Table, P: Sync>(
     };
     let (limit, after) = (limit as usize, after.as_deref().unwrap_or_default());
     let _reader = call.caller.quota.reader()?;
-    let logs = call.logs(topic.as_deref(), *shard).await?.clients();
+    let logs = call.logs(target).await?.clients();
     let share = limit.min(CANDIDATES_MAX.div_ceil(logs.len().max(1)));
     let lists = join_all(logs.iter().map(|log| table.list(log, after, share + 1))).await;
     let names: Vec<Vec<&str>> = lists.iter().flatten().map(|list| list.iter().map(T::name).collect()).collect();

@@ -72,10 +72,7 @@ async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Change
     let lists = *initial == Some(true) && cursor.is_none();
     let start = cursor.and_then(|cursor| cursor.positions.first().map(|position| position.next)).unwrap_or(end);
     if start > end {
-        return Err(Problem::usage(
-            "the cursor is beyond the end of the log",
-            "pass a response's cursor back unchanged",
-        ));
+        return Err(Problem::bad_cursor("the cursor is beyond the end of the log"));
     }
     let mut changes = Changes::new(client.with_timeout(OUTAGE_TIMEOUT), kv.store().into(), prefix, start, lists);
     changes.skip_trimmed().await.map_err(problem_of)?;
