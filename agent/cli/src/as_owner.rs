@@ -10,6 +10,7 @@
 
 use super::Global;
 use super::output::{CliError, Exit};
+use quorate_client::named_file::user::is_caller;
 use quorate_client::named_file::{self, Rights};
 use quorate_protocol::limits::printable;
 use quorate_server::descriptor;
@@ -71,9 +72,11 @@ pub fn for_directory(data: &Path) -> Result<(), CliError> {
     // The creator of a link must not be able to choose another user.
     let link = existing().find(|(_, meta)| meta.is_symlink() && meta.uid() != 0 && !is_caller(meta.uid()));
     let Some((dir, meta)) = link.or(existing().next_back()).filter(|(_, meta)| meta.uid() != 0) else { return Ok(()) };
-    // What root creates in a person's directory belongs to root, as with any other program.
+    // What root creates for the caller of sudo, or in a shared working directory such as a container's bind mount, belongs
+    // to root, as with any other program. A service's directory is private.
+    let is_workspace = meta.mode() & 0o077 != 0 && std::fs::metadata(".").is_ok_and(|it| it.uid() == meta.uid());
     let is_new = link.is_none() && matches!(entries.last(), Some((_, None)));
-    if is_new && (is_caller(meta.uid()) || dir.starts_with("/home")) {
+    if is_new && (is_caller(meta.uid()) || is_workspace) {
         return Ok(());
     }
     act_as(&Owner::new(dir.clone(), meta))?;
@@ -96,11 +99,6 @@ pub fn for_reading(data: &Path) -> Result<(), CliError> {
     let stays =
         !cfg!(target_os = "linux") || is_roots("log") && is_roots("node.key") && owner_of(data.into()).is_some();
     if stays { Ok(()) } else { for_directory(data) }
-}
-
-/// Returns whether the user `uid` has run this command through `sudo`.
-fn is_caller(uid: u32) -> bool {
-    std::env::var("SUDO_UID") == Ok(uid.to_string())
 }
 
 /// Returns whether the command acts as root.
@@ -129,7 +127,7 @@ pub(crate) fn sudo_hint() -> Option<String> {
         return Some(format!("{start}; if the user {} runs an agent, ask it: {}", display_name(&owner), typed(&owner)));
     };
     Some(format!(
-        "{} belongs to the user {}; to ask the agents of that user, run {}",
+        "{} belongs to the user {}; to ask the agents of that user, run the command as root, or run {}",
         owner.dir.display(),
         display_name(&owner),
         typed(&owner)

@@ -11,6 +11,11 @@ pub(super) fn is_switched() -> bool {
     IS_SWITCHED.load(Ordering::Relaxed)
 }
 
+/// Returns whether the user `uid` has run this command through `sudo`, so that root needs no protection from that user.
+pub fn is_caller(uid: u32) -> bool {
+    std::env::var("SUDO_UID") == Ok(uid.to_string())
+}
+
 /// Sets the effective user and groups of this thread, and of the threads that it starts afterwards.
 pub fn act_as(uid: u32, gid: u32, groups: &[Gid]) -> io::Result<()> {
     #[cfg(target_os = "linux")]
