@@ -328,6 +328,9 @@ fn next(source: &io::Error) -> &'static str {
         io::ErrorKind::ReadOnlyFilesystem => {
             "mount it writable; in a systemd unit with ProtectSystem=, add it to ReadWritePaths="
         }
+        io::ErrorKind::PermissionDenied => {
+            "check that the directory exists, is writable and belongs to this user, and that no ProtectHome= of systemd hides it"
+        }
         _ if is_full(source) => "free some space on that disk",
         _ if source.raw_os_error() == Some(EIO) => "the disk is failing: see `dmesg`",
         _ => "check that the directory exists, is writable and belongs to this user",

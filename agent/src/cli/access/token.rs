@@ -172,6 +172,9 @@ fn print(created: &CreatedToken, command: Option<&str>, ui: &Ui) -> Result<(), C
         let is_captured = !std::io::IsTerminal::is_terminal(&std::io::stdout());
         let command = if is_captured { command.replace(token, "TOKEN") } else { command.to_owned() };
         ui.note(&format!("to use it, run: {}", printable(&command)));
+        if command.contains("quorate agent ") && std::path::Path::new("/etc/default/quorate").exists() {
+            ui.note("for the systemd service, set QUORATE_TOKEN and QUORATE_JOIN in /etc/default/quorate instead");
+        }
     }
     Ok(())
 }

@@ -24,14 +24,14 @@ fn systemd_analyze_accepts_example_unit() {
     assert!(unit_complaints.is_empty(), "{complaints}");
 }
 
-/// The unit restarts a failed agent indefinitely, except after a configuration error (exit code 2 or 78). A long wait
-/// at startup does not count as a failure.
+/// The unit restarts a failed agent indefinitely, except after a configuration error. A long wait at
+/// startup does not count as a failure.
 #[test]
 fn systemd_unit_restarts_agent_except_on_config_error() {
     for (key, expected) in [
         ("Restart", "on-failure"),
         ("StartLimitIntervalSec", "0"),
-        ("RestartPreventExitStatus", "2 78"),
+        ("RestartPreventExitStatus", "2 78 238"),
         ("TimeoutStartSec", "infinity"),
         ("KillMode", "mixed"),
     ] {
