@@ -14,7 +14,7 @@
 //!
 //! # Adding a mutant
 //! Add a variant below that describes the bug, and insert `mutant!(Name)` in the code so that the correct path stays
-//! readable: `if is_durable || mutant!(Name)`. Then run the mutant table (see `CONTRIBUTING.md`). The mutant must be
+//! readable: `if is_durable || mutant!(Name)`. Then run the mutant table (`.ci/mutants`). The mutant must be
 //! caught within the budget, by a check of an externally visible guarantee if one applies.
 
 macro_rules! mutants {
