@@ -14,8 +14,8 @@
 //!
 //! # Adding a mutant
 //! Add a variant below that describes the bug, and insert `mutant!(Name)` in the code so that the correct path stays
-//! readable: `if is_durable || mutant!(Name)`. Then run the mutant table (`.ci/mutants`). The mutant must be
-//! caught within the budget, by a check of an externally visible guarantee if one applies.
+//! readable: `if is_durable || mutant!(Name)`. Then run the mutant table (see `docs/internals/testing.md`).
+//! The mutant must be caught within the budget, by a check of an externally visible guarantee if one applies.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])+ $name:ident,)+) => {
