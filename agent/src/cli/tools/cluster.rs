@@ -234,11 +234,14 @@ impl Cluster {
     /// Waits until all agents are alive and the cluster has the expected number of voters for its size. The leader
     /// promotes voters automatically. Returns the number of voters.
     pub(crate) async fn wait_for_voters(&mut self, timeout: Duration) -> Result<usize, CliError> {
-        let target = expected_voters(self.len());
+        let (agents, target) = (self.len(), expected_voters(self.len()));
+        // The caller may ask any agent next, so each of them in turn must report the voters.
+        let mut agreeing = 0;
         self.poll_members_until(timeout, &format!("{target} voters"), |members| {
             let voters = members.iter().filter(|m| has_vote(&m.raft)).count();
             let all_alive = members.iter().all(|m| m.state == "alive");
-            (voters == target && all_alive).then_some(voters)
+            agreeing = if voters == target { agreeing + 1 } else { 0 };
+            (agreeing >= agents && all_alive).then_some(voters)
         })
         .await
     }
