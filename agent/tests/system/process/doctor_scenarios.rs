@@ -165,15 +165,18 @@ fn concurrent_doctor_on_data_directory_never_blocks_agent_start() {
         Program::start(command.stdin(Stdio::null()).stdout(report_file.try_clone().unwrap()).stderr(Stdio::null()))
     };
     let doctor_loops: Vec<_> = (0..3).map(spawn_doctor_loop).collect();
-    for _ in 0..8 {
+    let read_reports = || -> Vec<Value> {
+        fs::read_to_string(&out).unwrap().lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    };
+    for restarts in 1..=8 {
         cluster.kill("n1");
         cluster.restart("n1", &[]);
         cluster.run_via("n1", &["append", "again"]).ok();
+        // A run of `doctor` can take longer than several restarts.
+        wait_until("doctor keeps pace with the restarts", || (read_reports().len() > restarts).then_some(()));
     }
     drop(doctor_loops);
-    let text = fs::read_to_string(&out).unwrap();
-    let reports: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    assert!(reports.len() > 8, "{} looks", reports.len());
+    let reports = read_reports();
     let codes = reports.iter().flat_map(|a| a["findings"].as_array().unwrap().iter().map(|f| f["code"].to_string()));
     let wrong: Vec<_> =
         codes.filter(|code| ["E0123", "E0124", "E0126", "E0127", "E0128"].iter().any(|w| code.contains(w))).collect();
