@@ -33,7 +33,7 @@
 use crate::machine::registry::LEVEL_BASE;
 
 /// The highest feature level (cluster-wide format version) that this release supports.
-pub const FEATURE_LEVEL: u32 = 11;
+pub const FEATURE_LEVEL: u32 = 12;
 /// The lowest feature level (cluster-wide format version) at which the replicated member registry stores the autopilot
 /// settings.
 pub(super) const LEVEL_SETTINGS: u32 = 2;
