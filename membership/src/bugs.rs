@@ -1,4 +1,4 @@
-//! Deliberate bugs in the rules for large clusters, which the agent's simulator must catch.
+//! Deliberate bugs in the rules of membership, which the agent's simulator must catch.
 
 /// A deliberate bug. `quorate_raft::mutants` describes each.
 #[cfg(any(test, feature = "mutants"))]
@@ -11,6 +11,9 @@ pub enum Bug {
     RelayedFailureAcceptedAtOnce,
     AllProbeTheSuspect,
     ContradictedRestartForgotten,
+    DroppedMembersForgotten,
+    DepartureAgeReset,
+    OutdatedMembersSpread,
 }
 
 /// Evaluates to whether a [`Membership`](crate::Membership) has this deliberate bug.

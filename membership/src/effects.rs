@@ -11,7 +11,7 @@ use crate::membership::Membership;
 use crate::packet;
 use crate::swim::Effects;
 use crate::timers::FocaTimer;
-use foca::Message;
+use foca::{Member, Message, State};
 
 impl Membership {
     /// Applies the effects of a call into foca, the SWIM library: sets its timers, sends its packets, and copies
@@ -63,6 +63,16 @@ impl Membership {
                 && let Some(readdressed) = packet::readdress(&foca, partner)
             {
                 (to, foca) = (partner.node, readdressed);
+            }
+            let unconfirmed = &self.silence.unconfirmed;
+            let is_withheld = |update: &Member<Identity>| {
+                let node = update.id().node;
+                node != to && update.state() != State::Down && unconfirmed.contains(&node)
+            };
+            if !unconfirmed.is_empty()
+                && let Some(shorter) = packet::without_updates(&foca, is_withheld)
+            {
+                foca = shorter;
             }
             // An indirect probe request can name any target, so send only to known members.
             let Some(entry) = self.roster.get(to).filter(|entry| entry.swim.is_some()) else { continue };

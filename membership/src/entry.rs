@@ -234,10 +234,12 @@ impl Entry {
             (Liveness::Suspect, false) => State::Suspect,
             (Liveness::Alive, false) => State::Alive,
         };
-        if state != self.state || Some(run) != was {
-            self.state = state;
+        // A leave intent that arrives after the failure does not make the departure more recent.
+        let stays_departed = !state.is_present() && !self.state.is_present();
+        if state != self.state && !stays_departed || Some(run) != was {
             (self.since, self.since_wall_us) = (now.mono, now.wall_us);
         }
+        self.state = state;
         if !self.compact_addr.is_dialable() {
             self.compact_addr = swim.identity.compact_addr;
         }

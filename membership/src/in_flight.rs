@@ -5,14 +5,16 @@
 //! - tests of whether datagrams reach a member
 //! - the ring probe, which monitors the next member in node id order
 //! - the neighbours in a large cluster, and their probes
+//! - the confirmation of members after a long silence
 //!
-//! The logic is in `push_pull`, `tag_fetch`, `datagram_paths`, `ring_probe`, `neighbours` and `neighbour_probes`.
+//! The logic is in `push_pull`, `tag_fetch`, `datagram_paths`, `ring_probe`, `neighbours`, `neighbour_probes` and
+//! `silence`.
 
 use crate::entry::SwimState;
 use crate::timers::FocaTimer;
 use crate::topology::Topology;
 use crate::types::Mono;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum number of concurrent push/pull exchanges.
@@ -24,6 +26,23 @@ const EXCHANGES_MAX: usize = 32;
 /// Minimum interval between queries that resolve conflicting member records. Also the minimum interval between redials
 /// of a failed member that a peer reports as live.
 pub(crate) const REQUERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// When this node last heard from a peer, and which members it has not heard of since a long pause or isolation.
+#[derive(Debug, Default)]
+pub(crate) struct Silence {
+    /// When the last message arrived, or else when this node started.
+    pub(crate) heard_at: Mono,
+    /// Whether a long silence is in progress.
+    pub(crate) is_silent: bool,
+    /// When the silence began after which `unconfirmed` was filled.
+    pub(crate) began_at: Mono,
+    /// Messages before this time may have waited in a queue during a pause.
+    pub(crate) trusted_from: Mono,
+    /// The members that are listed as live only because of what this node knew before the silence.
+    pub(crate) unconfirmed: BTreeSet<u64>,
+    /// When the silence ended or a member was last confirmed. `None` during the silence.
+    pub(crate) progress_at: Option<Mono>,
+}
 
 /// The push/pull exchanges in flight, by peer: the deadline, and the number of digest buckets if a digest was sent.
 #[derive(Debug, Default)]

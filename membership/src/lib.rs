@@ -61,6 +61,8 @@
 //! - **fallback probes over a stream** when a datagram probe times out, so that packet loss is not mistaken for
 //!   failure;
 //! - **reconnection**, because foca stops all timers when no peers remain, so two partitioned nodes would never rejoin;
+//! - **no resurrection**: a node remembers the members that it has dropped, and after a long pause or isolation it does
+//!   not spread members that it has not heard of since;
 //! - at least eight transmissions of each update, however small the cluster;
 //! - the Lifeguard extensions: a stalled process suspects no member because of the stall, an unhealthy node probes more
 //!   slowly, and the suspicion timeout is long unless other members independently confirm the suspicion;
@@ -84,6 +86,7 @@ mod compact_addr;
 mod connections;
 mod datagram_paths;
 mod digest;
+mod dropped;
 mod effects;
 mod entry;
 mod error;
@@ -114,6 +117,7 @@ mod record_merge;
 mod relayed_failures;
 mod ring_probe;
 mod roster;
+mod silence;
 mod status;
 mod stream_message;
 mod suspicion;

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::failure_report::FailureReport;
 use crate::health::Health;
 use crate::identity::Identity;
-use crate::in_flight::{NeighbourProbes, Neighbours, Paths, PushPullState, RingProbe, TagFetchState};
+use crate::in_flight::{NeighbourProbes, Neighbours, Paths, PushPullState, RingProbe, Silence, TagFetchState};
 use crate::io::{Input, Output};
 use crate::member::{Member, State, is_name, is_version};
 use crate::options::{EXCHANGE_WAIT_MIN, Options};
@@ -92,6 +92,7 @@ pub struct Membership {
     #[doc(hidden)]
     pub bug: Option<crate::bugs::Bug>,
     pub(crate) paths: Paths,
+    pub(crate) silence: Silence,
     /// When the failure detection timers were last postponed because this process ran late.
     pub(crate) last_stall_compensation: Mono,
     /// Having to refute a suspicion worsens this node's health score, but not again before this time.
@@ -183,6 +184,7 @@ impl Membership {
             #[cfg(any(test, feature = "mutants"))]
             bug: None,
             paths: Paths::default(),
+            silence: Silence { heard_at: now.mono, ..Silence::default() },
             last_stall_compensation: Mono(0),
             refute_penalty_from: Mono(0),
             last_gossip: None,
@@ -206,15 +208,18 @@ impl Membership {
 
     /// Handles an input. If `now` is earlier than in a previous call, the later time is used.
     pub fn handle(&mut self, now: Now, input: Input) {
-        self.now = Now { mono: now.mono.max(self.now.mono), wall_us: now.wall_us };
+        let previous = self.now.mono;
+        self.now = Now { mono: now.mono.max(previous), wall_us: now.wall_us };
         if self.phase == Phase::Left {
             if let Input::Exchange { from, .. } = input {
                 self.outbox.push_back(Output::ExchangeReply { to: from, bytes: crate::stream_message::nothing() });
             }
             return;
         }
+        self.detect_silence(previous);
         self.compensate_for_stall();
-        self.roster.set_sender(input.sender());
+        let sender = input.sender();
+        self.roster.set_sender(sender);
         match input {
             Input::Timeout => {}
             Input::Datagram { from, bytes } => self.handle_datagram(from, &bytes, Channel::Datagram),
@@ -233,6 +238,7 @@ impl Membership {
             Input::Witness { lamport } => self.witness(lamport),
         }
         self.roster.set_sender(None);
+        self.track_silence(sender);
         self.run_timers();
         self.update_neighbours();
         self.emit_events();
@@ -279,6 +285,12 @@ impl Membership {
     #[doc(hidden)]
     pub fn state_of(&self, node: u64) -> Option<State> {
         self.roster.get(node).filter(|entry| entry.swim.is_some()).map(|entry| entry.state)
+    }
+
+    /// Returns whether this node has recently dropped the member, which has not returned since.
+    #[doc(hidden)]
+    pub fn has_dropped(&self, node: u64) -> bool {
+        self.roster.dropped.get(node, self.now.mono).is_some()
     }
 
     /// Returns the number of live members (alive, suspect or leaving), including this node.

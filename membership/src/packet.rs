@@ -168,6 +168,14 @@ pub(crate) fn free_space(foca: &[u8], bytes: usize) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// Removes the updates for which `is_withheld` returns `true` from an outgoing foca packet.
+pub(crate) fn without_updates(foca: &[u8], is_withheld: impl Fn(&Member<Identity>) -> bool) -> Option<Vec<u8>> {
+    let mut packet = decode_foca(foca).ok()?;
+    let count = packet.members.len();
+    packet.members.retain(|member| !is_withheld(member));
+    packet.encode().ok().filter(|_| packet.members.len() < count)
+}
+
 /// Returns whether an outgoing datagram only carries gossip, and is not a probe or an ack. Such a datagram is not worth
 /// sending to a peer that is not connected.
 #[must_use]

@@ -94,6 +94,7 @@ impl Membership {
                 TimerKind::Neighbours => self.update_neighbours(),
                 TimerKind::Sync => self.sync_with_partner(),
                 TimerKind::Paths => self.tick_paths(),
+                TimerKind::Silence => self.tick_silence(),
                 TimerKind::Reap => self.reap(),
             }
         }
@@ -342,8 +343,12 @@ impl Membership {
     }
 
     fn reap(&mut self) {
-        let (forget, next): (Vec<Identity>, _) = self.roster.reap(self.now, self.options.tombstone_timeout);
+        let (forget, next): (Vec<Identity>, _) =
+            self.roster.reap(self.now, self.options.tombstone_timeout, self.silence.heard_at);
         for identity in forget {
+            if bug!(self, DroppedMembersForgotten) {
+                self.roster.dropped.remove(identity.node);
+            }
             let effects = self.swim.forget(identity);
             self.apply_effects(effects);
             self.broadcasts.remove(identity.node);

@@ -81,6 +81,28 @@ impl Membership {
         self.outbox.push_back(Output::Exchange { to: node, addr, bytes });
     }
 
+    /// Reports to `peer` that these members are down. This node has dropped them, but the peer lists them as live.
+    ///
+    /// The peer then suspects each of them. One that is alive refutes that, and so returns to this node's table too.
+    fn report_dropped(&mut self, peer: u64, dropped: &[SwimState]) {
+        let Some(addr) = self.roster.get(peer).map(Entry::addr).filter(|_| !dropped.is_empty()) else { return };
+        let mut rows = RowsBuilder::rows(self.options.exchange_bytes_max);
+        if let Some(me) = self.roster.get(self.me) {
+            self.push_row(&mut rows, me);
+        }
+        for swim in dropped {
+            rows.push(swim, u32::MAX, None);
+        }
+        self.counters.exchanges += 1;
+        self.outbox.push_back(Output::Exchange { to: peer, addr, bytes: rows.finish() });
+    }
+
+    /// Merges the rows of a peer, and corrects those of dropped members.
+    fn merge_and_correct(&mut self, from: u64, rows: Vec<Row>) {
+        let dropped = self.merge_table(from, rows);
+        self.report_dropped(from, &dropped);
+    }
+
     /// Asks each member in `nodes` for its own record (name, version, address and tags). This node and a peer hold two
     /// different copies of that record with the same Lamport time. One copy is forged, and only the member itself can
     /// correct it.
@@ -95,18 +117,18 @@ impl Membership {
     }
 
     fn age_s(&self, entry: &Entry) -> u32 {
-        u32::try_from(self.now.mono.since(entry.since).as_secs()).unwrap_or(u32::MAX)
+        u32::try_from(self.roster.age(entry, self.now.mono).as_secs()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the member's SWIM state as it is sent to peers.
+    /// Returns the member's SWIM state as it is sent to peers, or `None` if this node's copy may be long outdated.
     fn swim_state_of(&self, entry: &Entry) -> Option<SwimState> {
-        let seen = entry.swim?;
+        let seen = entry.swim.filter(|_| !self.silence.unconfirmed.contains(&entry.node))?;
         Some(if seen.identity.node == self.me { self.swim.me() } else { seen })
     }
 
     fn push_row(&self, rows: &mut RowsBuilder, entry: &Entry) -> bool {
         let Some(seen) = self.swim_state_of(entry) else { return true };
-        rows.push(&seen, self.age_s(entry), entry)
+        rows.push(&seen, self.age_s(entry), Some(entry))
     }
 
     /// Encodes the member table, starting with this node. If it does not fit, successive calls rotate through the other
@@ -151,7 +173,7 @@ impl Membership {
     }
 
     fn is_long_gone(&self, entry: &Entry) -> bool {
-        self.now.mono.since(entry.since) > crate::reaper::UNVERIFIED_TIMEOUT / 2
+        self.roster.age(entry, self.now.mono) > crate::reaper::UNVERIFIED_TIMEOUT / 2
     }
 
     /// Handles a stream request and queues exactly one response.
@@ -159,7 +181,7 @@ impl Membership {
         let reply = match self.decode_exchange(from, bytes) {
             Some(Message::Table(rows)) => {
                 self.roster.mark_synced(from);
-                self.merge_table(from, rows);
+                self.merge_and_correct(from, rows);
                 self.table()
             }
             Some(Message::Datagram(bytes)) => {
@@ -192,7 +214,7 @@ impl Membership {
 
     fn respond_to_rows(&mut self, from: u64, rows: Vec<Row>) -> Vec<u8> {
         let received: Vec<_> = rows.iter().map(|row| summarize(row.swim, row.record.as_ref())).collect();
-        self.merge_table(from, rows);
+        self.merge_and_correct(from, rows);
         let echo_all = received.len() <= ECHOED_ROWS_MAX;
         let differing = received
             .into_iter()
@@ -226,12 +248,13 @@ impl Membership {
                 self.push_pull.end(from);
                 self.roster.mark_synced(from);
                 self.handle_leave_confirmation(from, &rows);
-                self.merge_table(from, rows);
+                self.merge_and_correct(from, rows);
             }
             Message::Datagram(bytes) => self.handle_datagram(from, &bytes, Channel::Stream),
             Message::Differing(differs, rows) => self.handle_differing_rows(from, &differs, rows),
             Message::Rows(rows) => {
                 self.handle_leave_confirmation(from, &rows);
+                // This may be the response to a correction, so another one would start a loop.
                 self.merge_table(from, rows);
             }
             Message::Tags(tags) => self.handle_fetched_tags(from, &tags),
@@ -257,7 +280,7 @@ impl Membership {
         let mentioned: BTreeSet<_> = rows.iter().map(|row| row.swim.identity.node).collect();
         let peer_rows: BTreeMap<_, _> =
             rows.iter().map(|row| (row.swim.identity.node, summarize(row.swim, row.record.as_ref()))).collect();
-        self.merge_table(from, rows);
+        self.merge_and_correct(from, rows);
         if self.departed {
             return;
         }

@@ -2,8 +2,10 @@
 //!
 //! Live members and this node itself are never reaped.
 
+use crate::dropped::Tombstone;
 use crate::events::keep_earliest;
 use crate::identity::Identity;
+use crate::member::State;
 use crate::roster::Roster;
 use crate::types::{Mono, Now};
 use std::time::Duration;
@@ -15,22 +17,30 @@ pub(crate) const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Roster {
     /// Removes members that departed more than `timeout` ago, and expired placeholders (entries for nodes that foca,
-    /// the SWIM library, does not know). Returns the identities to remove from foca, and the time of the next expiry.
-    pub(crate) fn reap(&mut self, now: Now, timeout: Duration) -> (Vec<Identity>, Option<Mono>) {
+    /// the SWIM library, does not know). `heard_at` is when this node last received a message.
+    ///
+    /// Returns the identities to remove from foca, and the time of the next expiry.
+    pub(crate) fn reap(&mut self, now: Now, timeout: Duration, heard_at: Mono) -> (Vec<Identity>, Option<Mono>) {
         let mut next: Option<Mono> = None;
         let mut expired = Vec::new();
         for (node, entry) in &self.entries {
-            let deadline = match (entry.swim, entry.connected) {
+            let retention = match (entry.swim, entry.connected) {
                 _ if *node == self.me || entry.is_present() => continue,
                 (None, true) => continue,
-                (None, false) => entry.since.after(PLACEHOLDER_TIMEOUT),
-                (Some(_), _) if entry.is_unverified => entry.since.after(timeout.min(UNVERIFIED_TIMEOUT)),
-                (Some(_), _) => entry.since.after(timeout),
+                (None, false) => PLACEHOLDER_TIMEOUT,
+                (Some(_), _) if entry.is_unverified => timeout.min(UNVERIFIED_TIMEOUT),
+                (Some(_), _) => timeout,
             };
-            if deadline <= now.mono {
-                expired.push(*node);
-            } else {
-                keep_earliest(&mut next, deadline);
+            let remaining = retention.saturating_sub(self.age(entry, now.mono));
+            if !remaining.is_zero() {
+                keep_earliest(&mut next, now.mono.after(remaining));
+                continue;
+            }
+            expired.push(*node);
+            if let Some(swim) = entry.swim {
+                let has_left = entry.state == State::Left;
+                let is_credible = heard_at > entry.since;
+                self.dropped.insert(Tombstone { swim, dropped_at: now.mono, has_left, is_credible });
             }
         }
         (expired.into_iter().filter_map(|node| self.forget(node)).collect(), next)
@@ -47,6 +57,7 @@ impl Roster {
     pub(crate) fn forget(&mut self, node: u64) -> Option<Identity> {
         let mut entry = self.entries.remove(&node)?;
         self.version += 1;
+        self.age_at_origin.remove(&node);
         let old_bytes = entry.tags().bytes();
         entry.tags = None;
         self.quotas.count_tags(&entry, old_bytes);

@@ -2,6 +2,7 @@
 //!
 //! The only thing known for certain about a datagram is its sender: the authenticated peer of its connection.
 
+use crate::dropped::Verdict;
 use crate::entry::SwimState;
 use crate::io::Output;
 use crate::membership::Membership;
@@ -92,17 +93,18 @@ impl Membership {
         let mut changed = self.filter_third_party_updates(from, packet);
         let count = packet.members.len();
         let (mut impostor, mut renewal, mut implausible) = (false, None, false);
+        let (now, mut names_dropped_member) = (self.now.mono, false);
         let (may_renew, myself) = (self.may_renew(), self.swim.me());
         let (roster, forgotten, mut quota) = (&self.roster, &self.forgotten, self.roster.quota());
         packet.members.retain(|member| {
             let id = member.id();
+            let update = SwimState { identity: *id, incarnation: member.incarnation(), liveness: member.state() };
             if id.node == me.node {
                 impostor |= id.run > me.run;
                 renewal = renewal.max((id.run == me.run && id.renewal > me.renewal).then_some(id.renewal));
                 // This update is about this node. Pass it to foca, the SWIM library, only if it concerns this node's
                 // current identity, because foca must refute such an update. foca would treat this node's earlier
                 // identities as other members.
-                let update = SwimState { identity: *id, incarnation: member.incarnation(), liveness: member.state() };
                 if is_implausible(&myself, &update) {
                     implausible = true;
                     return false;
@@ -112,7 +114,8 @@ impl Membership {
             if roster.is_contradicted(id.node, id.run) || forgotten.contains(&id.node) {
                 return false;
             }
-            if roster.get(id.node).is_some() {
+            let entry = roster.get(id.node);
+            if entry.is_some_and(|entry| entry.swim.is_some()) {
                 return true;
             }
             // Ignore down updates for unknown members. A down update, unlike a push/pull row, does not say how long ago
@@ -121,10 +124,16 @@ impl Membership {
             if member.state() == State::Down {
                 return false;
             }
-            let fits = quota > 0;
-            quota = quota.saturating_sub(1);
+            if roster.dropped.validate(&update, now) != Verdict::Accept {
+                names_dropped_member = true;
+                return false;
+            }
+            let fits = entry.is_some() || quota > 0;
+            quota = quota.saturating_sub(usize::from(entry.is_none()));
             fits
         });
+        // A comparison of tables corrects the peer.
+        self.roster.needs_sync |= names_dropped_member;
         if impostor {
             self.alarm(
                 from,

@@ -4,6 +4,7 @@
 //! The roster does not call foca (the SWIM library) or send messages. It holds at most
 //! [`Options::members_max`](crate::Options) entries.
 
+use crate::dropped::Dropped;
 use crate::entry::{Contact, Entry, PeerInfo, SwimState};
 use crate::events::{EntrySnapshot, EventTracker};
 use crate::io::Event;
@@ -37,6 +38,9 @@ pub(crate) struct Roster {
     pub(crate) needs_sync: bool,
     /// When this node first heard of the current suspicion of each suspect.
     pub(crate) suspected_at: BTreeMap<u64, Mono>,
+    /// For a member that departed before the origin of this node's clock, by how much its `since` is too late.
+    pub(crate) age_at_origin: BTreeMap<u64, Duration>,
+    pub(crate) dropped: Dropped,
     members_max: usize,
     record_timeout: Duration,
 }
@@ -54,6 +58,8 @@ impl Roster {
             version: 0,
             needs_sync: false,
             suspected_at: BTreeMap::new(),
+            age_at_origin: BTreeMap::new(),
+            dropped: Dropped::default(),
             members_max,
             record_timeout,
         }
@@ -165,6 +171,9 @@ impl Roster {
         let before = EntrySnapshot::of(entry);
         let result = change(entry);
         entry.refresh(before.run, now);
+        if entry.is_present() || entry.run() != before.run {
+            self.age_at_origin.remove(&node);
+        }
         if !before.visible && entry.swim.is_some() {
             tracker.placeholders -= 1;
         }
@@ -187,6 +196,7 @@ impl Roster {
         let node = seen.identity.node;
         if self.entries.get(&node).is_none_or(|entry| entry.swim != Some(seen)) {
             self.needs_sync = true;
+            self.dropped.remove(node);
             match seen.liveness {
                 foca::State::Suspect => self.suspected_at.insert(node, now.mono),
                 _ => self.suspected_at.remove(&node),
@@ -260,13 +270,25 @@ impl Roster {
         }
     }
 
-    /// Backdates a member's departure to the time that a peer reported. Otherwise the departure would look recent each
+    /// Returns for how long the member has been in its state.
+    pub(crate) fn age(&self, entry: &Entry, now: Mono) -> Duration {
+        now.since(entry.since) + self.age_at_origin.get(&entry.node).copied().unwrap_or_default()
+    }
+
+    /// Records that a departed member has been gone for at least `age`. Otherwise the departure would look recent each
     /// time one peer passed it to another, and the member's entry would never expire.
-    pub(crate) fn backdate(&mut self, node: u64, since: Mono) {
-        if let Some(entry) = self.entries.get_mut(&node)
-            && !entry.is_present()
-        {
-            entry.since = since.min(entry.since);
+    pub(crate) fn backdate(&mut self, node: u64, age: Duration, now: Now) {
+        let is_later = |entry: &Entry| entry.swim.is_some() && !entry.is_present() && self.age(entry, now.mono) < age;
+        if !self.get(node).is_some_and(is_later) {
+            return;
+        }
+        let Some(entry) = self.entries.get_mut(&node) else { return };
+        entry.since = now.mono.before(age);
+        entry.since_wall_us = now.wall_us.saturating_sub(i64::try_from(age.as_micros()).unwrap_or(i64::MAX));
+        // The caller's clock may begin with the process, and so cannot express an earlier departure.
+        let excess = age - now.mono.since(entry.since);
+        if !excess.is_zero() {
+            self.age_at_origin.insert(node, excess);
         }
     }
 

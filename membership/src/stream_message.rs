@@ -165,16 +165,16 @@ impl RowsBuilder {
         Self { bytes: begin(5), bytes_max }
     }
 
-    /// Adds a row if it fits, and returns whether it did.
-    pub(crate) fn push(&mut self, swim: &SwimState, age_s: u32, entry: &Entry) -> bool {
-        let record = entry.record.as_deref();
+    /// Adds a row if it fits, and returns whether it did. A dropped member has no `entry`.
+    pub(crate) fn push(&mut self, swim: &SwimState, age_s: u32, entry: Option<&Entry>) -> bool {
+        let record = entry.and_then(|entry| entry.record.as_deref());
         let start = self.bytes.len();
         put_identity(&mut self.bytes, &swim.identity);
         self.bytes.put_u16(swim.incarnation);
         put_state(&mut self.bytes, swim.liveness);
         self.bytes.put_u32(age_s);
         self.bytes.put_u8(u8::from(record.is_some()));
-        if let Some(record) = record {
+        if let Some((record, entry)) = record.zip(entry) {
             record.encode_with_tags(&entry.tags_to_gossip(record), &mut self.bytes);
         }
         let fits = self.bytes.len() <= self.bytes_max;

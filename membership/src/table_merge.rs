@@ -3,6 +3,8 @@
 //! A third party's report that a live member has failed is merged only as a suspicion.
 
 use crate::compact_addr::is_dialable;
+use crate::dropped::Verdict;
+use crate::entry::SwimState;
 use crate::membership::Membership;
 use crate::record::Record;
 use crate::record_merge::same_content;
@@ -10,7 +12,7 @@ use crate::relayed_failures::as_suspicion;
 use crate::stream_message::Row;
 use crate::timers::TimerKind;
 use crate::trust::{Credibility, is_implausible};
-use crate::types::ProcessRun;
+use crate::types::{Mono, ProcessRun};
 use foca::{Member, State};
 use std::time::Duration;
 
@@ -23,10 +25,12 @@ const REBROADCAST_WITH_SYNC_MAX: usize = 32;
 const HINTS_MAX: usize = 8;
 
 impl Membership {
-    /// Merges a peer's member table, or some of its rows.
-    pub(crate) fn merge_table(&mut self, from: u64, rows: Vec<Row>) {
+    /// Merges a peer's member table, or some of its rows. Returns the states of the dropped members that the peer
+    /// lists as live.
+    pub(crate) fn merge_table(&mut self, from: u64, rows: Vec<Row>) -> Vec<SwimState> {
+        let mut dropped = Vec::new();
         if self.departed {
-            return;
+            return dropped;
         }
         let mut updates = Vec::new();
         let mut tombstones = Vec::new();
@@ -37,6 +41,17 @@ impl Membership {
             let node = row.swim.identity.node;
             if self.forgotten.contains(&node) {
                 continue;
+            }
+            match self.roster.dropped.validate(&row.swim, self.now.mono) {
+                Verdict::Accept => {}
+                Verdict::Ignore => continue,
+                Verdict::Correct(swim) => {
+                    dropped.push(swim);
+                    continue;
+                }
+            }
+            if row.swim.liveness == State::Alive {
+                self.confirm_alive(node);
             }
             let known = self.roster.get(node).is_some();
             if !known && quota == 0 {
@@ -51,7 +66,7 @@ impl Membership {
             }
             quota -= usize::from(!known);
             if let Some(update) = update {
-                if !known && update.state() == State::Down {
+                if update.state() == State::Down && !self.is_alive(node) {
                     tombstones.push((node, age));
                 }
                 updates.push(update);
@@ -79,12 +94,10 @@ impl Membership {
         let effects = self.swim.apply(updates, rebroadcast);
         self.apply_effects(effects);
         for (node, age) in tombstones {
-            let since = self.now.mono.before(age);
-            self.roster.backdate(node, since);
-            self.timers.set_at_latest(
-                TimerKind::Reap,
-                since.after(crate::reaper::UNVERIFIED_TIMEOUT.min(self.options.tombstone_timeout)),
-            );
+            let age = if bug!(self, DepartureAgeReset) { age.min(self.now.mono.since(Mono(0))) } else { age };
+            self.roster.backdate(node, age, self.now);
+            let retention = crate::reaper::UNVERIFIED_TIMEOUT.min(self.options.tombstone_timeout);
+            self.timers.set_at_latest(TimerKind::Reap, self.now.mono.after(retention.saturating_sub(age)));
         }
         self.resolve_conflicts(&conflicting);
         if self.is_sparse() {
@@ -95,6 +108,7 @@ impl Membership {
                 self.retry_failed(node);
             }
         }
+        dropped
     }
 
     fn is_new_record(&self, from: u64, record: &Record) -> bool {

@@ -39,6 +39,8 @@ pub(crate) enum TimerKind {
     Sync,
     /// Ping the datagram paths that may be blocked.
     Paths,
+    /// Confirm the members that this node has not heard of since a long pause or isolation.
+    Silence,
     /// Remove failed and left members whose retention time has expired.
     Reap,
 }

@@ -99,6 +99,52 @@ fn departed_members_are_reaped_after_timeout_and_never_reappear() {
     assert_eq!(c.events(1).iter().filter(|e| e.starts_with("reaped")).count(), 2);
 }
 
+/// A member that wakes from a long pause still lists one that the others have dropped. It must spread it neither to
+/// them, nor to a member that has joined since.
+#[test]
+fn member_that_wakes_from_long_pause_does_not_bring_dropped_member_back() {
+    let mut c = Cluster::new(7);
+    c.options.tombstone_timeout = std::time::Duration::from_secs(600);
+    for node in 1..=4 {
+        c.start(node, vec![addr(1)]);
+    }
+    c.converge(10 * S);
+    c.cut(&[3], &[1, 2, 4]);
+    c.run(S);
+    c.stop(3);
+    c.crash(4);
+    c.wait_until(700 * S, "both are dropped", |c| [1, 2].iter().all(|at| c.state(*at, 4).is_none()));
+    c.run(10 * S);
+    c.start(5, vec![addr(1)]);
+    c.run(10 * S);
+    c.clear_events();
+    c.heal();
+    c.wake(3);
+    c.converge(60 * S);
+    c.run(120 * S);
+    assert!(c.up().into_iter().all(|at| c.state(at, 4).is_none()), "{}", c.describe());
+    for at in [1, 2, 5] {
+        assert!(c.events(at).iter().all(|event| !event.ends_with(" 4")), "{at}: {:?}", c.events(at));
+    }
+}
+
+/// Each side of a partition drops the other. The members return once the sides meet, although they did not restart.
+#[test]
+fn members_that_were_dropped_during_a_partition_return() {
+    let mut c = Cluster::new(8);
+    c.options.tombstone_timeout = std::time::Duration::from_secs(60);
+    for node in 1..=5 {
+        c.start(node, vec![addr(1)]);
+    }
+    c.converge(10 * S);
+    c.cut(&[1, 2, 3], &[4, 5]);
+    c.wait_until(180 * S, "the sides are dropped", |c| c.state(1, 5).is_none() && c.state(5, 2).is_none());
+    c.run(70 * S);
+    c.heal();
+    c.start(6, vec![addr(1), addr(4)]);
+    c.converge(120 * S);
+}
+
 /// After members have permanently removed a failed node, they never add it again. This holds even if other members
 /// gossip about the node, or if the node restarts.
 #[test]

@@ -391,6 +391,32 @@ mutants! {
     EventToldTwice,
     /// An event is delivered without waiting for an earlier one.
     EventsOvertake,
+    /// An agent delivers events that were sent before it started.
+    EarlierEventDelivered,
+    /// An agent does not retain the events from before its start, so a rolling restart loses them.
+    EarlierEventDiscarded,
+    /// An event is dated by its arrival, although its frame was delayed.
+    DelayedEventLooksNew,
+    /// An agent's summary omits the events that it has skipped.
+    SummaryOmitsSkippedEvents,
+    /// An agent that was cut off keeps waiting for an event that its peers have evicted.
+    EvictedEventAwaited,
+    /// A service event is emitted before the name of its agent is known.
+    ServiceEventNamesId,
+    /// An agent that has taken over an address is reported before the previous holder has failed.
+    SuccessorReportedFirst,
+    /// No event reports that a member has left its previous address.
+    OldAddressStaysListed,
+    /// After a departure, the other holders of its name or address are not reported again.
+    SharedKeyStaysDeleted,
+    /// An agent accepts a dropped member from any peer's table.
+    DroppedMembersForgotten,
+    /// A starting agent limits the age of each departure to its own uptime.
+    DepartureAgeReset,
+    /// An agent spreads the members that it listed as live before a long pause.
+    OutdatedMembersSpread,
+    /// The leader does not list the members that are missing since all agents have restarted.
+    MissingMemberUnlisted,
     /// Missed events are never retransmitted.
     LostEventsStayLost,
     /// Facts (gossiped key-value pairs) are broadcast when written, but never reconciled between agents.

@@ -37,6 +37,9 @@ fn inject_bug(core: &mut Membership) {
         (mutant!(RelayedFailureAcceptedAtOnce), Bug::RelayedFailureAcceptedAtOnce),
         (mutant!(AllProbeTheSuspect), Bug::AllProbeTheSuspect),
         (mutant!(ContradictedRestartForgotten), Bug::ContradictedRestartForgotten),
+        (mutant!(DroppedMembersForgotten), Bug::DroppedMembersForgotten),
+        (mutant!(DepartureAgeReset), Bug::DepartureAgeReset),
+        (mutant!(OutdatedMembersSpread), Bug::OutdatedMembersSpread),
     ];
     core.bug = bugs.into_iter().find_map(|(is_chosen, bug)| is_chosen.then_some(bug));
 }
