@@ -6,6 +6,7 @@
 //! The leader validates each entry before proposing it. If a machine still rejects a committed entry, the members have
 //! diverged, and the agent stops applying the log.
 
+pub(crate) mod absences;
 pub mod access;
 pub mod access_command;
 mod additions;
@@ -123,6 +124,7 @@ macro_rules! machines {
                 self.consumers.fences.save(to)?;
                 save_section(&self.keep.deletions, to)?;
                 save_section(&self.brokers, to)?;
+                self.registry.absences.save(to)?;
                 unlisted_level::save(self, to)
             }
 
@@ -141,6 +143,7 @@ macro_rules! machines {
                     commit_fences::SECTION,
                     Deletions::SECTION,
                     BrokerIds::SECTION,
+                    absences::SECTION,
                     unlisted_level::SECTION,
                 ]
                 .contains(&kind)
@@ -160,6 +163,7 @@ macro_rules! machines {
                     commit_fences::SECTION => self.consumers.fences.load(item),
                     Deletions::SECTION => self.keep.deletions.load(item),
                     BrokerIds::SECTION => self.brokers.load(item),
+                    absences::SECTION => self.registry.absences.load(item),
                     unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }

@@ -5,6 +5,7 @@
 //! The registry controls the admission of connections. It never filters Raft traffic, because the registry may lag
 //! behind the log.
 
+use super::absences::{AbsenceChanges, Absences};
 use super::access_command::AccessChange;
 use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
@@ -89,6 +90,9 @@ pub enum Command {
         /// The new value, in milliseconds.
         replace_urgent_after_ms: u64,
     },
+    /// Records which agents outside the Raft group have become absent or have returned. Requires feature level 12.
+    #[doc(hidden)]
+    RecordAbsences(AbsenceChanges),
 }
 
 /// A Raft role that an operator has pinned. The autopilot does not change it.
@@ -117,7 +121,8 @@ impl PinnedRole {
     }
 }
 
-/// One item of the registry's checkpoint section. Together, they describe all but `replace_urgent_after`.
+/// One item of the registry's checkpoint section. Together, they describe all but `replace_urgent_after` and
+/// the absences.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistryItem {
     /// A registered node, with its member name.
@@ -162,6 +167,8 @@ pub struct Registry {
     /// another section.
     #[doc(hidden)]
     pub replace_urgent_after_ms: Option<u64>,
+    /// Checkpoints store these in a section of their own.
+    pub(crate) absences: Absences,
     /// The feature level (cluster-wide format version), or zero if it was never raised.
     level: u32,
     /// The true feature level, after [`list_level_at_most`](Self::list_level_at_most) has lowered `level`.
@@ -249,12 +256,13 @@ impl Registry {
                 let former = self.holder(&new.name).filter(|r| r.node != new.node).map(|r| r.node);
                 if let Some(former) = former {
                     self.nodes.remove(&former);
-                    self.clear_drain_and_pin(former);
+                    self.clear_marks(former);
                     self.superseded.insert(former, new.node);
                 }
                 // The node holds a member name again, so it no longer counts as replaced by another node. Removing the
                 // entry also prevents a cycle in the `superseded` map.
                 self.superseded.remove(&new.node);
+                self.absences.remove(new.node);
                 if self.nodes.get(&new.node).is_none_or(|known| known.epoch <= new.epoch) {
                     self.nodes.insert(new.node, new);
                 }
@@ -263,7 +271,7 @@ impl Registry {
                 if !mutant!(DepartedAdmitted) {
                     self.nodes.remove(&node);
                 }
-                self.clear_drain_and_pin(node);
+                self.clear_marks(node);
                 self.departed.insert(node);
             }
             Command::Forget { node, name } => self.forget(node, name),
@@ -292,6 +300,11 @@ impl Registry {
             Command::ConfigureUrgent { settings, replace_urgent_after_ms } => {
                 (self.settings, self.replace_urgent_after_ms) = (Some(settings), Some(replace_urgent_after_ms));
             }
+            Command::RecordAbsences(AbsenceChanges { absent, returned }) => {
+                returned.into_iter().for_each(|node| self.absences.remove(node));
+                let registered = absent.into_iter().filter(|absence| self.nodes.contains_key(&absence.node));
+                registered.for_each(|absence| self.absences.insert(absence));
+            }
             Command::RaiseLevel { level } => self.level = self.level.max(level),
             Command::Place(placement) if placement.version > self.placement.version => self.placement = placement,
             Command::Access(change) => {
@@ -305,16 +318,17 @@ impl Registry {
 
     fn forget(&mut self, node: u64, name: String) {
         self.nodes.remove(&node);
-        self.clear_drain_and_pin(node);
+        self.clear_marks(node);
         self.departed.insert(node);
         self.forgotten.insert(node, name);
     }
 
-    /// Clears the node's drain flag and its pinned Raft role. A new node that takes over the member name does not
-    /// inherit them.
-    fn clear_drain_and_pin(&mut self, node: u64) {
+    /// Clears the node's drain flag, its pinned Raft role and its absence. A new node that takes over the member name
+    /// does not inherit them.
+    fn clear_marks(&mut self, node: u64) {
         self.draining.remove(&node);
         self.pinned.remove(&node);
+        self.absences.remove(node);
     }
 
     /// Returns whether an operator has requested a drain of this node.

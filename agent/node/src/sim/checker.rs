@@ -31,6 +31,7 @@ use super::invariant::{Invariant, Violation};
 use super::logs::LogName;
 use super::machine::Machine;
 use super::replay::configuration;
+use crate::machine::absences::LEVEL_ABSENCES;
 use crate::machine::registry::{Command, PinnedRole};
 use crate::machine::settings::{LEVEL_URGENT, Settings};
 use crate::node::{Bootstrap, RaftMessage};
@@ -442,6 +443,12 @@ impl InvariantChecker {
                 });
                 self.settings = Some(settings);
                 self.replace_urgent_after = Some(Duration::from_millis(replace_urgent_after_ms));
+            }
+            Ok(Command::RecordAbsences(_)) => {
+                let level = self.level.map_or(0, |(level, _)| level);
+                self.check(level >= LEVEL_ABSENCES, Invariant::LevelForAll, || {
+                    format!("level {level} has no absences")
+                });
             }
             Ok(Command::RaiseLevel { level }) => {
                 let before = self.level.replace((level, entry.header().index.0)).map_or(0, |(level, _)| level);

@@ -4,6 +4,7 @@
 //! and proposes at most one valid step. Only a committed entry changes the voters. A step is taken only if a majority
 //! of the new voters has responded within an election timeout.
 
+mod absences;
 mod decisions;
 mod explain;
 mod growth;
@@ -22,6 +23,7 @@ use super::group::Group;
 use super::io::Level;
 use crate::machine::registry::Command;
 use crate::node::host::Host;
+use absences::AbsenceRecorder;
 use decisions::Decisions;
 use observe::Observer;
 use quorate_protocol::api::{AutopilotRequest, AutopilotResponse, Failure};
@@ -55,6 +57,7 @@ struct Plan {
     /// health tracker (`host.liveness`).
     removed: Option<Duration>,
     transfer_at: Mono,
+    absences: AbsenceRecorder,
 }
 
 /// A step that has been proposed and has no outcome yet.
@@ -204,6 +207,7 @@ impl Plan {
         group: &Group<'_>,
         refused: &mut Option<(registration::Rejections, bool)>,
     ) -> Option<(Rule, Step)> {
+        self.absences.observe_level(group.state.registry.level());
         if let Some(step) = removal::removal(group, &mut self.leaving) {
             return Some(("removal", step));
         }
@@ -222,5 +226,6 @@ impl Plan {
             .or_else(|| Some(("upgrade", rebalance::upgrade(group)?)))
             .or_else(|| Some(("zone", rebalance::zones(group)?)));
         step.or_else(|| Some(("shrink", replacement::shrink(group, &mut self.removed)?)))
+            .or_else(|| Some(("absence", self.absences.step(group)?)))
     }
 }

@@ -1,4 +1,4 @@
-//! Counters since the agent started. They are only reported and affect no decision.
+//! The agent's start time, and counters since then. The counters are only reported and affect no decision.
 
 use quorate_protocol::api::{Appended, Counts, Effect, Failure, KeyMetrics};
 use quorate_protocol::append_options::is_resent_singly;
@@ -66,6 +66,10 @@ impl Counters {
     /// Counts a new leader of a shard, for which there is no event.
     pub(crate) fn leader_changed(&mut self) {
         self.counts.leader_changes += 1;
+    }
+
+    pub(crate) fn started_at(&self) -> Mono {
+        self.started_at
     }
 
     pub(crate) fn suspected(&mut self) {

@@ -2,10 +2,12 @@
 
 use super::parts::ReportSources;
 use super::problems::is_permanently_removed;
+use crate::machine::absences::LEVEL_ABSENCES;
 use crate::node::context::Context;
 use crate::node::host::Host;
+use quorate_membership::State;
 use quorate_protocol::api::Member;
-use quorate_raft::NodeId;
+use quorate_raft::{NodeId, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum total size of all members' tags in one list, in bytes, because the list must fit in a frame. Beyond that,
@@ -67,6 +69,7 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
     // agent's list of the group is outdated.
     if !is_out {
         members.extend(unseen(host, cx));
+        members.extend(missing(parts));
     }
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     members
@@ -108,6 +111,33 @@ fn unseen(host: &Host, cx: &Context) -> Vec<Member> {
         ..member(host, cx, *node)
     };
     unseen.map(row).collect()
+}
+
+/// On the leader of the main log, returns the registered agents outside the Raft group that gossip would still list as
+/// failed if no agent had restarted.
+fn missing(ReportSources { host, cx, now, .. }: ReportSources<'_>) -> Vec<Member> {
+    let registry = &cx.state.registry;
+    if !cx.raft.is_leader() || cx.shard.is_some() || registry.level() < LEVEL_ABSENCES || mutant!(MissingMemberUnlisted)
+    {
+        return Vec::new();
+    }
+    let (time, retention) = (cx.cluster_time(host, now), host.options.membership.tombstone_timeout);
+    let is_recent = |since: Wall| i128::from(time.0) - i128::from(since.0) < retention.as_micros() as i128;
+    let row = |node: u64| {
+        let absence = registry.absences.get(node);
+        // Gossip drops a member early if it never met it. That is final, unless a restart has made it forget the meeting.
+        let is_dropped = host.epoch == 1 && host.members.has_dropped(node);
+        if is_dropped || absence.is_some_and(|absence| !absence.since.is_some_and(is_recent)) {
+            return None;
+        }
+        let addr = absence.map(|it| it.addr.clone()).or_else(|| Some(host.last_addr_of(node)?.to_string()));
+        let state = State::Failed.to_string();
+        Some(Member { addr: addr.unwrap_or_default(), state, raft: "none".into(), ..member(host, cx, node) })
+    };
+    let (voters, learners) = cx.group(host);
+    let is_listed =
+        |node: &u64| host.members.state_of(*node).is_some() || voters.contains(node) || learners.contains(node);
+    registry.nodes().map(|it| it.node).filter(|node| !is_listed(node)).filter_map(row).collect()
 }
 
 /// Returns whether `member` has been replaced: it is absent, another agent has taken its name, and the Raft group no

@@ -1,0 +1,64 @@
+//! The part of the member registry that records since when agents outside the Raft group have been absent.
+
+use super::traits::Sections;
+use quorate_protocol::codec;
+use quorate_raft::Wall;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The lowest feature level at which the log records absences.
+pub(crate) const LEVEL_ABSENCES: u32 = 12;
+/// The checkpoint section, with one [`Absence`] in each item. Older releases skip it.
+pub(super) const SECTION: u16 = 0x8014;
+
+/// A registered agent that is not running, or that the leader cannot reach.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absence {
+    /// The agent's node id.
+    pub node: u64,
+    /// When the agent failed, by the leader's time. `None` if that was too long ago to be known.
+    pub since: Option<Wall>,
+    /// The agent's last known address, or empty.
+    pub addr: String,
+}
+
+/// The agents that have become absent, and the node ids of those that have returned without a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsenceChanges {
+    /// The new absences.
+    pub absent: Vec<Absence>,
+    /// The nodes whose absences have ended.
+    pub returned: Vec<u64>,
+}
+
+/// The absences by node id. An absence ends with the agent's registration, or with a new one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Absences(BTreeMap<u64, Absence>);
+
+impl Absences {
+    pub(crate) fn get(&self, node: u64) -> Option<&Absence> {
+        self.0.get(&node)
+    }
+
+    pub(super) fn insert(&mut self, absence: Absence) {
+        self.0.insert(absence.node, absence);
+    }
+
+    pub(super) fn remove(&mut self, node: u64) {
+        self.0.remove(&node);
+    }
+
+    /// Writes the checkpoint section, unless it is empty.
+    pub(super) fn save<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
+        if !self.0.is_empty() {
+            to.section(SECTION, self.0.len())?;
+        }
+        self.0.values().try_for_each(|absence| to.item(&codec::encode(absence)))
+    }
+
+    /// Loads one item of the checkpoint section. Returns `None` if it is invalid.
+    pub(super) fn load(&mut self, item: &[u8]) -> Option<()> {
+        self.insert(codec::decode(item, "absence").ok()?);
+        Some(())
+    }
+}
