@@ -4,12 +4,14 @@
 //! They are sent only to agents whose Hello sets [`HEARS_NEWS`](crate::node::level::HEARS_NEWS), because released
 //! versions disconnect a peer that sends an unknown frame kind.
 
+use quorate_membership::NAME_BYTES_MAX;
 use quorate_protocol::codec::Malformed;
 use quorate_protocol::events;
 use quorate_protocol::services::Offer;
 use quorate_protocol::shared_facts::{self, Fact};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A message of the broadcast protocol for events, queries, facts and services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +98,76 @@ pub enum BroadcastMessage {
         /// Whether the output was truncated.
         is_truncated: bool,
     },
+    /// A [`Carry`](Self::Carry) with the time of each item. Requires feature level 12.
+    #[doc(hidden)]
+    CarryDated {
+        /// The events and queries.
+        items: Vec<DatedItem>,
+        /// Whether a recipient must relay the items that it has not seen before.
+        pass_on: bool,
+        /// The sender's clock.
+        clock: ClockReading,
+        /// The recipient's boot id, and the time of its start on the sender's clock, if the sender knows that.
+        recipient_start: Option<ClockReading>,
+    },
+    /// Reports the sender's clock. Requires feature level 12.
+    #[doc(hidden)]
+    Clock {
+        /// The sender's clock.
+        clock: ClockReading,
+        /// Whether the sender requests the recipient's clock in return.
+        asks: bool,
+        /// In a response, the clock of the request.
+        request: Option<ClockReading>,
+    },
+}
+
+/// A time on the monotonic clock of one process, in microseconds since its start. Earlier times are negative.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Uptime(pub i64);
+
+impl Uptime {
+    /// The start of the process.
+    pub(crate) const START: Self = Self(0);
+
+    pub(crate) fn after(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)))
+    }
+
+    /// Returns the time elapsed since `earlier`, or zero if that is later.
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        Duration::from_micros(u64::try_from(self.minus(earlier).0).unwrap_or(0))
+    }
+
+    /// Converts a time on a peer's clock, given the time at which that clock read zero.
+    pub(crate) fn plus(self, origin: Self) -> Self {
+        Self(self.0.saturating_add(origin.0))
+    }
+
+    pub(crate) fn minus(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
+}
+
+/// A time together with the process that it concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReading {
+    /// The boot id of the process. A frame can outlive the process that sent it, or reach the recipient's successor.
+    pub boot: u64,
+    /// The time.
+    pub uptime: Uptime,
+}
+
+/// An event or query with the time at which it was first sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatedItem {
+    /// The event or query.
+    pub item: BroadcastItem,
+    /// When its origin sent it, on the clock of the agent that relays it.
+    pub sent: Uptime,
+    /// The name of its origin, or empty if unknown.
+    pub origin_name: String,
 }
 
 /// Identifies one run of an agent's process, from start to exit, as `(boot epoch, boot id)`. The epoch counts the
@@ -191,6 +263,9 @@ impl BroadcastMessage {
         let fits = |answer: &Option<Vec<u8>>| answer.as_ref().is_none_or(|a| a.len() <= events::PAYLOAD_BYTES_MAX);
         let is_valid = match &self {
             Self::Carry { items, .. } => items.iter().all(is_legal),
+            Self::CarryDated { items, .. } => {
+                items.iter().all(|dated| is_legal(&dated.item) && dated.origin_name.len() <= NAME_BYTES_MAX)
+            }
             Self::Compare(progress) => progress.next.iter().all(|(node, ..)| *node != 0),
             Self::Reply { answer, .. } => fits(answer),
             Self::PartialReply { output, error, .. } => {
@@ -204,9 +279,11 @@ impl BroadcastMessage {
                     && changes.offers.iter().all(|(at, offer)| is_new(*at) && offer.is_legal())
             }
             Self::ServicesHeld { next, .. } => next.iter().all(|(node, ..)| *node != 0),
-            Self::FactsHash { .. } | Self::FactsHeld { .. } | Self::FactsWanted { .. } | Self::ServicesHash { .. } => {
-                true
-            }
+            Self::FactsHash { .. }
+            | Self::FactsHeld { .. }
+            | Self::FactsWanted { .. }
+            | Self::ServicesHash { .. }
+            | Self::Clock { .. } => true,
         };
         if is_valid { Ok(self) } else { Err(Malformed("news")) }
     }

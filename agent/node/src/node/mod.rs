@@ -58,6 +58,8 @@ pub use access_io::AccessFile;
 #[doc(hidden)]
 pub use access_io::{AccessCopy, AccessInput, AccessMessage, AccessOutput};
 pub use admission::{Caller, Gate};
+#[doc(hidden)]
+pub use broadcast::{MemberKeys, members_to_restore, services_to_restore};
 pub use broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Changes, ProcessRun, Progress};
 pub use denied::Denied;
 pub use io::*;
@@ -283,6 +285,12 @@ impl Node {
         &mut self.host.members
     }
 
+    /// Returns the members as `quorate members` lists them, and the ids of the registered nodes.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn member_report(&self, now: Now) -> (Vec<quorate_protocol::api::Member>, Vec<u64>) {
+        (report::members(self.parts(now)), self.replica.cx.state.registry.nodes().map(|it| it.node).collect())
+    }
+
     /// Returns whether this node may have lost entries that it acknowledged, and so votes as if it still had them.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn has_vote_floor(&self) -> bool {
@@ -367,7 +375,7 @@ impl Node {
         self.replica.serve_keys(&self.host, now);
         self.replica.propose_appends(&self.host, now);
         self.process_pending(now);
-        self.broadcast.flush(&self.host, &mut self.replica.cx);
+        self.broadcast.flush(&self.host, &mut self.replica.cx, now);
         self.replica.checkpoint(&self.host, now);
         if let Some(published) = self.publisher.next(&self.host, &self.replica, now, is_tick_due) {
             self.replica.cx.emit(self.publisher.publish(published));

@@ -94,7 +94,7 @@ impl Node {
             return;
         }
         self.links.peer_up(host, cx, now, peer);
-        self.broadcast.peer_up(host, cx, node);
+        self.broadcast.peer_up(host, cx, now, node);
         self.operations.peer_up(cx, now, node);
         self.access.connection_changed(node);
         cx.request_tick_for(host, now, node);

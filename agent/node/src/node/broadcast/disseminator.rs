@@ -4,24 +4,35 @@
 //! each first-time receiver forwards it to a few peers. In a large cluster, both send it to their gossip neighbours.
 //!
 //! Anti-entropy repairs losses: while recent events exist, each agent sends a summary of what it has received to one
-//! peer per second, and both send what the other lacks. An idle cluster sends nothing.
+//! peer per second, and both send what the other lacks.
+//!
+//! Each event carries the time at which it was sent (see `peer_clocks`). An agent delivers only those that were sent
+//! after its start. It retains earlier ones too, so that a member that is cut off can get them after all others have
+//! restarted. Peers below feature level 12 send no times. With them, the events in the first summary that an agent
+//! receives count as earlier ones.
 
+use super::origins::{OriginId, Origins};
+use super::peer_clocks::PeerClocks;
 use super::reorder::ReorderBuffer;
-use super::replay_buffer::ReplayBuffer;
-use super::seen::SeenSet;
-use crate::node::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Progress};
+use super::replay_buffer::{ReplayBuffer, Retained};
+use crate::node::broadcast_message::{
+    BroadcastItem, BroadcastKind, BroadcastMessage, ClockReading, DatedItem, Progress, Uptime,
+};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Peer};
+use crate::node::level::LEVEL_DATED_EVENTS;
 use crate::node::message::PeerMessage;
+use quorate_membership::NAME_BYTES_MAX;
+use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long this agent remembers which sequence numbers it received from an agent process that has exited. The period
-/// starts when the last event of that process is evicted here. The numbers are needed to detect duplicates: an agent
-/// with a slower clock retains the events longer and may resend them.
-const REMEMBER_FOR: Duration = Duration::from_secs(3600);
+/// The interval at which an agent sends its clock to all peers. It limits the error of an event's time to 0.3 s a hop.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(300);
+/// A message that seems to be delayed by this much starts a probe, in case the peer's clock has stood still.
+const SUSPICIOUS_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of agents to which an origin sends an event directly.
 const DIRECT_MAX: usize = 64;
 /// Maximum number of agents to which a receiver forwards an event.
@@ -41,8 +52,7 @@ const FRAME_BYTES: usize = 64 << 10;
 /// Maximum size of the events resent in one comparison, in bytes.
 const REPAIR_BYTES: usize = 1 << 20;
 
-/// Whether this agent knows which events were sent before it started. Those earlier events must not be delivered to
-/// this agent.
+/// Whether this agent has a peer's summary of the events that were sent before it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StartupSync {
     /// No peer has reported yet which events it has received.
@@ -53,15 +63,25 @@ enum StartupSync {
     Known,
 }
 
+/// The peer from which a frame of events came, and whether this agent must forward the new ones.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Relay {
+    pub(super) from: u64,
+    pub(super) pass_on: bool,
+}
+
 /// Sends, forwards, deduplicates and repairs broadcast events and queries.
 #[derive(Debug)]
 pub(super) struct Disseminator {
-    seen: BTreeMap<(u64, u64), SeenSet>,
+    origins: Origins,
     reorder: ReorderBuffer,
     retained: ReplayBuffer,
-    /// For each agent process that has exited, the time since which this agent has retained no event from that process.
-    /// The key is `(node id, boot id)`.
-    ended_runs: BTreeMap<(u64, u64), Mono>,
+    /// The time at which this agent started, from which each [`Uptime`] counts.
+    started_at: Mono,
+    clocks: PeerClocks,
+    clock_sent_at: Mono,
+    /// The first summary of a peer. Its events are skipped once this agent meets a peer that sends no times.
+    earlier: Vec<(u64, u64, u64)>,
     /// The Lamport clock for events and for writes of key-value facts. Queries use `query_ltime`.
     ltime: u64,
     query_ltime: u64,
@@ -74,8 +94,8 @@ pub(super) struct Disseminator {
     compared_at: Mono,
     /// This agent's own events, to be sent at the next flush. Other agents' events wait in `forwarding`, grouped by
     /// sender.
-    own: Vec<BroadcastItem>,
-    forwarding: BTreeMap<u64, Vec<BroadcastItem>>,
+    own: Vec<DatedItem>,
+    forwarding: BTreeMap<u64, Vec<DatedItem>>,
     /// The state of the random number generator that picks peers.
     rng_state: u64,
 }
@@ -83,10 +103,13 @@ pub(super) struct Disseminator {
 impl Disseminator {
     pub(super) fn new(seed: u64, now: Mono) -> Self {
         Self {
-            seen: BTreeMap::new(),
+            origins: Origins::default(),
             reorder: ReorderBuffer::default(),
             retained: ReplayBuffer::default(),
-            ended_runs: BTreeMap::new(),
+            started_at: now,
+            clocks: PeerClocks::default(),
+            clock_sent_at: now,
+            earlier: Vec::new(),
             ltime: 0,
             query_ltime: 0,
             next: 0,
@@ -117,9 +140,11 @@ impl Disseminator {
         let ltime = *clock;
         let oldest = seq - self.retained.count_of((node, boot)) as u64;
         let item = BroadcastItem { node, boot, seq, oldest, ltime, name, payload, kind };
-        self.seen.entry(item.origin()).or_default().insert(seq);
-        self.retain_event(now.mono, item.clone());
-        self.own.push(item.clone());
+        let sent = self.uptime(now);
+        self.origins.insert(&item, 0, sent);
+        self.origins.learn_name(item.origin(), || host.options.name.clone());
+        self.retain_event(now, item.clone(), sent);
+        self.own.push(self.dated(item.clone(), sent));
         item
     }
 
@@ -130,9 +155,29 @@ impl Disseminator {
         }
     }
 
-    fn retain_event(&mut self, now: Mono, item: BroadcastItem) {
-        self.last_event_at = Some(now);
-        self.retained.push(now, item);
+    fn uptime(&self, now: Now) -> Uptime {
+        Uptime::START.after(now.mono.since(self.started_at))
+    }
+
+    fn reading(&self, host: &Host, now: Now) -> ClockReading {
+        ClockReading { boot: host.boot(), uptime: self.uptime(now) }
+    }
+
+    fn dated(&self, item: BroadcastItem, sent: Uptime) -> DatedItem {
+        DatedItem { origin_name: self.origins.name(item.origin()).to_owned(), item, sent }
+    }
+
+    fn retain_event(&mut self, now: Now, item: BroadcastItem, sent: Uptime) {
+        self.last_event_at = Some(now.mono);
+        self.retained.push(Retained { item, sent, arrived: self.uptime(now) });
+    }
+
+    /// Returns the name of the agent that has sent `item`, escaped for printing.
+    pub(super) fn sender_of(&self, host: &Host, cx: &Context, item: &BroadcastItem) -> String {
+        match self.origins.name(item.origin()) {
+            "" => cx.name_of(host, item.node),
+            name => printable(name),
+        }
     }
 
     /// Returns whether this agent has connected to peers and knows which events predate it.
@@ -146,52 +191,168 @@ impl Disseminator {
         self.startup != StartupSync::Unknown
     }
 
-    /// Sends a newly connected peer a summary of the events received here, and requests the peer's summary in return.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
-        let progress = self.progress(true);
-        send_message(cx, node, BroadcastMessage::Compare(progress));
+    /// Sends a newly connected peer this agent's clock and a summary of the events received here, and requests the
+    /// peer's summary in return.
+    pub(super) fn peer_up(&mut self, host: &Host, cx: &mut Context, now: Now, peer: &Peer) {
+        if sends_times(host, peer.node) {
+            self.clocks.peer_up(peer.node, peer.boot, self.uptime(now));
+            self.send_clock(host, cx, now, peer.node, false);
+        } else {
+            self.skip_earlier_events(now);
+        }
+        send_message(cx, peer.node, BroadcastMessage::Compare(self.progress(now, true)));
     }
 
-    fn progress(&self, wants_reply: bool) -> Progress {
-        let retained = self.seen.iter().filter(|(origin, _)| self.retained.count_of(**origin) > 0);
-        let next = retained.map(|((node, boot), seen)| (*node, *boot, seen.next())).collect();
+    fn send_clock(&self, host: &Host, cx: &mut Context, now: Now, to: u64, asks: bool) {
+        send_message(cx, to, BroadcastMessage::Clock { clock: self.reading(host, now), asks, request: None });
+    }
+
+    /// Handles a peer's clock. `request` is this agent's clock in the request that the peer responds to, if any.
+    pub(super) fn on_clock(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (from, clock): (u64, ClockReading),
+        asks: bool,
+        request: Option<ClockReading>,
+    ) {
+        let probed_at = request.filter(|request| request.boot == host.boot()).map(|request| request.uptime);
+        self.observe_clock(host, cx, now, (from, clock), probed_at);
+        if asks {
+            let response =
+                BroadcastMessage::Clock { clock: self.reading(host, now), asks: false, request: Some(clock) };
+            send_message(cx, from, response);
+        }
+    }
+
+    /// Records a reading of a peer's clock, and returns the time at which that clock read zero.
+    fn observe_clock(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (from, clock): (u64, ClockReading),
+        probed_at: Option<Uptime>,
+    ) -> Uptime {
+        let uptime = self.uptime(now);
+        let origin = self.clocks.observe(from, clock, probed_at, uptime);
+        let seems_delayed = uptime.since(clock.uptime.plus(origin)) >= SUSPICIOUS_DELAY;
+        if seems_delayed && probed_at.is_none() && self.clocks.start_probe(from, uptime) {
+            self.send_clock(host, cx, now, from, true);
+        }
+        origin
+    }
+
+    fn progress(&self, now: Now, wants_reply: bool) -> Progress {
+        let is_listed = |origin: OriginId| self.retained.count_of(origin) > 0 || !mutant!(SummaryOmitsSkippedEvents);
+        let summary = self.origins.summary(self.uptime(now)).filter(|(origin, _)| is_listed(*origin));
+        let next = summary.map(|((node, boot), next)| (node, boot, next)).collect();
         let (ltime, query_ltime) = (self.ltime, self.query_ltime);
         Progress { ltime, query_ltime, is_settled: self.startup != StartupSync::Unknown, asks: wants_reply, next }
     }
 
-    /// Handles events that a peer has sent or forwarded. Returns those that can now be delivered, in Lamport time
-    /// order.
-    pub(super) fn on_events(
+    /// Handles events without times that a peer has sent or forwarded. Returns those that can now be delivered.
+    pub(super) fn on_undated_events(
         &mut self,
         host: &Host,
+        cx: &Context,
         now: Now,
-        from: u64,
+        relay: Relay,
         items: Vec<BroadcastItem>,
-        pass_on: bool,
     ) -> Vec<BroadcastItem> {
-        let mut deliverable: Vec<BroadcastItem> = Vec::new();
+        let mut deliverable = Vec::new();
         for item in items {
-            let clock = self.clock(&item.kind);
-            *clock = (*clock).max(item.ltime);
-            // Do not deliver events that this agent itself sent, for example before it restarted.
+            // An event that this agent sent before it restarted cannot be dated.
             if item.node == host.me.get() {
+                self.witness(&item);
                 continue;
             }
             let first = if self.startup == StartupSync::Unknown { item.seq } else { item.oldest };
-            let seen = self.seen.entry(item.origin()).or_insert_with(|| SeenSet::from(first));
-            seen.skip_before(item.oldest);
-            if !seen.insert(item.seq) && !mutant!(EventToldTwice) {
+            let dated = DatedItem { item, sent: self.uptime(now), origin_name: String::new() };
+            if let Some(item) = self.accept(host, cx, now, relay, dated, first) {
+                let complete = self.origins.next(item.origin());
+                deliverable.extend(self.reorder.push(now.mono, item, complete));
+            }
+        }
+        in_lamport_order(deliverable)
+    }
+
+    /// Handles events that a peer has sent or forwarded, whose times are on the peer's `clock`. `own_start` is the start
+    /// of this agent on that clock, if the peer knows it. Returns the events that can now be delivered.
+    pub(super) fn on_dated_events(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        relay: Relay,
+        (clock, own_start): (ClockReading, Option<ClockReading>),
+        items: Vec<DatedItem>,
+    ) -> Vec<BroadcastItem> {
+        let origin = self.observe_clock(host, cx, now, (relay.from, clock), None);
+        // Delays make this agent's estimate of its start too early, and the peer's too late. The peer's decides, because
+        // it is right even if this agent's clock was suspended.
+        let earliest_start = Uptime::START.minus(origin);
+        let own_start =
+            own_start.filter(|start| start.boot == host.boot()).map_or(earliest_start, |start| start.uptime);
+        let mut deliverable = Vec::new();
+        let mut is_in_doubt = false;
+        for dated in items {
+            if (earliest_start..own_start).contains(&dated.sent) && !self.clocks.has_responded(relay.from) {
+                is_in_doubt = true;
                 continue;
             }
-            let complete = seen.next();
-            self.retain_event(now.mono, item.clone());
-            if pass_on {
-                self.forwarding.entry(from).or_default().push(item.clone());
+            let is_earlier = dated.sent < own_start && !mutant!(EarlierEventDelivered);
+            let is_due = !is_earlier && dated.item.node != host.me.get();
+            if dated.item.origin() == (host.me.get(), host.boot()) || is_earlier && mutant!(EarlierEventDiscarded) {
+                continue;
             }
-            deliverable.extend(self.reorder.push(now.mono, item, complete));
+            let (sent, first) = (dated.sent.min(clock.uptime).plus(origin), dated.item.oldest);
+            let Some(item) = self.accept(host, cx, now, relay, DatedItem { sent, ..dated }, first) else { continue };
+            let complete = self.origins.next(item.origin());
+            if is_due {
+                deliverable.extend(self.reorder.push(now.mono, item, complete));
+            } else {
+                deliverable.extend(self.reorder.skip_before(item.origin(), complete.max(item.seq + 1)));
+            }
         }
-        deliverable.sort_by_key(|item| (item.ltime, item.node, item.seq));
-        deliverable
+        // The peer gets a fresh reading, and then resends the events that were in doubt.
+        if is_in_doubt && self.clocks.start_probe(relay.from, self.uptime(now)) {
+            self.send_clock(host, cx, now, relay.from, true);
+            send_message(cx, relay.from, BroadcastMessage::Compare(self.progress(now, false)));
+        }
+        in_lamport_order(deliverable)
+    }
+
+    /// Advances the Lamport clock to the time of `item`.
+    fn witness(&mut self, item: &BroadcastItem) {
+        let clock = self.clock(&item.kind);
+        *clock = (*clock).max(item.ltime);
+    }
+
+    /// Retains and forwards a received event whose time is on this agent's clock, and returns it if it is new. If it is
+    /// the first of its origin, sequence numbers below `first` are skipped.
+    fn accept(
+        &mut self,
+        host: &Host,
+        cx: &Context,
+        now: Now,
+        relay: Relay,
+        DatedItem { item, sent, origin_name }: DatedItem,
+        first: u64,
+    ) -> Option<BroadcastItem> {
+        self.witness(&item);
+        if !self.origins.insert(&item, first, self.uptime(now)) && !mutant!(EventToldTwice) {
+            return None;
+        }
+        let known_name = || cx.known_name(host, item.node).filter(|name| name.len() <= NAME_BYTES_MAX);
+        self.origins.learn_name(item.origin(), || known_name().unwrap_or(origin_name));
+        self.retain_event(now, item.clone(), sent);
+        if relay.pass_on {
+            let dated = self.dated(item.clone(), sent);
+            self.forwarding.entry(relay.from).or_default().push(dated);
+        }
+        Some(item)
     }
 
     /// Handles a peer's summary of the events that the peer has received. Resends the events that the peer lacks, and
@@ -200,63 +361,69 @@ impl Disseminator {
         self.ltime = self.ltime.max(theirs.ltime);
         self.query_ltime = self.query_ltime.max(theirs.query_ltime);
         if self.startup != StartupSync::Known && theirs.is_settled {
-            self.skip_earlier_events(theirs);
+            self.earlier.clone_from(&theirs.next);
+            self.startup = StartupSync::Known;
         }
-        let next: BTreeMap<(u64, u64), u64> = theirs.next.iter().map(|(n, boot, next)| ((*n, *boot), *next)).collect();
+        let sends_times = sends_times(host, peer);
+        if !sends_times {
+            self.skip_earlier_events(now);
+        }
+        let next: BTreeMap<OriginId, u64> = theirs.next.iter().map(|(n, boot, next)| ((*n, *boot), *next)).collect();
         // A peer that starts together with this agent has sent only the events that it lists. The summary of a third
         // agent may overtake its later events, which must not count as earlier ones then.
         if self.startup != StartupSync::Known
             && !theirs.is_settled
             && let Some(origin) = host.peers.get(peer).map(|it| (peer, it.boot)).filter(|it| !next.contains_key(it))
         {
-            self.seen.entry(origin).or_insert_with(SeenSet::awaiting_all);
+            self.origins.await_all(origin);
         }
-        if theirs.is_settled && !mutant!(LostEventsStayLost) {
-            self.resend_missed(cx, now, peer, &next);
+        if (sends_times || theirs.is_settled) && !mutant!(LostEventsStayLost) {
+            self.resend_missed(host, cx, now, peer, &next);
         }
-        let lacks = |(origin, next): (&(u64, u64), &u64)| {
-            let mine = self.seen.get(origin).map_or(0, SeenSet::next);
-            origin.0 != host.me.get() && mine < *next
+        let lacks = |(origin, next): (&OriginId, &u64)| {
+            (sends_times || origin.0 != host.me.get()) && self.origins.next(*origin) < *next
         };
         if theirs.asks && (next.iter().any(lacks) || !theirs.is_settled) {
-            let progress = self.progress(false);
-            send_message(cx, peer, BroadcastMessage::Compare(progress));
+            send_message(cx, peer, BroadcastMessage::Compare(self.progress(now, false)));
         }
     }
 
-    /// Treats the events that a peer has already received as sent before this agent started, so that they are not
-    /// delivered here.
-    fn skip_earlier_events(&mut self, theirs: &Progress) {
-        for (node, boot, next) in &theirs.next {
-            self.seen.entry((*node, *boot)).or_default().skip_past(*next);
+    /// Treats the events in the first summary of a peer as sent before this agent started.
+    fn skip_earlier_events(&mut self, now: Now) {
+        for (node, boot, next) in std::mem::take(&mut self.earlier) {
+            self.origins.skip_earlier((node, boot), next, self.uptime(now));
         }
-        self.startup = StartupSync::Known;
     }
 
     /// Resends the retained events that the peer `to` has missed.
-    fn resend_missed(&mut self, cx: &mut Context, now: Now, to: u64, next: &BTreeMap<(u64, u64), u64>) {
-        let until = before(now.mono, IN_FLIGHT_TIME);
-        let is_missed = |(_, item): &&(Mono, BroadcastItem)| {
-            item.node != to && item.seq >= next.get(&item.origin()).copied().unwrap_or(0)
+    fn resend_missed(&mut self, host: &Host, cx: &mut Context, now: Now, to: u64, next: &BTreeMap<OriginId, u64>) {
+        let uptime = self.uptime(now);
+        self.retained.evict(uptime);
+        // A peer that is sent times also retains the events of its earlier processes.
+        let boot = host.peers.get(to).filter(|_| sends_times(host, to)).map(|peer| peer.boot);
+        let is_missed = |Retained { item, arrived, .. }: &&Retained| {
+            let is_own = item.node == to && boot.is_none_or(|boot| boot == item.boot);
+            let is_in_flight = uptime.since(*arrived) < IN_FLIGHT_TIME;
+            !is_own && !is_in_flight && item.seq >= next.get(&item.origin()).copied().unwrap_or(0)
         };
-        // Resend an expired query with a zero timeout instead of omitting it. No client waits for a response any more,
-        // but omitting the query would leave a gap in the receiver's sequence numbers.
-        let expire_query = |(at, item): &(Mono, BroadcastItem)| match &item.kind {
-            BroadcastKind::Query { timeout_ms, .. }
-                if now.mono.since(*at) >= Duration::from_millis((*timeout_ms).into()) =>
+        let to_resend = |Retained { item, sent, .. }: &Retained| {
+            let mut item = BroadcastItem { oldest: self.retained.oldest_for(item), ..item.clone() };
+            // Resend an expired query with a zero timeout instead of omitting it. No client waits for a response any
+            // more, but omitting the query would leave a gap in the receiver's sequence numbers.
+            if let BroadcastKind::Query { timeout_ms, .. } = item.kind
+                && uptime.since(*sent) >= Duration::from_millis(timeout_ms.into())
             {
-                BroadcastItem { kind: BroadcastKind::Query { timeout_ms: 0, only: Vec::new() }, ..item.clone() }
+                item.kind = BroadcastKind::Query { timeout_ms: 0, only: Vec::new() };
             }
-            _ => item.clone(),
+            self.dated(item, *sent)
         };
         let mut left = REPAIR_BYTES;
-        let fits = |item: &BroadcastItem| {
-            left = left.saturating_sub(item.bytes());
+        let fits = |dated: &DatedItem| {
+            left = left.saturating_sub(dated.item.bytes());
             left > 0
         };
-        let missed: Vec<BroadcastItem> =
-            self.retained.before(until).filter(is_missed).map(expire_query).take_while(fits).collect();
-        send_all(cx, &[to], missed, false);
+        let missed = self.retained.iter().filter(is_missed).map(to_resend).take_while(fits).collect();
+        self.send_all(host, cx, now, &[to], missed, false);
     }
 
     /// Advances the Lamport clock past both `known` and its current value, and returns the new time.
@@ -282,7 +449,7 @@ impl Disseminator {
     }
 
     /// Sends the queued events, batched where possible.
-    pub(super) fn flush(&mut self, host: &Host, cx: &mut Context) {
+    pub(super) fn flush(&mut self, host: &Host, cx: &mut Context, now: Now) {
         if self.own.is_empty() && self.forwarding.is_empty() {
             return;
         }
@@ -290,11 +457,27 @@ impl Disseminator {
         let forwarding = std::mem::take(&mut self.forwarding);
         if !own.is_empty() {
             let (to, pass_on) = self.recipients(host, None);
-            send_all(cx, &to, own, pass_on);
+            self.send_all(host, cx, now, &to, own, pass_on);
         }
         for (from, items) in forwarding {
             let (to, pass_on) = self.recipients(host, Some(from));
-            send_all(cx, &to, items, pass_on);
+            self.send_all(host, cx, now, &to, items, pass_on);
+        }
+    }
+
+    /// Sends `items` to the peers in `to`, in frames small enough not to delay other traffic.
+    fn send_all(&self, host: &Host, cx: &mut Context, now: Now, to: &[u64], items: Vec<DatedItem>, pass_on: bool) {
+        let clock = self.reading(host, now);
+        for (bytes, items) in frames(items) {
+            for node in to {
+                let message = if sends_times(host, *node) {
+                    let recipient_start = self.clocks.start_of(*node);
+                    BroadcastMessage::CarryDated { items: items.clone(), pass_on, clock, recipient_start }
+                } else {
+                    BroadcastMessage::Carry { items: items.iter().map(|dated| dated.item.clone()).collect(), pass_on }
+                };
+                cx.send(*node, Class::for_size(bytes), PeerMessage::News(Box::new(message)));
+            }
         }
     }
 
@@ -326,51 +509,54 @@ impl Disseminator {
                 self.startup = StartupSync::Known;
             }
         }
+        if now.mono.since(self.clock_sent_at) >= CLOCK_INTERVAL {
+            self.clock_sent_at = now.mono;
+            self.forget_departed(host, now);
+            for peer in host.peers.up().filter(|peer| sends_times(host, peer.node)) {
+                self.send_clock(host, cx, now, peer.node, false);
+            }
+        }
         if !self.retained.is_empty() {
-            self.retained.evict(now.mono);
-            self.compare(host, cx, now.mono);
+            self.retained.evict(self.uptime(now));
+            self.compare(host, cx, now);
         }
         self.reorder.overdue(now.mono)
     }
 
     /// Starts a periodic anti-entropy comparison by sending a random peer a summary of the events received here.
-    fn compare(&mut self, host: &Host, cx: &mut Context, now: Mono) {
-        let has_recent_events = self.last_event_at.is_some_and(|at| now.since(at) < COMPARE_FOR);
-        let every =
-            if self.reorder.waits_since(before(now, IN_FLIGHT_TIME)) { IN_FLIGHT_TIME } else { COMPARE_INTERVAL };
-        if !has_recent_events || now.since(self.compared_at) < every {
+    fn compare(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        let has_recent_events = self.last_event_at.is_some_and(|at| now.mono.since(at) < COMPARE_FOR);
+        let is_waiting = self.reorder.waits_since(before(now.mono, IN_FLIGHT_TIME));
+        let every = if is_waiting { IN_FLIGHT_TIME } else { COMPARE_INTERVAL };
+        if !has_recent_events || now.mono.since(self.compared_at) < every {
             return;
         }
-        self.compared_at = now;
-        self.forget_ended_runs(host, now);
-        let progress = self.progress(true);
+        self.compared_at = now.mono;
         for node in self.random_peers(host, 1) {
-            send_message(cx, node, BroadcastMessage::Compare(progress.clone()));
+            send_message(cx, node, BroadcastMessage::Compare(self.progress(now, true)));
         }
     }
 
-    /// Drops the deduplication state for each agent process that has exited, once no member retains any event from that
-    /// process.
-    fn forget_ended_runs(&mut self, host: &Host, now: Mono) {
-        let is_current_run = |(node, boot): &(u64, u64)| {
-            let (is_me, peer) = (*node == host.me.get(), host.peers.get(*node));
-            if is_me {
-                *boot == host.boot()
-            } else {
-                let listed = || host.members.member(*node).filter(|it| it.state.is_present()).map(|it| it.boot);
-                peer.map(|peer| peer.boot).or_else(listed) == Some(*boot)
-            }
+    /// Drops the state for processes that have exited and for members that are no longer listed.
+    fn forget_departed(&mut self, host: &Host, now: Now) {
+        let is_running = |(node, boot): OriginId| {
+            let listed = || host.members.member(node).filter(|it| it.state.is_present()).map(|it| it.boot);
+            host.peers.get(node).map(|peer| peer.boot).or_else(listed) == Some(boot)
         };
-        let retained = &self.retained;
-        let is_over = |origin: &(u64, u64)| retained.count_of(*origin) == 0 && !is_current_run(origin);
-        let ended_runs = std::mem::take(&mut self.ended_runs);
-        for origin in self.seen.keys().filter(|origin| is_over(origin)) {
-            self.ended_runs.insert(*origin, ended_runs.get(origin).copied().unwrap_or(now));
-        }
-        let ended_runs = &self.ended_runs;
-        self.seen.retain(|origin, _| ended_runs.get(origin).is_none_or(|since| now.since(*since) < REMEMBER_FOR));
-        self.reorder.retain(|origin| self.seen.contains_key(origin));
+        self.origins.forget_exited(self.uptime(now), is_running);
+        self.reorder.retain(|origin| self.origins.contains(*origin));
+        self.clocks.retain(|node| host.peers.is_up(node) || host.members.state_of(node).is_some());
     }
+}
+
+/// Returns whether this agent and the connected peer `node` send each other the times of events.
+fn sends_times(host: &Host, node: u64) -> bool {
+    host.supports(node).is_some_and(|level| level.min(host.options.feature_level) >= LEVEL_DATED_EVENTS)
+}
+
+fn in_lamport_order(mut items: Vec<BroadcastItem>) -> Vec<BroadcastItem> {
+    items.sort_by_key(|item| (item.ltime, item.node, item.seq));
+    items
 }
 
 /// Returns the connected neighbours that support broadcasts. If there are none, as in a mesh, returns all such peers.
@@ -386,26 +572,20 @@ fn before(now: Mono, by: Duration) -> Mono {
     Mono(now.0.saturating_sub(u64::try_from(by.as_micros()).unwrap_or(u64::MAX)))
 }
 
-/// Sends `items` to the peers in `to`, in frames small enough not to delay other traffic.
-fn send_all(cx: &mut Context, to: &[u64], items: Vec<BroadcastItem>, pass_on: bool) {
-    let mut frames: Vec<(usize, Vec<BroadcastItem>)> = Vec::new();
-    for item in items {
-        let bytes = item.bytes();
+/// Splits `items` into frames, and returns each with its approximate size.
+fn frames(items: Vec<DatedItem>) -> Vec<(usize, Vec<DatedItem>)> {
+    let mut frames: Vec<(usize, Vec<DatedItem>)> = Vec::new();
+    for dated in items {
+        let bytes = dated.item.bytes() + dated.origin_name.len();
         match frames.last_mut() {
             Some((filled, frame)) if *filled + bytes <= FRAME_BYTES => {
                 *filled += bytes;
-                frame.push(item);
+                frame.push(dated);
             }
-            _ => frames.push((bytes, vec![item])),
+            _ => frames.push((bytes, vec![dated])),
         }
     }
-    for (bytes, items) in frames {
-        let class = Class::for_size(bytes);
-        for node in to {
-            let message = BroadcastMessage::Carry { items: items.clone(), pass_on };
-            cx.send(*node, class, PeerMessage::News(Box::new(message)));
-        }
-    }
+    frames
 }
 
 pub(super) fn send_message(cx: &mut Context, node: u64, message: BroadcastMessage) {

@@ -35,16 +35,22 @@ impl ReorderBuffer {
             return vec![item];
         }
         self.bytes += item.bytes();
-        let early = self.early.entry(origin).or_default();
-        early.waiting.insert(item.seq, (now, item));
-        let mut delivered = early.release(complete);
-        if early.waiting.is_empty() && early.next <= complete {
-            self.early.remove(&origin);
-        }
-        self.bytes -= delivered.iter().map(BroadcastItem::bytes).sum::<usize>();
+        self.early.entry(origin).or_default().waiting.insert(item.seq, (now, item));
+        let mut delivered = self.skip_before(origin, complete);
         if self.bytes > BYTES_MAX {
             delivered.extend(self.release_overdue(|_| true));
         }
+        delivered
+    }
+
+    /// Stops waiting for the events of `origin` below `next`, and returns the events that can now be delivered.
+    pub(super) fn skip_before(&mut self, origin: (u64, u64), next: u64) -> Vec<BroadcastItem> {
+        let Some(early) = self.early.get_mut(&origin) else { return Vec::new() };
+        let delivered = early.release(next);
+        if early.waiting.is_empty() && early.next <= next {
+            self.early.remove(&origin);
+        }
+        self.bytes -= delivered.iter().map(BroadcastItem::bytes).sum::<usize>();
         delivered
     }
 

@@ -1,6 +1,8 @@
 //! Derives this agent's list of all services from the per-agent service maps and from gossip, and emits an event for
 //! each change.
 
+use super::list_keys::services_to_restore;
+use super::member_events::MemberEvents;
 use super::service_map::ServiceMap;
 use crate::node::broadcast_message::ProcessRun;
 use crate::node::context::Context;
@@ -48,7 +50,13 @@ impl ServiceList {
     }
 
     /// Rebuilds the list and emits its changes. Returns whether it has changed.
-    pub(super) fn update(&mut self, host: &Host, cx: &mut Context, maps: &BTreeMap<u64, ServiceMap>) -> bool {
+    pub(super) fn update(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        maps: &BTreeMap<u64, ServiceMap>,
+        members: &MemberEvents,
+    ) -> bool {
         let (mut current, mut at_loopback, mut stopped) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let has_remote_peer = host.peers.up().any(|peer| !peer.addr.ip().to_canonical().is_loopback());
         let names = names_in_use(host);
@@ -92,8 +100,18 @@ impl ServiceList {
             self.stopped = stopped;
         }
         self.warn_of_loopback(cx, at_loopback, &current);
+        // The services of an agent whose join has not been reported yet are listed, but their events wait.
+        let withheld: BTreeSet<u64> =
+            maps.keys().copied().filter(|node| !members.is_introduced(host, cx, *node)).collect();
+        let mut services = Vec::with_capacity(current.len());
+        current.retain(|(_, node, _), service| {
+            if withheld.contains(node) {
+                services.push(service.clone());
+            }
+            !withheld.contains(node)
+        });
         self.report(host, cx, maps, &current);
-        let mut services: Vec<Service> = current.into_values().collect();
+        services.extend(current.into_values());
         services.sort_by(|a, b| (&a.name, &a.agent, &a.address).cmp(&(&b.name, &b.agent, &b.address)));
         let has_changed = self.services() != Some(&services[..]);
         if has_changed {
@@ -111,19 +129,18 @@ impl ServiceList {
         maps: &BTreeMap<u64, ServiceMap>,
         current: &BTreeMap<ServiceKey, Service>,
     ) {
-        let is_healthy = |service: &Service| service.state == ServiceState::Healthy;
+        let (mut failed, mut back) = (Vec::new(), Vec::new());
         self.reported.retain(|key, before| {
-            let remains = current.get(key).is_some_and(|now| now.address == before.address || !is_healthy(now));
+            let is_same =
+                |now: &Service| now.agent == before.agent && (now.address == before.address || !is_healthy(now));
+            let remains = current.get(key).is_some_and(is_same);
             if !remains && is_healthy(before) {
                 let reason = if current.contains_key(key) {
                     "it has another address".into()
                 } else {
                     removal_reason(host, cx, maps, key)
                 };
-                cx.emit_event(Event::Service {
-                    change: ServiceChange::Failed,
-                    service: fields::Service { reason, ..before.clone().into() }.build(),
-                });
+                failed.push(fields::Service { reason, ..before.clone().into() }.build());
             }
             remains
         });
@@ -140,10 +157,14 @@ impl ServiceList {
             }
             let has_new_tags = self.reported.get(key).is_some_and(|before| before.tags != service.tags);
             if was_healthy != Some(is_healthy(&service)) || is_healthy(&service) && has_new_tags {
-                let change = if is_healthy(&service) { ServiceChange::Back } else { ServiceChange::Failed };
-                cx.emit_event(Event::Service { change, service: service.clone() });
+                if is_healthy(&service) { &mut back } else { &mut failed }.push(service.clone());
             }
             self.reported.insert(key.clone(), service);
+        }
+        let healthy = self.reported.values().filter(|service| is_healthy(service));
+        back.extend(services_to_restore(&failed, &back, healthy));
+        for (change, services) in [(ServiceChange::Failed, failed), (ServiceChange::Back, back)] {
+            services.into_iter().for_each(|service| cx.emit_event(Event::Service { change, service }));
         }
     }
 
@@ -167,6 +188,10 @@ impl ServiceList {
         }
         self.warned = at_loopback;
     }
+}
+
+fn is_healthy(service: &Service) -> bool {
+    service.state == ServiceState::Healthy
 }
 
 /// Returns the IP address to publish for a member's services. A peer on the same machine may be connected over

@@ -4,6 +4,7 @@
 //! changes after the last one that it has.
 
 use super::disseminator::{Disseminator, send_message};
+use super::member_events::MemberEvents;
 use super::service_list::{ServiceList, has_restarted_since};
 use super::service_map::{ServiceMap, TOMBSTONE_CHANGES};
 use crate::node::broadcast_message::{BroadcastMessage, Changes, ProcessRun};
@@ -256,7 +257,14 @@ impl ServiceSync {
     // ---- tick and flush ----
 
     /// Runs one tick: refreshes the service list if necessary, and periodically compares with a random peer.
-    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, disseminator: &mut Disseminator, now: Now) {
+    pub(super) fn tick(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        disseminator: &mut Disseminator,
+        members: &MemberEvents,
+        now: Now,
+    ) {
         if std::mem::replace(&mut self.members_version, host.members.version()) != host.members.version() {
             self.is_changed |= self.maps.iter().any(|(node, map)| host.members.is_alive(*node) != map.was_alive);
         }
@@ -272,7 +280,7 @@ impl ServiceSync {
                 self.list_at = now.mono.after(LIST_INTERVAL_PER_AGENT * self.maps.len() as u32);
             }
             self.maps.iter_mut().for_each(|(node, map)| map.was_alive = host.members.is_alive(*node));
-            compares_soon |= self.list.update(host, cx, &self.maps);
+            compares_soon |= self.list.update(host, cx, &self.maps, members);
         }
         if compares_soon {
             (self.changed_at, self.compare_at) = (now.mono, self.compare_at.min(now.mono.after(COMPARE_SOON)));

@@ -10,17 +10,21 @@ use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 impl Context {
-    /// Returns the name of a node, escaped for printing.
+    /// Returns the name of a node, escaped for printing, or else its id.
     pub(crate) fn name_of(&self, host: &Host, node: u64) -> String {
+        self.known_name(host, node).unwrap_or_else(|| format!("{node:016x}"))
+    }
+
+    /// Returns the name of a node, escaped for printing, if any source has it.
+    pub(crate) fn known_name(&self, host: &Host, node: u64) -> Option<String> {
         if node == host.me.get() {
-            return host.options.name.clone();
+            return Some(host.options.name.clone());
         }
         let gossip = host.members.member(node).map(|m| String::from(m.name)).filter(|n| !n.is_empty());
         let registered = || self.state.registry.node(node).map(|r| r.name.clone());
         let connected = || host.peers.get(node).map(|p| p.name.clone());
         let before = || host.last_known.name(node).map(str::to_owned);
-        let name = gossip.or_else(registered).or_else(connected).or_else(before);
-        printable(&name.unwrap_or_else(|| format!("{node:016x}")))
+        gossip.or_else(registered).or_else(connected).or_else(before).map(|name| printable(&name))
     }
 
     /// Returns the names of several nodes, in the order given.
