@@ -1,10 +1,13 @@
 #!/bin/sh
-# Maintains a list of live web servers. Handles member-join, member-leave and member-failed.
+# Maintains a list of the live members whose role is "web".
+# Handles member-join, member-update, member-leave and member-failed.
 list=${LIST:-/tmp/web-servers}
 touch "$list"
 while IFS="$(printf '\t')" read -r name address role tags; do
-    [ "$role" = web ] || continue
+    # The member may have had the role before this event, so its line is always removed first.
     grep -v "^$name " "$list" >"$list.new"
-    [ "$SERF_EVENT" = member-join ] && echo "$name $address" >>"$list.new"
+    case "$SERF_EVENT $role" in
+    "member-join web" | "member-update web") echo "$name $address" >>"$list.new" ;;
+    esac
     mv "$list.new" "$list"
 done

@@ -51,6 +51,11 @@ impl HandlerCall {
             .map_or_else(|| kind.to_owned(), |name| format!("{kind}:{}", quorate_protocol::limits::printable(name)))
     }
 
+    /// Returns whether the call reports changes of members or services, from which scripts keep lists.
+    pub(super) fn changes_list(&self) -> bool {
+        !matches!(self, Self::Event(_))
+    }
+
     pub(super) fn is_query(&self) -> bool {
         matches!(self, Self::Event(Event::Query(_)))
     }

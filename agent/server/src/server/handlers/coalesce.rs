@@ -3,10 +3,10 @@
 //! The timing and rules match Serf's. Queries, and user events that were not sent with `coalesce`, are never delayed.
 
 use super::call::HandlerCall;
-use quorate_protocol::events::{Event, EventMember, MemberChange, ServiceChange, UserEvent};
-use quorate_protocol::log;
-use quorate_protocol::services::Service;
-use std::collections::{BTreeMap, BTreeSet};
+use super::member_batch::MemberBatch;
+use super::service_batch::ServiceBatch;
+use quorate_protocol::events::{Event, UserEvent};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,31 +32,15 @@ fn extend_window(window: &mut Option<BatchWindow>, now: Instant) {
     window.get_or_insert(BatchWindow { began: now, last: now }).last = now;
 }
 
-/// Maximum number of failed service instances that are remembered. Beyond this limit, all of them are forgotten, so a
-/// failure may be reported twice.
-const FAILED_MAX: usize = 65_536;
-
-/// Identifies a service instance by name, agent and address.
-pub(super) type Instance = (String, String, String);
-
-pub(super) fn instance(service: &Service) -> Instance {
-    (service.name.clone(), service.agent.clone(), service.address.clone())
-}
-
 /// Buffers events into batches, and drops those that change nothing.
 #[derive(Debug, Default)]
 pub(super) struct Coalescer {
-    members: BTreeMap<u64, (MemberChange, EventMember)>,
+    pub(super) members: MemberBatch,
     members_window: Option<BatchWindow>,
-    /// The members that were last reported as present.
-    present: BTreeMap<u64, EventMember>,
-    /// The members that were last reported as gone, with the kind of departure.
-    departed: BTreeMap<u64, MemberChange>,
-    services: BTreeMap<Instance, (ServiceChange, Service)>,
+    pub(super) services: ServiceBatch,
     services_window: Option<BatchWindow>,
-    /// The services that were last reported as healthy, with their tags, and as failed.
-    healthy: BTreeMap<Instance, BTreeMap<String, String>>,
-    failed: BTreeSet<Instance>,
+    /// Whether the batches of members and services stay open, because the handlers are far behind.
+    pub(super) holds_lists: bool,
     users: BTreeMap<String, UserEvent>,
     users_window: Option<BatchWindow>,
 }
@@ -67,12 +51,12 @@ impl Coalescer {
     pub(super) fn push(&mut self, now: Instant, event: Event) -> Option<HandlerCall> {
         match event {
             Event::Member { change, member } => {
-                self.members.insert(member.id, (change, member));
+                self.members.push(change, member, false);
                 extend_window(&mut self.members_window, now);
                 None
             }
             Event::Service { change, service } => {
-                self.services.insert(instance(&service), (change, service));
+                self.services.push(change, service);
                 extend_window(&mut self.services_window, now);
                 None
             }
@@ -88,19 +72,31 @@ impl Coalescer {
         }
     }
 
+    /// Buffers the departure of a member or service that handlers were given before the agent started.
+    pub(super) fn push_inherited(&mut self, now: Instant, departure: Event) {
+        if let Event::Member { change, member } = departure {
+            self.members.push(change, member, true);
+            extend_window(&mut self.members_window, now);
+        } else {
+            self.push(now, departure);
+        }
+    }
+
     /// Returns the time at which the next batch is due.
     pub(super) fn due(&self) -> Option<Instant> {
-        [self.members_window, self.services_window, self.users_window].into_iter().flatten().map(BatchWindow::due).min()
+        let lists = [self.members_window, self.services_window].into_iter().filter(|_| !self.holds_lists);
+        lists.chain([self.users_window]).flatten().map(BatchWindow::due).min()
     }
 
     /// Removes the batches that are due and returns their calls.
     pub(super) fn flush_due(&mut self, now: Instant) -> Vec<HandlerCall> {
         let mut calls = Vec::new();
-        if self.members_window.take_if(|window| window.due() <= now).is_some() {
-            calls.extend(self.member_calls());
+        let is_list_due = |window: &mut BatchWindow| window.due() <= now && !self.holds_lists;
+        if self.members_window.take_if(is_list_due).is_some() {
+            calls.extend(self.members.flush());
         }
-        if self.services_window.take_if(|window| window.due() <= now).is_some() {
-            calls.extend(self.service_calls());
+        if self.services_window.take_if(is_list_due).is_some() {
+            calls.extend(self.services.flush());
         }
         if self.users_window.take_if(|window| window.due() <= now).is_some() {
             let mut users: Vec<UserEvent> = std::mem::take(&mut self.users).into_values().collect();
@@ -109,91 +105,24 @@ impl Coalescer {
         }
         calls
     }
-
-    pub(super) fn is_present(&self, member: u64) -> bool {
-        self.present.contains_key(&member)
-    }
-
-    pub(super) fn is_healthy(&self, service: &Instance) -> bool {
-        self.healthy.contains_key(service)
-    }
-
-    /// Returns the handler calls for the buffered member changes. Departures come before joins, so that a script that
-    /// tracks members by name does not remove a new member that has the name of a departed one.
-    fn member_calls(&mut self) -> impl Iterator<Item = HandlerCall> + use<> {
-        use MemberChange::{Failed, Joined, Left, Reaped, Updated};
-        let mut changes: BTreeMap<MemberChange, BTreeMap<u64, EventMember>> = BTreeMap::new();
-        let mut report =
-            |change, member: &EventMember| changes.entry(change).or_default().insert(member.id, member.clone());
-        let mut vacated = BTreeSet::new();
-        for (id, (change, member)) in std::mem::take(&mut self.members) {
-            if let Joined | Updated = change {
-                self.departed.remove(&id);
-                let before = self.present.insert(id, member.clone());
-                if before.as_ref().is_none_or(|before| before.addr != member.addr) {
-                    report(Joined, &member);
-                }
-                if before.is_some_and(|before| before != member || change == Updated) {
-                    report(Updated, &member);
-                }
-            } else if self.departed.insert(id, change) != Some(change) {
-                self.present.remove(&id);
-                if change == Reaped {
-                    self.departed.remove(&id);
-                }
-                report(change, &member);
-                vacated.insert(member.name);
-            }
-        }
-        // If a present member has the same name as a member that just departed, report the present member's join again.
-        // An agent whose disk was replaced becomes a new member with the old name. The new member may have joined
-        // before the old one failed.
-        for successor in self.present.values().filter(|member| vacated.contains(&member.name)) {
-            report(Joined, successor);
-        }
-        [Left, Failed, Reaped, Joined, Updated].into_iter().filter_map(move |change| {
-            Some(HandlerCall::Members { change, members: changes.remove(&change)?.into_values().collect() })
-        })
-    }
-
-    fn service_calls(&mut self) -> impl Iterator<Item = HandlerCall> + use<> {
-        if self.failed.len() > FAILED_MAX {
-            self.failed.clear();
-        }
-        let mut changes: BTreeMap<ServiceChange, Vec<Service>> = BTreeMap::new();
-        for (key, (change, service)) in std::mem::take(&mut self.services) {
-            #[deny(clippy::wildcard_enum_match_arm)]
-            let is_change = match change {
-                ServiceChange::Failed => {
-                    self.healthy.remove(&key);
-                    self.failed.insert(key)
-                }
-                ServiceChange::Back => {
-                    self.failed.remove(&key);
-                    self.healthy.insert(key, service.tags.clone()).is_none_or(|before| before != service.tags)
-                }
-                _ => {
-                    log::warn!("no handler runs for the change {change:?} of the service {}", service.name);
-                    continue;
-                }
-            };
-            if is_change {
-                changes.entry(change).or_default().push(service);
-            }
-        }
-        changes.into_iter().map(|(change, services)| HandlerCall::Services { change, services })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_protocol::events::{MemberChange, ServiceChange};
     use quorate_protocol::fields;
 
     fn member(id: u64, change: MemberChange) -> Event {
         Event::Member {
             change,
-            member: fields::EventMember { id, name: format!("a{id}"), ..Default::default() }.build(),
+            member: fields::EventMember {
+                id,
+                name: format!("a{id}"),
+                addr: format!("10.0.0.{id}:7373"),
+                ..Default::default()
+            }
+            .build(),
         }
     }
 
@@ -243,16 +172,18 @@ mod tests {
     #[test]
     fn service_events_are_coalesced_and_brief_failure_is_dropped() {
         let (mut coalescer, start) = (Coalescer::default(), Instant::now());
+        let instance = |since: i64| {
+            let (agent, address) = (format!("n{since}"), format!("h:{since}"));
+            fields::Service { agent, address, since, ..Default::default() }.build()
+        };
         let mut service = |change, since: i64| {
-            let service = fields::Service { address: format!("h:{since}"), since, ..Default::default() }.build();
-            assert_eq!(coalescer.push(start, Event::Service { change, service }), None);
+            assert_eq!(coalescer.push(start, Event::Service { change, service: instance(since) }), None);
         };
         service(ServiceChange::Back, 1);
         service(ServiceChange::Back, 2);
         assert_eq!(summarize(coalescer.flush_due(start + QUIET_PERIOD)), [("service-back", vec![1, 2])]);
         let mut service = |change, since: i64| {
-            let service = fields::Service { address: format!("h:{since}"), since, ..Default::default() }.build();
-            assert_eq!(coalescer.push(start, Event::Service { change, service }), None);
+            assert_eq!(coalescer.push(start, Event::Service { change, service: instance(since) }), None);
         };
         service(ServiceChange::Failed, 1);
         service(ServiceChange::Failed, 2);
@@ -262,17 +193,90 @@ mod tests {
 
     #[test]
     fn member_with_new_address_or_node_id_is_reported_as_joined() {
+        use MemberChange::{Failed, Joined, Updated};
         let (mut coalescer, now) = (Coalescer::default(), Instant::now());
-        let mut after = |id, change, addr: &str| {
-            let member =
-                fields::EventMember { id, name: "web".into(), addr: addr.into(), ..Default::default() }.build();
-            coalescer.push(now, Event::Member { change, member });
+        let mut after = |events: &[(u64, MemberChange, u8)]| {
+            for (id, change, host) in events.iter().copied() {
+                let addr = format!("10.0.0.{host}:7373");
+                let member = fields::EventMember { id, name: "web".into(), addr, ..Default::default() }.build();
+                coalescer.push(now, Event::Member { change, member });
+            }
             summarize(coalescer.flush_due(now + QUIET_PERIOD))
         };
-        assert_eq!(after(1, MemberChange::Joined, "h:1"), [("member-join", vec![1])]);
-        assert_eq!(after(1, MemberChange::Updated, "h:2"), [("member-join", vec![1]), ("member-update", vec![1])]);
-        assert_eq!(after(2, MemberChange::Joined, "h:3"), [("member-join", vec![2])]);
-        assert_eq!(after(1, MemberChange::Failed, "h:2"), [("member-failed", vec![1]), ("member-join", vec![2])]);
+        let passes_through = [(1, Joined, 9), (1, Failed, 9), (1, Joined, 1), (1, Updated, 1)];
+        assert_eq!(after(&passes_through), [("member-join", vec![1])]);
+        assert_eq!(
+            after(&[(1, Failed, 1), (1, Joined, 2), (1, Updated, 2)]),
+            [("member-failed", vec![1]), ("member-join", vec![1]), ("member-update", vec![1])]
+        );
+        assert_eq!(after(&[(2, Joined, 3)]), [("member-join", vec![2])]);
+        assert_eq!(after(&[(1, Failed, 2)]), [("member-failed", vec![1]), ("member-join", vec![2])]);
+    }
+
+    /// `quorate remove` causes both events at once, and many scripts do not handle `member-reap`.
+    #[test]
+    fn departure_is_reported_although_the_member_is_reaped_in_the_same_batch() {
+        let (mut coalescer, now) = (Coalescer::default(), Instant::now());
+        coalescer.push(now, member(1, MemberChange::Joined));
+        coalescer.flush_due(now + QUIET_PERIOD);
+        coalescer.push(now, member(1, MemberChange::Left));
+        coalescer.push(now, member(1, MemberChange::Reaped));
+        let calls = summarize(coalescer.flush_due(now + QUIET_PERIOD));
+        assert_eq!(calls, [("member-leave", vec![1]), ("member-reap", vec![1])]);
+    }
+
+    /// Members and services come and go at random, with few names and addresses. After each batch, every kind of list
+    /// must have exactly the keys of what is present.
+    #[test]
+    fn lists_by_name_and_by_address_stay_true_whatever_the_batches() {
+        use std::collections::BTreeSet;
+        type Keys = [String; 2];
+        let keys = |name: &str, address: &str| -> Keys { [name.to_owned(), address.to_owned()] };
+        let (mut coalescer, now) = (Coalescer::default(), Instant::now());
+        let mut present: BTreeMap<u64, Keys> = BTreeMap::new();
+        let (mut members, mut services) = (BTreeSet::<String>::new(), BTreeSet::<String>::new());
+        for step in 0..5_000_u64 {
+            let random = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes());
+            let id = random % 6;
+            let new = keys(&format!("a{}", id % 4), &format!("10.0.0.{}:7373", (random >> 8) % 4));
+            let departed = present.remove(&id);
+            let (member_change, service_change) = match departed {
+                Some(_) => (MemberChange::Failed, ServiceChange::Failed),
+                None => (MemberChange::Joined, ServiceChange::Back),
+            };
+            let [name, addr] = departed.unwrap_or_else(|| present.entry(id).or_insert(new).clone());
+            let (agent, address) = (name.clone(), addr.clone());
+            let member = fields::EventMember { id, name, addr, ..Default::default() }.build();
+            coalescer.push(now, Event::Member { change: member_change, member });
+            // Two nodes with one name and address offer the same instance, which the node then reports as back again.
+            let is_offered = present.values().any(|other| *other == keys(&agent, &address));
+            let change = if is_offered { ServiceChange::Back } else { service_change };
+            let service = fields::Service { agent, address, ..Default::default() }.build();
+            coalescer.push(now, Event::Service { change, service });
+            if !(random >> 16).is_multiple_of(3) {
+                continue;
+            }
+            for call in coalescer.flush_due(now + MAX_DELAY) {
+                let (list, all): (_, Vec<Keys>) = match &call {
+                    HandlerCall::Members { members: all, .. } => {
+                        (&mut members, all.iter().map(|it| keys(&it.name, &it.addr)).collect())
+                    }
+                    HandlerCall::Services { services: all, .. } => {
+                        (&mut services, all.iter().map(|it| keys(&it.agent, &it.address)).collect())
+                    }
+                    HandlerCall::Event(event) => panic!("{event:?}"),
+                };
+                for key in all.into_iter().flatten() {
+                    if call.kind().ends_with("failed") {
+                        list.remove(&key)
+                    } else {
+                        list.insert(key)
+                    };
+                }
+            }
+            let truth: BTreeSet<String> = present.values().flatten().cloned().collect();
+            assert_eq!((&members, &services), (&truth, &truth), "step {step}");
+        }
     }
 
     #[test]

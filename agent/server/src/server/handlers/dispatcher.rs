@@ -20,7 +20,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// Maximum number of queued events per command. Events from the log are exempt, because they arrive one at a time.
+/// Maximum number of queued events per command. Events from the log are exempt, because they arrive one at a time. So
+/// are changes of members and services, whose loss would leave a script's list wrong for good. While this many of those
+/// are pending, further ones are merged into one batch.
 const QUEUED_MAX: usize = 1024;
 /// Minimum interval between warnings about the dropped events of one command.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -82,6 +84,8 @@ pub(super) struct Dispatcher {
     running: JoinSet<(Ticket, u64, Outcome)>,
     pending: BTreeMap<u64, Pending>,
     next_event: u64,
+    /// The number of pending events that report changes of members or services.
+    pending_list_changes: usize,
     dropped: BTreeMap<String, Dropped>,
     cancel: watch::Sender<bool>,
     /// The deadline for the remaining handlers. Set once the agent has left the cluster.
@@ -100,6 +104,7 @@ impl Dispatcher {
             running: JoinSet::new(),
             pending: BTreeMap::new(),
             next_event: 0,
+            pending_list_changes: 0,
             dropped: BTreeMap::new(),
             cancel: watch::Sender::new(false),
             leave_deadline: None,
@@ -129,15 +134,17 @@ impl Dispatcher {
                 () = sleep_until_deadline(self.coalescer.due()) => self.flush(Instant::now()),
                 message = messages.recv() => match message {
                     Some(Message::Event(event)) => self.handle_event(event),
-                    Some(Message::Durable(event, done)) => self.enqueue(&Arc::new(HandlerCall::Event(event)), Waiter::Durable(done)),
+                    Some(Message::Durable(event, done)) => self.enqueue(&Arc::new(HandlerCall::Event(event)), Waiter::Durable(done), |_| true),
                     Some(Message::Query(id, query, node)) => {
                         let deadline = Instant::now() + Duration::from_millis(query.timeout_ms.into());
                         let waiter = Waiter::Query { id, node, deadline, best: None };
-                        self.enqueue(&Arc::new(HandlerCall::Event(Event::Query(query))), waiter);
+                        self.enqueue(&Arc::new(HandlerCall::Event(Event::Query(query))), waiter, |_| true);
                     }
                     Some(Message::NodeStarted) => self.reported.await_confirmation(),
                     Some(Message::NodeSettled(members)) => {
-                        self.reported.take_unconfirmed(&members).into_iter().for_each(|event| self.handle_event(event));
+                        for departure in self.reported.take_unconfirmed(&members) {
+                            self.coalescer.push_inherited(Instant::now(), departure);
+                        }
                     }
                     Some(Message::Leave) => self.leave(),
                     Some(Message::Stop) | None => break,
@@ -145,18 +152,24 @@ impl Dispatcher {
             }
             self.reported.save(&self.handlers);
             self.start_ready();
+            self.coalescer.holds_lists = self.pending_list_changes >= QUEUED_MAX;
         }
         self.shut_down().await;
     }
 
-    /// Replaces the handlers. Invocations that are queued or running are not affected.
+    /// Replaces the handlers. Invocations that are queued or running are not affected. A new handler first gets the
+    /// present members and the healthy services, as at a start.
     fn configure(&mut self, handlers: &[Handler]) {
         let added = handlers.iter().filter(|handler| !self.handlers.iter().any(|known| **known == **handler));
         for warning in added.flat_map(Handler::warnings) {
             log::warn!("{warning}");
         }
-        self.handlers = handlers.iter().cloned().map(Arc::new).collect();
+        let previous = std::mem::replace(&mut self.handlers, handlers.iter().cloned().map(Arc::new).collect());
         self.dropped.retain(|command, _| handlers.iter().any(|handler| handler.command == *command));
+        let is_new = |new: &Handler| !previous.iter().any(|old| old.command == new.command && old.on == new.on);
+        for call in [self.coalescer.members.current(), self.coalescer.services.current()].into_iter().flatten() {
+            self.report(call, is_new);
+        }
     }
 
     /// Processes an event. Events are tracked even if there are no handlers, because a configuration reload may add a
@@ -169,20 +182,32 @@ impl Dispatcher {
             Arc::make_mut(&mut self.me).tags.clone_from(&member.tags);
             self.member = Some(member.clone());
         }
-        self.reported.confirm(&event);
-        if let Some(call) = self.coalescer.push(Instant::now(), event) {
-            self.report(call);
+        let now = Instant::now();
+        for departure in self.reported.confirm(&event) {
+            self.coalescer.push_inherited(now, departure);
+        }
+        if let Some(call) = self.coalescer.push(now, event) {
+            self.report(call, |_| true);
         }
     }
 
     fn flush(&mut self, now: Instant) {
-        self.coalescer.flush_due(now).into_iter().for_each(|call| self.report(call));
+        self.coalescer.flush_due(now).into_iter().for_each(|call| self.report(call, |_| true));
     }
 
-    fn report(&mut self, call: HandlerCall) {
+    /// Queues the calls of all open batches.
+    fn flush_all(&mut self) {
+        self.coalescer.holds_lists = false;
+        while let Some(due) = self.coalescer.due() {
+            self.flush(due);
+        }
+    }
+
+    fn report(&mut self, call: HandlerCall, is_for: impl Fn(&Handler) -> bool) {
         let call = Arc::new(call);
         self.reported.add_arrivals(&call);
-        self.enqueue(&call, Waiter::Reported(Arc::clone(&call)));
+        self.pending_list_changes += usize::from(call.changes_list());
+        self.enqueue(&call, Waiter::Reported(Arc::clone(&call)), is_for);
     }
 
     fn leave(&mut self) {
@@ -190,23 +215,23 @@ impl Dispatcher {
         if let Some(member) = self.member.clone() {
             self.handle_event(Event::Member { change: MemberChange::Left, member });
         }
-        while let Some(due) = self.coalescer.due() {
-            self.flush(due);
-        }
+        self.flush_all();
         // Allow enough time for the invocation in progress to finish, and for each handler to run once more.
         let timeouts = self.handlers.iter().map(|handler| handler.timeout.min(DURATION_MAX));
         self.leave_deadline = Some(Instant::now() + timeouts.clone().max().unwrap_or_default() + timeouts.sum());
     }
 
-    fn enqueue(&mut self, call: &Arc<HandlerCall>, waiter: Waiter) {
+    /// Queues `call` for the handlers that subscribe to it and that `is_for` selects.
+    fn enqueue(&mut self, call: &Arc<HandlerCall>, waiter: Waiter, is_for: impl Fn(&Handler) -> bool) {
         let event = self.next_event;
         self.next_event += 1;
         // Start the count at one, so that the event stays pending until all its jobs are queued.
         let mut pending = Pending { jobs_left: 1, waiter };
         let mut refusal = None;
-        for handler in &self.handlers {
+        let may_drop = !call.changes_list() && !matches!(pending.waiter, Waiter::Durable(_));
+        for handler in self.handlers.iter().filter(|handler| is_for(handler)) {
             let Some(call) = call.for_handler(handler) else { continue };
-            if self.queue.len_of(&handler.command) >= QUEUED_MAX && !matches!(pending.waiter, Waiter::Durable(_)) {
+            if may_drop && self.queue.len_of(&handler.command) >= QUEUED_MAX {
                 self.dropped.entry(handler.command.clone()).or_default().add(handler, &call);
                 refusal = Some(Outcome::failed(format!("{QUEUED_MAX} events are waiting for the handler")));
                 continue;
@@ -250,7 +275,10 @@ impl Dispatcher {
             return;
         }
         match self.pending.remove(&event).map(|pending| pending.waiter) {
-            Some(Waiter::Reported(call)) => self.reported.remove_departures(&call, &self.coalescer),
+            Some(Waiter::Reported(call)) => {
+                self.pending_list_changes -= usize::from(call.changes_list());
+                self.reported.remove_departures(&call, &self.coalescer);
+            }
             Some(Waiter::Durable(done)) => drop(done.send(())),
             Some(Waiter::Query { .. }) | None => {}
         }
@@ -266,9 +294,7 @@ impl Dispatcher {
                 self.finish(event, Some(outcome).filter(|outcome| !outcome.is_silent_catch_all));
             }
         }
-        while let Some(due) = self.coalescer.due() {
-            self.flush(due);
-        }
+        self.flush_all();
         self.reported.save(&self.handlers);
         let mut missed: BTreeMap<String, usize> = BTreeMap::new();
         for job in self.queue.waiting().filter(|job| job.call.is_lost_on_shutdown()) {

@@ -7,9 +7,11 @@ mod call;
 mod coalesce;
 mod dispatcher;
 pub(super) mod log_follower;
+mod member_batch;
 mod queue;
 mod reported;
 mod run;
+mod service_batch;
 
 use super::extras::Handlers;
 use call::LocalAgent;

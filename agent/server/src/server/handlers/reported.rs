@@ -4,7 +4,9 @@
 //! that the node does not report again must have disappeared while the agent was stopped.
 
 use super::call::HandlerCall;
-use super::coalesce::{Coalescer, Instance, instance};
+use super::coalesce::Coalescer;
+use super::member_batch::{Listing, is_arrival, listing};
+use super::service_batch::{Instance, instance};
 use crate::config::Handler;
 use crate::server::data_dir::checksummed_json::ChecksummedFile;
 use quorate_protocol::api::Member;
@@ -32,11 +34,12 @@ struct Content {
 pub(super) struct ReportedSet {
     /// The backing file. `None` after the agent has left the cluster.
     file: Option<ChecksummedFile>,
-    members: BTreeMap<u64, EventMember>,
+    members: BTreeMap<Listing, EventMember>,
     services: BTreeMap<Instance, Service>,
     /// The stored members and services that the node has not reported again since it started.
-    unconfirmed_members: BTreeSet<u64>,
-    unconfirmed_services: BTreeSet<Instance>,
+    unconfirmed_members: BTreeSet<Listing>,
+    /// The agents of those services, by the service's name and address.
+    unconfirmed_services: BTreeMap<(String, String), BTreeSet<String>>,
     is_unsaved: bool,
 }
 
@@ -49,7 +52,7 @@ impl ReportedSet {
         });
         Self {
             file: Some(file),
-            members: members.into_iter().map(|member| (member.id, member)).collect(),
+            members: members.into_iter().map(|member| (listing(&member), member)).collect(),
             services: services.into_iter().map(|service| (instance(&service), service)).collect(),
             ..Self::default()
         }
@@ -58,16 +61,40 @@ impl ReportedSet {
     /// Marks all stored members and services as unconfirmed. Each stays unconfirmed until the newly started node
     /// reports it again.
     pub(super) fn await_confirmation(&mut self) {
-        self.unconfirmed_members = self.members.keys().copied().collect();
-        self.unconfirmed_services = self.services.keys().cloned().collect();
+        self.unconfirmed_members = self.members.keys().cloned().collect();
+        for (name, agent, address) in self.services.keys().cloned() {
+            self.unconfirmed_services.entry((name, address)).or_default().insert(agent);
+        }
     }
 
     /// Marks the member or service in `event` as confirmed: the node knows it and will report its changes.
-    pub(super) fn confirm(&mut self, event: &Event) {
+    ///
+    /// Returns departure events for the unconfirmed ones that it replaces, which must be reported before it: the same
+    /// member at an earlier address, and a previous holder of its name or address. If one of those is still present,
+    /// the node reports that in the same batch, which cancels the departure.
+    pub(super) fn confirm(&mut self, event: &Event) -> Vec<Event> {
         match event {
-            Event::Member { member, .. } => drop(self.unconfirmed_members.remove(&member.id)),
-            Event::Service { service, .. } => drop(self.unconfirmed_services.remove(&instance(service))),
-            _ => {}
+            Event::Member { change, member } => {
+                let own = listing(member);
+                let is_replaced = |(id, name, addr): &&Listing| {
+                    *id == member.id || is_arrival(*change) && (*name == member.name || *addr == member.addr)
+                };
+                let replaced: Vec<Listing> = self.unconfirmed_members.iter().filter(is_replaced).cloned().collect();
+                for listing in &replaced {
+                    self.unconfirmed_members.remove(listing);
+                }
+                // The departure of the stored listing itself is passed on too, so that its batch cannot omit it.
+                let departed = replaced.iter().filter(|listing| **listing != own || !is_arrival(*change));
+                departed.filter_map(|listing| self.member_departure(listing, MemberChange::Failed)).collect()
+            }
+            Event::Service { change, service } => {
+                let endpoint = (service.name.clone(), service.address.clone());
+                let Some(agents) = self.unconfirmed_services.get_mut(&endpoint) else { return Vec::new() };
+                agents.remove(&service.agent);
+                let replaced = if *change == ServiceChange::Back { std::mem::take(agents) } else { BTreeSet::new() };
+                replaced.into_iter().filter_map(|agent| self.service_departure(endpoint.clone(), agent)).collect()
+            }
+            _ => Vec::new(),
         }
     }
 
@@ -75,29 +102,37 @@ impl ReportedSet {
     /// started. `known` is the node's member list.
     pub(super) fn take_unconfirmed(&mut self, known: &[Member]) -> Vec<Event> {
         let states: BTreeMap<u64, &str> = known.iter().map(|member| (member.id, member.state.as_str())).collect();
-        let members = std::mem::take(&mut self.unconfirmed_members).into_iter().filter_map(|id| {
-            let change = match states.get(&id).copied() {
-                Some("alive" | "suspect" | "leaving") => return None,
-                Some("left") => MemberChange::Left,
-                _ => MemberChange::Failed,
-            };
-            Some(Event::Member { change, member: self.members.get(&id)?.clone() })
-        });
-        let services = std::mem::take(&mut self.unconfirmed_services).into_iter().filter_map(|key| {
-            let reason = "it has not been healthy since this agent started".into();
-            let service =
-                fields::Service { state: ServiceState::Lost, reason, ..self.services.get(&key)?.clone().into() }
-                    .build();
-            Some(Event::Service { change: ServiceChange::Failed, service })
-        });
-        members.chain(services).collect()
+        let mut departures = Vec::new();
+        for listing in std::mem::take(&mut self.unconfirmed_members) {
+            match states.get(&listing.0).copied() {
+                // The node is about to report the member, possibly at another address.
+                Some("alive" | "suspect" | "leaving") => drop(self.unconfirmed_members.insert(listing)),
+                Some("left") => departures.extend(self.member_departure(&listing, MemberChange::Left)),
+                _ => departures.extend(self.member_departure(&listing, MemberChange::Failed)),
+            }
+        }
+        for (endpoint, agents) in std::mem::take(&mut self.unconfirmed_services) {
+            departures.extend(agents.into_iter().filter_map(|agent| self.service_departure(endpoint.clone(), agent)));
+        }
+        departures
+    }
+
+    fn member_departure(&self, listing: &Listing, change: MemberChange) -> Option<Event> {
+        Some(Event::Member { change, member: self.members.get(listing)?.clone() })
+    }
+
+    fn service_departure(&self, (name, address): (String, String), agent: String) -> Option<Event> {
+        let reported = self.services.get(&(name, agent, address))?.clone();
+        let reason = "it has not been healthy since this agent started".into();
+        let service = fields::Service { state: ServiceState::Lost, reason, ..reported.into() }.build();
+        Some(Event::Service { change: ServiceChange::Failed, service })
     }
 
     /// Adds the members or services that `call` reports as present. Must be called before the handlers for `call` run.
     pub(super) fn add_arrivals(&mut self, call: &HandlerCall) {
         match call {
             HandlerCall::Members { change: MemberChange::Joined | MemberChange::Updated, members } => {
-                self.members.extend(members.iter().map(|member| (member.id, member.clone())));
+                self.members.extend(members.iter().map(|member| (listing(member), member.clone())));
             }
             HandlerCall::Services { change: ServiceChange::Back, services } => {
                 self.services.extend(services.iter().map(|service| (instance(service), service.clone())));
@@ -111,13 +146,13 @@ impl ReportedSet {
     /// the handlers for `call` have run.
     pub(super) fn remove_departures(&mut self, call: &HandlerCall, latest: &Coalescer) {
         match call {
-            HandlerCall::Members { members, .. } => {
-                for member in members.iter().filter(|member| !latest.is_present(member.id)) {
-                    self.is_unsaved |= self.members.remove(&member.id).is_some();
+            HandlerCall::Members { change, members } if !is_arrival(*change) => {
+                for key in members.iter().map(listing).filter(|key| !latest.members.is_present(key)) {
+                    self.is_unsaved |= self.members.remove(&key).is_some();
                 }
             }
             HandlerCall::Services { change: ServiceChange::Failed, services } => {
-                for key in services.iter().map(instance).filter(|key| !latest.is_healthy(key)) {
+                for key in services.iter().map(instance).filter(|key| !latest.services.is_healthy(key)) {
                     self.is_unsaved |= self.services.remove(&key).is_some();
                 }
             }

@@ -76,15 +76,23 @@ fn user(name: &str, payload: &str) -> UserEvent {
 }
 
 fn joined(id: u64) -> Event {
-    let member = fields::EventMember { id, name: format!("a{id}"), ..Default::default() }.build();
+    joined_at(id, id)
+}
+
+fn joined_at(id: u64, host: u64) -> Event {
+    let (name, addr) = (format!("a{id}"), format!("10.0.0.{host}:7373"));
+    let member = fields::EventMember { id, name, addr, ..Default::default() }.build();
     Event::Member { change: MemberChange::Joined, member }
 }
 
 fn service_back(name: &str) -> Event {
-    Event::Service {
-        change: ServiceChange::Back,
-        service: fields::Service { name: name.into(), ..Default::default() }.build(),
-    }
+    service_back_at(name, "a1")
+}
+
+fn service_back_at(name: &str, agent: &str) -> Event {
+    let (name, address, agent) = (name.into(), format!("{name}:80"), agent.into());
+    let service = fields::Service { name, address, agent, ..Default::default() }.build();
+    Event::Service { change: ServiceChange::Back, service }
 }
 
 #[tokio::test]
@@ -202,4 +210,46 @@ async fn departures_during_agent_downtime_are_reported_once() {
     fixture.dispatch.node_settled(Vec::new());
     fixture.dispatch.leave().await;
     assert_eq!(fixture.runs(0).await, ["member-failed a2", "service-failed web", "member-leave a1"]);
+}
+
+/// While the agent is stopped, one member moves, and the address and service of another pass to a third.
+#[tokio::test]
+async fn after_a_restart_previous_holders_of_an_address_fail_before_their_successors_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let record = r#"cut -f1-3 | sed "s/^/$SERF_EVENT /" | xargs -L1 >> runs"#;
+    let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "member-failed", "true")]);
+    [joined(2), joined(3), service_back_at("web", "a3")].into_iter().for_each(|it| fixture.dispatch.handle_event(it));
+    fixture.dispatch.stop().await;
+
+    let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "*", record)]);
+    let events = [joined_at(2, 9), joined_at(4, 3), service_back_at("web", "a4")];
+    events.into_iter().for_each(|event| fixture.dispatch.handle_event(event));
+    fixture.dispatch.leave().await;
+    let runs = fixture.runs(0).await.join(" ");
+    let members = "member-failed a2 10.0.0.2 member-failed a3 10.0.0.3 member-join a2 10.0.0.9 member-join a4 10.0.0.3";
+    assert_eq!(runs, format!("{members} service-failed web web:80 a3 service-back web web:80 a4"));
+}
+
+#[tokio::test]
+async fn handler_that_a_reload_adds_gets_the_present_members_and_services() {
+    let dir = tempfile::tempdir().unwrap();
+    let record = |name: &str| handler(dir.path(), "*", &format!("echo {name} $SERF_EVENT $(cut -f1) >> runs"));
+    let fixture = Fixture::start(dir.path(), vec![record("old")]);
+    [joined(2), service_back("web")].into_iter().for_each(|event| fixture.dispatch.handle_event(event));
+    fixture.runs(2).await;
+    fixture.handlers.set(vec![record("old"), record("new")]);
+    assert_eq!(fixture.runs(4).await[2..], ["new member-join a2", "new service-back web"]);
+}
+
+#[tokio::test]
+async fn full_queue_drops_user_events_but_no_changes_of_members() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = format!("{BLOCK}; [ $SERF_EVENT = user ] || echo $SERF_EVENT $(cut -f1) >> runs");
+    let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "*", &command)]);
+    (0..1100).for_each(|_| fixture.dispatch.handle_event(Event::User(user("flood", ""))));
+    fixture.dispatch.handle_event(joined(2));
+    // A query is refused as soon as the dispatcher has reached it, and the leave then queues the open batch at once.
+    assert!(fixture.query_text("full").await.unwrap().contains("events are waiting"));
+    tokio::join!(fixture.dispatch.leave(), async { fixture.release() });
+    assert_eq!(fixture.runs(0).await, ["member-join a2"]);
 }
