@@ -47,7 +47,9 @@ pub enum Action {
     Ring,
     /// Alternately isolates and reconnects the agent, in `times` steps.
     Flap { agent: usize, times: u64, every_us: u64 },
-    /// Removes all partitions.
+    /// Drops all packets to and from the agent for `for_us`, even if `Heal` comes sooner.
+    Unplug { agent: usize, for_us: u64 },
+    /// Removes all partitions other than `Unplug`.
     Heal,
     /// Resets all of the agent's connections.
     Reset { agent: usize },
@@ -133,6 +135,9 @@ pub enum Action {
     Upgrade { agent: usize, down_us: u64 },
     /// Restarts the agent at a new address.
     Move { agent: usize, down_us: u64 },
+    /// Kills both agents, and starts `agent` at once at the address of `from`. That one restarts at a new address after
+    /// `down_us`.
+    TakeAddress { agent: usize, from: usize, down_us: u64 },
     /// Restarts all agents at new addresses.
     MoveAll { down_us: u64 },
     // ---- topics ----
@@ -225,6 +230,7 @@ impl Action {
             Self::Bridge { .. } => "bridge",
             Self::Ring => "ring",
             Self::Flap { .. } => "flap",
+            Self::Unplug { .. } => "unplug",
             Self::Heal => "heal",
             Self::Reset { .. } => "reset",
             Self::ResetInFrame { .. } => "reset-in-frame",
@@ -261,6 +267,7 @@ impl Action {
             Self::Retire { .. } => "retire",
             Self::Upgrade { .. } => "upgrade",
             Self::Move { .. } => "move",
+            Self::TakeAddress { .. } => "take-address",
             Self::MoveAll { .. } => "move-all",
             Self::SlowLinks { .. } => "slow-links",
             Self::CreateTopic { .. } => "create-topic",
@@ -288,6 +295,7 @@ impl Action {
     pub(super) fn agents_mut(&mut self) -> Vec<&mut usize> {
         match self {
             Self::Cut { from, to } => vec![from, to],
+            Self::TakeAddress { agent, from, .. } => vec![agent, from],
             Self::Remove { agent, heir } => std::iter::once(agent).chain(heir).collect(),
             Self::Halves { left } => left.iter_mut().collect(),
             Self::CrashLeader { .. }
@@ -314,6 +322,7 @@ impl Action {
             | Self::Deaf { agent }
             | Self::Mute { agent }
             | Self::Isolate { agent }
+            | Self::Unplug { agent, .. }
             | Self::Bridge { agent }
             | Self::Flap { agent, .. }
             | Self::Reset { agent }

@@ -39,7 +39,9 @@ impl Machine {
         let options = wal_options(knobs, random.next(), self.start_count);
         let (found, checked) = self.main.recover(&disk, options, self.corrupted)?;
         self.start_count += 1;
-        let clock = Clock::new(at, random.below(3_600_000_000), self.clock_rate);
+        // The server's clock starts at zero, so that it cannot express earlier times.
+        let origin = if knobs.is_fleet { 0 } else { random.below(3_600_000_000) };
+        let clock = Clock::new(at, origin, self.clock_rate);
         let now = Now { mono: clock.read(at), wall: self.wall(at) };
         let boot = random.next().max(1);
         let (epoch, log_id) = (found.opened.meta.boot_epoch, found.opened.meta.log_id);
@@ -104,6 +106,10 @@ impl Machine {
         let mut fresh_log_id = [0; 16];
         fresh_log_id[..8].copy_from_slice(&random.next().to_le_bytes());
         fresh_log_id[8..].copy_from_slice(&random.next().to_le_bytes());
+        let mut membership = quorate_membership::Options::lan();
+        if knobs.tombstone_us > 0 {
+            membership.tombstone_timeout = Duration::from_micros(knobs.tombstone_us);
+        }
         Options {
             name: self.name.clone(),
             version: self.version.clone(),
@@ -126,7 +132,7 @@ impl Machine {
                 uncommitted_bytes_max: knobs.uncommitted_bytes_max,
                 ..quorate_raft::Options::default()
             },
-            membership: quorate_membership::Options::lan(),
+            membership,
             record_bytes_max: 64 << 10,
             voters_target: knobs.replicas_max.min(5),
             replicas_max: knobs.replicas_max,

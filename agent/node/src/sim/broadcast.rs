@@ -4,7 +4,8 @@
 
 use super::client::{OperationKind, OperationOutcome};
 use super::event::Event as Next;
-use super::event_history::{ProcessRun, SentEvent};
+use super::event_history::{EVENT_TIME_ERROR_US, ProcessRun, SentEvent};
+use super::handler_lists::{member_rows, service_rows};
 use super::invariant::Invariant;
 use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
@@ -29,15 +30,18 @@ impl World {
         let number = self.event_history.next;
         self.event_history.next += 1;
         let (count, first) = (self.machines.len() as u64, number * 7);
-        let up =
-            (0..count).map(|more| ((first + more) % count) as usize).find(|m| self.machines[*m].accepts_requests());
+        // A pause of ten minutes would outlast a request by far.
+        let is_paused = |m: &Machine| m.process.as_ref().is_some_and(|process| process.paused_until > self.at);
+        let may_send = |m: &Machine| m.accepts_requests() && !(self.plan.knobs.is_fleet && is_paused(m));
+        let up = (0..count).map(|more| ((first + more) % count) as usize).find(|m| may_send(&self.machines[*m]));
         if let Some(machine) = up {
             let kind = match number % 5 {
                 3 => OperationKind::Query,
                 4 => OperationKind::Fact { number },
                 _ => OperationKind::Event { number },
             };
-            if number.is_multiple_of(3) {
+            if number.is_multiple_of(if self.plan.knobs.is_fleet { 9 } else { 3 }) {
+                self.event_history.service_changed_at = self.at;
                 self.report_service(machine, number);
             }
             if let OperationKind::Event { number } = kind {
@@ -60,7 +64,7 @@ impl World {
     /// Sends event `number` from `machine`, and records that all current members must receive it.
     pub(super) fn send_event(&mut self, machine: usize, number: u64) {
         let expected = self.current_members();
-        self.event_history.events.insert(number, SentEvent { expected, received: BTreeSet::new() });
+        self.event_history.events.insert(number, SentEvent { expected, ..SentEvent::default() });
         self.send_request(None, machine, OperationKind::Event { number }, QUERY_US);
     }
 
@@ -92,8 +96,17 @@ impl World {
     pub(super) fn on_event_delivered(&mut self, machine: usize, run_id: u64, event: &Event) {
         self.counters.add("quorum-lost events", matches!(event, Event::QuorumLost).into());
         if let Event::Member { change: MemberChange::Failed, member } = event {
-            let is_running = self.machines.iter().any(|m| m.node.get() == member.id && m.is_up());
-            self.counters.add("running agents failed", is_running.into());
+            let is_there = |m: &Machine| m.node.get() == member.id && m.is_up() && m.addr.to_string() == member.addr;
+            self.counters.add("running agents failed", self.machines.iter().any(is_there).into());
+        }
+        if let Event::Member { change, member } = event {
+            self.log(format_args!("{} reports {} {} {}", letter(machine), change.word(), member.name, member.addr));
+        }
+        if self.plan.knobs.is_fleet {
+            self.check_fleet_event((machine, run_id), event);
+        }
+        if self.plan.knobs.events_us > 0 {
+            self.event_history.lists.entry((machine, run_id)).or_default().apply(event);
         }
         let Event::User(user) = event else { return };
         let Some(sent) = user.name.parse().ok().and_then(|number: u64| self.event_history.events.get_mut(&number))
@@ -101,6 +114,13 @@ impl World {
             let what = format!("{} delivers an event that was never sent: {}", letter(machine), user.name);
             return self.checker.report_violation(Invariant::EventOnce, what);
         };
+        let sent_at = *sent.sent_at.get_or_insert(self.at);
+        let started_at = self.machines[machine].process.as_ref().map_or(0, |process| process.started_at);
+        // The other plans have clocks that run at wrong rates, and links that delay every packet by seconds.
+        if self.plan.knobs.is_fleet && started_at > sent_at + EVENT_TIME_ERROR_US {
+            let what = format!("{} delivers event {}, which was sent before it started", letter(machine), user.name);
+            self.checker.report_violation(Invariant::EventNotEarlier, what);
+        }
         if !sent.received.insert((machine, run_id)) {
             let what = format!("{} delivers event {} twice", letter(machine), user.name);
             self.checker.report_violation(Invariant::EventOnce, what);
@@ -139,6 +159,14 @@ impl World {
         {
             return self.checker.report_violation(Invariant::ServicesEqual, what);
         }
+        let wrong_list = |w: &mut Self| {
+            w.running().into_iter().find_map(|m| Some(format!("{}: {}", letter(m), w.list_difference(m)?)))
+        };
+        if !self.run_until(ARRIVES_WITHIN_US, |w| wrong_list(w).is_none())
+            && let Some(what) = wrong_list(self)
+        {
+            return self.checker.report_violation(Invariant::ListsTrue, what);
+        }
         let Some(machine) = (0..self.machines.len()).find(|m| self.machines[*m].is_participant()) else { return };
         // Try the query twice. A response can be lost if its connection is being replaced by a new connection at that
         // moment.
@@ -150,6 +178,16 @@ impl World {
             );
             self.checker.report_violation(Invariant::EventArrives, what);
         }
+    }
+
+    /// Describes a difference between the lists that a script keeps from the events of `machine`, and that agent's own.
+    pub(super) fn list_difference(&self, machine: usize) -> Option<String> {
+        let process = self.machines[machine].process.as_ref()?;
+        let (members, _) = process.node.member_report(self.machines[machine].clock(self.at));
+        let live = members.iter().filter(|member| ["alive", "suspect", "leaving"].contains(&member.state.as_str()));
+        let healthy = process.node.services().iter().filter(|service| service.state == ServiceState::Healthy);
+        let rows = live.flat_map(|it| member_rows(&it.name, &it.addr)).chain(healthy.flat_map(service_rows));
+        self.event_history.lists.get(&(machine, process.run_id))?.difference(&rows.collect())
     }
 
     /// Describes two agents that disagree about a fact (a gossiped key-value pair), if there are any.
@@ -190,7 +228,7 @@ impl World {
         let is_running = |(machine, run_id): &ProcessRun| {
             self.machines[*machine].process.as_ref().is_some_and(|process| process.run_id == *run_id)
         };
-        self.event_history.events.iter().find_map(|(number, SentEvent { expected, received })| {
+        self.event_history.events.iter().find_map(|(number, SentEvent { expected, received, .. })| {
             received.iter().find(|run_id| is_running(run_id))?;
             let missed = expected.difference(received).find(|run_id| is_running(run_id))?;
             Some(format!("{} was a member when event {number} was sent, but has not received it", letter(missed.0)))

@@ -6,6 +6,7 @@
 use super::client::{OperationKind, OperationOutcome, TICK_US};
 use super::clock::NOMINAL_RATE;
 use super::event::LogEvent;
+use super::fleet::QUIET_US;
 use super::invariant::Invariant;
 use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
@@ -59,6 +60,10 @@ impl World {
             return;
         }
         self.heal_all_faults();
+        if self.plan.knobs.is_fleet {
+            // Long enough for the checks after a quiet period.
+            return self.run_to(self.at + QUIET_US + 30 * SECOND);
+        }
         if self.plan.knobs.cuts_links {
             return self.check_broken_links();
         }
@@ -129,6 +134,7 @@ impl World {
         self.network.delay_us_max = self.network.delay_us_max.min(2 * MS).max(self.network.delay_us_min);
         self.network.not_reading.clear();
         self.network.breaking.clear();
+        self.network.unplugged.clear();
         self.gossip_lost.clear();
         self.heal();
         for machine in 0..self.machines.len() {

@@ -274,6 +274,15 @@ impl Counters {
                 "operations beside cut links",
                 "refusals beside cut links",
             ],
+            Faults::Fleet => vec![
+                "pause",
+                "unplug",
+                "crash-all",
+                "take-address",
+                "members dropped",
+                "missing members listed",
+                "quiet periods checked",
+            ],
             Faults::Fences => vec![
                 "epochs fenced",
                 "batches repeated",

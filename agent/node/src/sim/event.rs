@@ -40,6 +40,12 @@ pub(super) enum Event {
     MoveFault { action: Action },
     /// An agent broadcasts a user event, a query, or a fact (a gossiped key-value pair).
     Broadcast,
+    /// The periodic checks of a run from `fleet_plan` are due.
+    CheckFleet,
+    /// An unplugged machine is connected again.
+    PlugIn {
+        machine: usize,
+    },
     /// A consumer reads its next batch.
     Consume { consumer: usize },
     /// A simulated application takes its next step. Each such application uses a producer and a consumer.

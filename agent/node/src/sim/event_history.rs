@@ -1,8 +1,12 @@
-//! Records which user events were sent, and which agent processes received them. A restarted agent counts as a new
+//! Records which user events were sent, and what each agent process has reported. A restarted agent counts as a new
 //! process.
 
+use super::handler_lists::HandlerLists;
 use crate::node::QueryId;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// By how much the agents may misjudge the time of an event, in microseconds.
+pub(super) const EVENT_TIME_ERROR_US: u64 = 500_000;
 
 /// Identifies one run of an agent's process, from start to exit, by the agent's index in the plan and the run ID.
 pub(super) type ProcessRun = (usize, u64);
@@ -16,6 +20,15 @@ pub(super) struct EventHistory {
     /// For each agent process, the Lamport times of the events delivered to it, in delivery order. A restarted agent
     /// counts as a new process.
     pub(super) delivered: BTreeMap<ProcessRun, Vec<u64>>,
+    pub(super) lists: BTreeMap<ProcessRun, HandlerLists>,
+    /// When a process has last dropped the member with this node id.
+    pub(super) dropped: BTreeMap<(ProcessRun, u64), u64>,
+    /// When a process of each node was last running and not paused.
+    pub(super) last_running: BTreeMap<u64, u64>,
+    /// The processes that are neither paused nor unplugged, and since when they have all been able to reach each other.
+    pub(super) reachable: BTreeSet<ProcessRun>,
+    pub(super) quiet_since: u64,
+    pub(super) service_changed_at: u64,
 }
 
 #[derive(Debug, Default)]
@@ -23,4 +36,6 @@ pub(super) struct SentEvent {
     /// The agent processes that must receive the event, because they were cluster members when it was sent.
     pub(super) expected: BTreeSet<ProcessRun>,
     pub(super) received: BTreeSet<ProcessRun>,
+    /// When the origin delivered the event to itself. It may have been paused when the request came.
+    pub(super) sent_at: Option<u64>,
 }

@@ -41,6 +41,7 @@ impl World {
             Action::Bridge { agent } => self.bridge(agent),
             Action::Ring => self.ring(),
             Action::Flap { agent, times, every_us } => self.flap(agent, times, every_us),
+            Action::Unplug { agent, for_us } => self.unplug(agent, for_us),
             Action::Heal => self.heal(),
             Action::Reset { agent } => self.reset(agent),
             Action::ResetInFrame { agent } => self.machines[agent].is_up() && self.network.breaking.insert(agent),
@@ -92,6 +93,7 @@ impl World {
             Action::Retire { agent } => self.retire(agent),
             Action::Upgrade { agent, down_us } => self.upgrade(agent, down_us),
             Action::Move { agent, down_us } => self.move_to_another_address(agent, down_us),
+            Action::TakeAddress { agent, from, down_us } => self.take_address(agent, from, down_us),
             Action::MoveAll { down_us } => self.for_each_machine(|w, agent| w.move_to_another_address(agent, down_us)),
             Action::SlowLinks { bytes_per_second } => {
                 self.network.bytes_per_second = bytes_per_second.filter(|rate| *rate > 0);

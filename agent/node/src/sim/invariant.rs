@@ -150,6 +150,18 @@ invariants! {
     /// Every agent that was a member when an event was sent receives the event, provided that some agent that received
     /// it is still alive. This invariant also requires all members to respond to queries.
     EventArrives = "event-arrives",
+    /// No process delivers an event that was sent before it started.
+    EventNotEarlier = "event-not-earlier",
+    /// Events name agents, never their ids.
+    EventsNameAgents = "events-name-agents",
+    /// A script that applies an agent's member and service events, by name or by address, ends with that agent's lists.
+    ListsTrue = "lists-true",
+    /// If an address passes to another agent, the old instance of a service fails before the new one is back.
+    FailedBeforeBack = "failed-before-back",
+    /// A dead member is dropped in time, and no agent lists it again.
+    DeadStayDead = "dead-stay-dead",
+    /// The leader lists a failed member for a day, whatever has restarted.
+    MissingStayListed = "missing-stay-listed",
     /// After all faults are healed, all agents have the same facts (gossiped key-value pairs).
     FactsEqual = "facts-equal",
     /// After all faults are healed, all agents list the same services.

@@ -22,6 +22,8 @@
 //! | `faults` | injects the faults of a plan into processes, the network, disks and membership |
 //! | `operator` | the operator's actions for agents that cannot recover on their own |
 //! | `broadcast` | user events and queries, and checks of their delivery |
+//! | `fleet_plan`, `fleet` | generates long runs with restarts, pauses and reused addresses; checks the events and lists in them |
+//! | `handler_lists` | the lists that a script keeps from member and service events |
 //! | `client`, `consumer` | client operations and their outcomes; readers that tail the log |
 //! | `program`, `programs` | applications that use producers and consumers, are fenced or evicted, or forge requests |
 //! | `key_client`, `key_clients`, `lock_client`, `lock_clients` | clients of keys and locks: their state, and their steps |
@@ -99,9 +101,12 @@ mod faults;
 mod fence_clients;
 mod fence_model;
 mod fence_request;
+mod fleet;
+mod fleet_plan;
 mod folder;
 mod generate;
 mod gossip_progress;
+mod handler_lists;
 mod invariant;
 mod key_client;
 mod key_clients;

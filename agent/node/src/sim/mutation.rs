@@ -45,6 +45,8 @@ pub enum Harness {
     Links,
     /// Generated runs with producer epochs, conditional commits and frequent trims.
     Fences,
+    /// Long generated runs with events and services, restarts, pauses and reused addresses.
+    Fleet,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -236,6 +238,20 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::StaleCommitAccepted
         | Mutant::SeekKeepsCommitFence
         | Mutant::TrimForgetsLastDeleted => Harness::Fences,
+        Mutant::EarlierEventDelivered
+        | Mutant::ServiceEventNamesId
+        | Mutant::SuccessorReportedFirst
+        | Mutant::OldAddressStaysListed
+        | Mutant::SharedKeyStaysDeleted
+        | Mutant::DroppedMembersForgotten
+        | Mutant::DepartureAgeReset
+        | Mutant::OutdatedMembersSpread
+        | Mutant::MissingMemberUnlisted => Harness::Fleet,
+        // The following bugs need an exact order of restarts, agents of an earlier release, or large events.
+        Mutant::EarlierEventDiscarded => Harness::Tales("events_and_restarts::member_that_is_cut_off"),
+        Mutant::DelayedEventLooksNew => Harness::Tales("events_and_restarts::event_that_waited_for_a_paused_agent"),
+        Mutant::SummaryOmitsSkippedEvents => Harness::Tales("events_and_restarts::rolling_upgrade"),
+        Mutant::EvictedEventAwaited => Harness::Tales("events_and_restarts::backlog_beyond_the_size_limit"),
         Mutant::HoldersNotPinned => Harness::Large,
         // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
         Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
@@ -282,6 +298,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Large) => Faults::Large,
         Some(Harness::Links) => Faults::Links,
         Some(Harness::Fences) => Faults::Fences,
+        Some(Harness::Fleet) => Faults::Fleet,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);
@@ -323,6 +340,24 @@ mod tests {
         assert_eq!(by(Mutant::LevelRaisedAlone, 20), Some(Invariant::LevelForAll));
         assert_eq!(by(Mutant::CatalogUsedBeforeSaved, 20), Some(Invariant::CatalogDurable));
         assert_eq!(by(Mutant::RemovedRowsNotSent, 20), Some(Invariant::AccessTrue));
+    }
+
+    #[test]
+    #[ignore = "`.ci/full-tests` runs it"]
+    fn deliberate_bugs_in_events_and_members_are_caught() {
+        for (mutant, invariant) in [
+            (Mutant::EarlierEventDelivered, Invariant::EventNotEarlier),
+            (Mutant::ServiceEventNamesId, Invariant::EventsNameAgents),
+            (Mutant::SuccessorReportedFirst, Invariant::FailedBeforeBack),
+            (Mutant::OldAddressStaysListed, Invariant::ListsTrue),
+            (Mutant::SharedKeyStaysDeleted, Invariant::ListsTrue),
+            (Mutant::DroppedMembersForgotten, Invariant::DeadStayDead),
+            (Mutant::DepartureAgeReset, Invariant::DeadStayDead),
+            (Mutant::OutdatedMembersSpread, Invariant::DeadStayDead),
+            (Mutant::MissingMemberUnlisted, Invariant::MissingStayListed),
+        ] {
+            assert_eq!(hunt(mutant, 0..8).map(|(_, by)| by), Some(invariant), "{mutant:?}");
+        }
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub(super) struct Network {
     next: u64,
     /// The blocked directions, as (sender, receiver) pairs.
     pub(super) cut: BTreeSet<(usize, usize)>,
+    /// The machines whose paths stay cut when partitions heal.
+    pub(super) unplugged: BTreeSet<usize>,
     /// The machines that have stopped reading from their connections.
     pub(super) not_reading: BTreeSet<usize>,
     /// The machines whose next frame is interrupted by a connection reset.
@@ -103,6 +105,7 @@ impl Network {
             index: BTreeSet::new(),
             next: 0,
             cut: BTreeSet::new(),
+            unplugged: BTreeSet::new(),
             not_reading: BTreeSet::new(),
             breaking: BTreeSet::new(),
             recorded_gossip: BTreeMap::new(),

@@ -37,6 +37,8 @@ pub enum Faults {
     Links,
     /// All kinds of faults, with producer epochs, conditional commits and frequent trims.
     Fences,
+    /// Long runs with events and services, in which agents restart, pause for over ten minutes and take over addresses.
+    Fleet,
 }
 
 /// The description of one simulation run.
@@ -186,6 +188,12 @@ pub struct Knobs {
     /// A value of 0 disables these clients.
     #[serde(default)]
     pub fences_us: u64,
+    /// Whether every agent offers services, and the run checks events and lists after each quiet period.
+    #[serde(default)]
+    pub is_fleet: bool,
+    /// How long failed and left members are listed, in microseconds. With 0, the real limit applies.
+    #[serde(default)]
+    pub tombstone_us: u64,
 }
 
 fn replicas_max() -> usize {
@@ -243,6 +251,8 @@ impl Knobs {
             mesh_max: 0,
             cuts_links: false,
             fences_us: 0,
+            is_fleet: false,
+            tombstone_us: 0,
         }
     }
 

@@ -22,6 +22,8 @@ const LARGE_SEEDS: Range<u64> = 0..4;
 const LINK_SEEDS: Range<u64> = 2005..2025;
 /// The seeds of the runs with producer epochs and conditional commits.
 const FENCE_SEEDS: Range<u64> = 0..3;
+/// The seeds of the long runs with events and services: a mesh and a large cluster.
+const FLEET_SEEDS: Range<u64> = 0..2;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -186,6 +188,23 @@ fn simulations_with_fences_violate_no_invariant() {
     }
     assert_eq!(totals.failures, [], "run `simulate --faults fences --seed N`");
     assert_eq!(totals.counters.rarer_than_for(Faults::Fences, 1), [""; 0], "never happened");
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn simulations_of_fleets_violate_no_invariant() {
+    let seeds = selected_seeds(FLEET_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Fleet, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    if totals.failed > 0 && totals.worlds == 1 {
+        let report = run(Plan::draw_with(all.seeds.start, Faults::Fleet), true);
+        println!("{}\n{}", report.plan, report.trace.join("\n"));
+    }
+    assert_eq!(totals.failures, [], "run `simulate --faults fleet --seed N`");
+    for kind in ["take-address", "members dropped", "quiet periods checked"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
+    }
 }
 
 #[test]

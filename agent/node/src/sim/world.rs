@@ -178,6 +178,9 @@ impl World {
         if self.plan.knobs.events_us > 0 {
             self.push(self.plan.knobs.events_us, Event::Broadcast);
         }
+        if self.plan.knobs.is_fleet {
+            self.push(0, Event::CheckFleet);
+        }
         for program in 0..self.programs.len() {
             self.push(self.plan.knobs.programs_us, Event::Program { program });
         }
@@ -370,6 +373,8 @@ impl World {
             }
             Event::Access => self.step_access(),
             Event::Broadcast => self.broadcast_next(),
+            Event::CheckFleet => self.check_fleet(),
+            Event::PlugIn { machine } => self.plug_in(machine),
             Event::DiskSpaceRestored { machine } => self.machines[machine].disk.set_capacity(None),
             Event::ResumeReading { machine } => self.resume_reading(machine),
             Event::RetryForget { machine, tries } => self.retry_forget(machine, tries),

@@ -68,6 +68,20 @@ impl World {
         true
     }
 
+    pub(super) fn take_address(&mut self, agent: usize, from: usize, down_us: u64) -> bool {
+        let addr = self.machines[from].addr;
+        if self.machines[agent].retired || !self.machines[from].is_up() || agent == from {
+            return false;
+        }
+        self.move_to_another_address(from, down_us);
+        self.machines[agent].addr = addr;
+        if !self.kill(agent, MS) {
+            // The agent's own start may be planned for much later.
+            self.push(self.at + MS, Event::Start { machine: agent });
+        }
+        true
+    }
+
     pub(super) fn wipe(&mut self, agent: usize, down_us: u64) -> bool {
         if !self.may_lose(agent) && !self.may_lose_during_bootstrap(agent) {
             self.log(format_args!("{} is not wiped: too few others", letter(agent)));

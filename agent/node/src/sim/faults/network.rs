@@ -46,6 +46,18 @@ impl World {
         self.cut(paths)
     }
 
+    pub(super) fn unplug(&mut self, agent: usize, for_us: u64) -> bool {
+        self.network.unplugged.insert(agent);
+        self.push(self.at + for_us, Event::PlugIn { machine: agent });
+        self.isolate(&[agent])
+    }
+
+    pub(in crate::sim) fn plug_in(&mut self, machine: usize) {
+        self.network.unplugged.remove(&machine);
+        self.network.cut.retain(|(from, to)| *from != machine && *to != machine);
+        self.unstall();
+    }
+
     pub(super) fn bridge(&mut self, agent: usize) -> bool {
         let others = self.others(agent);
         let (left, right) = others.split_at(others.len() / 2);
@@ -76,7 +88,8 @@ impl World {
 
     pub(in crate::sim) fn heal(&mut self) -> bool {
         let any = !self.network.cut.is_empty();
-        self.network.cut.clear();
+        let unplugged = &self.network.unplugged;
+        self.network.cut.retain(|(from, to)| unplugged.contains(from) || unplugged.contains(to));
         self.unstall();
         any
     }

@@ -1,0 +1,71 @@
+//! How long the leader lists a failed agent outside the Raft group when all agents restart.
+
+use super::plan;
+use crate::sim::plan::{Action, SECOND};
+use crate::sim::world::World;
+
+const MINUTE: u64 = 60 * SECOND;
+
+/// Returns a cluster that lists failed members for 15 minutes, and its two agents outside the Raft group.
+fn cluster(feature_level: u32) -> (World, Vec<usize>) {
+    let mut plan = plan(5);
+    (plan.knobs.replicas_max, plan.knobs.tombstone_us, plan.knobs.checkpoint_entries) = (3, 15 * MINUTE, 1);
+    let mut w = World::new(plan);
+    w.machines.iter_mut().for_each(|machine| machine.feature_level = feature_level);
+    w.run_to(20 * SECOND);
+    let group = w.checker.configuration().unwrap();
+    let outside = (0..5).filter(|agent| !group.is_member(w.machines[*agent].node)).collect();
+    (w, outside)
+}
+
+/// Runs until `minute`, and returns the names and addresses of the members that the leader lists as failed.
+fn failed_at(w: &mut World, minute: u64) -> Vec<(String, String)> {
+    w.run_to(minute * MINUTE);
+    w.assert_no_violation();
+    let leader = &w.machines[w.leader().unwrap()];
+    let (members, _) = leader.process.as_ref().unwrap().node.member_report(leader.clock(w.at));
+    members.into_iter().filter(|member| member.state == "failed").map(|member| (member.name, member.addr)).collect()
+}
+
+fn row(w: &World, agent: usize) -> (String, String) {
+    (w.machines[agent].name.clone(), w.machines[agent].addr.to_string())
+}
+
+#[test]
+fn restarts_of_all_agents_neither_shorten_nor_extend_the_listing_of_a_failed_member() {
+    let (mut w, outside) = cluster(crate::node::level::FEATURE_LEVEL);
+    let (early, late) = (row(&w, outside[0]), row(&w, outside[1]));
+    w.act(&Action::Kill { agent: outside[0], down_us: 25 * MINUTE });
+    assert_eq!(failed_at(&mut w, 5), std::slice::from_ref(&early));
+    // This agent does not return from the restart, so no agent sees it fail.
+    w.act(&Action::Kill { agent: outside[1], down_us: 60 * MINUTE });
+    w.act(&Action::CrashAll { down_us: SECOND });
+    assert_eq!(failed_at(&mut w, 6), [early.clone(), late.clone()]);
+    w.run_to(12 * MINUTE);
+    w.act(&Action::CrashAll { down_us: SECOND });
+    assert_eq!(failed_at(&mut w, 15), [early.clone(), late.clone()]);
+    assert_eq!(failed_at(&mut w, 16), std::slice::from_ref(&late));
+    assert_eq!(failed_at(&mut w, 19), [late]);
+    w.act(&Action::CrashAll { down_us: SECOND });
+    assert_eq!(failed_at(&mut w, 21), []);
+    // An agent that has returned is listed for the whole time again.
+    w.run_to(26 * MINUTE);
+    w.act(&Action::Kill { agent: outside[0], down_us: 60 * MINUTE });
+    w.act(&Action::CrashAll { down_us: SECOND });
+    assert_eq!(failed_at(&mut w, 28), [early]);
+}
+
+#[test]
+fn upgrade_does_not_list_a_member_that_an_earlier_release_has_dropped() {
+    let (mut w, outside) = cluster(11);
+    w.act(&Action::Kill { agent: outside[0], down_us: 60 * MINUTE });
+    assert_eq!(failed_at(&mut w, 17), []);
+    for agent in (0..5).filter(|agent| *agent != outside[0]) {
+        w.act(&Action::Upgrade { agent, down_us: SECOND });
+        w.run_to(w.at + 10 * SECOND);
+    }
+    assert_eq!(failed_at(&mut w, 19), []);
+    w.act(&Action::Kill { agent: outside[1], down_us: 60 * MINUTE });
+    w.act(&Action::CrashAll { down_us: SECOND });
+    assert_eq!(failed_at(&mut w, 21), [row(&w, outside[1])]);
+}
