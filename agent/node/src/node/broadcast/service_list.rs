@@ -229,11 +229,11 @@ fn names_in_use(host: &Host) -> BTreeSet<(String, u64)> {
 }
 
 /// Returns whether another node (data directory) has taken over the member name of `node`. An agent outside the Raft
-/// group has no member registry, so it checks the `names` in use instead.
+/// group has no member registry, or one from its time in the group, so it checks the `names` in use instead.
 fn is_superseded(host: &Host, cx: &Context, names: &BTreeSet<(String, u64)>, node: u64, name: &str) -> bool {
     let users = || names.range((name.to_owned(), 0)..=(name.to_owned(), u64::MAX));
     let is_name_taken = || users().all(|(_, user)| *user != node) && users().next().is_some();
-    match cx.state.registry.holder(name) {
+    match cx.state.registry.holder(name).filter(|_| cx.in_raft(host)) {
         _ if name == host.options.name && node != host.me.get() => true,
         Some(holder) => holder.node != node,
         None => node != host.me.get() && is_name_taken(),
