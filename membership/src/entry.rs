@@ -240,7 +240,9 @@ impl Entry {
             (self.since, self.since_wall_us) = (now.mono, now.wall_us);
         }
         self.state = state;
-        if !self.compact_addr.is_dialable() {
+        // A restarted member may have moved. Its record does not show that if it comes from a third party after the
+        // member has connected.
+        if !self.compact_addr.is_dialable() || Some(run) != was && swim.identity.compact_addr.is_dialable() {
             self.compact_addr = swim.identity.compact_addr;
         }
         let contact = self.contact().filter(|contact| contact.run == run).map(|contact| contact.addr);
