@@ -331,7 +331,7 @@ fn topic_timeout(cx: &Context, operation: &PendingOperation, name: &str) -> Fail
     if !operation.is_proposed && !has_begun {
         return not_applied(Code::Late, format!("still waiting for {waits}"), "wait longer with --timeout");
     }
-    let hint = "it continues by itself; start those agents or remove them, and repeat the command to wait for it";
+    let hint = "it continues by itself; repeat the command to wait for it, and start or remove any of those agents that are down";
     Failure { code: Code::Unknown, ..unknown_outcome(&format!("it has begun, but is still waiting for {waits}"), hint) }
 }
 

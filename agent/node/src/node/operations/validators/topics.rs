@@ -8,6 +8,7 @@ use crate::node::group::Group;
 use crate::node::placement::{self, Candidate};
 use crate::node::queue::Verdict;
 use crate::node::report;
+use quorate_membership::State;
 use quorate_protocol::api::Code;
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
@@ -16,7 +17,8 @@ use quorate_raft::{Mono, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a creation waits for connected agents to be registered and to report their capacity.
+/// How long a creation waits for connected agents to be registered and to report their capacity, if the topic fits
+/// without them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of tombstones. They pile up only while a holder is down.
 const TOMBSTONES_MAX: usize = 1_024;
@@ -58,19 +60,42 @@ pub(in super::super) fn create(
         let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
         return Verdict::refused(what, "start those agents, or remove them with `quorate remove`");
     }
-    let has_reported =
-        |node: &u64| group.state.registry.node(*node).is_some() && group.host.shards.reports.contains_key(node);
     let has_time = group.now.mono.since(since) < REPORT_TIMEOUT + group.host.dial_spread();
-    if has_time && !group.expected_agents().iter().all(has_reported) {
+    if has_time && !group.expected_agents().iter().all(|node| has_reported(group, *node)) {
         return Verdict::wait("the agents to report their capacity");
     }
     let placement = match place(group, options) {
         Ok(placement) => placement,
-        Err(verdict) => return verdict,
+        Err(refusal) => return await_slow_agents(group).unwrap_or(refusal),
     };
     let (name, replicas, record_bytes_max) = (name.to_owned(), options.replicas, group.record_bytes_max as u64);
     let why = format!("creating the topic {name} with {} shards", options.shards);
     write(CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement }, why)
+}
+
+fn has_reported(group: &Group<'_>, node: u64) -> bool {
+    group.state.registry.node(node).is_some() && group.host.shards.reports.contains_key(&node)
+}
+
+/// Waits for the agents that may be merely slow, and whose capacity could make a refused topic fit.
+fn await_slow_agents(group: &Group<'_>) -> Option<Verdict> {
+    let registered = group.state.registry.nodes().map(|registration| registration.node);
+    let suspected: Vec<u64> =
+        registered.filter(|node| group.host.members.state_of(*node) == Some(State::Suspect)).collect();
+    if !suspected.is_empty() {
+        return Some(Verdict::Wait(format!("{} to answer", first_names(group, suspected))));
+    }
+    let mut silent = group.expected_agents();
+    silent.retain(|node| {
+        group.is_present(*node) && !has_reported(group, *node) && !group.leading.not_admitted.contains_key(node)
+    });
+    (!silent.is_empty()).then(|| {
+        Verdict::Wait(format!("{} to report their capacity, for which they write to disk", first_names(group, silent)))
+    })
+}
+
+fn first_names(group: &Group<'_>, nodes: impl IntoIterator<Item = u64>) -> String {
+    nodes.into_iter().take(NAMED_MAX).map(|node| group.name_of(node)).collect::<Vec<_>>().join(", ")
 }
 
 fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions, nonce: [u8; 16]) -> Verdict {

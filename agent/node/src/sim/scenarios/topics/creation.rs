@@ -119,3 +119,45 @@ fn catalog_that_only_one_agent_claims_changes_nothing_on_a_holder() {
     w.claim_catalog(second, holder, forged.version, &bytes);
     assert_eq!(w.checker.violation().map(|violation| violation.invariant), Some(Invariant::DeletedByOrder));
 }
+
+/// An agent reports its capacity only after it has stored the first catalog.
+#[test]
+fn first_topic_waits_for_agents_with_slow_disks() {
+    let mut w = cluster(topic_plan(3));
+    let leader = w.leader().unwrap();
+    w.set_sync_time((0..3).filter(|agent| *agent != leader), 4 * SECOND, 4 * SECOND);
+    let kind = w.creation_of(0, 1);
+    let creation = w.send_to_log(leader, LogName::Main, kind, 120 * SECOND).unwrap();
+    w.wait_for("the request ends", 120 * SECOND, |w| w.is_finished(creation));
+    w.await_answer(Some(creation)).unwrap();
+    assert_eq!(w.holders_of(w.shards_of(0)[0]).len(), 3);
+}
+
+#[test]
+fn agent_whose_disk_hangs_delays_only_a_topic_that_needs_it() {
+    for agents in [3, 4] {
+        let mut w = cluster(topic_plan(agents));
+        let hanging = (w.leader().unwrap() + 1) % 3;
+        w.act(&Action::HangDisk { agent: hanging, for_us: 60 * SECOND });
+        let kind = w.creation_of(0, 1);
+        match w.ask_main_leader(kind) {
+            Ok(_) => assert_eq!(agents, 4),
+            Err(failure) => {
+                assert_eq!((agents, failure.code, failure.effect), (3, Code::Late, Effect::NotApplied), "{failure}");
+                assert!(failure.what.contains(&format!("for {} to report", w.machines[hanging].name)), "{failure}");
+            }
+        }
+    }
+}
+
+/// An agent that is merely slow refutes the suspicion.
+#[test]
+fn topic_is_refused_only_once_a_suspected_agent_has_failed() {
+    let (mut w, _) = cluster_with_topic(3, 1);
+    let leader = w.leader().unwrap();
+    w.act(&Action::Pause { agent: (leader + 1) % 3, for_us: 60 * SECOND });
+    w.wait_for("the agent is suspected", TIMEOUT_US, |w| w.problems_of(leader).contains("is suspect"));
+    let kind = w.creation_of(1, 1);
+    let failure = w.ask_main_leader(kind).unwrap_err();
+    assert!(failure.code == Code::Refused && failure.what.contains("is failed in gossip"), "{failure}");
+}
