@@ -278,7 +278,7 @@ pub struct TopicResponse {
     /// For a list of all topics, the acknowledged appends to the open replicas of each of those agents, by its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub appends: Vec<(String, u64)>,
-    /// Whether the responding agent was removed from the cluster, and so learns nothing about the shards of others.
+    /// Whether the responding agent has left or was removed, and so learns nothing about the shards of others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
 }

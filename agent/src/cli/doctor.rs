@@ -215,7 +215,12 @@ fn is_client_at_fault(global: &Global) -> bool {
 fn authority_kind(case: &Case) -> AuthorityKind {
     let is_own = |local: &LocalFacts| match &local.certificate {
         Some(certificate) => is_issued_by_cluster(Path::new(&certificate.dir)),
-        None => is_issued_by_cluster(&Path::new(&local.data).join(quorate_server::server::dev::IDENTITY_DIR)),
+        None => {
+            // An agent that has left has moved its identity into its archive.
+            let data = Path::new(&local.data);
+            let mut dirs = local.left.last().map(|archive| data.join(archive)).into_iter().chain([data.to_owned()]);
+            dirs.any(|dir| is_issued_by_cluster(&dir.join(quorate_server::server::dev::IDENTITY_DIR)))
+        }
     };
     if super::renewal::is_active() || case.local.as_ref().is_some_and(is_own) {
         AuthorityKind::Own

@@ -336,7 +336,7 @@ impl Node {
                 .and(cx.recent_leader(host, now.mono))
                 .is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
             if !(is_in_doubt && can_ask || is_ignorant) {
-                let is_removed = report::is_permanently_removed(self.parts(now));
+                let is_removed = host.lifecycle.has_left || report::is_permanently_removed(self.parts(now));
                 return self.replica.cx.reply(id, listed.map(|it| Reply::Topics(TopicResponse { is_removed, ..it })));
             }
         }

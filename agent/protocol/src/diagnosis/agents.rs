@@ -277,8 +277,8 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
         let is_bootstrapping =
             cause == Cause::Reported && diagnostics.log_id.is_none() && diagnostics.formation.founding;
         let is_own = view.own.is_some_and(|own| std::ptr::eq(own, diagnostics));
-        // A deliberately removed agent that is still running does not make the cluster unhealthy.
-        let is_gone = cause == Cause::NodeRemoved && !is_own;
+        // An agent that has left or was deliberately removed does not make the cluster unhealthy while it still runs.
+        let is_gone = matches!(cause, Cause::NodeRemoved | Cause::NodeLeft) && !is_own;
         if has_own_rule
             || is_bootstrapping
             || is_gone

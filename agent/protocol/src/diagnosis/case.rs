@@ -190,6 +190,13 @@ impl<'a> CaseView<'a> {
         self.all().next().is_some() && self.known_leader().is_none()
     }
 
+    /// Returns the inspected data directory if its node has left the cluster, and no new node uses it yet.
+    pub(super) fn left_directory(&self) -> Option<&'a LocalFacts> {
+        let local = self.case.local.as_ref().filter(|local| !local.left.is_empty())?;
+        let is_starting = local.troubles.iter().any(|trouble| trouble.word == "starting");
+        (local.node.is_none() && local.log_id.is_none() && !is_starting).then_some(local)
+    }
+
     /// Returns the subject to use in messages: "this agent" for the queried agent, otherwise the agent's name.
     pub(super) fn subject(&self, diagnostics: &AgentDiagnostics) -> String {
         let is_own = self.own.is_some_and(|own| std::ptr::eq(own, diagnostics));

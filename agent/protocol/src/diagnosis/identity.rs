@@ -136,11 +136,15 @@ fn check_rejected_peers(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     }
 }
 
-/// Reports a data directory whose node has left the cluster.
+/// Reports an agent or a data directory whose node has left the cluster.
 fn check_node_left(view: &CaseView<'_>, out: &mut Vec<Finding>) {
-    let Some(local) = view.case.local.as_ref().filter(|local| !local.left.is_empty() && local.node.is_none()) else {
-        return;
-    };
+    if let Some(own) = view.own
+        && let Some(problem) = own.problems.iter().find(|problem| problem.code == Some(Cause::NodeLeft.code()))
+    {
+        let finding = Finding::new(Cause::NodeLeft, &own.name, Cause::NodeLeft.title()).evidence(problem.text.clone());
+        return out.push(finding.next("to see the state of the cluster, ask another agent").isolates());
+    }
+    let Some(local) = view.left_directory() else { return };
     let last = local.left.last().cloned().unwrap_or_default();
     let (certs, token) = if view.has_own_authority { ("", ", with a new token") } else { (" --certs DIR", "") };
     out.push(

@@ -66,7 +66,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             _ => finding,
         });
     }
-    if view.own.is_some() {
+    if view.own.is_some() || view.left_directory().is_some() {
         return;
     }
     // Until it is renewed, the agent opens no port, and locks its directory only during each attempt.

@@ -28,6 +28,10 @@ pub(super) fn roots_first(findings: Vec<Finding>) -> Vec<Finding> {
     if findings.iter().any(|finding| finding.cause == Cause::BackupsRestored) {
         findings.retain(|finding| finding.cause != Cause::DirectoryCopied);
     }
+    // The cluster refuses a node that has left, and revokes its certificate.
+    if let Some(left) = findings.iter().find(|finding| finding.cause == Cause::NodeLeft).map(|it| it.about.clone()) {
+        findings.retain(|it| it.about != left || !matches!(it.cause, Cause::NodeRemoved | Cause::CertificateRevoked));
+    }
     let isolated = findings.iter().any(|finding| finding.isolates);
     let mut merged: Vec<Finding> = Vec::new();
     for finding in findings {

@@ -382,6 +382,7 @@ impl ClusterState {
         let removed = Cause::NodeRemoved.code();
         let max_tolerance = status.voters.len().saturating_sub(1) / 2;
         match &status.leader {
+            _ if codes(status).flatten().any(|code| code == Cause::NodeLeft.code()) => Self::Removed,
             _ if status.raft == "none" && codes(status).flatten().any(|code| code == removed) => Self::Removed,
             None if status.log_id.is_none() => Self::Forming,
             None => Self::NoLeader,

@@ -82,7 +82,7 @@ impl fmt::Display for Contents<'_> {
 pub(super) async fn run(client: &Client, args: &DeleteArgs, ui: &Ui) -> Result<(), CliError> {
     let name = &args.name;
     let unchanged = if args.dry_run { Outcome::None } else { Outcome::NotApplied };
-    let topic = show::read(client, name, true).await.map_err(|error| error.outcome(unchanged))?;
+    let topic = show::read(client, name, true, ui).await.map_err(|error| error.outcome(unchanged))?;
     let contents = Contents::of(&topic);
     let alias = topic.alias.as_ref().map(|alias| format!(" ({} in Kafka)", printable(alias))).unwrap_or_default();
     let what = format!("the topic {name}{alias}: {contents}");

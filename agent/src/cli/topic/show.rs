@@ -7,7 +7,7 @@ use crate::cli::table::{cell, table};
 use crate::cli::target::lookup_error;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState};
+use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicResponse, TopicState};
 use quorate_server::json::topic::{ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures};
 
 fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
@@ -30,7 +30,8 @@ fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
 
 pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
     client.prefer_majority().await.map_err(|error| find::error(error, false))?;
-    let all = client.topics().await.map_err(|error| find::error(error, false))?;
+    let listed = client.list_topics(TopicFilter::All, false).await.map_err(|error| find::error(error, false))?;
+    let all = topics_with_warning(listed, ui);
     let object = TopicsObject::of(&all);
     if ui.is_json() {
         return ui.json(&object);
@@ -65,7 +66,7 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
 
 pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), CliError> {
     client.prefer_majority().await.map_err(|error| find::error(error, false))?;
-    let topic = read(client, name, false).await?;
+    let topic = read(client, name, false, ui).await?;
     let object = TopicObject::of(&topic);
     if ui.is_json() {
         return ui.json(&object);
@@ -78,11 +79,20 @@ pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), Cli
     Ok(())
 }
 
+/// Returns the topics of `response`, and warns if its agent cannot know their state.
+fn topics_with_warning(response: TopicResponse, ui: &Ui) -> Vec<TopicInfo> {
+    if response.is_removed {
+        let what = "this agent is no longer a member, so it does not know the state of the topics";
+        ui.warn("agent_removed", &format!("{what}; ask another agent"));
+    }
+    response.topics
+}
+
 /// Returns the topic `name`, with current figures for the shards whose leaders respond. `from_leader` is whether the
 /// leader of the main log must confirm which topic has this name.
-pub(super) async fn read(client: &Client, name: &str, from_leader: bool) -> Result<TopicInfo, CliError> {
+pub(super) async fn read(client: &Client, name: &str, from_leader: bool, ui: &Ui) -> Result<TopicInfo, CliError> {
     let listed = client.list_topics(TopicFilter::Name(name.to_owned()), from_leader).await;
-    let listed = match listed.map(|mut response| response.topics.pop()) {
+    let listed = match listed.map(|response| topics_with_warning(response, ui).pop()) {
         Ok(Some(topic)) => topic,
         Ok(None) => {
             return Err(find::error(ClientError::Protocol { why: "the list of topics is empty".into() }, false));

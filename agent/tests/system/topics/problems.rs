@@ -305,4 +305,8 @@ fn removed_agent_calls_no_shard_leaderless() {
     }
     let page = Api::new(metrics_addr(&cluster, "n2"), None).get("/metrics").text();
     assert!(!page.contains("quorate_shard_unavailable"), "{page}");
+    for command in [&["topic", "list"][..], &["topic", "show", "t"]] {
+        let warnings = cluster.run_via("n2", command).err;
+        assert!(warnings.contains("no longer a member"), "{warnings}");
+    }
 }

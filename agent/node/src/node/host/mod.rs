@@ -54,6 +54,8 @@ pub(crate) struct Host {
 pub(crate) struct Lifecycle {
     /// Whether this agent is leaving the cluster or was removed from it.
     pub(crate) is_leaving: bool,
+    /// Whether this agent's own departure is committed, so that it is about to exit.
+    pub(crate) has_left: bool,
     /// Whether the process is shutting down.
     pub(crate) is_stopping: bool,
     /// Whether this agent is drained and sends its clients to other agents.

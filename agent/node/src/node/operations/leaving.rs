@@ -139,6 +139,7 @@ impl Leaving {
         // Moving the replicas may take hours, during which the agent must serve its shards.
         let serves = matches!(self, Self::Requesting { .. }) && replicas_held(host) > 0;
         host.lifecycle.is_leaving = !matches!(self, Self::Staying) && !serves;
+        host.lifecycle.has_left = matches!(self, Self::Announcing { .. } | Self::Gone);
         host.lifecycle.is_shut_out = matches!(self, Self::Removed { until } if *until <= now.mono);
         let deadline = match self {
             Self::Requesting { deadline, .. } => Some(*deadline),

@@ -31,6 +31,9 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     if cx.was_removed(host) {
         return vec![(Some(Cause::NodeRemoved), REMOVED.to_owned())];
     }
+    if host.lifecycle.has_left {
+        return vec![(Some(Cause::NodeLeft), "this agent has left the cluster, and is about to exit".into())];
+    }
     let (group, voters) = (Group::new(host, cx, now), cx.group(host).0);
     let mut problems = replica_problems(host, cx, (log, leadership), now);
     problems.extend(full_followers(host, cx).into_iter().map(with_cause(Cause::DiskFull)));

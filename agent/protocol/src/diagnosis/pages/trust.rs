@@ -154,7 +154,7 @@ pub(in crate::diagnosis) const NameHeld: Page = Page {
 
 pub(in crate::diagnosis) const NodeLeft: Page = Page {
     meaning: "`quorate leave` removed this node from the cluster. The agent moved its data into the directory left-TIME, so that its next start makes a new node.",
-    detection: "The data directory contains a left-TIME directory, but no node key.",
+    detection: "The data directory contains a left-TIME directory, but no node key. Or the agent reports that it has left, just before it exits.",
     steps: &[
         "Start the agent with --join to let it join as a new node.",
         "Delete left-TIME on the machine that left when you do not need the old records: no program reads it.",

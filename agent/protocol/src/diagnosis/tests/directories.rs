@@ -15,7 +15,9 @@ fn each_data_directory_fault_maps_to_its_own_cause() {
     let holder = Some(("n1".to_owned(), 7, "127.0.0.1:1".to_owned()));
     assert_eq!(found(LocalFacts { locked: true, holder, ..local() }), [Cause::AgentSilent]);
     assert_eq!(found(LocalFacts { read_only: true, ..local() }), [Cause::DiskReadOnly, Cause::AgentDown]);
-    assert_eq!(found(LocalFacts { node: None, left: vec!["left-x".into()], ..local() })[0], Cause::NodeLeft);
+    assert_eq!(found(LocalFacts { node: None, left: vec!["left-x".into()], ..local() }), [Cause::NodeLeft]);
+    let lost_key = LocalFacts { node: None, left: vec!["left-x".into()], log_id: Some(LOG.into()), ..local() };
+    assert_eq!(found(lost_key), [Cause::AgentDown]);
     for (word, cause) in [
         ("permission", Cause::DirectoryRefused),
         ("loose", Cause::DirectoryRefused),
@@ -71,4 +73,17 @@ fn start_hint_uses_dev_flag_for_dev_data_directory() {
     };
     assert!(next("/data/identity").contains("`quorate agent --dev --data /data`"));
     assert!(next("/data-certs").contains("`quorate agent --data /data --certs /data-certs`"));
+}
+
+#[test]
+fn agent_that_is_leaving_is_diagnosed_only_as_that() {
+    let mut leaving = AgentDiagnostics { name: "n9".into(), node: 9, ..healthy() };
+    leaderless(&mut leaving);
+    leaving.raft.departed = true;
+    leaving.members.iter_mut().for_each(mark_failed);
+    leaving.members[0].trouble = Some(trouble("they_refused", "revoked"));
+    leaving.problems = vec![Problem { code: Some(Cause::NodeLeft.code()), text: "it has left".into() }];
+    assert_eq!(causes(&case(leaving.clone(), vec![])), [Cause::NodeLeft]);
+    leaving.members.clear();
+    assert_eq!(causes(&case(healthy(), vec![leaving])), []);
 }

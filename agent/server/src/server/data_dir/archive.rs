@@ -67,6 +67,12 @@ pub(in crate::server) fn is_restore_unfinished(path: &Path) -> bool {
     has(RESTORING) || (has(RECOVERING) && ![LOG, RECOVERED, BEGUN, LEFT].into_iter().any(has) && !has_left())
 }
 
+/// Returns whether this directory has no node, or is archiving one that has left.
+pub(in crate::server) fn is_vacated(path: &Path) -> bool {
+    let has = |name: &str| path.join(name).exists();
+    has(LEFT) || ![LOG, NODE_KEY, NODE_KEY_COPY].into_iter().any(has)
+}
+
 /// Returns whether a node in this directory has left a cluster that had issued its certificate.
 pub(in crate::server) fn has_archived_identity(path: &Path) -> bool {
     let mut entries = fs::read_dir(path).into_iter().flatten().flatten();

@@ -11,7 +11,7 @@
 
 use super::shards::{FolderState, ShardFolder, StoredShards};
 use crate::descriptor::{self, Descriptor};
-use crate::server::data_dir::archive::LOCK;
+use crate::server::data_dir::archive::{IDENTITY, LOCK, is_vacated};
 use crate::server::data_dir::gossip_state;
 use crate::server::data_dir::keys::{NODE_KEY, NODE_KEY_COPY};
 use crate::server::rpc::diagnostics::facts;
@@ -64,7 +64,6 @@ pub fn inspect(data: &Path, certs: Option<&Path>, options: InspectOptions) -> (L
         check_permissions(&data, &mut diagnostics);
         locked(&data, &mut diagnostics);
         read_node_id(&data, &mut diagnostics);
-        list_archives(&data, &mut diagnostics);
         check_space(&data, &mut diagnostics);
         diagnostics.known =
             gossip_state::read_peers(&data).into_iter().map(|k| (k.name, k.node, k.addr.to_string())).collect();
@@ -91,8 +90,17 @@ pub fn inspect(data: &Path, certs: Option<&Path>, options: InspectOptions) -> (L
     }
     let holder = holder_of(&data, diagnostics.locked);
     diagnostics.holder = holder.as_ref().map(|agent| (agent.name.clone(), agent.pid, agent.addr.clone()));
-    if let Some(dir) = certs.map(Path::to_owned).or_else(|| holder.as_ref().map(|agent| agent.certs.clone())) {
-        certificate(&dir, &mut diagnostics);
+    let certs = certs.or_else(|| holder.as_ref().map(|agent| agent.certs.as_path()));
+    if let Some(dir) = certs {
+        certificate(dir, &mut diagnostics);
+    }
+    // This comes last, because an agent that leaves may archive its files during the inspection.
+    list_archives(&data, &mut diagnostics);
+    if !diagnostics.left.is_empty() && is_vacated(&data) {
+        (diagnostics.node, diagnostics.log_id) = (None, None);
+        if certs.is_some_and(|dir| dir.ends_with(IDENTITY) && !dir.exists()) {
+            diagnostics.certificate_trouble = None;
+        }
     }
     if diagnostics.name.is_none() {
         diagnostics.name = holder.as_ref().map(|agent| agent.name.clone());
@@ -360,4 +368,38 @@ fn measure_fsync(data: &Path) -> io::Result<(u64, u64)> {
     }
     latencies.sort_unstable();
     Ok((latencies[SYNCS / 2], latencies[SYNCS - 1]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::data_dir::DataDir;
+    use quorate_protocol::diagnosis::{Case, Cause, diagnose};
+
+    fn causes(data: &Path, certs: &Path) -> Vec<Cause> {
+        let local = Some(inspect(data, Some(certs), InspectOptions::default()).0);
+        let findings = diagnose(&Case { local, ..Case::default() }).findings;
+        findings.into_iter().map(|finding| finding.cause).filter(|cause| *cause != Cause::DiskFull).collect()
+    }
+
+    /// The doctor knows the identity's directory from the agent, which then moves it into the archive.
+    #[test]
+    fn identity_of_an_agent_that_has_left_is_not_reported_as_unusable() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, identity) = (dir.path(), dir.path().join(IDENTITY));
+        drop(DataDir::open(data).unwrap());
+        assert!(causes(data, &identity).contains(&Cause::CertificateUnusable));
+        DataDir::open(data).unwrap().archive("now").unwrap();
+        assert_eq!(causes(data, &identity), [Cause::NodeLeft]);
+        assert!(causes(data, &data.join("other")).contains(&Cause::CertificateUnusable));
+    }
+
+    #[test]
+    fn agent_that_is_archiving_its_files_is_not_reported_as_another_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let _agent = DataDir::open(dir.path()).unwrap();
+        fs::write(dir.path().join("LEFT"), "now").unwrap();
+        fs::create_dir(dir.path().join("left-now")).unwrap();
+        assert_eq!(causes(dir.path(), &dir.path().join(IDENTITY)), [Cause::NodeLeft]);
+    }
 }
