@@ -83,15 +83,15 @@ impl Raft {
         if self.leader() != Some(from) || self.durable_position().is_at_least_as_up_to_date_as(promised) {
             return;
         }
-        let known = self.vote_floor.map(|floor| floor.at);
-        if known.is_some_and(|known| known.is_at_least_as_up_to_date_as(promised)) {
-            return;
-        }
-        if known.is_none() {
+        if self.vote_floor.is_none_or(|floor| floor.is_inherited) {
             self.alarm(
                 self.node,
                 "this disk has lost entries that it acknowledged; this node cannot become leader until it has them again",
             );
+        }
+        if let Some(floor) = self.vote_floor.as_mut().filter(|floor| floor.at.is_at_least_as_up_to_date_as(promised)) {
+            floor.is_inherited = false;
+            return;
         }
         // From now on, this node votes only for candidates whose log reaches `promised`. This restriction survives a
         // restart once the write below is durable.
@@ -104,10 +104,10 @@ impl Raft {
     /// Issues the write that clears the vote floor (the last position that this node may have acknowledged and lost),
     /// once the durable log has reached that position. Runs after each input.
     pub(crate) fn clear_vote_floor_if_reached(&mut self) {
-        let Some(VoteFloor { at, cleared_by: None }) = self.vote_floor else { return };
-        if self.halted.is_none() && self.durable_position().is_at_least_as_up_to_date_as(at) {
+        let Some(floor @ VoteFloor { cleared_by: None, .. }) = self.vote_floor else { return };
+        if self.halted.is_none() && self.durable_position().is_at_least_as_up_to_date_as(floor.at) {
             let cleared_by = Some(self.persist_vote_floor(Suspect::Cleared));
-            self.vote_floor = Some(VoteFloor { at, cleared_by });
+            self.vote_floor = Some(VoteFloor { cleared_by, ..floor });
         }
     }
 
@@ -221,6 +221,22 @@ impl Raft {
         (self.hard_state, self.min_candidate_position())
     }
 
+    /// Declares that a vote floor at `at` comes from [`voting_state`](Self::voting_state). It restricts this node like any
+    /// other floor, but [`Status::missing`](crate::Status::missing) omits it until a real loss is detected.
+    #[doc(hidden)]
+    pub fn inherit_vote_floor(&mut self, at: Position) {
+        if let Some(floor) = self.vote_floor.as_mut().filter(|floor| floor.at == at) {
+            floor.is_inherited = true;
+        }
+    }
+
+    /// Returns whether this node has an [inherited](Self::inherit_vote_floor) vote floor, and has lost no entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_inherited_vote_floor(&self) -> bool {
+        self.vote_floor.is_some_and(|floor| floor.is_inherited)
+    }
+
     fn durable_position(&self) -> Position {
         self.log.position(self.frontier.last()).unwrap_or_else(|| self.log.start())
     }
@@ -241,6 +257,7 @@ pub(crate) fn unreadable_range_start(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::role::{Following, PendingAck};
     use crate::{BootId, Now, Options, Saved, Term};
 
     fn at(index: u64) -> LogIndex {
@@ -270,12 +287,12 @@ mod tests {
     fn vote_floor_is_cleared_only_when_clearing_write_is_durable() {
         let floor = position(12, 3);
         let mut raft = follower(Some(floor));
-        raft.vote_floor = Some(VoteFloor { at: floor, cleared_by: Some(PersistTicket(5)) });
+        raft.vote_floor = Some(VoteFloor { cleared_by: Some(PersistTicket(5)), ..VoteFloor::active(floor) });
         raft.on_vote_floor_write_durable(PersistTicket(4));
         assert_eq!(raft.vote_floor_position(), Some(floor));
         raft.on_vote_floor_write_durable(PersistTicket(5));
         assert_eq!(raft.vote_floor_position(), None);
-        raft.vote_floor = Some(VoteFloor { at: floor, cleared_by: Some(PersistTicket(5)) });
+        raft.vote_floor = Some(VoteFloor { cleared_by: Some(PersistTicket(5)), ..VoteFloor::active(floor) });
         raft.on_vote_floor_write_durable(PersistTicket(6));
         assert_eq!(raft.vote_floor_position(), None);
         raft.vote_floor = Some(VoteFloor::active(floor));
@@ -289,6 +306,29 @@ mod tests {
         let mut raft = follower(None);
         raft.on_missing(NodeId::new(2).expect("not zero"), position(12, 3));
         assert_eq!(raft.vote_floor_position(), None);
+    }
+
+    /// The lost entries may lie below the inherited floor, which then stays as it is.
+    #[test]
+    fn inherited_vote_floor_is_reported_only_after_a_real_loss() {
+        let (floor, leader) = (position(20, 3), NodeId::new(2).expect("not zero"));
+        let mut raft = follower(Some(floor));
+        raft.inherit_vote_floor(position(19, 3));
+        assert_eq!(raft.status().missing, Some(floor.index), "a loss has raised the floor");
+        raft.inherit_vote_floor(floor);
+        assert_eq!((raft.status().missing, raft.min_candidate_position()), (None, floor));
+        assert!(!raft.is_eligible_to_lead());
+        raft.become_follower(Some(Following {
+            leader,
+            leader_boot: BootId(2),
+            admitted: at(1),
+            verified: at(10),
+            acked: at(10),
+            round: 0,
+            ack: PendingAck::None,
+        }));
+        raft.on_missing(leader, position(12, 3));
+        assert_eq!((raft.status().missing, raft.has_inherited_vote_floor()), (Some(floor.index), false));
     }
 
     /// An entry's term is unknown if and only if the entry lies in a corrupt range. The exception is the last entry of
@@ -338,7 +378,7 @@ mod tests {
         // floor.
         for (known, stays) in [(position(12, 3), position(12, 3)), (position(4, 2), log_end)] {
             let mut raft = follower(None);
-            raft.vote_floor = Some(VoteFloor { at: known, cleared_by: Some(PersistTicket(5)) });
+            raft.vote_floor = Some(VoteFloor { cleared_by: Some(PersistTicket(5)), ..VoteFloor::active(known) });
             raft.set_damaged(alloc::vec![(at(3), at(5))]);
             assert_eq!(raft.truncate_unreadable(at(4)), Some(Suspect::At(stays)));
             assert_eq!(raft.vote_floor, Some(VoteFloor::active(stays)));

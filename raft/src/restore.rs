@@ -221,7 +221,7 @@ impl Raft {
             pending: self.proposals.len()
                 + self.forwarded_reads.len()
                 + leader.map_or(0, |leader| leader.read_rounds.len()),
-            missing: self.vote_floor_position().map(|lost| lost.index),
+            missing: self.vote_floor.filter(|floor| !floor.is_inherited).map(|floor| floor.at.index),
             damaged: self.is_damaged(),
             contradicted_by: self.conflicting_leader.map(|(member, _)| member),
             halted: self.halted.clone(),

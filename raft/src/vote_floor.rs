@@ -12,11 +12,13 @@ pub(crate) struct VoteFloor {
     /// The write that clears the vote floor on disk. The field is set once the durable log has reached the floor's
     /// position, `at`.
     pub(crate) cleared_by: Option<PersistTicket>,
+    /// Whether the floor only remains from a log that was deleted on purpose, so that the disk has lost nothing.
+    pub(crate) is_inherited: bool,
 }
 
 impl VoteFloor {
     /// Creates a floor at `at` that is not being cleared.
     pub(crate) fn active(at: Position) -> Self {
-        Self { at, cleared_by: None }
+        Self { at, cleared_by: None, is_inherited: false }
     }
 }

@@ -18,6 +18,9 @@ pub struct StoredCatalog {
     /// The votes of the replicas that have moved away, by seed. An item permits one new folder for that log, and is
     /// removed before the folder opens.
     pub kept: BTreeMap<u64, KeptVote>,
+    /// The index and term of the vote floors that replicas have inherited from `kept`, by seed. An item is removed when
+    /// its replica reaches the floor, or really loses entries.
+    pub inherited_floors: BTreeMap<u64, (u64, u64)>,
 }
 
 /// What remains of a replica that has moved away. A member that missed the move may still count this agent as a voter.
@@ -38,17 +41,19 @@ struct Encoded {
     created: Vec<u64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     kept: BTreeMap<u64, KeptVote>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    inherited_floors: BTreeMap<u64, (u64, u64)>,
 }
 
 impl StoredCatalog {
     /// Encodes the content as MessagePack with field names.
     pub fn encode(&self) -> Vec<u8> {
-        let Self { main_log, catalog, created, kept } = self.clone();
-        codec::encode_named(&Encoded { main_log, catalog: catalog.encode(), created, kept })
+        let Self { main_log, catalog, created, kept, inherited_floors } = self.clone();
+        codec::encode_named(&Encoded { main_log, catalog: catalog.encode(), created, kept, inherited_floors })
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let Encoded { main_log, catalog, created, kept } = codec::decode(bytes, "catalog file")?;
-        Ok(Self { main_log, catalog: Catalog::decode(&catalog)?, created, kept })
+        let Encoded { main_log, catalog, created, kept, inherited_floors } = codec::decode(bytes, "catalog file")?;
+        Ok(Self { main_log, catalog: Catalog::decode(&catalog)?, created, kept, inherited_floors })
     }
 }

@@ -46,7 +46,7 @@ use leader_requests::LeaderRequests;
 use leadership::Leadership;
 use log::Log;
 use quorate_raft::wal::EntryKind;
-use quorate_raft::{HardState, Input, LogIndex, Mono, NodeId, Now, Raft, Saved, Ticket};
+use quorate_raft::{HardState, Input, LogIndex, Mono, NodeId, Now, Position, Raft, Saved, Ticket};
 use raft_handle::RaftHandle;
 use recent_events::RecentEvents;
 use std::collections::BTreeSet;
@@ -133,6 +133,11 @@ impl Replica {
     /// confirmed yet.
     pub(super) fn resume_unconfirmed_state(&mut self) {
         self.log.snapshots.resumed_unconfirmed();
+    }
+
+    /// Declares that a vote floor at `at` remains from an earlier replica of this shard, and is no loss of data.
+    pub(super) fn inherit_vote_floor(&mut self, at: Position) {
+        self.cx.raft.inherit_vote_floor(at);
     }
 
     pub(super) fn log(&self) -> &Log {

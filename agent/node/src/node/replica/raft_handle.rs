@@ -1,6 +1,6 @@
 //! A wrapper that lets only the `replica` module pass inputs to the Raft core and take its outputs.
 
-use quorate_raft::{Input, NodeId, Now, Output, Raft};
+use quorate_raft::{Input, NodeId, Now, Output, Position, Raft};
 use std::ops::Deref;
 
 /// A Raft core that the whole node can read, and that only the replica can drive.
@@ -24,6 +24,10 @@ impl RaftHandle {
 
     pub(super) fn expire_election_timer(&mut self, now: Now) {
         self.0.expire_election_timer(now);
+    }
+
+    pub(super) fn inherit_vote_floor(&mut self, at: Position) {
+        self.0.inherit_vote_floor(at);
     }
 
     pub(super) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {

@@ -96,7 +96,7 @@ pub(super) fn shard_problems(host: &Host, replica: &Replica, now: Now) -> Vec<Pr
     let (cx, voters) = (&replica.cx, replica.cx.group(host).0);
     // A new replica lacks the state until its move has finished. A move that does not finish is reported as stuck.
     if cx.is_outside_shard || !voters.contains(&host.me.get()) {
-        return Vec::new();
+        return lost_entries(cx).into_iter().collect();
     }
     let mut problems = replica_problems(host, cx, (replica.log(), replica.leadership()), now);
     // All logs of an agent have the same clock, and the main log reports it.
@@ -120,18 +120,20 @@ fn raft_problems(host: &Host, cx: &Context) -> Vec<Problem> {
     let halted = status.halted.map(|why| {
         with_cause(Cause::RaftHalted)(format!("this agent has stopped taking part in Raft ({why:?}); restart it"))
     });
-    let missing = status.missing.map(|until| {
-        with_cause(Cause::DiskForgot)(format!(
-            "the disk of this agent has lost acknowledged entries (up to entry {until}); until it has them again, it does not lead, and votes only for candidates that have them; check the disk"
-        ))
-    });
     let contradicted = status.contradicted_by.map(|member| {
         let name = cx.name_of(host, member.get());
         with_cause(Cause::HistoriesDiffer)(format!(
             "{name} as leader sent entries that contradict committed ones of this agent; one of the two logs is wrong"
         ))
     });
-    halted.into_iter().chain(missing).chain(contradicted).collect()
+    halted.into_iter().chain(lost_entries(cx)).chain(contradicted).collect()
+}
+
+fn lost_entries(cx: &Context) -> Option<Problem> {
+    let until = cx.raft.status().missing?;
+    Some(with_cause(Cause::DiskForgot)(format!(
+        "the disk of this agent has lost acknowledged entries (up to entry {until}); until it has them again, it does not lead, and votes only for candidates that have them; check the disk"
+    )))
 }
 
 fn full_followers(host: &Host, cx: &Context) -> Vec<String> {

@@ -123,7 +123,7 @@ impl Folders {
                 Some(ShardOutput::Open { key, log_id: shard.log_id, reset: None })
             } else {
                 store.note_created(key.seed);
-                store.keep_vote(key.seed, None);
+                store.hand_over_vote(key.seed);
                 None
             };
             if let Some(output) = output {

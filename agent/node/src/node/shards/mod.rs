@@ -245,7 +245,8 @@ impl Shards {
         self.openings += 1;
         let random = [host.options.seed, host.boot(), key.seed, self.openings].map(u64::to_le_bytes);
         let seed = xxhash_rust::xxh3::xxh3_64(random.as_flattened());
-        self.replicas.insert(OpenShard::new(host, key, identity, opened, seed, now), now.mono);
+        let inherited_floor = self.store.inherited_floor(key.seed);
+        self.replicas.insert(OpenShard::new(host, key, identity, opened, inherited_floor, seed, now), now.mono);
     }
 
     pub(super) fn peer_up(&mut self, host: &Host, now: Now, node: u64) {
@@ -328,6 +329,8 @@ impl Shards {
                 main.emit(Output::Shards(output));
             }
         }
+        let has_ended = |shard: &OpenShard| !shard.replica.cx.raft.has_inherited_vote_floor();
+        self.store.forget_floors(|seed| self.replicas.get(seed).is_some_and(has_ended));
         if let Some(stored) = self.store.next_save(now.mono) {
             main.emit(Output::Shards(ShardOutput::SaveCatalog(stored)));
         }
@@ -356,7 +359,7 @@ impl Shards {
         };
         for (key, vote) in self.replicas.iter().filter_map(releasable).collect::<Vec<_>>() {
             main.note(Level::Info, format!("shard {} has moved away, so this agent deletes its replica", key.number));
-            self.store.keep_vote(key.seed, Some(vote));
+            self.store.keep_vote(key.seed, vote);
             self.replicas.close(main, key.seed, Closing::Moved);
             self.folders.closed(key);
         }

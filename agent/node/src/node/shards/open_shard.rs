@@ -15,7 +15,7 @@ use crate::node::shard_message::LedShard;
 use crate::node::stored_catalog::KeptVote;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, ShardMetrics};
 use quorate_protocol::hints::for_shard;
-use quorate_raft::{Mono, NodeId, Now};
+use quorate_raft::{Mono, NodeId, Now, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -81,12 +81,18 @@ impl OpenShard {
         key: ShardKey,
         identity: ShardIdentity,
         opened: OpenedShard,
+        inherited_floor: Option<Position>,
         seed: u64,
         now: Now,
     ) -> Self {
         let OpenedShard { boot, measured, is_unconfirmed } = opened;
         let placed_at_open = moves::newest_placement(&boot.control);
+        // A damaged end of the log is a real loss, although it may leave the higher, inherited floor unchanged.
+        let inherited_floor = inherited_floor.filter(|_| boot.recovered.suspect_tail.is_none());
         let mut replica = Replica::restore(host, boot, measured, Some((identity.clone(), seed)), now);
+        if let Some(floor) = inherited_floor {
+            replica.inherit_vote_floor(floor);
+        }
         if is_unconfirmed {
             replica.resume_unconfirmed_state();
         }
@@ -122,7 +128,8 @@ impl OpenShard {
         let (me, shard) = (host.me.get(), host.shards.content().shards.get(&self.key.number));
         let has_moved = shard.is_some_and(|shard| shard.former.contains(&me) && shard.placed >= self.placed());
         let cx = &mut self.replica.cx;
-        cx.is_outside_shard = has_moved || !cx.is_in_configuration(me);
+        // A replica that moves back first copies the old configurations, which list it as a voter.
+        cx.is_outside_shard = has_moved || !cx.is_in_configuration(me) || cx.raft.has_inherited_vote_floor();
         if !cx.is_outside_shard {
             self.member_at = now;
         }

@@ -3,7 +3,7 @@
 use crate::machine::catalog::Catalog;
 use crate::node::shard_io::CatalogFile;
 use crate::node::stored_catalog::{KeptVote, StoredCatalog};
-use quorate_raft::{Mono, mutant};
+use quorate_raft::{LogIndex, Mono, Position, Term, mutant};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -60,6 +60,7 @@ impl CatalogStore {
         }
         let listed: BTreeSet<u64> = catalog.content().shards.values().map(|shard| shard.seed()).collect();
         self.latest.kept.retain(|seed, _| listed.contains(seed));
+        self.latest.inherited_floors.retain(|seed, _| listed.contains(seed));
         let mut excess = self.latest.created.len().saturating_sub(FORMER_LOGS_MAX + listed.len());
         self.latest.created.retain(|seed| {
             let is_dropped = excess > 0 && !listed.contains(seed);
@@ -76,13 +77,30 @@ impl CatalogStore {
         }
     }
 
-    /// Records the vote of a replica that is about to be deleted, or with `None`, that the replica runs again.
-    pub(super) fn keep_vote(&mut self, seed: u64, vote: Option<KeptVote>) {
-        let before = match vote {
-            Some(vote) => self.latest.kept.insert(seed, vote),
-            None => self.latest.kept.remove(&seed),
-        };
-        self.is_changed |= before != vote;
+    /// Records the vote of a replica that is about to be deleted.
+    pub(super) fn keep_vote(&mut self, seed: u64, vote: KeptVote) {
+        self.is_changed |= self.latest.kept.insert(seed, vote) != Some(vote);
+    }
+
+    /// Records that a folder has taken over the kept vote of the log `seed`, if there is one.
+    pub(super) fn hand_over_vote(&mut self, seed: u64) {
+        if let Some(kept) = self.latest.kept.remove(&seed) {
+            self.latest.inherited_floors.insert(seed, kept.last);
+            self.is_changed = true;
+        }
+    }
+
+    /// Returns the vote floor that the replica of the log `seed` has from an earlier replica on this disk.
+    pub(super) fn inherited_floor(&self, seed: u64) -> Option<Position> {
+        let (index, term) = *self.latest.inherited_floors.get(&seed)?;
+        Some(Position { index: LogIndex(index), term: Term(term) })
+    }
+
+    /// Forgets the inherited vote floors of the logs whose seeds `has_ended` selects.
+    pub(super) fn forget_floors(&mut self, has_ended: impl Fn(u64) -> bool) {
+        let before = self.latest.inherited_floors.len();
+        self.latest.inherited_floors.retain(|seed, _| !has_ended(*seed));
+        self.is_changed |= self.latest.inherited_floors.len() != before;
     }
 
     /// Returns whether a change of the kept vote of the log `seed` is not durable yet.

@@ -2,6 +2,7 @@
 
 mod creation;
 mod deletion;
+mod false_alarms;
 mod isolation;
 mod leadership;
 mod lost_files;
