@@ -7,6 +7,10 @@ use super::Finding;
 use super::case::CaseView;
 use super::humanize::path;
 
+/// The step for agents that run, but do not answer each other in time.
+pub(super) const CHECK_LOAD: &str =
+    "if it lasts, check the load of the machines with `vmstat 1`, and the network with `quorate reachability`";
+
 /// A data directory that its agent can no longer use.
 pub(super) struct Directory<'a> {
     /// The name of the agent, with its address if two agents have that name.

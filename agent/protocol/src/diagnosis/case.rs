@@ -174,6 +174,12 @@ impl<'a> CaseView<'a> {
         self.all().find(|diagnostics| diagnostics.node == node)
     }
 
+    /// Returns the diagnostics with which the agent at `addr` has responded.
+    pub(super) fn facts_at(&self, addr: &str) -> Option<&'a AgentDiagnostics> {
+        let responses = self.case.picture.iter().flat_map(|picture| &picture.others).chain(&self.case.probes);
+        responses.filter(|response| response.addr == addr).find_map(|response| response.facts.as_ref())
+    }
+
     /// Returns the leader in the highest term known to any agent of this log, with the agent that reported it. The
     /// leader's own report is preferred.
     pub(super) fn known_leader(&self) -> Option<(&'a AgentDiagnostics, u64)> {

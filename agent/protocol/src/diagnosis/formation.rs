@@ -5,7 +5,7 @@
 use super::case::CaseView;
 use super::humanize::{count, format_duration, list};
 use super::{Cause, Finding};
-use crate::diagnostics::AgentDiagnostics;
+use crate::diagnostics::{AgentDiagnostics, ConnectFailure};
 
 /// How long a newly started agent may be without a log before the diagnosis reports it, in milliseconds. This applies
 /// to a bootstrapping agent that is still looking for members, and to a new agent that is waiting to be added.
@@ -24,7 +24,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     } else if own.formation.founding || (own.formation.bootstrap && own.up_ms < GRACE_PERIOD_MS) {
         // The agent is about to bootstrap the log, so there is nothing to report.
     } else if connected.is_empty() && !own.formation.seeds.is_empty() {
-        out.push(no_seed_responds(view, own));
+        out.push(seed_responds(view, own).unwrap_or_else(|| no_seed_responds(view, own)));
     } else if own.members.iter().any(|m| m.connected && m.log_id.is_some()) {
         let why = own.formation.waiting.clone().unwrap_or_else(|| "it has not heard from a leader yet".into());
         let finding = Finding::new(
@@ -62,6 +62,36 @@ fn waiting_for_expected(own: &AgentDiagnostics, expect: u32) -> Finding {
     finding.next(step).next("do not start one of them with --bootstrap: that would create a second cluster")
 }
 
+/// Returns why an attempt to join has failed, if the failure shows that an agent runs at the join address.
+#[must_use]
+pub fn cause_of_answered_join(trouble: &ConnectFailure) -> Option<Cause> {
+    match trouble.word.as_str() {
+        "version" => Some(Cause::VersionGate),
+        "not_trusted" | "they_refused" => Some(super::trust::cause_of(&trouble.detail).unwrap_or(Cause::NotAdmitted)),
+        "closed" | "we_refused" => Some(Cause::NotAdmitted),
+        _ => None,
+    }
+}
+
+/// Reports an agent that has no connection, although another agent runs at one of its join addresses.
+fn seed_responds(view: &CaseView<'_>, own: &AgentDiagnostics) -> Option<Finding> {
+    let refusals = own.dials.iter().filter(|dial| cause_of_answered_join(&dial.trouble).is_some());
+    let refusals = refusals.map(|dial| format!("{}: {}", dial.seed, dial.trouble.text));
+    let answers = own.formation.seeds.iter().filter_map(|seed| {
+        let other = view.facts_at(seed).filter(|other| other.node != own.node)?;
+        Some(format!("{} at {seed} answered this command", other.name))
+    });
+    let mut evidence = refusals.chain(answers).peekable();
+    evidence.peek()?;
+    let title = format!("{} has not joined, although a join address answers", own.name);
+    let finding = evidence.fold(Finding::new(Cause::NotAdmitted, &own.name, title), Finding::evidence);
+    Some(
+        finding
+            .next("ask again in some seconds: the agent retries by itself")
+            .next("if it lasts, remove the reason that the evidence names, or check the load of both machines"),
+    )
+}
+
 fn no_seed_responds(view: &CaseView<'_>, own: &AgentDiagnostics) -> Finding {
     let mut finding =
         Finding::new(Cause::NoJoinAddress, own.name.clone(), format!("no join address of {} answers", own.name));
@@ -77,9 +107,10 @@ fn no_seed_responds(view: &CaseView<'_>, own: &AgentDiagnostics) -> Finding {
             "check that an agent runs and listens at {}: run `quorate members` on that machine",
             list(&own.formation.seeds)
         ))
-        .next("allow UDP to these ports in every firewall between the machines");
-    // A certificate of the cluster's own authority proves that the cluster exists.
-    if view.has_own_authority {
+        .next("allow UDP to these ports in every firewall between the machines")
+        .next("check the load of the machines: an overloaded agent may answer too late");
+    // A certificate of the cluster's own authority proves that the cluster exists, and so does a list of its voters.
+    if view.has_own_authority || !own.raft.voters.is_empty() {
         return finding;
     }
     finding.next("only if this is the first agent of a new cluster, start it with --bootstrap instead of --join")

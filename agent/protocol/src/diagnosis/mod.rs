@@ -39,6 +39,8 @@ pub use cause::{Cause, Severity};
 pub use explain::{nearest, page};
 pub use finding::without_wipe_advice;
 pub use finding::{Diagnosis, Finding};
+#[doc(hidden)]
+pub use formation::cause_of_answered_join;
 
 use case::CaseView;
 

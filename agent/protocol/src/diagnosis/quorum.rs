@@ -1,7 +1,7 @@
 //! Rules for the quorum: which voters are unreachable, for how long, and with what consequences.
 //! The findings recommend `quorate recover` only as a last resort, and state which data that command may lose.
 
-use super::advice::start_command;
+use super::advice::{CHECK_LOAD, start_command};
 use super::case::CaseView;
 use super::humanize::{format_duration, list, path};
 use super::links::{is_undialled, liveness_evidence};
@@ -23,6 +23,8 @@ struct VoterStatus<'a> {
     /// Whether the voter is the queried agent itself, or is responsive, not marked as failed, and connected if it
     /// should be.
     reached: bool,
+    /// Whether the voter is known to run, because it has answered this command or refused a connection as overloaded.
+    runs: bool,
     /// The reason why the voter did not respond to the diagnostics request. A missing response is the earliest sign of
     /// a failure, because a connection stays open for seconds after the peer's process is killed.
     unanswered: Option<&'a ConnectFailure>,
@@ -31,6 +33,10 @@ struct VoterStatus<'a> {
 
 fn is_reached(member: &MemberDiagnostics) -> bool {
     member.connected && member.state != "failed"
+}
+
+fn is_overloaded(trouble: &ConnectFailure) -> bool {
+    trouble.word == "closed" && matches!(trouble.detail.as_str(), "busy" | "deadline")
 }
 
 /// Returns why `member` did not respond to the diagnostics request. The request counts only if it was sent to the
@@ -57,8 +63,10 @@ fn voters<'a>(view: &CaseView<'a>, own: &'a AgentDiagnostics, nodes: &[u64]) -> 
         let member = own.members.iter().find(|m| m.node == *node);
         let unanswered = member.and_then(|member| unanswered(view, own, member));
         let is_up = member.is_some_and(|member| is_reached(member) || is_undialled(own, member));
-        let reached = *node == own.node || (is_up && unanswered.is_none());
-        VoterStatus { node: *node, name: view.name_of(*node), reached, unanswered, member }
+        let reached = *node == own.node || (is_up && unanswered.is_none_or(is_overloaded));
+        let mut troubles = unanswered.into_iter().chain(member.and_then(|member| member.trouble.as_ref()));
+        let runs = view.facts_of(*node).is_some() || troubles.any(is_overloaded);
+        VoterStatus { node: *node, name: view.name_of(*node), reached, runs, unanswered, member }
     };
     nodes.iter().map(voter).collect()
 }
@@ -122,6 +130,7 @@ fn is_explained(out: &[Finding]) -> bool {
                 | Cause::DamageRepairing
                 | Cause::DiskForgot
                 | Cause::DiskSlow
+                | Cause::ProcessStalled
                 | Cause::DiskFull
                 | Cause::HistoriesDiffer
                 | Cause::TermChurn
@@ -161,9 +170,6 @@ fn quorum_down(
     dead: &[&VoterStatus<'_>],
 ) -> Finding {
     let (needed, reached) = (all.len() / 2 + 1, all.iter().filter(|voter| voter.reached).count());
-    let names: Vec<String> = dead.iter().map(|voter| voter.name.clone()).collect();
-    let lacking = needed.saturating_sub(reached).max(1);
-    let which = if lacking >= names.len() { list(&names) } else { format!("any {lacking} of {}", list(&names)) };
     let mut finding = Finding::new(
         Cause::QuorumDown,
         "voters",
@@ -172,13 +178,26 @@ fn quorum_down(
     for voter in dead {
         finding = finding.evidence(describe_voter(view, own, voter));
     }
+    let names_of = |runs: bool| -> Vec<String> {
+        dead.iter().filter(|voter| voter.runs == runs).map(|voter| voter.name.clone()).collect()
+    };
+    let (running, names) = (names_of(true), names_of(false));
+    let lacking = needed.saturating_sub(reached).max(1).saturating_sub(running.len());
+    if lacking == 0 || names.is_empty() {
+        let step = format!("ask again in some seconds: {} still ran during this command", list(&running));
+        return finding.next(step).next(CHECK_LOAD);
+    }
+    let which = if lacking >= names.len() { list(&names) } else { format!("any {lacking} of {}", list(&names)) };
     let outcome = if lacking > names.len() {
         "a quorum also needs voters that the other findings name"
     } else {
         "the cluster then works again by itself"
     };
     let directories = if lacking.min(names.len()) == 1 { "its data directory" } else { "their data directories" };
-    let finding = finding.next(format!("start {which} with {directories}: `{}`; {outcome}", start_command(view)));
+    let finding = finding.next(format!(
+        "start {which} with {directories}: `{}`; {outcome}. An agent that runs already is paused, overloaded or cut off: run `quorate doctor` on its machine",
+        start_command(view)
+    ));
     // Voters that run but are cut off still have their disks. If they complete a quorum, a recovery only loses records.
     let is_cut_off = |voter: &&VoterStatus<'_>| {
         let is_dead = dead.iter().any(|other| other.node == voter.node);
@@ -220,7 +239,8 @@ fn no_leader(view: &CaseView<'_>, own: &AgentDiagnostics, all: &[VoterStatus<'_>
     }
     finding
         .next("ask again in some seconds: an election may be in progress")
-        .next("keep the log output of each voter, and report this as a bug")
+        .next(CHECK_LOAD)
+        .next("if neither explains it, keep the log output of each voter, and report this as a bug")
 }
 
 /// Reports voters that are down while a quorum remains. Each one reduces the fault tolerance.
@@ -241,10 +261,9 @@ fn missing_voters(view: &CaseView<'_>, own: &AgentDiagnostics, dead: &[&VoterSta
             .evidence(describe_voter(view, own, voter))
             .explains(voter.node);
         let name = &voter.name;
-        if view.facts_of(voter.node).is_some() {
+        if voter.runs {
             let finding = Finding { title: format!("voter {name} runs, but is not connected"), ..finding };
-            return finding
-                .next("ask again in some seconds; if it lasts, check the network with `quorate reachability`");
+            return finding.next(format!("ask again in some seconds; {CHECK_LOAD}"));
         }
         check
             .into_iter()

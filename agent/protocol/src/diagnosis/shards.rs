@@ -228,7 +228,7 @@ fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
     if !shards.iter().all(|shard| is_lost(&shard)) {
         finding = finding
             .next("start the agents that are down, with their data directories; `quorate members` shows which run")
-            .next("if they all run, check the network between them: `quorate reachability`");
+            .next("if they all run, check their load, and the network between them: `quorate reachability`");
     }
     let lost = shards.iter().find(is_lost);
     let reason =

@@ -4,6 +4,7 @@
 mod advice;
 mod directories;
 mod large;
+mod overload;
 mod restored;
 mod shards;
 mod upkeep;

@@ -223,6 +223,10 @@ fn check_rejection(
         "closed" if matches!(trouble.detail.as_str(), "cert_expired" | "revoked") => true,
         _ => return,
     };
+    // Members of one cluster refuse each other after a rotation, if one has not received the new authority in time.
+    if cause == Cause::OtherAuthority && view.has_own_authority && view.facts_at(addr).is_some() {
+        return;
+    }
     let me = &diagnostics.name;
     let about = if is_own_certificate { me.as_str() } else { peer };
     let is_mismatch = is_foreign(cause) || cause == Cause::ClockOff;

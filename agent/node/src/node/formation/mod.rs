@@ -299,7 +299,7 @@ impl Formation {
             let reasons = self.seeds.reasons(host.me.get()).join("; ");
             let why =
                 if cx.awaits_log(host) && host.options.formation.bootstrap { NO_SECOND_BOOTSTRAP_HINT } else { "" };
-            format!("no join address has answered ({reasons}){why}")
+            format!("not connected with an agent at any join address ({reasons}){why}")
         } else {
             "connected; the agent waits for a leader to add it".into()
         };

@@ -46,10 +46,18 @@ pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> 
     let missing: BTreeSet<u64> = unreachable.difference(&rejected).copied().collect();
     let how_many = needed - reachable.len();
     let which = if how_many >= missing.len() { String::new() } else { format!("any {how_many} of ") };
+    // An overloaded or paused agent, which may be this one, loses its connections before gossip gives a verdict.
+    let may_run =
+        |node: &&u64| host.peers.is_up(**node) || host.members.state_of(**node).is_some_and(State::is_present);
+    let running: BTreeSet<u64> = missing.iter().filter(may_run).copied().collect();
+    let advice = if running.len() >= how_many {
+        format!("{} may still run: `quorate doctor` asks them", with_addresses(host, cx, &running))
+    } else {
+        format!("start {which}{} with the old data directory", with_addresses(host, cx, &missing))
+    };
     let text = format!(
-        "no leader: {needed} of {total} voters are needed, but this agent reaches only {}; start {which}{} with the old data directory",
-        reachable.len(),
-        with_addresses(host, cx, &missing)
+        "no leader: {needed} of {total} voters are needed, but this agent reaches only {}; {advice}",
+        reachable.len()
     );
     (Cause::QuorumDown, text)
 }

@@ -200,12 +200,8 @@ fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: u64) -> Option
 }
 
 fn leader_problems(group: &Group<'_>, tolerance: &Tolerance) -> Vec<Problem> {
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(majority_problem(group));
     let name = |node: &NodeId| group.name_of(node.get());
-    if !group.is_healthy_majority(&group.status().configuration.voters) {
-        problems
-            .push(with_cause(Cause::QuorumDown)("this leader gets no answers from a majority of the voters".into()));
-    }
     for node in group.status().peers.keys().filter(|node| group.is_present(node.get())) {
         if let Some(elapsed) = super::silence::unanswered_for(group, *node) {
             let text = format!(
@@ -233,6 +229,23 @@ fn leader_problems(group: &Group<'_>, tolerance: &Tolerance) -> Vec<Problem> {
         Some(with_cause(Cause::NotAdmitted)(format!("{} is not admitted: {why}", group.name_of(peer.node))))
     }));
     problems
+}
+
+/// On the leader, says why too few voters can help to commit entries.
+fn majority_problem(group: &Group<'_>) -> Option<Problem> {
+    let voters = &group.status().configuration.voters;
+    if group.is_healthy_majority(voters) {
+        return None;
+    }
+    if voters.iter().filter(|voter| group.is_healthy(**voter)).count() > voters.len() / 2 {
+        let text = "a majority of the voters answers, but too few of them have this leader's log and its snapshot yet";
+        return Some((Some(Cause::VoterBehind), text.into()));
+    }
+    // The silence of a new leader's voters starts with its election.
+    let silence = group.now.mono.since(group.status().quorum_heard?);
+    let text =
+        "this leader gets no answers from a majority of the voters: it or they may be paused, overloaded or cut off";
+    (silence > group.host.options.raft.election_timeout_max).then(|| (Some(Cause::QuorumDown), text.into()))
 }
 
 fn zone_problem(group: &Group<'_>, voters: &BTreeSet<u64>) -> Option<String> {

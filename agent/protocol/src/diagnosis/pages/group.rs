@@ -97,6 +97,7 @@ pub(in crate::diagnosis) const NoJoinAddress: Page = Page {
     steps: &[
         "Check that an agent runs at the address, and that it does not listen on loopback only.",
         "Allow UDP to that port in every firewall between the machines.",
+        "Check the load of both machines: an overloaded agent may answer too late. This agent retries by itself.",
         "Only if this is the first agent of a new cluster, start it with --bootstrap.",
     ],
     avoid: "Do not use --bootstrap to start an agent of an existing cluster: that creates a second cluster.",
@@ -113,7 +114,7 @@ pub(in crate::diagnosis) const WaitingForExpected: Page = Page {
 };
 
 pub(in crate::diagnosis) const NotAdmitted: Page = Page {
-    meaning: "The agent is connected with members of the cluster, but the leader has not added it yet. The leader adds one agent at a time, each as a learner.",
+    meaning: "The agent is connected with members of the cluster, but the leader has not added it yet. The leader adds one agent at a time, each as a learner. Or an agent answers at a join address, but has not accepted the connection, for example because it is overloaded.",
     detection: "The agent is neither voter nor learner. Either a leader says what it waits for, or no leader is connected.",
     steps: &[
         "Wait some seconds. The evidence says what the agent waits for.",
@@ -148,6 +149,7 @@ pub(in crate::diagnosis) const QuorumDown: Page = Page {
     detection: "The agent is connected with too few voters, and no other cause was found for the missing ones.",
     steps: &[
         "Start the missing voters with their data directories. The finding says how many are enough.",
+        "If they run already, they or this agent are paused, overloaded or cut off. Run `quorate doctor` on their machines, and check the load and the network.",
         "If a machine is lost but its disk is not, move the disk to another machine. The address may change.",
         "Only if the disks are lost for good: run `quorate recover --data DIR` on the machine whose surviving disk holds the most entries. It says which records may be lost.",
     ],

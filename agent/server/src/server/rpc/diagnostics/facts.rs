@@ -8,8 +8,9 @@ use crate::config::token::TokenSource;
 use quorate_certs::{Date, Identity, Refusal};
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::Denied;
+use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{RequestKind, ResponseKind, Status};
-use quorate_protocol::diagnosis::Cause;
+use quorate_protocol::diagnosis::{Cause, cause_of_answered_join};
 use quorate_protocol::diagnostics::{
     AgentDiagnostics, CertificateDiagnostics, ClusterDiagnostics, ConnectFailure, FailedInbound, FailedJoin, Problem,
 };
@@ -69,9 +70,12 @@ impl DiagnosticsRecorder {
 
     /// Records an identity that was reloaded from the same directory.
     pub(in crate::server) fn identity_renewed(&self, identity: &Arc<Identity>) {
-        if let Some((current, _)) = &mut self.state().identity {
+        let mut state = self.state();
+        if let Some((current, _)) = &mut state.identity {
             *current = Arc::clone(identity);
         }
+        // These callers may have refused the previous certificate. Those of another cluster will call again.
+        state.refusals.retain(|(_, detail), _| detail != Refusal::OtherAuthority.code());
     }
 
     /// Returns a problem report if the certificate has expired or expires soon, or else if it is not for TLS.
@@ -118,8 +122,13 @@ impl DiagnosticsRecorder {
     }
 
     /// Adds a problem to `status` if the certificate has expired or expires soon, if the agent has no access `table`, and
-    /// if its token is of another cluster.
+    /// if its token is of another cluster. Corrects the cause of a failed join, which only the I/O layer knows.
     pub(in crate::server) fn fill_status(&self, status: &mut Status, data: &Path, table: Option<&AccessTable>) {
+        if let Some(code) = status.codes.iter_mut().flatten().find(|code| **code == Cause::NoJoinAddress.code())
+            && let Some(cause) = self.state().dials.values().filter_map(|it| cause_of_answered_join(&it.trouble)).min()
+        {
+            *code = cause.code();
+        }
         let is_leaderless = status.log_id.is_some() && status.leader.is_none();
         let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
         let foreign = self.token_problem(table, status.leader.is_some());
@@ -201,7 +210,11 @@ impl DiagnosticsRecorder {
             count: event.count,
             ago_ms: ago(event.at),
         };
-        diagnostics.knocks = refusals.map(to_refusal).filter(|it| is_reportable(it, diagnostics)).collect();
+        let identity = state.identity.as_ref().map(|(identity, _)| identity);
+        let is_outdated = identity.zip(table).is_some_and(|(identity, table)| predates_rotation(identity, table));
+        let is_unexplained = |it: &FailedInbound| !may_follow_rotation(it, diagnostics, is_outdated);
+        diagnostics.knocks =
+            refusals.map(to_refusal).filter(is_unexplained).filter(|it| is_reportable(it, diagnostics)).collect();
         let dial = |(seed, event): (&String, &FailureRecord)| FailedJoin {
             seed: seed.clone(),
             trouble: event.trouble.clone(),
@@ -219,6 +232,19 @@ fn is_reportable(attempt: &FailedInbound, own: &AgentDiagnostics) -> bool {
     let mut troubles = own.members.iter().filter_map(|member| member.trouble.as_ref());
     let is_own = own.raft.departed || troubles.any(|it| it.word == "they_refused" && it.detail == "revoked");
     attempt.trouble.detail != "revoked" || attempt.count >= REVOKED_ATTEMPTS_MIN && !is_own
+}
+
+/// Returns whether the cluster has rotated its authority since it issued `identity`.
+fn predates_rotation(identity: &Identity, table: &AccessTable) -> bool {
+    let key = table.credential(&CredentialId(identity.key_hash().to_bytes())).and_then(|row| row.key());
+    key.zip(table.authority()).is_some_and(|(key, open)| key.generation < open.generation)
+}
+
+/// Returns whether the caller may belong to this cluster, and trust only an authority that is newer than this agent's
+/// certificate. An agent that was paused may not have learned of the rotation yet.
+fn may_follow_rotation(attempt: &FailedInbound, own: &AgentDiagnostics, is_outdated: bool) -> bool {
+    let was_paused = own.clock.stalled.is_some_and(|(_, ago_ms)| Duration::from_millis(ago_ms) < REFUSAL_RETENTION);
+    attempt.trouble.detail == Refusal::OtherAuthority.code() && (is_outdated || was_paused)
 }
 
 /// Returns whether the disk problem `text` refers to the agent called `name`.
@@ -399,6 +425,40 @@ mod tests {
         assert_eq!(attempts.each_ref().map(|it| is_reportable(it, &own)), [true, false, true]);
         own.raft.departed = true;
         assert_eq!(attempts.each_ref().map(|it| is_reportable(it, &own)), [true, false, false]);
+    }
+
+    #[test]
+    fn caller_with_a_newer_authority_is_not_reported_as_foreign() {
+        let trouble = ConnectFailure { detail: "other_authority".into(), ..ConnectFailure::default() };
+        let attempt = FailedInbound { trouble, ..FailedInbound::default() };
+        let mut own = AgentDiagnostics::default();
+        assert_eq!([false, true].map(|is_outdated| may_follow_rotation(&attempt, &own, is_outdated)), [false, true]);
+        for (ago_ms, is_explained) in [(400, true), (60_000, false)] {
+            own.clock.stalled = Some((16_000, ago_ms));
+            assert_eq!(may_follow_rotation(&attempt, &own, false), is_explained);
+        }
+    }
+
+    #[test]
+    fn status_names_the_cause_if_a_join_address_answers() {
+        for (word, detail, cause) in [
+            ("no_answer", "", Cause::NoJoinAddress),
+            ("closed", "busy", Cause::NotAdmitted),
+            ("not_trusted", "other_authority", Cause::OtherAuthority),
+            ("version", "", Cause::VersionGate),
+        ] {
+            let status = serde_json::json!({
+                "cluster": "c", "log_id": null, "name": "n1", "node": 1, "version": "0", "leader": null, "term": 0,
+                "raft": "none", "healthy": false, "voters": [], "learners": [], "tolerates": 0, "first": 0, "next": 0,
+                "committed_index": 0, "applied_index": 0, "bytes": 0, "record_bytes_max": 1,
+                "problems": ["not connected"], "codes": [Cause::NoJoinAddress.code()],
+            });
+            let mut status: Status = serde_json::from_value(status).unwrap();
+            let recorder = DiagnosticsRecorder::default();
+            recorder.dial_failed("a:1", ConnectFailure { word: word.into(), detail: detail.into(), text: "".into() });
+            recorder.fill_status(&mut status, Path::new("/data"), Some(&AccessTable::default()));
+            assert_eq!(status.codes, [Some(cause.code())], "{word}");
+        }
     }
 
     #[tokio::test]
