@@ -63,6 +63,7 @@
 //! | 0x800F | a producer's id, its earlier appends and its epoch, MessagePack | any; no section if unused |
 //! | 0x8010 | the fence of a consumer (see `machine/commit_fences.rs`), MessagePack | any; no section if unused |
 //! | 0x8011 | the first unreported deletion, or a stream's last one, MessagePack | any; no section if unused |
+//! | 0x80FF, 0x8100 | the feature level, in 4 bytes (see `machine/unlisted_level.rs`) | 1, and only in a backup |
 //!
 //! Older releases skip the sections from 0x8009 on, although the state is incomplete without them. An older
 //! agent would otherwise set aside every checkpoint before it noticed the log's feature level, and an older `backup`

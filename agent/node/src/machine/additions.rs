@@ -4,7 +4,7 @@ use super::State;
 use super::registry::Command;
 use super::retention::Span;
 use super::traits::Sections;
-use super::unlisted_level::RELEASED_MAX;
+use super::unlisted_level::LEVEL_MAX_0_1_2;
 use quorate_protocol::codec;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub(super) const SECTION: u16 = 0x800E;
 enum Item {
     ReplaceUrgentAfterMs(u64),
     Span(Span),
-    /// The feature level of the log up to [`RELEASED_MAX`], in a state whose registry lists a lower one.
+    /// The feature level of the log up to [`LEVEL_MAX_0_1_2`], in a state whose registry lists a lower one.
     Level(u32),
     /// A consumer's id, and the duration of its lease in microseconds.
     ConsumerLease(u128, u64),
@@ -26,7 +26,7 @@ enum Item {
 pub(super) fn save<S: Sections>(state: &State, to: &mut S) -> Result<(), S::Error> {
     let setting = state.registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs);
     let spans = state.keep.timeline.spans().iter().copied().map(Item::Span);
-    let level = state.registry.unlisted_level.map(|level| Item::Level(level.min(RELEASED_MAX)));
+    let level = state.registry.unlisted_level.map(|level| Item::Level(level.min(LEVEL_MAX_0_1_2)));
     let leases = state.consumers.chosen_leases().map(|(id, lease_us)| Item::ConsumerLease(id, lease_us));
     let items: Vec<Item> = setting.into_iter().chain(spans).chain(level).chain(leases).collect();
     if !items.is_empty() {

@@ -144,6 +144,7 @@ macro_rules! machines {
                     Deletions::SECTION,
                     BrokerIds::SECTION,
                     absences::SECTION,
+                    unlisted_level::CAPPED_SECTION,
                     unlisted_level::SECTION,
                 ]
                 .contains(&kind)
@@ -164,7 +165,7 @@ macro_rules! machines {
                     Deletions::SECTION => self.keep.deletions.load(item),
                     BrokerIds::SECTION => self.brokers.load(item),
                     absences::SECTION => self.registry.absences.load(item),
-                    unlisted_level::SECTION => unlisted_level::load(self, item),
+                    unlisted_level::CAPPED_SECTION | unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }
             }

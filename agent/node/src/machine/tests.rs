@@ -132,6 +132,24 @@ fn urgent_setting_survives_a_checkpoint_in_a_section_that_older_releases_skip() 
 }
 
 #[test]
+fn backup_command_of_each_release_finds_a_level_that_it_supports() {
+    let level = crate::node::level::FEATURE_LEVEL;
+    let (mut state, mut sections) = (State::default(), CapturedSections::default());
+    state.registry.command(registry::Command::RaiseLevel { level });
+    state.registry.list_level_at_most(9);
+    state.save(&mut sections).unwrap();
+    // The last section that versions 0.1.1, 0.1.2, 0.1.3 and this one read, and the level that each supports.
+    for (last, supported) in [(0x800D, 9), (0x800E, 10), (0x80FF, 11), (u16::MAX, level)] {
+        let mut loaded = State::default();
+        for (kind, _, items) in sections.0.iter().filter(|(kind, ..)| *kind <= last) {
+            assert!(State::has_section(*kind));
+            items.iter().for_each(|item| loaded.load(*kind, item).unwrap());
+        }
+        assert_eq!(loaded.registry.level(), supported);
+    }
+}
+
+#[test]
 fn listing_streams_visits_each_name_only_a_few_times() {
     use quorate_protocol::streams::StreamsRequest;
     let mut names: Vec<String> = (0..30_000).map(|n| format!("s{n}")).collect();
