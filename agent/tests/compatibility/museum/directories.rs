@@ -1,6 +1,7 @@
 //! Checks that the current build opens the data directories of released versions without loss and can append to them.
 
 mod level10;
+mod level11;
 mod level4;
 mod level9;
 pub(crate) mod nested;

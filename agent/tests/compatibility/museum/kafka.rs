@@ -23,6 +23,11 @@ use std::net::SocketAddr;
 /// The flags that make an agent serve Kafka clients on loopback.
 pub(crate) const KAFKA: [&str; 2] = ["--kafka", "0"];
 
+/// A Kafka name that is not valid as the native name of a topic.
+pub(crate) const ALIAS: &str = "shop.public.Orders";
+/// The native name of the topic [`ALIAS`].
+pub(crate) const ALIAS_NATIVE: &str = "shop-public-orders-b6eb2f96";
+
 /// The name of a Kafka topic, and the index of a partition.
 pub(crate) type Partition<'a> = (&'a str, i32);
 
@@ -64,6 +69,10 @@ impl<'a> KafkaClient<'a> {
         retry("the creation is answered", || connection::outcome(self.connection.call(&request).topics[0].error_code))
     }
 
+    pub(crate) fn topic_names(&mut self) -> Vec<String> {
+        self.connection.topic_names()
+    }
+
     pub(crate) fn new_producer(&mut self) -> i64 {
         self.connection.new_producer()
     }
@@ -75,8 +84,29 @@ impl<'a> KafkaClient<'a> {
         (producer, sequence): (i64, i32),
         value: &str,
     ) -> Result<i64, ResponseError> {
-        let batch = Batch::of(&[value]).by(producer, 0, sequence);
+        self.produce_in_epoch(partition, 0, (producer, sequence), value)
+    }
+
+    /// Like [`produce`](Self::produce), in the given epoch of the producer.
+    pub(crate) fn produce_in_epoch(
+        &mut self,
+        partition: Partition,
+        epoch: i16,
+        (producer, sequence): (i64, i32),
+        value: &str,
+    ) -> Result<i64, ResponseError> {
+        let batch = Batch::of(&[value]).by(producer, epoch, sequence);
         retry("the batch is answered", || self.connection.produce(partition, &batch))
+    }
+
+    /// Fetches from `offset` until records or an error arrive, and returns the error.
+    pub(crate) fn fetch_error(&mut self, partition: Partition, offset: i64) -> Option<ResponseError> {
+        wait_until("records or an error arrive", || {
+            match retry("the fetch is answered", || self.connection.fetch(partition, offset)) {
+                Ok(page) => (!page.records.is_empty()).then_some(None),
+                Err(error) => Some(Some(error)),
+            }
+        })
     }
 
     /// Returns all records as `kcat -Z -f '%o %T %k %s %h\n'` prints them.

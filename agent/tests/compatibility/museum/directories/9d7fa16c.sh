@@ -3,7 +3,8 @@
 # shellcheck source=/dev/null
 . "$here/directories/own.sh"
 build_machines sum
-start_and_fill
+start_agents
+fill
 back_up_and_record
 stop KILL holder a b c
 pack own

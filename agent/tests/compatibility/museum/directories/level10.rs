@@ -1,11 +1,11 @@
 //! Checks the data directories and the backup that the release at commit `39347720` wrote at feature level 10. They
-//! have everything that `level9.rs` checks, too. `39347720.sh` shows how they were created.
+//! have everything that `level9.rs` checks, too. `kafka.sh` shows how they were created.
 
 use super::level4::{assert_same_output, run};
 use super::nested::LastEven;
 use super::{DataDirFixture, level9};
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT};
-use crate::museum::kafka::{KAFKA, KafkaClient};
+use crate::museum::kafka::{KAFKA, KafkaClient, Partition};
 use kafka_protocol::ResponseError::{DuplicateSequenceNumber, OutOfOrderSequenceNumber};
 use quorate::client::ReadLevel;
 use std::fs;
@@ -15,7 +15,7 @@ use std::path::Path;
 const PRODUCED: i32 = 4;
 
 /// Asserts that the settings, the snapshot of version 2 and the revocation of a key are as the release left them.
-fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
+pub(super) fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
     assert_same_output(cluster, fixture, &["autopilot", "config"]);
     cluster.run_via_as("a", &cluster.data("stolen"), &["members"]).one_error(4);
     let client = cluster.pinned_with_timeout("a", WAIT_TIMEOUT);
@@ -26,24 +26,39 @@ fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
     });
 }
 
-/// Asserts that Kafka clients get the same records, and that their producers and their group continue.
+/// What a Kafka client has left in a partition.
+pub(super) struct Produced {
+    pub(super) producer: i64,
+    pub(super) first_offset: i64,
+}
+
+/// Asserts that Kafka clients get the same records of `partition`, and that its producer and its group continue.
+pub(super) fn assert_partition_continues(
+    kafka: &mut KafkaClient,
+    fixture: &DataDirFixture,
+    partition @ (topic, _): Partition,
+) -> Produced {
+    let released = fs::read(fixture.dir.join(format!("{topic}.kcat"))).unwrap();
+    assert_eq!(kafka.read(partition).escape_ascii().to_string(), released.escape_ascii().to_string());
+
+    let released = String::from_utf8_lossy(&released);
+    let offsets: Vec<i64> = released.lines().map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect();
+    let [first_offset, .., last_read, unread] = offsets[..] else { panic!("{released}") };
+    assert_eq!(kafka.committed("billing", partition), last_read + 1);
+
+    let producer = fixture.text(&format!("{topic}.producer")).trim().parse().unwrap();
+    assert_eq!(kafka.produce(partition, (producer, PRODUCED + 1), "gap"), Err(OutOfOrderSequenceNumber));
+    assert!(kafka.produce(partition, (producer, PRODUCED), "next").unwrap() > unread);
+    Produced { producer, first_offset }
+}
+
 fn assert_kafka_clients_continue(cluster: &Cluster, fixture: &DataDirFixture) {
     assert_same_output(cluster, fixture, &["consumer", "show", "billing:clicks"]);
     let token = fs::read_to_string(cluster.data("kafka-token")).unwrap();
     let mut kafka = KafkaClient::connect(cluster, "a", &token);
-    for partition @ (topic, _) in [("clicks", 0), ("visits", 1)] {
-        let released = fs::read(fixture.dir.join(format!("{topic}.kcat"))).unwrap();
-        assert_eq!(kafka.read(partition).escape_ascii().to_string(), released.escape_ascii().to_string());
-
-        let released = String::from_utf8_lossy(&released);
-        let offsets: Vec<i64> = released.lines().map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect();
-        let [.., last_read, unread] = offsets[..] else { panic!("{released}") };
-        assert_eq!(kafka.committed("billing", partition), last_read + 1);
-
-        let producer = fixture.text(&format!("{topic}.producer")).trim().parse().unwrap();
+    for partition in [("clicks", 0), ("visits", 1)] {
+        let Produced { producer, .. } = assert_partition_continues(&mut kafka, fixture, partition);
         assert_eq!(kafka.produce(partition, (producer, 0), "one"), Err(DuplicateSequenceNumber));
-        assert_eq!(kafka.produce(partition, (producer, PRODUCED + 1), "gap"), Err(OutOfOrderSequenceNumber));
-        assert!(kafka.produce(partition, (producer, PRODUCED), "next").unwrap() > unread);
     }
 }
 

@@ -1,6 +1,6 @@
-//! The state machines that the fixture `kafka` has in addition to [`Sum`](super::sum::Sum).
+//! The state machines that the fixtures `kafka` and `fenced` have in addition to [`Sum`](super::sum::Sum).
 //!
-//! The tests compile this file against the current library. `39347720.sh` compiles it against the library of that commit.
+//! The tests compile this file against the current library. `make-directories` compiles it against the library of a release.
 
 use quorate::certs::Identity;
 use quorate::client::{Client, ConnectOptions};

@@ -32,14 +32,17 @@ login() {
 }
 on() { q --addr "$seed" --certs "$own/admin" --timeout 60s "$@"; }
 
-# start_and_fill [ARGS..]: starts the agents a, b and c, of which a gets ARGS.
-start_and_fill() {
+# start_agents [ARGS..]: starts the agents a, b and c, of which a gets ARGS.
+start_agents() {
     member a --init --cert-ttl $lifetime "$@"
     seed=$(at a members a --format json | sed 's/.*"addr":"\([^"]*\)".*/\1/')
     again at a log keep
     for name in b c; do QUORATE_TOKEN=$(at a token create agent 2>/dev/null) member "$name" --join "$seed"; done
     at a members --wait voters=3 >/dev/null
     login admin admin admin
+}
+
+fill() {
     login billing billing/worker append
     login gone gone read
     on token create api dashboard --role read --ttl $lifetime 2>/dev/null >"$own/api-token"

@@ -2,6 +2,7 @@
 
 mod fill;
 mod level10;
+mod level11;
 mod level4;
 mod level9;
 mod said;
@@ -32,7 +33,9 @@ const FRAMES_B22D19C: &str = include_str!("b22d19c.txt");
 const FRAMES_9D7FA16C: &str = include_str!("9d7fa16c.txt");
 /// The frames of the release at commit `39347720` that differ from those of all earlier releases, plus its gossip.
 const FRAMES_39347720: &str = include_str!("39347720.txt");
-const RELEASES: [&str; 4] = [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C, FRAMES_39347720];
+/// The frames of the release at commit `e4e76a3a` that differ from those of all earlier releases, plus its gossip.
+const FRAMES_E4E76A3A: &str = include_str!("e4e76a3a.txt");
+const RELEASES: [&str; 5] = [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C, FRAMES_39347720, FRAMES_E4E76A3A];
 
 /// Enum variants that need feature level 5 (the cluster-wide format version). Each variant is
 /// sent only to a peer that supports this level, or is written to the log only once the cluster is at this level.
@@ -105,8 +108,10 @@ const LEVEL_9: [&str; 19] = [
 ];
 /// Enum variants that need feature level 10.
 const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
-/// Enum variants that no release knows. They need feature level 11.
+/// Enum variants that need feature level 11.
 const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
+/// Enum variants that no release knows. They need feature level 12.
+const LEVEL_12: [&str; 0] = [];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
@@ -137,7 +142,7 @@ const GOSSIP: [&str; 3] = ["datagram", "exchange", "reply"];
 #[test]
 fn released_frames_decode_to_same_values() {
     for ReleasedFrame { kind, bytes, meaning } in released_frames() {
-        let current = level10::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
+        let current = level11::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
         assert_eq!(missing(&meaning, &current), [""; 0], "{kind} {meaning}");
     }
 }
@@ -168,7 +173,7 @@ fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
 }
 
 /// A released agent closes the connection when it receives an unknown enum variant. Each new variant must therefore
-/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_11`].
+/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_12`].
 #[test]
 fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     fn collect(value: &Value, variants: &mut BTreeSet<String>) {
@@ -186,10 +191,10 @@ fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     }
     let (mut known, mut current) = (BTreeSet::new(), BTreeSet::new());
     released_frames().for_each(|frame| collect(&frame.meaning["body"], &mut known));
-    for frame in level10::all() {
-        collect(&level10::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
+    for frame in level11::all() {
+        collect(&level11::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
     }
-    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_11));
+    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_12));
 }
 
 /// The first release decodes every frame of the current build to the same value. The exceptions are listed here, with
@@ -231,6 +236,7 @@ fn first_release_decodes_frames_of_current_build() {
                     .chain(&LEVEL_9)
                     .chain(&LEVEL_10)
                     .chain(&LEVEL_11)
+                    .chain(&LEVEL_12)
                     .any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {

@@ -19,6 +19,17 @@ fn released_sample_configs_parse_to_defaults() {
     assert_eq!(Config::parse(include_str!("b22d19c/config.toml"), "config.toml"), Ok(Config::default()));
     assert_eq!(Config::parse(include_str!("9d7fa16c/config.toml"), "config.toml"), Ok(Config::default()));
     assert_eq!(Config::parse(include_str!("39347720/config.toml"), "config.toml"), Ok(Config::default()));
+    assert_eq!(Config::parse(include_str!("e4e76a3a/config.toml"), "config.toml"), Ok(Config::default()));
+}
+
+/// The sample configuration of `e4e76a3a` has its settings as comments. Those that are not examples show the defaults.
+#[test]
+fn settings_in_comments_of_released_sample_config_are_the_defaults() {
+    let settings = include_str!("e4e76a3a/config.toml").lines().filter_map(|line| line.strip_prefix('#'));
+    let is_default = |line: &&str| line.starts_with(char::is_alphabetic) && !line.ends_with("# example");
+    let defaults: Vec<&str> = settings.filter(is_default).collect();
+    assert!(defaults.len() > 10, "{defaults:?}");
+    assert_eq!(Config::parse(&defaults.join("\n"), "config.toml"), Ok(Config::default()));
 }
 
 /// Starts an agent with a file that sets every released key to a distinct value.

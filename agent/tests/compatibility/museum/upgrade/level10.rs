@@ -2,15 +2,13 @@
 
 use super::{level, released_level, replace};
 use crate::harness::cluster::{Cluster, wait_until};
-use crate::museum::kafka::{KAFKA, KafkaClient, Partition};
-use crate::museum::programs::{current_build, released};
+use crate::museum::kafka::{ALIAS, KAFKA, KafkaClient, Partition};
+use crate::museum::programs::{Program, current_build, released};
 use kafka_protocol::ResponseError::InvalidTopicException;
 use quorate::node::level::FEATURE_LEVEL;
 
 /// A stream of the main log, and a shard of a topic.
 const PARTITIONS: [Partition; 2] = [("clicks", 0), ("visits", 1)];
-/// A Kafka name that is not valid as the native name of a topic.
-const ALIAS: &str = "shop.public.Orders";
 
 /// Produces and commits through the agent `name`. Another agent must recognise the batch, and return the record and the
 /// offset.
@@ -34,20 +32,26 @@ fn round(cluster: &Cluster, token: &str, name: &str, (producer, sequence): (i64,
     }
 }
 
+/// Bootstraps a cluster of three agents that serve Kafka clients.
+pub(super) fn bootstrap_brokers(cluster: &mut Cluster, program: &Program, names: [&str; 3]) {
+    program.start(cluster, names[0], "127.0.0.1:0", &[&KAFKA[..], &["--bootstrap"]].concat()).unwrap();
+    let seed = cluster.addr(names[0]).to_string();
+    for name in &names[1..] {
+        program.start(cluster, name, "127.0.0.1:0", &[&KAFKA[..], &["--join", &seed]].concat()).unwrap();
+    }
+    cluster.wait_group(3, 0);
+}
+
 #[test]
 fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    if released_level() < 10 {
+    let released_level = released_level();
+    if released_level < 10 {
         return println!("not tried: this release has no Kafka port");
     }
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
-    old.start(&mut cluster, "n1", "127.0.0.1:0", &[&KAFKA[..], &["--bootstrap"]].concat()).unwrap();
-    let seed = cluster.addr("n1").to_string();
-    for name in &names[1..] {
-        old.start(&mut cluster, name, "127.0.0.1:0", &[&KAFKA[..], &["--join", &seed]].concat()).unwrap();
-    }
-    cluster.wait_group(3, 0);
+    bootstrap_brokers(&mut cluster, &old, names);
     old.run(&cluster, "n1", &["topic", "create", "visits", "--shards", "2", "--timeout", "60s"]).ok();
     let token = old.run(&cluster, "n1", &["token", "create", "api", "app", "--role", "append", "--timeout", "60s"]);
     let token = token.ok();
@@ -57,12 +61,14 @@ fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
     round(&cluster, token, "n1", (producer, 0));
     // After the first restart an upgraded agent writes, and after the second a released one.
     for (sequence, (name, writer)) in (1..).zip(names.into_iter().zip(["n1", "n3", "n2"])) {
-        // A released agent would take the alias for a stream, and remembers no names.
-        let mut kafka = KafkaClient::connect(&cluster, "n1", admin.ok());
-        assert_eq!(
-            (kafka.create_topic(ALIAS, 6), kafka.create_topic("empty", 1)),
-            (Err(InvalidTopicException), Ok(()))
-        );
+        if released_level == 10 {
+            // A released agent would take the alias for a stream, and remembers no names.
+            let mut kafka = KafkaClient::connect(&cluster, "n1", admin.ok());
+            assert_eq!(
+                (kafka.create_topic(ALIAS, 6), kafka.create_topic("empty", 1)),
+                (Err(InvalidTopicException), Ok(()))
+            );
+        }
         replace(&mut cluster, name, &new, &KAFKA);
         round(&cluster, token, writer, (producer, sequence));
     }
@@ -84,5 +90,5 @@ fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
     run_old(&["backup", &backup, "--all"]);
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
     assert_eq!(restored["level"], FEATURE_LEVEL);
-    println!("figure: Kafka's producers and groups continue throughout an upgrade from level 10");
+    println!("figure: Kafka's producers and groups continue throughout an upgrade from level {released_level}");
 }

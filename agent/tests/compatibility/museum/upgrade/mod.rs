@@ -4,6 +4,7 @@
 mod features;
 mod keys;
 mod level10;
+mod level11;
 mod level9;
 mod load;
 mod machines;

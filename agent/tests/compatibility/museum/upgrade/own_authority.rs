@@ -15,6 +15,7 @@ use std::fs;
 use std::process::Command;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const DNS_NAME: &str = "api.test";
 
 /// Starts the agent `name` with `program`, and with the other arguments and the token of `command`.
 #[track_caller]
@@ -33,6 +34,11 @@ fn wait_for_renewals(cluster: &OwnCluster) {
     for (name, before) in NAMES.map(|name| (name, key(name))) {
         wait_until("the agent renews its certificate", || (key(name) != before).then_some(()));
     }
+}
+
+fn api_certificate(cluster: &OwnCluster, name: &str) -> Option<ApiCertificate> {
+    let path = cluster.data(name).join("api.pem");
+    Some(ApiCertificate::from_pem(&path, &fs::read(&path).ok()?).unwrap())
 }
 
 #[test]
@@ -54,13 +60,13 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
     }
     cluster.wait_group(3, 0);
     let app = cluster.login("app", JoinTokenOptions::client(Owner::new("app", OwnerRole::Read)));
-    let has_dns_name = |cluster: &OwnCluster, name| {
-        let path = cluster.data(name).join("api.pem");
-        Some(ApiCertificate::from_pem(&path, &fs::read(&path).ok()?).unwrap().has_dns_name())
-    };
+    let has_dns_name = |cluster: &OwnCluster, name| Some(api_certificate(cluster, name)?.has_dns_name());
     // Version 0.1.1 issues certificates without a DNS name, which later versions replace.
-    let is_corrected = supported_level(&cluster, "n1") >= 10;
-    assert_eq!(wait_until("the API has a certificate", || has_dns_name(&cluster, "n1")), is_corrected);
+    let released_level = supported_level(&cluster, "n1");
+    assert_eq!(wait_until("the API has a certificate", || has_dns_name(&cluster, "n1")), released_level >= 10);
+    if released_level >= 11 {
+        old.run(&cluster, "n1", &["ca", "names", "--add", DNS_NAME, "--timeout", "60s"]).ok();
+    }
 
     NAMES.iter().for_each(|name| endpoints.add(cluster.addr(name).to_string()));
     let load = Load::by([&old, &new], &endpoints);
@@ -85,12 +91,21 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
     assert!(revoked.ok().contains("app"), "{}", revoked.out);
     cluster.run_via_as("n1", &app, &["members"]).one_error(4);
 
-    // The released authority has a name constraint.
-    let add_name = || new.run(&cluster, "n1", &["ca", "names", "--add", "api.test", "--timeout", "60s"]);
-    let refused = add_name();
-    assert!(refused.code == 10 && refused.err.contains("ca rotate"), "{}", refused.err);
-    new.run(&cluster, "n1", &["ca", "rotate", "--yes", "--timeout", "60s"]).ok();
-    let added = add_name();
-    assert!(added.code == 0 && added.err.contains("ca show"), "{}", added.err);
+    if released_level < 11 {
+        // The released authority has a name constraint.
+        let add_name = || new.run(&cluster, "n1", &["ca", "names", "--add", DNS_NAME, "--timeout", "60s"]);
+        let refused = add_name();
+        assert!(refused.code == 10 && refused.err.contains("ca rotate"), "{}", refused.err);
+        new.run(&cluster, "n1", &["ca", "rotate", "--yes", "--timeout", "60s"]).ok();
+        let added = add_name();
+        assert!(added.code == 0 && added.err.contains("ca show"), "{}", added.err);
+    } else {
+        assert_eq!(old.run(&cluster, "n1", &["ca", "names", "--timeout", "60s"]).ok().trim(), DNS_NAME);
+    }
+    for name in NAMES {
+        wait_until("the API's certificate has the name", || {
+            api_certificate(&cluster, name).filter(|certificate| certificate.covers(DNS_NAME))
+        });
+    }
     println!("figure: a cluster with an own authority is upgraded during renewals: {stats:?}");
 }
