@@ -152,6 +152,9 @@ async fn tls_handshake(
             _ => None,
         };
         let they_refused = matches!(error, ConnectionError::ConnectionClosed(_));
+        if they_refused && refusal == Some(Refusal::OtherAuthority) {
+            inner.authority_rejections.send_replace(());
+        }
         let why = match &refusal {
             Some(refusal) if they_refused => Refused::new(
                 Refused::of_certificate(refusal).code,

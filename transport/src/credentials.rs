@@ -1,8 +1,13 @@
 //! A snapshot of the local identity and policy, from which one handshake is configured.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use quorate_certs::{CertsError, Date, Identity, Policy, Refusal, Tls};
+use quorate_certs::{CertsError, Date, Identity, Policy, Refusal, Tls, Validity};
+
+/// How long after a rotation of the authority an agent may not have renewed its certificate, in seconds. The renewals
+/// take at most 100 s, and the rest allows for clocks that differ.
+const ROTATION_SECS_MAX: i64 = 300;
 
 /// The TLS configuration and certificate validity period of the local identity.
 #[derive(Debug, Clone)]
@@ -12,12 +17,16 @@ pub(crate) struct Credentials {
     pub(crate) fingerprint: [u8; 32],
     not_before: Date,
     not_after: Date,
+    /// Whether the cluster's own authority has issued the certificate, after at least one rotation.
+    follows_rotation: bool,
 }
 
 impl Credentials {
     pub(crate) fn new(identity: &Identity) -> Result<Self, CertsError> {
         let (not_before, not_after) = (identity.not_before(), identity.not_after());
-        Ok(Self { tls: Tls::new(identity)?, fingerprint: identity.fingerprint(), not_before, not_after })
+        let follows_rotation = identity.renews_at().is_some() && identity.chain().len() > 1;
+        let tls = Tls::new(identity)?;
+        Ok(Self { tls, fingerprint: identity.fingerprint(), not_before, not_after, follows_rotation })
     }
 
     pub(crate) fn with_policy(self, policy: Option<Arc<dyn Policy>>) -> Self {
@@ -25,6 +34,12 @@ impl Credentials {
             Some(policy) => Self { tls: self.tls.with_policy(policy), ..self },
             None => self,
         }
+    }
+
+    /// Returns whether agents may still present certificates of the authority before the one that this identity trusts.
+    pub(crate) fn may_be_ahead_of_agents(&self) -> bool {
+        let oldest = Validity::starting(Date::now().plus_seconds(-ROTATION_SECS_MAX), Duration::ZERO);
+        self.follows_rotation && self.not_before >= oldest.not_before
     }
 
     /// Interprets a TLS alert from the peer as the peer's reason for rejecting our certificate.

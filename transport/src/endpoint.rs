@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quinn::SendDatagramError;
 use quinn::crypto::rustls::QuicServerConfig;
 use quorate_certs::{CertsError, Identity, KeyHash, Policy, Verdict};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::admission::Admission;
@@ -122,6 +123,7 @@ impl Endpoint {
             incoming_handshakes: IncomingHandshakes::default(),
             table: Mutex::default(),
             refusals: Mutex::new(Refusals::new(limits.refusals_quiet)),
+            authority_rejections: watch::Sender::new(()),
             retries: AtomicU64::new(0),
             next_id: AtomicU64::new(1),
             datagrams_dropped: AtomicU64::new(0),
@@ -172,6 +174,13 @@ impl Endpoint {
         }
         validate_options(identity, &self.inner.local, &self.inner.limits)?;
         Ok(self.inner.sessions.set_identity(identity)?)
+    }
+
+    /// Returns a receiver that is notified whenever a caller rejects the authority of the local certificate. Unlike
+    /// [`Event::Refused`](crate::Event::Refused), this is not rate-limited. The caller is not authenticated.
+    #[doc(hidden)]
+    pub fn authority_rejections(&self) -> watch::Receiver<()> {
+        self.inner.authority_rejections.subscribe()
     }
 
     /// Replaces the policy for all handshakes, incoming and outgoing.

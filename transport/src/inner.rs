@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use quorate_certs::{ClusterId, Refusal};
+use tokio::sync::watch;
 
 use crate::admission::Admission;
 use crate::budget::Budget;
@@ -63,6 +64,8 @@ pub(crate) struct Inner {
     pub(crate) dial_locks: DialLocks,
     pub(crate) incoming_handshakes: IncomingHandshakes,
     pub(crate) refusals: Mutex<Refusals>,
+    /// Notified whenever a caller rejects the authority of the local certificate.
+    pub(crate) authority_rejections: watch::Sender<()>,
     pub(crate) next_id: AtomicU64,
     pub(crate) datagrams_dropped: AtomicU64,
     pub(crate) closing: AtomicBool,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{SendStream, VarInt, WriteError, Written};
-use quorate_certs::{Identity, KeyHash, Principal, Subject};
+use quorate_certs::{Identity, KeyHash, Principal, Refusal, Subject};
 
 use crate::budget::{Budget, BudgetPermit};
 use crate::dial::{self, Dialler};
@@ -22,6 +22,9 @@ use crate::session::{Session, Sessions};
 use crate::{
     BindError, Code, DialError, Limits, Reason, Refused, certificate_update, congestion, crash, hello, socket, tuning,
 };
+
+/// The pause between two handshakes with an agent that may be renewing its certificate.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
 pub use crate::hello::RpcWelcome;
 
@@ -421,9 +424,26 @@ impl RpcClient {
     /// Makes one attempt to connect to `addr`. Returns once the agent has accepted our certificate and sent its
     /// Welcome.
     ///
+    /// Shortly after a rotation of the cluster's own authority, the agent may still have a certificate of the previous
+    /// one. Rejecting that makes the agent renew it, so the handshake is then repeated within `deadline`.
+    ///
     /// # Cancel safety
     /// Cancel safe: dropping the future has no side effects.
     pub async fn connect(&self, addr: SocketAddr, deadline: Duration) -> Result<RpcConnection, DialError> {
+        let started = tokio::time::Instant::now();
+        loop {
+            let result = self.connect_once(addr, deadline.saturating_sub(started.elapsed())).await;
+            let may_renew = matches!(result, Err(DialError::NotTrusted { why: Refusal::OtherAuthority, .. }))
+                && self.sessions.credentials().may_be_ahead_of_agents();
+            // The last quarter is left for the last handshake, so that a foreign agent is not reported as silent.
+            if !may_renew || started.elapsed() + RENEWAL_PAUSE >= deadline - deadline / 4 {
+                return result;
+            }
+            tokio::time::sleep(RENEWAL_PAUSE).await;
+        }
+    }
+
+    async fn connect_once(&self, addr: SocketAddr, deadline: Duration) -> Result<RpcConnection, DialError> {
         let opening = self.dialler.open(addr, &self.sessions, ALPN);
         dial::connect_with_timeout(deadline, addr, opening, async |opened| self.exchange_hello(addr, opened).await)
             .await

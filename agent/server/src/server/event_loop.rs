@@ -401,7 +401,12 @@ impl EventLoop {
                 }
             }
             Output::SaveSigningKeys(keys) => self.access.save_signing_keys(keys, &self.main.disk, &self.inputs),
-            Output::Access(output) => self.access.execute(output, &self.main.disk, &self.inputs),
+            Output::Access(output) => {
+                if self.access.is_rotation(&output) {
+                    self.diagnostics.authority_rotated();
+                }
+                self.access.execute(output, &self.main.disk, &self.inputs);
+            }
             Output::Shards(output) => self.shards.execute(output),
             Output::Pledge { change, record } => self.save_bootstrap_record(change, &record),
             Output::Send { node, class, message } => {

@@ -76,7 +76,9 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
     if is_rotation {
         ui.line(&format!("rotated to {summary}"))?;
         if is_linked {
-            ui.note("agents renew their certificates now, and clients at their next connection; join tokens are void");
+            ui.note(
+                "the agents renew their certificates one after another, and then the clients; join tokens are void",
+            );
         }
         return Ok(());
     }

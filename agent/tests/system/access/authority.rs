@@ -20,15 +20,15 @@ fn client_token(cluster: &OwnCluster, name: &str) -> Joiner {
     joiner(&cluster.token(JoinTokenOptions::client(Owner::new(name, OwnerRole::Read))))
 }
 
-fn joiner(token: &str) -> Joiner {
+pub(super) fn joiner(token: &str) -> Joiner {
     Joiner::with_token(&token.parse().unwrap()).unwrap()
 }
 
-fn new_key() -> PrivateKey {
+pub(super) fn new_key() -> PrivateKey {
     PrivateKey::generate().unwrap()
 }
 
-fn frame(key: &PrivateKey, agent_name: Option<&str>) -> Bytes {
+pub(super) fn frame(key: &PrivateKey, agent_name: Option<&str>) -> Bytes {
     encode_request(&EnrolRequest { csr: key.csr().unwrap(), agent_name: agent_name.map(Into::into) })
 }
 
@@ -46,7 +46,7 @@ async fn send(addrs: Vec<SocketAddr>, joiner: Joiner, frame: Bytes) -> Result<En
 }
 
 #[track_caller]
-fn enrol(cluster: &OwnCluster, via: &str, joiner: &Joiner, frame: Bytes) -> Result<Enrolled, Failure> {
+pub(super) fn enrol(cluster: &OwnCluster, via: &str, joiner: &Joiner, frame: Bytes) -> Result<Enrolled, Failure> {
     cluster.block_on(send(vec![cluster.addr(via)], joiner.clone(), frame))
 }
 
@@ -90,7 +90,7 @@ fn wait_for_signing_key(cluster: &OwnCluster, names: &[&str]) {
 }
 
 #[track_caller]
-fn wait_for_renewal(cluster: &OwnCluster, name: &str) {
+pub(super) fn wait_for_renewal(cluster: &OwnCluster, name: &str) {
     let (open, file) = (authority(cluster).certificate, cluster.identity_dir(name).join("ca.pem"));
     let pem = quorate_certs::certificates_to_pem(&[open]);
     wait_until(&format!("{name} has renewed"), || (fs::read_to_string(&file).ok()? == pem).then_some(()));

@@ -14,6 +14,7 @@ mod released;
 mod renewal;
 mod restoring;
 mod revocation;
+mod rotation;
 mod second_cluster;
 mod shares;
 mod table;

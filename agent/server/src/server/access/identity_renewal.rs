@@ -1,8 +1,9 @@
-//! Renews the certificate of a running agent: after about half of its lifetime, and at once after a rotation.
+//! Renews the certificate of a running agent: after about half of its lifetime, and after a rotation.
 //!
 //! A renewal needs a leader, and an election needs valid certificates. So a holder of the signing key whose certificate
 //! expires, or is not valid yet, signs another one for its present key, and renews that as soon as there is a leader.
 
+use super::rotation_schedule::RotationSchedule;
 use super::signing_key;
 use crate::server::data_dir::archive::INIT;
 use crate::server::data_dir::{files, gossip_state};
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The timeout for one attempt to renew.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,6 +52,8 @@ pub(in crate::server) struct Renewal {
     pub(in crate::server) addr: SocketAddr,
     pub(in crate::server) seeds: Vec<String>,
     pub(in crate::server) table: watch::Receiver<Option<AccessTable>>,
+    /// Notified whenever a caller does not trust the authority of the agent's certificate.
+    pub(in crate::server) authority_rejections: watch::Receiver<()>,
     pub(in crate::server) identity: Arc<Identity>,
     /// Whether this task has signed the certificate of `identity`.
     pub(in crate::server) is_self_signed: bool,
@@ -63,6 +66,7 @@ impl Renewal {
     pub(in crate::server) async fn run(mut self) {
         let (mut attempts, mut warned_at, mut retry_at) = (0, None::<Instant>, Instant::now());
         let (mut has_init_marker, mut clock_wait) = (true, ClockWait(None));
+        let mut schedule = RotationSchedule::default();
         loop {
             let table = self.table.borrow_and_update().clone();
             let Some(due) = due_at(&self.identity, table.as_ref()) else { return };
@@ -73,16 +77,24 @@ impl Renewal {
             }
             // If the agent has dated the certificate itself, the clock has been set since.
             let is_invalid = clock_wait.must_replace(&self.identity) || self.is_self_signed && clock_wait.0.is_some();
-            if !is_invalid && Date::now() < due {
+            let key = CredentialId(self.identity.key_hash().to_bytes());
+            let until_due = match schedule.due(table.as_ref(), &key, Instant::now()) {
+                Some(scheduled) => time_until(due).min(scheduled.saturating_duration_since(Instant::now())),
+                None => time_until(due),
+            };
+            if !is_invalid && !until_due.is_zero() {
                 (attempts, warned_at, retry_at) = (0, None, Instant::now());
             }
             let pause = match is_invalid {
                 true => Duration::ZERO,
-                false => time_until(due).max(retry_at.saturating_duration_since(Instant::now())),
+                false => until_due.max(retry_at.saturating_duration_since(Instant::now())),
             };
             if !pause.is_zero() {
-                if let Ok(Err(_)) = timeout(pause.min(CHECK_INTERVAL), self.table.changed()).await {
-                    return;
+                tokio::select! {
+                    changed = self.table.changed() => if changed.is_err() { return },
+                    // A token or a certificate from after the rotation trusts only the new authority.
+                    Ok(()) = self.authority_rejections.changed() => schedule.expedite(Instant::now()),
+                    () = sleep(pause.min(CHECK_INTERVAL)) => {}
                 }
                 continue;
             }
@@ -164,15 +176,13 @@ fn lifetime(identity: &Identity) -> Duration {
     Duration::from_secs(backdated_end.unix().saturating_sub(begin.unix()).try_into().unwrap_or(0))
 }
 
-/// Returns when to renew `identity`, or `None` if an outside authority has issued it.
+/// Returns when to renew `identity` because of its age, or `None` if an outside authority has issued it.
 fn due_at(identity: &Identity, table: Option<&AccessTable>) -> Option<Date> {
     let by_certificate = identity.renews_at()?;
     let by_table = table.and_then(|table| {
         let row = table.credential(&CredentialId(identity.key_hash().to_bytes()))?;
-        let key = row.key()?;
         // The row shows the age of the key, which a certificate that the agent has signed itself does not.
-        let overdue = row.expires.saturating_sub_unsigned(key.cert_ttl_secs * 45 / 100);
-        Some(Date::from_unix(if key.generation < table.authority()?.generation { 0 } else { overdue }))
+        Some(Date::from_unix(row.expires.saturating_sub_unsigned(row.key()?.cert_ttl_secs * 45 / 100)))
     });
     Some(by_table.map_or(by_certificate, |due| due.min(by_certificate)))
 }

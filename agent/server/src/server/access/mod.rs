@@ -6,6 +6,7 @@ pub(super) mod identity;
 pub(super) mod identity_renewal;
 pub(super) mod policy;
 pub(super) mod rights;
+mod rotation_schedule;
 pub(super) mod signer;
 pub(super) mod signing_key;
 
@@ -55,6 +56,13 @@ impl Access {
     pub(super) fn publish(&self, table: AccessTable) {
         self.endpoint.set_policy(policy::of(&table));
         self.table.send_replace(Some(table));
+    }
+
+    /// Returns whether `output` publishes a rotation of the authority that the present table does not have.
+    pub(super) fn is_rotation(&self, output: &AccessOutput) -> bool {
+        let generation = |table: &AccessTable| table.authority().map_or(1, |open| open.generation);
+        let AccessOutput::Publish(table) = output else { return false };
+        generation(table) > self.table.borrow().as_ref().map_or(1, generation)
     }
 
     pub(super) fn save_signing_keys(&self, keys: Vec<SigningKey>, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {

@@ -351,6 +351,7 @@ impl RunningAgent {
             addr: descriptor::local_addr(addr),
             seeds: options.join.clone(),
             table: context.access.clone(),
+            authority_rejections: endpoint.authority_rejections(),
             identity: Arc::clone(&identity),
             is_self_signed: false,
             renewed: across_boots.identity.clone(),

@@ -33,6 +33,8 @@ const PEER_QUERY_ROUND_TRIPS: u64 = 4;
 const TRACKED_FAILURES_MAX: usize = 64;
 /// How long a refused connection appears in diagnostics: three times the longest retry interval.
 const REFUSAL_RETENTION: Duration = Duration::from_secs(30);
+/// How long a handshake that began before a change of the authority may take to fail.
+const HANDSHAKE_MARGIN: Duration = Duration::from_secs(1);
 /// How often a revoked certificate must be refused to be reported. A removed agent makes a few attempts before it exits.
 const REVOKED_ATTEMPTS_MIN: u64 = 4;
 
@@ -51,6 +53,17 @@ struct State {
     /// The identity in use and its certificate directory.
     identity: Option<(Arc<Identity>, PathBuf)>,
     token: Option<Arc<TokenSource>>,
+    /// When the agent last learned of a rotation, or got a certificate from the new authority.
+    rotated_at: Option<Instant>,
+}
+
+impl State {
+    /// Returns whether a rotation explains `refusal`. An agent that has not renewed its certificate yet is rejected by
+    /// new clients, and by new agents until they have the access table.
+    fn is_due_to_rotation(&self, refusal: &FailureRecord) -> bool {
+        refusal.trouble.detail == Refusal::OtherAuthority.code()
+            && self.rotated_at.is_some_and(|at| refusal.at < at + HANDSHAKE_MARGIN)
+    }
 }
 
 /// Records connection failures and the current certificate for diagnostics. Cheap to clone.
@@ -71,11 +84,20 @@ impl DiagnosticsRecorder {
     /// Records an identity that was reloaded from the same directory.
     pub(in crate::server) fn identity_renewed(&self, identity: &Arc<Identity>) {
         let mut state = self.state();
-        if let Some((current, _)) = &mut state.identity {
-            *current = Arc::clone(identity);
+        let Some((current, _)) = &mut state.identity else { return };
+        // The certificate is followed by the links between authorities, newest first.
+        let is_rotated = current.chain().get(1) != identity.chain().get(1);
+        *current = Arc::clone(identity);
+        if is_rotated {
+            state.rotated_at = Some(Instant::now());
         }
         // These callers may have refused the previous certificate. Those of another cluster will call again.
         state.refusals.retain(|(_, detail), _| detail != Refusal::OtherAuthority.code());
+    }
+
+    /// Records that the access table has shown a rotation of the authority.
+    pub(in crate::server) fn authority_rotated(&self) {
+        self.state().rotated_at = Some(Instant::now());
     }
 
     /// Returns a problem report if the certificate has expired or expires soon, or else if it is not for TLS.
@@ -204,6 +226,7 @@ impl DiagnosticsRecorder {
         let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let state = self.state();
         let refusals = state.refusals.iter().filter(|(_, event)| event.at.elapsed() < REFUSAL_RETENTION);
+        let refusals = refusals.filter(|(_, event)| !state.is_due_to_rotation(event));
         let to_refusal = |((from, _), event): (&(String, String), &FailureRecord)| FailedInbound {
             from: from.clone(),
             trouble: event.trouble.clone(),
