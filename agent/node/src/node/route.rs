@@ -333,7 +333,7 @@ impl Node {
             let is_ignorant = !is_found && !catalog.is_enabled() && !cx.raft.is_leader();
             let can_ask = cx
                 .reachable_leader(host)
-                .and(cx.recent_leader(host, now.mono))
+                .and(cx.leader(host))
                 .is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
             if !(is_in_doubt && can_ask || is_ignorant) {
                 let is_removed = host.lifecycle.has_left || report::is_permanently_removed(self.parts(now));

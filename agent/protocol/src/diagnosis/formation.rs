@@ -15,7 +15,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let Some(own) = view.own.filter(|own| !own.raft.member && own.raft.leader.is_none()) else {
         return check_pending_admissions(view, out);
     };
-    if own.log_id.is_some() && !own.raft.voters.is_empty() {
+    // An agent that knows voters has met its cluster, even if it stores no log.
+    if !own.raft.voters.is_empty() {
         return;
     }
     let connected: Vec<String> = own.members.iter().filter(|m| m.connected).map(|m| m.name.clone()).collect();

@@ -207,6 +207,10 @@ fn quorum_down(
         return finding;
     }
     let best = view.in_same_log().max_by_key(|it| (it.raft.last, std::ptr::eq(*it, own))).unwrap_or(own);
+    // Only agents without a log have responded, and a recovery cannot start from those.
+    if !best.raft.member && best.raft.last == 0 {
+        return finding;
+    }
     finding.discards(
         "any other agent",
         format!(

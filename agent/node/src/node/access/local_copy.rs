@@ -155,7 +155,7 @@ impl LocalCopy {
     /// Handles a probe or a chunk. Only the leader's are accepted, and no agent passes them on.
     pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, now: Mono, node: u64, message: AccessMessage) {
         let (AccessMessage::Probe { log_id, .. } | AccessMessage::Chunk { log_id, .. }) = message else { return };
-        if cx.leader(host) != Some(node) || cx.followed_log_id(host).is_some_and(|own| own != log_id) {
+        if cx.followed_leader(host) != Some(node) || cx.followed_log_id(host).is_some_and(|own| own != log_id) {
             return;
         }
         if matches!(message, AccessMessage::Probe { has_teams: true, .. }) {

@@ -22,7 +22,7 @@ pub(super) struct LeaderWatch {
 impl LeaderWatch {
     /// Runs one tick, emitting an event if the leader or the quorum state has changed.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let Some(leader) = cx.recent_leader(host, now.mono) else {
+        let Some(leader) = cx.leader(host) else {
             let since = *self.leaderless_since.get_or_insert(now.mono);
             // Wait long enough that a successful election is not reported as a lost quorum.
             let to_connect = if cx.has_leader_hint { host.dial_spread() + DIAL_TIMEOUT } else { Duration::ZERO };

@@ -7,13 +7,8 @@ use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::message::View;
 use quorate_protocol::api::{Code, Failure};
-use quorate_raft::{Configuration, LogIndex, Mono, NodeId, Role};
+use quorate_raft::{Configuration, LogIndex, NodeId, Role};
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// An agent outside the Raft group considers its leader gone after this long without a `View`. Two views have been missed
-/// by then.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn ids(nodes: &BTreeSet<NodeId>) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.get()).collect()
@@ -51,22 +46,27 @@ impl Context {
         !self.in_raft(host) && self.raft.configuration_index() <= self.raft.committed()
     }
 
-    /// Returns the current leader, if this agent knows one.
+    /// Returns the leader, if this agent knows that there is one now. Every report and event about the leader uses this.
+    ///
+    /// A member of the Raft group knows it from heartbeats, and any other agent from a `View` that has not expired.
     pub(crate) fn leader(&self, host: &Host) -> Option<u64> {
+        self.followed_leader(host).filter(|_| self.view_received_at.is_some() || self.in_raft(host))
+    }
+
+    /// Returns the agent to which this one sends requests for the leader, and from which it accepts the leader's messages.
+    ///
+    /// Outside the Raft group, that is the last known leader even after its `View` has expired: the views of an
+    /// overloaded leader may be late, and a former leader refuses the requests.
+    pub(crate) fn followed_leader(&self, host: &Host) -> Option<u64> {
         if self.in_raft(host) {
             return self.raft.leader().map(NodeId::get);
         }
         self.view.as_ref().map(|v| v.leader)
     }
 
-    /// Returns the current leader, unless this agent is outside the Raft group and has not heard from it for too long.
-    pub(crate) fn recent_leader(&self, host: &Host, now: Mono) -> Option<u64> {
-        self.leader(host).filter(|_| self.in_raft(host) || now.since(self.view_received_at) < VIEW_TIMEOUT)
-    }
-
-    /// Returns the leader, if it is another agent and is connected.
+    /// Returns the [followed leader](Self::followed_leader), if it is another agent and is connected.
     pub(crate) fn reachable_leader(&self, host: &Host) -> Option<u64> {
-        self.leader(host).filter(|leader| *leader != host.me.get() && host.peers.is_up(*leader))
+        self.followed_leader(host).filter(|leader| *leader != host.me.get() && host.peers.is_up(*leader))
     }
 
     /// Returns the leader's last summary of the Raft group, if this agent is outside the group.
@@ -216,7 +216,7 @@ impl Context {
     pub(crate) fn why_no_leader(&self, host: &Host) -> String {
         let why = match (self.log_id, self.leader(host)) {
             (None, _) if self.view.is_none() => "this agent does not belong to a log yet".into(),
-            (_, None) if self.raft.role() == Role::Follower && !self.in_raft(host) => {
+            (_, None) if self.raft.role() == Role::Follower && !self.in_raft(host) && self.view.is_none() => {
                 "this agent is not a member and has no contact with a leader".into()
             }
             (_, None) => "no leader: this agent cannot reach a quorum of the voters".into(),

@@ -71,10 +71,10 @@ pub(crate) struct Context {
     pub(crate) state: State,
     /// The progress of the state machines. Written by `log`.
     pub(crate) applied: Applied,
-    /// The leader's last summary of the Raft group, for an agent outside the group. `view_received_at` is the time at
-    /// which it arrived. Written by `links`.
+    /// The leader's last summary of the Raft group, for an agent outside the group. Written by `links`.
     pub(crate) view: Option<View>,
-    pub(crate) view_received_at: Mono,
+    /// The time at which `view` arrived, or `None` once it has expired. Written by `links`.
+    pub(crate) view_received_at: Option<Mono>,
     /// Whether a peer has named a leader that this agent has yet to reach. Written by `links`.
     pub(crate) has_leader_hint: bool,
     pub(crate) boots: Boots,

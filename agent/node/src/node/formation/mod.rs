@@ -222,7 +222,7 @@ impl Formation {
         }
         let configuration = cx.raft.configuration();
         let is_missing = configuration.members().into_iter().any(|m| m != host.me && !host.peers.is_up(m.get()));
-        let has_leader = cx.leader(host).is_some();
+        let has_leader = cx.followed_leader(host).is_some();
         if has_leader && !is_missing && !host.peers.is_empty() {
             return;
         }

@@ -37,7 +37,7 @@ impl LeaderSearch {
         let outranks = |(hint, dial_at): (Leadership, Mono)| {
             hint == named || hint.term > named.term && now.since(dial_at) < HINT_TIMEOUT
         };
-        let is_known = cx.leader(host) == Some(named.leader) || self.hint.is_some_and(outranks);
+        let is_known = cx.followed_leader(host) == Some(named.leader) || self.hint.is_some_and(outranks);
         if is_known || cx.followed_log_id(host).is_some_and(|id| id != view.log_id) || mutant!(LeaderHintIgnored) {
             return;
         }
@@ -54,7 +54,7 @@ impl LeaderSearch {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono) {
         let is_reached = |leader: &u64| *leader == host.me.get() || host.peers.is_up(*leader);
         let term = cx.outside_view(host).map_or(cx.raft.term().0, |view| view.term);
-        let current = cx.recent_leader(host, now).filter(is_reached).map(|leader| Leadership { term, leader });
+        let current = cx.leader(host).filter(is_reached).map(|leader| Leadership { term, leader });
         if std::mem::replace(&mut self.current, current) != current {
             self.notified.clear();
         }

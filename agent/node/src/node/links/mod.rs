@@ -154,6 +154,7 @@ impl Links {
     pub(crate) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
         forget_removed(host, cx, now);
         self.own_address.tick(host, cx, now);
+        views::expire(cx, now.mono);
         self.leader_search.tick(host, cx, now.mono);
         let for_leader = self.leader_search.wanted(host, cx, now.mono);
         self.pins.update(host, cx, &mut self.pool, now, for_leader);

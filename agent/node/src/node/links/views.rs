@@ -19,6 +19,8 @@ const MEMBERS_MAX: usize = 64;
 const FORGOTTEN_MAX: usize = 256;
 /// The interval at which the leader resends an unchanged `View` (its summary of the Raft group) as a heartbeat.
 const RESEND_INTERVAL: Duration = Duration::from_secs(2);
+/// An agent outside the Raft group knows no leader after this long without a `View`. It has missed two by then.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the leader of a mesh checks whether a view is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The leader of a large cluster checks more often, and then resends to a part of the agents, so that it does not delay
@@ -133,7 +135,7 @@ impl Views {
             let name = cx.name_of(host, node);
             cx.note(Level::Info, format!("{name} leads in term {}", view.term));
         }
-        cx.view_received_at = now.mono;
+        cx.view_received_at = Some(now.mono);
         cx.view = Some(view);
         if has_changed {
             cx.signal(Signal::LeaderChanged);
@@ -158,6 +160,11 @@ impl Views {
         self.departure_reported_by.insert(node);
         self.departure_reported_by.len() >= host.peers.up().take(2).count()
     }
+}
+
+/// Lets the last `View` expire if its leader has not repeated it in time.
+pub(super) fn expire(cx: &mut Context, now: Mono) {
+    cx.view_received_at.take_if(|at| now.since(*at) >= VIEW_TIMEOUT);
 }
 
 fn common_view(host: &Host, cx: &Context) -> View {

@@ -236,7 +236,7 @@ impl LeaderRequests {
     /// Without this limit, a request to a crashed leader would wait for the connection to time out, which takes
     /// seconds.
     pub(crate) fn leader_changed(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let Some(leader) = cx.leader(host) else { return };
+        let Some(leader) = cx.followed_leader(host) else { return };
         for forwarded in self.forwarded.values_mut() {
             if forwarded.leader == leader {
                 forwarded.abandon_at = None;

@@ -91,7 +91,7 @@ impl Replica {
             applied: Applied::default(),
             view: None,
             has_leader_hint: false,
-            view_received_at: now.mono,
+            view_received_at: None,
             boots: Boots::on_disk(&boot),
             clocks: Clocks::new(options.raft.election_timeout_max),
             disk: DiskUsage::default(),

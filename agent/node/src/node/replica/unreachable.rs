@@ -62,7 +62,7 @@ impl UnreachableVoters {
 
     /// Stores a report from `node`, if that is a member of the group.
     pub(crate) fn received(&mut self, host: &Host, cx: &Context, now: Now, node: u64, voters: BTreeSet<NodeId>) {
-        let (group, is_from_leader) = (cx.group(host), cx.leader(host) == Some(node));
+        let (group, is_from_leader) = (cx.group(host), cx.followed_leader(host) == Some(node));
         if (is_from_leader || group.0.contains(&node) || group.1.contains(&node)) && voters.len() <= MISSED_MAX {
             self.store(node, Report { is_from_leader, voters, at: now.mono });
         }

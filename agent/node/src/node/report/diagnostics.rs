@@ -122,7 +122,7 @@ fn raft_diagnostics(parts: ReportSources<'_>, recent: &RecentEvents) -> RaftDiag
             Role::Leader => "leader",
         }
         .into(),
-        term: status.term.0,
+        term: cx.outside_view(host).map_or(status.term.0, |view| view.term),
         leader,
         leader_name: named(leader),
         leaderless_ms: recent.leaderless_for(now.mono).filter(|_| leader.is_none()).map(ms),

@@ -52,13 +52,14 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         let text = format!("{} advertise the same address, {addr}: give each its own --advertise", join_names(names));
         (Some(Cause::AdvertiseUnreachable), text)
     }));
-    if let Some(waiting) = formation.waiting(host, cx).filter(|_| !is_outside_full_group(host, cx)) {
+    let is_refused = formation.is_refused(host, cx);
+    if let Some(waiting) = formation.waiting(host, cx).filter(|_| is_refused || !is_outside_full_group(host, cx)) {
         problems.push((cause_of_waiting(parts, &waiting), waiting.text));
     }
     problems.extend(replaced_problem(host, cx).map(|text| (None, text)));
     // A rejected agent receives nothing from its peers, so it cannot draw conclusions about them.
-    if !formation.is_refused(host, cx) {
-        if cx.log_id.is_some() && cx.leader(host).is_none() {
+    if !is_refused {
+        if (cx.log_id.is_some() || cx.view.is_some()) && cx.leader(host).is_none() {
             problems.push(coded(leaderless(host, cx, links, now)));
         }
         problems.extend(voter_problems(&group, tolerance, &voters));
@@ -351,7 +352,8 @@ pub(crate) fn is_permanently_removed(parts: ReportSources<'_>) -> bool {
 fn is_outside_full_group(host: &Host, cx: &Context) -> bool {
     cx.outside_view(host).is_some_and(|view| {
         let is_full = view.voters.len() + view.learners.len() >= host.options.replicas_max;
-        is_full && view.waiting.is_none() && host.peers.is_up(view.leader)
+        // A missing leader is a problem of its own.
+        is_full && view.waiting.is_none() && cx.leader(host).is_none_or(|leader| host.peers.is_up(leader))
     })
 }
 

@@ -125,7 +125,7 @@ fn name_reservation(host: &Host, now: Now, holder: u64) -> Option<Option<Duratio
 /// Members that are drained or not alive are omitted, unless that would leave the list empty.
 fn replicas(host: &Host, cx: &Context) -> Vec<SocketAddr> {
     let (voters, learners) = cx.group(host);
-    let leader = cx.leader(host);
+    let leader = cx.followed_leader(host);
     let rest = voters.iter().chain(&learners).copied().filter(|n| Some(*n) != leader);
     let nodes: Vec<u64> = leader.into_iter().chain(rest).filter(|n| *n != host.me.get()).collect();
     let serves = |n: &u64| {

@@ -136,7 +136,7 @@ impl Distribution {
     }
 
     pub(super) fn on_version(&mut self, host: &Host, cx: &Context, node: u64, version: u64) {
-        if self.version_requested_at.is_some() && cx.leader(host) == Some(node) {
+        if self.version_requested_at.is_some() && cx.followed_leader(host) == Some(node) {
             self.current_version.get_or_insert(version);
         }
     }
@@ -155,7 +155,7 @@ impl Distribution {
 
     /// Requests the newest catalog that this agent could use, if it is newer than `stored`.
     pub(super) fn fetch(&mut self, host: &Host, cx: &mut Context, now: Mono, stored: &StoredCatalog) {
-        let leader = cx.leader(host);
+        let leader = cx.followed_leader(host);
         let is_new = |digest: &CatalogDigest| is_newer(host, cx, digest, stored);
         let newer = self.digests.iter().filter(|(_, digest)| is_new(digest));
         let confirmed = newer.clone().filter(|(_, digest)| self.is_confirmed(host, digest));

@@ -26,7 +26,7 @@ impl Leaderless {
             return;
         }
         self.due = now.after(INTERVAL);
-        let lacks_leader = |cx: &Context| !cx.recent_leader(host, now).is_some_and(|node| host.seems_reachable(node));
+        let lacks_leader = |cx: &Context| !cx.leader(host).is_some_and(|node| host.seems_reachable(node));
         let shards = host.shards.content().live_shards().filter(|(_, shard)| {
             let own = replicas.get(shard.seed()).map(|open| &open.replica.cx).filter(|cx| cx.in_raft(host));
             own.map_or_else(|| lacks_majority(host, shard), lacks_leader)

@@ -40,7 +40,7 @@ impl Reporting {
             (self.sent, self.sent_at) = (report.clone(), now);
             self.is_current.values_mut().for_each(|is_current| *is_current = false);
         }
-        let (leader, has_content) = (cx.leader(host), report.has_content());
+        let (leader, has_content) = (cx.followed_leader(host), report.has_content());
         for node in recipients(host, cx) {
             let is_needed = self.is_current.get(&node).map_or(has_content || Some(node) == leader, |current| !current);
             if is_needed {

@@ -53,7 +53,7 @@ impl Exchange {
         (node, message): (u64, KeyMessage),
     ) {
         let Some(open) = table.authority() else { return };
-        let is_from_leader = cx.leader(host) == Some(node);
+        let is_from_leader = cx.followed_leader(host) == Some(node);
         match message {
             KeyMessage::Probe { needs_key } if is_from_leader => {
                 keyring.report(cx, node);

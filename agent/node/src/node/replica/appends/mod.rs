@@ -544,7 +544,7 @@ impl Appends {
     /// unanswered are then reported with an unknown outcome. If there is no new leader, the wait continues, because the
     /// old leader may only be paused.
     pub(crate) fn leader_changed(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let leader = cx.leader(host);
+        let leader = cx.followed_leader(host);
         let transferring = self.transferring.filter(|(_, until)| *until > now.mono);
         let is_orphan = |forwarded: &&mut Forwarded| leader.is_some_and(|leader| leader != forwarded.to);
         for forwarded in self.forwarded.values_mut().filter(is_orphan) {
