@@ -1,6 +1,8 @@
 //! `quorate drain NAME [--undo]`: moves work away from an agent, so that it can be stopped without an interruption.
 //!
-//! It does not stop the agent.
+//! It does not stop the agent. `--undo` waits until the agent serves again.
+
+mod serving;
 
 use super::Global;
 use super::find::{self, AgentTarget};
@@ -22,8 +24,8 @@ pub(crate) struct DrainArgs {
     /// The name of the agent
     #[arg(value_name = "NAME", value_parser = super::name)]
     name: String,
-    /// End the drain: the agent serves clients again, and may vote and lead. Also cancels a `remove` or `leave` that
-    /// still waits for replicas to move
+    /// End the drain, and wait until the agent serves clients again; exits with 124 if --timeout expires first. Also
+    /// cancels a `remove` or `leave` that still waits for replicas to move
     #[arg(long, env = "QUORATE_UNDO", value_parser = super::switch())]
     undo: bool,
     /// If draining is not safe yet, wait until it is, up to --timeout
@@ -87,11 +89,15 @@ impl HeldShards {
 /// Requests a drain, or its undo, and waits for it to complete.
 pub(crate) async fn run(global: &Global, args: &DrainArgs, ui: &Ui) -> Result<(), CliError> {
     let verb = if args.undo { Verb::Undrain } else { Verb::Drain };
-    let done = if args.when_safe {
+    let deadline = Instant::now() + global.timeout;
+    let mut done = if args.when_safe {
         when_safe(global, ui, &args.name).await?
     } else {
         operate(global, ui, &args.name, verb, &[]).await?
     };
+    if args.undo {
+        serving::wait(global, ui, &mut done, deadline).await?;
+    }
     let shards = if args.undo { None } else { HeldShards::of(global, &done.name).await };
     if ui.is_json() {
         return ui.json(&DrainObject {
