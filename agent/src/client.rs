@@ -90,6 +90,7 @@ pub use quorate_protocol::api::{
 };
 pub use quorate_protocol::append_options::{AppendOptions, Expect, Idempotency};
 pub use quorate_protocol::consumers::ConsumerInfo;
+pub use quorate_protocol::listing::{Completeness, Listing};
 pub use quorate_protocol::retention::{DedupRetention, Holder, HolderKind, Policy, RetentionRequest, RetentionStatus};
 pub use quorate_protocol::streams::StreamInfo;
 

@@ -293,6 +293,12 @@ impl Membership {
         self.roster.dropped.get(node, self.now.mono).is_some()
     }
 
+    /// Returns whether this node has compared its member table with that of `node`.
+    #[doc(hidden)]
+    pub fn has_synced_with(&self, node: u64) -> bool {
+        self.roster.get(node).is_some_and(|entry| entry.synced_run().is_some())
+    }
+
     /// Returns the number of live members (alive, suspect or leaving), including this node.
     #[must_use]
     pub fn alive_count(&self) -> usize {

@@ -22,6 +22,7 @@ pub mod history;
 pub mod kafka_names;
 pub mod kv;
 pub mod limits;
+pub mod listing;
 pub mod log;
 pub mod offsets;
 pub mod producer_epoch;

@@ -3,21 +3,24 @@
 
 use super::Global;
 use super::find::{self, AgentTarget};
-use super::inherited;
 use super::output::{CliError, Exit, Ui};
+use super::{inherited, listing};
 use clap::Args;
 use comfy_table::{CellAlignment, Table};
 use quorate_client::client::{Client, Member};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::limits::{check_name, printable, shown};
+use quorate_protocol::listing::{Completeness, Listing};
 use quorate_server::config::tags;
 use quorate_server::json::matching::{self, Pattern};
-use quorate_server::json::member::{MembersObject, STATES, has_tags, object, select};
+use quorate_server::json::member::{MembersObject, STATES, has_tags, select};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Polling interval of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `--wait` continues if its conditions hold in an incomplete list. A new agent normally synchronizes sooner.
+const SYNC_WAIT: Duration = Duration::from_secs(1);
 /// Timeout for the agent's problems, which are requested on the open connection.
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of characters of a tag value shown in the table.
@@ -141,14 +144,16 @@ fn shortened(value: &str) -> String {
 /// Lists the members, after waiting for any `--wait` conditions.
 pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<(), CliError> {
     let deadline = Instant::now() + global.timeout;
-    let mut members = if args.wait.is_empty() {
+    let Listing { items: mut members, completeness, .. } = if args.wait.is_empty() {
         let client = find::client(global, AgentTarget::Any)?;
-        let members = client.members().await.map_err(|e| find::error(e, false))?;
+        let members = listing::members(&client, ui).await?;
         warn_of_broken_links(&client, ui).await;
         client.close().await;
         members
     } else {
-        wait(global, &args.wait, deadline).await?
+        let members = wait(global, &args.wait, deadline).await?;
+        listing::warn(ui, members.completeness);
+        members
     };
     select(&mut members, args.name.as_deref(), args.state.as_deref(), &args.matching);
     filter_tags(&mut members, &args.tag, ui);
@@ -160,7 +165,7 @@ pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<
         return Err(CliError::new(Exit::NotFound, what, "list all with `quorate members`"));
     }
     if ui.is_json() {
-        ui.json(&MembersObject { v: 1, members: members.iter().map(object).collect() })
+        ui.json(&MembersObject::new(&members, completeness))
     } else {
         ui.line(&table(&members, args.detailed))
     }
@@ -198,7 +203,8 @@ fn filter_tags(members: &mut Vec<Member>, tags: &[tags::TagList], ui: &Ui) {
 }
 
 /// Polls until all conditions hold. An unreachable agent or a missing quorum is retried until `deadline`.
-async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> Result<Vec<Member>, CliError> {
+async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> Result<Listing<Member>, CliError> {
+    let mut held_since = None;
     let mut client: Option<Client> = None;
     let mut last = "no agent has answered".to_owned();
     loop {
@@ -211,17 +217,23 @@ async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> R
             if is_repeated {
                 current.prefer_majority().await.map_err(|e| find::error(e, false))?;
             }
-            current.members().await.map_err(|e| find::error(e, false))
+            current.member_listing().await.map_err(|e| find::error(e, false))
         };
         match timeout_at(deadline, poll).await {
-            Ok(Ok(members)) => match conditions.iter().find(|condition| !condition.holds(&members)) {
+            Ok(Ok(members)) => match conditions.iter().find(|condition| !condition.holds(&members.items)) {
+                None if members.completeness == Completeness::Incomplete
+                    && held_since.get_or_insert_with(Instant::now).elapsed() < SYNC_WAIT
+                    && Instant::now() + SYNC_WAIT < deadline => {}
                 None => match client.as_ref().filter(|_| conditions.iter().any(Condition::counts_voters)) {
-                    Some(client) if awaits_signing_key(client, &members, deadline).await => {
+                    Some(client) if awaits_signing_key(client, &members.items, deadline).await => {
                         last = "the leader has not confirmed that two voters have stored the signing key".into();
                     }
                     _ => return Ok(members),
                 },
-                Some(missing) => last = format!("{missing} is not true yet"),
+                Some(missing) => {
+                    let doubt = members.completeness.warning().map(|warning| format!(": {warning}"));
+                    last = format!("{missing} is not true yet{}", doubt.unwrap_or_default());
+                }
             },
             Ok(Err(error)) if matches!(error.exit, Exit::Unreachable | Exit::NoQuorum) => last = error.message,
             Ok(Err(error)) => return Err(error),
@@ -301,6 +313,7 @@ fn role_cell(member: &Member) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_server::json::member::object;
 
     fn member(name: &str, state: &str, raft: &str) -> Member {
         Member {

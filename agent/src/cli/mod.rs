@@ -30,6 +30,7 @@ mod kv;
 mod leave;
 mod limit_sources;
 #[cfg(unix)]
+mod listing;
 mod lock;
 mod locks;
 mod log;

@@ -3,6 +3,7 @@
 use super::Global;
 use super::event::payload;
 use super::find::{self, AgentTarget};
+use super::listing;
 use super::measuring::query_timeout;
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
@@ -71,7 +72,7 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
     let payload = payload("query", &args.name, args.payload)?;
     let client = find::client(global, AgentTarget::Any)?;
     let failed = |error| find::error(error, false);
-    let known = client.members().await.map_err(failed)?;
+    let known = listing::members(&client, ui).await?.items;
     let members = target_members(&known, args.member, &args.matching)?;
     let client = client.with_timeout(query_timeout(global, cluster_size::live(&known)));
     let mut replies = client.query(Query { name: args.name, payload, members }).await.map_err(failed)?;

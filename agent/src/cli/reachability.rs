@@ -2,6 +2,7 @@
 
 use super::Global;
 use super::find::{self, AgentTarget};
+use super::listing;
 use super::measuring::{measure, query_timeout};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
@@ -54,7 +55,7 @@ impl PathObject<'_> {
 /// Measures all paths and prints the matrix.
 pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, AgentTarget::Any)?;
-    let members = client.members().await.map_err(|error| find::error(error, false))?;
+    let members = listing::members(&client, ui).await?.items;
     let live = cluster_size::live(&members);
     let is_large = live > MESH_MAX;
     let (seen, silent) = measure(&client.with_timeout(query_timeout(global, live)), Vec::new()).await?;

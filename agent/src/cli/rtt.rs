@@ -2,6 +2,7 @@
 
 use super::Global;
 use super::find::{self, AgentTarget};
+use super::listing;
 use super::measuring::measure;
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
@@ -31,14 +32,14 @@ struct RttObject {
 /// Prints the measured or estimated round-trip time in milliseconds.
 pub(crate) async fn run(global: &Global, args: &RttArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, AgentTarget::Any)?;
-    let (rtt_ms, measured) = rtt(&client, args).await?;
+    let (rtt_ms, measured) = rtt(&client, args, ui).await?;
     client.close().await;
     let rtt_ms = (rtt_ms * 1_000.0).round() / 1_000.0;
     if ui.is_json() { ui.json(&RttObject { v: 1, rtt_ms, measured }) } else { ui.line(&rtt_ms.to_string()) }
 }
 
-async fn rtt(client: &Client, args: &RttArgs) -> Result<(f64, bool), CliError> {
-    let mut members = client.members().await.map_err(|error| find::error(error, false))?;
+async fn rtt(client: &Client, args: &RttArgs, ui: &Ui) -> Result<(f64, bool), CliError> {
+    let mut members = listing::members(client, ui).await?.items;
     let named = members.iter().filter(|it| it.name == args.a || args.b.as_ref() == Some(&it.name));
     let unconnected: Vec<String> =
         named.filter(|it| it.state == "alive" && it.rtt_ms.is_none()).map(|it| it.name.clone()).collect();

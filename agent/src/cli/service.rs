@@ -10,8 +10,10 @@ use clap::{Args, Subcommand};
 use quorate_client::named_file;
 use quorate_protocol::duration;
 use quorate_protocol::fields;
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::{Instances, ServiceDefinition};
 use quorate_server::config::{CheckedService, split_service};
+use quorate_server::json::service::ServicesObject;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -122,7 +124,8 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
     };
     client.close().await;
     let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
-    if ui.is_json() { services::print_json(ui, changed.iter()) } else { Ok(()) }
+    // An agent always knows all of its own services.
+    if ui.is_json() { ui.json(&ServicesObject::new(&changed, Completeness::Complete)) } else { Ok(()) }
 }
 
 impl From<ServiceSelector> for Instances {

@@ -2,9 +2,11 @@
 
 use super::Global;
 use super::find::{self, AgentTarget};
+use super::listing;
 use super::output::{self, CliError, Exit, Ui};
 use clap::Args;
 use quorate_protocol::limits::{printable, shown};
+use quorate_protocol::listing::Listing;
 use quorate_protocol::services::{Service, ServiceState, check_name};
 use quorate_server::json::service::ServicesObject;
 
@@ -26,14 +28,20 @@ pub(super) fn name(text: &str) -> Result<String, quorate_protocol::limits::Illeg
 /// Lists service instances.
 pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, AgentTarget::Any)?;
-    let services = client.services(args.name.as_deref()).await.map_err(|error| find::error(error, false))?;
+    let listed = client.service_listing(args.name.as_deref()).await;
+    let Listing { items: services, completeness, .. } = listed.map_err(|error| find::error(error, false))?;
     client.close().await;
+    listing::warn(ui, completeness);
+    let none_offered = |what: &str| match completeness.warning() {
+        Some(_) => format!("this agent knows of no agent that offers {what}"),
+        None => format!("no agent offers {what}"),
+    };
     let is_shown = |service: &&Service| args.all || service.state == ServiceState::Healthy;
     let chosen: Vec<&Service> = services.iter().filter(is_shown).collect();
     if let Some(name) = args.name.as_ref().filter(|_| chosen.is_empty()) {
         let (why, next) = match services.len() {
-            0 => ("no agent offers it", "list all services with `quorate services --all`".to_owned()),
-            _ => ("no instance passes its check", format!("see why with `quorate services {name} --all`")),
+            0 => (none_offered("it"), "list all services with `quorate services --all`".to_owned()),
+            _ => ("no instance passes its check".into(), format!("see why with `quorate services {name} --all`")),
         };
         return Err(CliError::new(
             Exit::NotFound,
@@ -42,19 +50,18 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
         ));
     }
     if ui.is_json() {
-        return print_json(ui, chosen.into_iter());
+        return ui.json(&ServicesObject::new(chosen, completeness));
     }
     if chosen.is_empty() {
-        let hidden =
-            if services.is_empty() { "no agent offers a service" } else { "no service is healthy; --all shows why" };
-        ui.note(hidden);
+        let hidden = if services.is_empty() {
+            none_offered("a service")
+        } else {
+            "no service is healthy; --all shows why".into()
+        };
+        ui.note(&hidden);
         return Ok(());
     }
     ui.line(&table(&chosen))
-}
-
-pub(super) fn print_json<'a>(ui: &Ui, services: impl Iterator<Item = &'a Service>) -> Result<(), CliError> {
-    ui.json(&ServicesObject { v: 1, services: services.map(Into::into).collect() })
 }
 
 fn table(services: &[&Service]) -> String {

@@ -13,13 +13,14 @@ use futures_core::Stream;
 use quorate_protocol::api::{Code, Overview, RequestKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply};
 use quorate_protocol::fields;
+use quorate_protocol::listing::{Completeness, LEVEL_COMPLETENESS, Listing};
 use quorate_protocol::record::Record;
 use quorate_protocol::services::Service;
 use quorate_protocol::shared_facts::Fact;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -147,11 +148,20 @@ impl Client {
     /// Returns the service instances that the connected agent knows, or only those called `name`. No quorum is
     /// required.
     ///
-    /// The list includes unhealthy instances: check [`Service::state`].
+    /// The list includes unhealthy instances: check [`Service::state`]. It may be incomplete or stale, which
+    /// [`service_listing`](Self::service_listing) reports.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn services(&self, name: Option<&str>) -> Result<Vec<Service>, ClientError> {
+        Ok(self.service_listing(name).await?.items)
+    }
+
+    /// Like [`services`](Self::services), but also returns whether the list is complete.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn service_listing(&self, name: Option<&str>) -> Result<Listing<Service>, ClientError> {
         let deadline = Instant::now() + self.timeout;
         self.service_lists(name, false, deadline).await.map(|(first, _)| first)
     }
@@ -165,7 +175,7 @@ impl Client {
         let (first, streams) = self.service_lists(name, true, deadline).await?;
         let (lists, watch) = mpsc::channel(1);
         tokio::spawn(follow_services(self.clone(), name.map(str::to_owned), first, streams, lists));
-        Ok(ServiceWatch(watch))
+        Ok(ServiceWatch { listings: watch, last: None })
     }
 
     /// Requests the service list. Returns the first list and the stream on which updates may follow.
@@ -174,11 +184,17 @@ impl Client {
         name: Option<&str>,
         follow: bool,
         deadline: Instant,
-    ) -> Result<(Vec<Service>, (RecvHalf, SendHalf)), ClientError> {
-        let request = RequestKind::Services { name: name.map(str::to_owned), follow };
+    ) -> Result<(Listing<Service>, (RecvHalf, SendHalf)), ClientError> {
+        let request = |level| {
+            let name = name.map(str::to_owned);
+            Ok(match level {
+                LEVEL_COMPLETENESS.. => RequestKind::ServiceListing { name, follow },
+                _ => RequestKind::Services { name, follow },
+            })
+        };
         loop {
             let attempt = async {
-                let (mut recv, send) = self.open_stream(request.clone(), deadline).await?;
+                let (mut recv, send) = self.open_stream_for_level(request, deadline).await?;
                 Ok((next_services(&mut recv, Some(deadline)).await?, (recv, send)))
             };
             match attempt.await {
@@ -320,12 +336,16 @@ impl Client {
     }
 }
 
-/// A subscription that yields the complete service list, initially and after each change. Read it with
+/// A subscription that yields the whole service list, initially and after each change. Read it with
 /// [`next`](Self::next) or as a [`Stream`].
 ///
 /// If the agent fails, the subscription continues at another agent.
 #[derive(Debug)]
-pub struct ServiceWatch(mpsc::Receiver<Result<Vec<Service>, ClientError>>);
+pub struct ServiceWatch {
+    listings: mpsc::Receiver<Result<Listing<Service>, ClientError>>,
+    /// The services that were returned last.
+    last: Option<Vec<Service>>,
+}
 
 impl ServiceWatch {
     /// Returns the next service list. Errors are final: after one, this returns `None`.
@@ -333,7 +353,17 @@ impl ServiceWatch {
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Option<Result<Vec<Service>, ClientError>> {
-        self.0.recv().await
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Like [`next`](Self::next), but also returns whether the list is complete, and also returns when only that has
+    /// changed.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: if the future is dropped, no change is lost.
+    pub async fn next_listing(&mut self) -> Option<Result<Listing<Service>, ClientError>> {
+        let listing = self.listings.recv().await?;
+        Some(listing.inspect(|listing| self.last = Some(listing.items.clone())))
     }
 }
 
@@ -341,7 +371,14 @@ impl Stream for ServiceWatch {
     type Item = Result<Vec<Service>, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_recv(context)
+        loop {
+            match ready!(self.listings.poll_recv(context)) {
+                Some(Ok(listing)) if self.last.as_ref() == Some(&listing.items) => {}
+                Some(Ok(listing)) => return Poll::Ready(Some(Ok(self.last.insert(listing.items).clone()))),
+                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+                None => return Poll::Ready(None),
+            }
+        }
     }
 }
 
@@ -350,15 +387,19 @@ pub fn durable_event_record(name: &str, payload: &[u8]) -> Record {
     Record { stream: EVENTS_STREAM.into(), key: name.to_owned(), kind: "event".into(), ..Record::of(payload.to_vec()) }
 }
 
-/// Receives one complete service list, which may span several frames.
-pub(super) async fn next_services(recv: &mut RecvHalf, deadline: Option<Instant>) -> Result<Vec<Service>, ClientError> {
-    let mut all = Vec::new();
+/// Receives one service list, which may span several frames.
+pub(super) async fn next_services(
+    recv: &mut RecvHalf,
+    deadline: Option<Instant>,
+) -> Result<Listing<Service>, ClientError> {
+    let mut listing = Listing::new(Vec::new(), Completeness::Unknown);
     loop {
         match next(recv, deadline).await? {
+            Notification::Completeness(completeness) => listing.completeness = completeness,
             Notification::Services { services, is_last } => {
-                all.extend(services);
+                listing.items.extend(services);
                 if is_last {
-                    return Ok(all);
+                    return Ok(listing);
                 }
             }
             _ => return Err(unexpected("services")),
@@ -370,9 +411,9 @@ pub(super) async fn next_services(recv: &mut RecvHalf, deadline: Option<Instant>
 async fn follow_services(
     client: Client,
     name: Option<String>,
-    mut last: Vec<Service>,
+    mut last: Listing<Service>,
     mut streams: (RecvHalf, SendHalf),
-    lists: mpsc::Sender<Result<Vec<Service>, ClientError>>,
+    lists: mpsc::Sender<Result<Listing<Service>, ClientError>>,
 ) {
     if lists.send(Ok(last.clone())).await.is_err() {
         return;

@@ -28,6 +28,7 @@ mod kv;
 pub mod last;
 mod lease;
 mod level;
+mod listing;
 pub mod local;
 mod lock;
 mod log_binding;
@@ -360,7 +361,8 @@ impl Client {
         Self { reads_own_writes: true, ..self.clone() }
     }
 
-    /// Returns the cluster members, as seen by the connected agent.
+    /// Returns the cluster members, as seen by the connected agent. [`member_listing`](Self::member_listing) also says
+    /// whether that list is complete.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

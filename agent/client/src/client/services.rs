@@ -79,7 +79,7 @@ impl Client {
         let needed = RequiredLevel { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" };
         let ask = |level| needed.check(level).map(|()| RequestKind::ChangeServices { request: encode_named(&request) });
         let (mut recv, _send) = self.open_stream_for_level(ask, deadline).await?;
-        next_services(&mut recv, Some(deadline)).await.map_err(|error| match error {
+        next_services(&mut recv, Some(deadline)).await.map(|listing| listing.items).map_err(|error| match error {
             ClientError::TimedOut { why } => ClientError::Unknown { why },
             error => error,
         })

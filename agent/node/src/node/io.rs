@@ -13,10 +13,11 @@ use crate::machine::streams::StreamsQuery;
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::progress::ProducerState;
 use quorate_protocol::api::{
-    Append, AppendOptions, Appended, ConsumerInfo, Failure, OpenProducerResponse, Overview, RequestKind, ResponseKind,
-    Transferred,
+    Append, AppendOptions, Appended, ConsumerInfo, Failure, Member, OpenProducerResponse, Overview, RequestKind,
+    ResponseKind, Transferred,
 };
 use quorate_protocol::events::{Event, Notification, QueryEvent};
+use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::retention::RetentionStatus;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
@@ -399,6 +400,9 @@ pub enum Reply {
     /// The response to a request about topics.
     #[doc(hidden)]
     Topics(TopicResponse),
+    /// The members, and whether their list is complete.
+    #[doc(hidden)]
+    Members(Listing<Member>),
 }
 
 impl From<LeaderResponse> for Reply {
@@ -631,6 +635,9 @@ pub enum Output {
     },
     /// The complete current list of the cluster's services, sorted by name.
     Services(Arc<[Service]>),
+    /// The completeness of the lists of members and services has changed. They are incomplete at the start.
+    #[doc(hidden)]
+    Completeness(Completeness),
     /// The new IP address at which this agent publishes its services. It applies to the services that are configured
     /// with only a port (`:PORT`).
     ServiceAddress(std::net::IpAddr),

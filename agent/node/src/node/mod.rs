@@ -11,6 +11,7 @@
 //! | `group` | rules about the Raft group: which members are healthy, may vote or lead, or can be spared |
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
 //! | `broadcast` | broadcast of events, queries, key-value facts and services |
+//! | `completeness` | whether the lists of members and services are complete, incomplete or stale |
 //! | `formation` | bootstrapping a log, or finding the one to join |
 //! | `queue` | the leader's queue of pending requests, of which `operations` and `access` have instances |
 //! | `operations` | drain, promote, remove, leave, and the other operations on members |
@@ -27,6 +28,7 @@ mod autopilot;
 mod boots;
 mod broadcast;
 mod broadcast_message;
+mod completeness;
 mod context;
 mod denied;
 mod failures;
@@ -90,6 +92,7 @@ use crate::checkpoint::Written;
 use access::Access;
 use autopilot::{Autopilot, Step};
 use broadcast::Broadcaster;
+use completeness::ContactWatch;
 use host::Host;
 use links::Links;
 use operations::{Operations, OwnTags};
@@ -113,6 +116,7 @@ pub struct Node {
     autopilot: Autopilot,
     planner: Planner,
     broadcast: Broadcaster,
+    contact: ContactWatch,
     shards: Shards,
     access: Access,
     publisher: Publisher,
@@ -154,6 +158,7 @@ impl Node {
             operations: Operations::new(own_tags),
             autopilot: Autopilot::default(),
             planner: Planner::default(),
+            contact: ContactWatch::default(),
             publisher: Publisher::new(replica.cx.raft.committed()),
             access: Access::restore(&host, &replica.cx, access),
             pending_input_at: None,
@@ -178,6 +183,7 @@ impl Node {
     /// therefore drive the Raft and gossip cores only once, and their appends share one log entry.
     pub fn handle(&mut self, now: Now, input: Input) {
         self.pending_input_at = Some(now);
+        self.contact.observe(now.mono, &input);
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         if self.quiet_ticks > 0 && !is_routine(cx, &input) && std::mem::take(&mut self.quiet_ticks) >= QUIET_TICKS {
             cx.timers.wake_soon(now.mono);
@@ -334,6 +340,12 @@ impl Node {
         self.broadcast.services()
     }
 
+    /// Returns whether this node's lists of members and services are complete.
+    #[cfg(test)]
+    pub(crate) fn completeness(&self) -> quorate_protocol::listing::Completeness {
+        self.host.completeness
+    }
+
     /// Returns whether this node has published its first list of services.
     #[cfg(test)]
     pub(crate) fn lists_services(&self) -> bool {
@@ -406,6 +418,16 @@ impl Node {
         self.replica.tick_requests(&self.host, now);
         self.broadcast.tick(&self.host, &mut self.replica.cx, now);
         self.process_pending(now);
+        self.update_completeness(now);
+    }
+
+    /// Decides again whether the lists of members and services are complete, and publishes a change.
+    fn update_completeness(&mut self, now: Now) {
+        let (host, cx) = (&self.host, &self.replica.cx);
+        let next = self.contact.completeness(host, cx, now.mono, || self.broadcast.has_services_of_peers(host, cx));
+        if std::mem::replace(&mut self.host.completeness, next) != next {
+            self.replica.cx.emit(Output::Completeness(next));
+        }
     }
 
     /// Postpones the next tick of an agent that only gossips. Wakeups are most of its cost, and it sends no heartbeats.

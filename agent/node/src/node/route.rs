@@ -9,6 +9,7 @@ use super::signing_io::SigningInput;
 use super::{Node, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use quorate_protocol::fields;
+use quorate_protocol::listing::Listing;
 use quorate_protocol::topics::{LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse, TopicState};
 use quorate_raft::{Mono, Now};
 
@@ -215,6 +216,7 @@ impl Node {
         let (parts, tolerance) = (self.parts_of(replica, now), replica.tolerance());
         let reply = match ask {
             RequestKind::Members => Reply::Answer(ResponseKind::Members(report::members(parts))),
+            RequestKind::MemberListing => Reply::Members(Listing::new(report::members(parts), self.host.completeness)),
             RequestKind::Status => Reply::Answer(ResponseKind::Status(Box::new(report::status(parts, tolerance)))),
             RequestKind::Overview => Reply::Overview(Box::new(report::overview(parts, tolerance, &[]))),
             ask => return self.agent_request(now, (id, deadline), ask),
@@ -229,6 +231,11 @@ impl Node {
             RequestKind::Members => {
                 let members = report::members(self.parts(now));
                 self.replica.cx.answer(id, Ok(ResponseKind::Members(members)));
+            }
+            RequestKind::MemberListing => {
+                self.update_completeness(now);
+                let listing = Listing::new(report::members(self.parts(now)), self.host.completeness);
+                self.replica.cx.reply(id, Ok(Reply::Members(listing)));
             }
             RequestKind::Status => {
                 let status = self.status(now);
@@ -257,6 +264,7 @@ impl Node {
             RequestKind::Watch { .. }
             | RequestKind::Monitor { .. }
             | RequestKind::Services { .. }
+            | RequestKind::ServiceListing { .. }
             | RequestKind::ChangeServices { .. } => {
                 let body = "watching needs a stream of its own";
                 self.replica.cx.answer(id, Err(not_applied(Code::Invalid, body, "")));

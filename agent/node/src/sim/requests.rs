@@ -219,6 +219,7 @@ impl World {
                 Reply::Answer(_)
                 | Reply::Told(_)
                 | Reply::Overview(_)
+                | Reply::Members(_)
                 | Reply::Kept(_)
                 | Reply::Opened(_)
                 | Reply::Producers(_)

@@ -234,6 +234,19 @@ pub enum RequestKind {
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },
+    /// Like [`Members`](Self::Members), but the response says whether the list is complete. Requires an agent that
+    /// supports feature level 12.
+    #[doc(hidden)]
+    MemberListing,
+    /// Like [`Services`](Self::Services), but `Notification::Completeness` precedes each list. Requires an agent that
+    /// supports feature level 12.
+    #[doc(hidden)]
+    ServiceListing {
+        /// If set, lists only the instances of the service with this name.
+        name: Option<String>,
+        /// Whether to send the list again whenever it or its completeness changes.
+        follow: bool,
+    },
 }
 
 /// Whether the caller may repeat a request whose outcome is unknown.

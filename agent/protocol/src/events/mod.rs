@@ -9,6 +9,7 @@ pub use filter::{Filter, KINDS};
 pub use object::{EventObject, PayloadObject, ServiceObject};
 
 use crate::has_fields::with_fields;
+use crate::listing::Completeness;
 use crate::services::Service;
 use crate::shared_facts::Fact;
 use serde::{Deserialize, Serialize};
@@ -255,6 +256,9 @@ pub enum Notification {
         /// Whether the output was truncated.
         is_truncated: bool,
     },
+    /// The completeness of the service list that follows. Sent only for `RequestKind::ServiceListing`.
+    #[doc(hidden)]
+    Completeness(Completeness),
 }
 
 with_fields!(

@@ -42,6 +42,7 @@
 //! 81 MACHINE       the encoded response of a replicated state machine, the key-value store or the access table
 //! 82 TOPICS        MessagePack `TopicResponse` with field names
 //! 83 BOUND         u8 1 if the agent has no replica of the shard and relays the stream, else 0
+//! 84 MEMBERS       MessagePack `Listing` of `Member` with field names
 //! ```
 //! Integers are little-endian. A response has the id of its request. If a frame cannot be decoded as a request, the
 //! agent responds with FAILED and id 0, and ends the stream but not the connection. An agent does not trust the hop
@@ -58,6 +59,7 @@ use crate::api::progress::ProducerState;
 pub use crate::api::*;
 use crate::codec::{Malformed, decode, encode, encode_named};
 use crate::events::Notification;
+use crate::listing::Listing;
 use crate::topics::{Bind, TopicResponse};
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -139,6 +141,9 @@ pub enum Response {
         /// Whether the agent has no replica, and relays the stream to one that has.
         is_relayed: bool,
     },
+    /// The members, and whether their list is complete (frame kind 84).
+    #[doc(hidden)]
+    Members(Listing<Member>),
     /// The records that match a tail's filters (frame kind 75).
     Found {
         /// The end offset of the committed log when the records were read.
@@ -174,6 +179,7 @@ const PRODUCERS: u8 = 80;
 const MACHINE: u8 = 81;
 const TOPICS: u8 = 82;
 const BOUND: u8 = 83;
+const MEMBERS: u8 = 84;
 
 fn frame_header(kind: u8, id: u64, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(9 + capacity);
@@ -296,6 +302,7 @@ impl Response {
             Self::Machine(body) => with_body(MACHINE, id, body),
             Self::Topics(topics) => with_body(TOPICS, id, &encode_named(topics)),
             Self::Bound { is_relayed } => with_body(BOUND, id, &[u8::from(*is_relayed)]),
+            Self::Members(listing) => with_body(MEMBERS, id, &encode_named(listing)),
             Self::Found { committed, next, records } => {
                 let mut out = frame_header(FOUND, id, 16);
                 out.put_u64_le(*committed);
@@ -335,6 +342,7 @@ impl Response {
             MACHINE => Self::Machine(fields.rest()),
             TOPICS => Self::Topics(decode(&fields.rest(), "answer")?),
             BOUND => Self::Bound { is_relayed: fields.u8()? != 0 },
+            MEMBERS => Self::Members(decode(&fields.rest(), "answer")?),
             FOUND => Self::Found { committed: fields.u64()?, next: fields.u64()?, records: fields.rest() },
             _ => return Err(Malformed("response kind")),
         };
@@ -385,6 +393,7 @@ mod tests {
             Response::Failed(failure),
             Response::Entries { committed: 8, entries: Bytes::from_static(b"entry") },
             Response::End { next: 3 },
+            Response::Members(Listing::new(Vec::new(), crate::listing::Completeness::Stale)),
             Response::Opened(OpenProducerResponse::new(7, 9)),
             Response::Found { committed: 8, next: 7, records: Bytes::from_static(b"records") },
         ];

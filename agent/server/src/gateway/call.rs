@@ -15,6 +15,7 @@ use quorate_certs::Role;
 use quorate_client::client::{Client, Deduplicated, Member, TIMEOUT_DEFAULT, new_nonce};
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_protocol::limits::check_id;
+use quorate_protocol::listing::Listing;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::ops::RangeInclusive;
@@ -163,10 +164,10 @@ fn check_serves_reads(backend: &dyn Backend) -> Result<(), Problem> {
 
 impl<P: Sync> Call<P> {
     /// Returns the members as the agent sees them, with the lags that the leader reports.
-    pub(super) async fn members(&self) -> Result<Vec<Member>, Problem> {
-        let mut members = self.client.members().await.map_err(Problem::of_read)?;
-        self.caller.lags.fill(&mut members, || self.backend.dialler()).await;
-        Ok(members)
+    pub(super) async fn members(&self) -> Result<Listing<Member>, Problem> {
+        let mut listing = self.client.member_listing().await.map_err(Problem::of_read)?;
+        self.caller.lags.fill(&mut listing.items, || self.backend.dialler()).await;
+        Ok(listing)
     }
 
     /// Returns the logs that the parameters `topic` and `shard` select.

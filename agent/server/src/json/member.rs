@@ -1,8 +1,10 @@
 //! The cluster's members as JSON.
 
 use super::matching::{self, Pattern};
+use super::warning::Warning;
 use crate::config::tags::TagList;
 use quorate_client::client::Member;
+use quorate_protocol::listing::Completeness;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -14,8 +16,28 @@ pub const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", 
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Members))]
 #[doc(hidden)]
 pub struct MembersObject<'a> {
-    pub v: u32,
-    pub members: Vec<MemberObject<'a>>,
+    v: u32,
+    members: Vec<MemberObject<'a>>,
+    /// `incomplete` if the agent has not synchronized with its cluster since it started, or `stale` if it is cut off.
+    /// Absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    completeness: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    warnings: Vec<Warning>,
+}
+
+impl<'a> MembersObject<'a> {
+    pub fn new(members: impl IntoIterator<Item = &'a Member>, completeness: Completeness) -> Self {
+        let warning = Warning::of_list(completeness);
+        Self {
+            v: 1,
+            members: members.into_iter().map(object).collect(),
+            completeness: warning.as_ref().map(|warning| warning.code),
+            warnings: warning.into_iter().collect(),
+        }
+    }
 }
 
 /// An agent of the cluster.

@@ -24,3 +24,4 @@ pub mod time;
 pub mod topic;
 pub mod txn;
 pub mod txn_input;
+pub(crate) mod warning;

@@ -1,6 +1,9 @@
 //! Service instances as JSON.
 
+use super::warning::Warning;
 use quorate_protocol::events::ServiceObject;
+use quorate_protocol::listing::Completeness;
+use quorate_protocol::services::Service;
 use serde::Serialize;
 #[cfg(test)]
 use std::collections::BTreeMap;
@@ -10,9 +13,29 @@ use std::collections::BTreeMap;
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Services))]
 #[doc(hidden)]
 pub struct ServicesObject<'a> {
-    pub v: u32,
+    v: u32,
     #[cfg_attr(test, schema(value_type = Vec<ServiceSchema>))]
-    pub services: Vec<ServiceObject<'a>>,
+    services: Vec<ServiceObject<'a>>,
+    /// `incomplete` if the agent has not synchronized with its cluster since it started, or `stale` if it is cut off.
+    /// Absent otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    completeness: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    warnings: Vec<Warning>,
+}
+
+impl<'a> ServicesObject<'a> {
+    pub fn new(services: impl IntoIterator<Item = &'a Service>, completeness: Completeness) -> Self {
+        let warning = Warning::of_list(completeness);
+        Self {
+            v: 1,
+            services: services.into_iter().map(Into::into).collect(),
+            completeness: warning.as_ref().map(|warning| warning.code),
+            warnings: warning.into_iter().collect(),
+        }
+    }
 }
 
 /// An instance of a service.

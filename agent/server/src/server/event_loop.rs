@@ -22,6 +22,7 @@ use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
 use quorate_protocol::diagnostics::ClusterDiagnostics;
 use quorate_protocol::events::{Event, PATHS_QUERY};
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
 use quorate_protocol::shared_facts::Facts;
@@ -124,6 +125,7 @@ pub(super) struct EventLoop {
     pub(super) context: Context,
     pub(super) handlers: DispatchHandle,
     pub(super) services: watch::Sender<Option<Arc<[Service]>>>,
+    pub(super) completeness: watch::Sender<Completeness>,
     pub(super) paths: PathProber,
     pub(super) streams: JoinSet<()>,
     /// Connection failures and certificate details, recorded for diagnostics.
@@ -470,6 +472,7 @@ impl EventLoop {
                 self.handlers.handle_query(id, query, self.inputs.clone());
             }
             Output::Services(services) => drop(self.services.send_replace(Some(services))),
+            Output::Completeness(completeness) => drop(self.completeness.send_replace(completeness)),
             Output::ServiceAddress(ip) => self.context.checks.set_address(ip),
             Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
             Output::Published(published) => {
@@ -530,6 +533,10 @@ impl EventLoop {
             Ok(Reply::Answer(ResponseKind::Members(mut members))) => {
                 self.fill_rtts(&mut members);
                 Response::Answer(ResponseKind::Members(members))
+            }
+            Ok(Reply::Members(mut listing)) => {
+                self.fill_rtts(&mut listing.items);
+                Response::Members(listing)
             }
             Ok(Reply::Answer(answer)) => Response::Answer(answer),
             Err(failure) => Response::Failed(failure),

@@ -213,7 +213,7 @@ impl Agent {
     /// change. If `name` is set, only services with that name are listed.
     #[must_use]
     pub fn services(&self, name: Option<&str>) -> ServiceLists {
-        ServiceLists::new(self.handles.services.clone(), name)
+        ServiceLists::new(self.handles.services.clone(), self.handles.completeness.clone(), name)
     }
 
     /// Returns the agent's name.

@@ -63,6 +63,7 @@ impl Replica {
             | Output::Happened(_)
             | Output::Asked { .. }
             | Output::Services(_)
+            | Output::Completeness(_)
             | Output::ServiceAddress(_)
             | Output::StoppedServices(_)
             | Output::JoinedLog { .. }

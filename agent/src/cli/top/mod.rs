@@ -60,6 +60,8 @@ pub(crate) async fn run(global: &Global, args: &TopArgs, ui: &Ui) -> Result<(), 
     let route = find::route(global, AgentTarget::Any)?;
     let client = find::client(global, AgentTarget::Any)?;
     let first = client.overview().await.map_err(|error| find::error(error, false))?;
+    let mut view = View::new(first);
+    view.completeness = client.member_listing().await.map_err(|error| find::error(error, false))?.completeness;
     let events = client.watch(&[]).await.ok();
     if std::env::var_os("NO_COLOR").is_some_and(|set| !set.is_empty()) {
         force_color_output(false);
@@ -70,7 +72,7 @@ pub(crate) async fn run(global: &Global, args: &TopArgs, ui: &Ui) -> Result<(), 
         canvas,
         args.interval,
         ClusterPoller { client, certs: route.certs, others: BTreeMap::new() },
-        first,
+        view,
         events,
     )
     .await;
@@ -81,11 +83,10 @@ async fn show(
     mut canvas: Canvas,
     refresh_interval: Duration,
     mut cluster: ClusterPoller,
-    first: Overview,
+    mut view: View,
     mut events: Option<Watch>,
 ) -> io::Result<()> {
     let mut keys = keyboard(canvas.terminal());
-    let mut view = View::new(first);
     let mut ticks = interval(refresh_interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -98,8 +99,14 @@ async fn show(
             _ = ticks.tick() => {
                 let begun = Instant::now();
                 let (client, agents) = (cluster.client.clone(), view.agents_to_query());
-                let ((own, others), shards) =
-                    tokio::join!(cluster.poll(&agents), shard_health::fetch(&client, QUERY_TIMEOUT));
+                let ((own, others), shards, members) = tokio::join!(
+                    cluster.poll(&agents),
+                    shard_health::fetch(&client, QUERY_TIMEOUT),
+                    timeout(QUERY_TIMEOUT, client.member_listing()),
+                );
+                if let Ok(Ok(members)) = members {
+                    view.completeness = members.completeness;
+                }
                 view.update(own, others, begun.into_std());
                 view.update_shards(shards.ok(), begun.into_std());
             }

@@ -65,14 +65,16 @@ fn head(view: &View) -> Vec<Line<'static>> {
         status.leader.as_deref().map_or_else(|| "no leader".into(), |name| format!("leader {}", printable(name)));
     let alive = view.cluster.members.iter().filter(|member| member.state == "alive").count();
     let (members, term) = (view.cluster.members.len(), status.term);
-    let stale = if view.is_fresh { "" } else { "   the agent does not answer" };
-    let first = vec![
+    let mut first = vec![
         Span::styled("quorate top", title()),
         format!("   cluster {}   ", &status.cluster[..status.cluster.len().min(8)]).into(),
-        Span::styled(leader, alarm(status.leader.is_none())),
-        format!(" in term {term}   {alive} of {members} agents alive").into(),
-        Span::styled(stale, alarm(true)),
     ];
+    if view.is_fresh {
+        first.push(Span::styled(leader, alarm(status.leader.is_none())));
+        first.push(format!(" in term {term}   {alive} of {members} agents alive").into());
+    } else {
+        first.push(Span::styled("the agent does not answer; this is old data", alarm(true)));
+    }
     let leader_view = status.leader.as_ref().and_then(|leader| view.agents.get(leader));
     let total = leader_view.map_or(&status.append.total, |leader| &leader.overview.status.append.total);
     let latency_text = if total.count == 0 {
@@ -84,7 +86,10 @@ fn head(view: &View) -> Vec<Line<'static>> {
     let second = format!("{records} records   {rate}/s   {latency_text}   {size} on disk");
     let mut all = vec![Line::from(first), Line::from(second)];
     all.extend(view.shard_counts(&status.name).map(|counts| Line::from(format!("shards: {counts}"))));
-    if status.problems.is_empty() {
+    if let Some(warning) = view.completeness.warning() {
+        all.push(Line::styled(format!("{}: {warning}", view.completeness.word()), alarm(true)));
+    }
+    if status.problems.is_empty() && view.is_fresh {
         all.push(Line::from(format!("no problem; {} more voters may fail", status.tolerates)));
     }
     let problems = status.problems.iter().map(|problem| format!("problem: {problem}"));

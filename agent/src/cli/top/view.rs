@@ -4,6 +4,7 @@ use crate::cli::shard_moves;
 use quorate_protocol::api::{Member, Overview};
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::events::Event;
+use quorate_protocol::listing::Completeness;
 use quorate_server::json::shard_health::ShardCounts;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -19,6 +20,8 @@ pub(super) struct View {
     pub(super) cluster: Overview,
     /// Whether the last request for the cluster overview succeeded.
     pub(super) is_fresh: bool,
+    /// Whether the lists of members and services in `cluster` can be relied on.
+    pub(super) completeness: Completeness,
     /// The overview (status and counters) that each agent reports about itself, by agent name.
     pub(super) agents: BTreeMap<String, Agent>,
     /// Records appended per second, to the main log and to topics.
@@ -62,6 +65,7 @@ impl View {
         Self {
             cluster,
             is_fresh: true,
+            completeness: Completeness::Unknown,
             agents: BTreeMap::new(),
             rate: 0.0,
             events: VecDeque::new(),

@@ -2,7 +2,7 @@
 
 use super::batch::Batch;
 use super::connection::{Connection, outcome};
-use super::fixture::{append, cluster_of, kafka_addr, log_in, stored_values, token};
+use super::fixture::{KAFKA, append, cluster_of, kafka_addr, log_in, stored_values, token};
 use super::requests::{self, EARLIEST, LATEST, LONG_MS};
 use super::requests::{commit_outcome, committed, fetched, is_retriable, listed, produced, retry, values};
 use crate::harness::cluster::{Cluster, wait_until};
@@ -329,4 +329,23 @@ fn agent_without_a_log_serves_streams_and_their_groups() {
         let read = cluster.run_via(&without_log, &["kv", "get", "key", "--timeout", "3s"]);
         read.err.contains("did not confirm in time").then_some(())
     });
+}
+
+/// A client would forget the other brokers, and wait for this one.
+#[test]
+fn agent_that_has_reached_no_peer_does_not_list_itself_as_the_only_broker() {
+    let mut cluster = cluster_of(3);
+    let token = token(&cluster, "app", "append");
+    log_in(&cluster, "n3", &token);
+    cluster.stop("n3");
+    ["n1", "n2"].into_iter().for_each(|name| cluster.pause(name));
+    cluster.restart("n3", &KAFKA);
+    let mut kafka = log_in(&cluster, "n3", &token);
+    kafka.send(&requests::metadata(&[]));
+    assert_eq!(kafka.read_frame(), None);
+
+    ["n1", "n2"].into_iter().for_each(|name| cluster.signal(name, "CONT"));
+    cluster.wait_group(3, 0);
+    let mut kafka = log_in(&cluster, "n3", &token);
+    wait_until("all agents are brokers", || (kafka.call(&requests::metadata(&[])).brokers.len() == 3).then_some(()));
 }

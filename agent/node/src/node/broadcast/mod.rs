@@ -80,7 +80,7 @@ impl Broadcaster {
             // Connections on demand are frequent in a large cluster, and no sign that this agent has missed anything.
             let is_on_demand = host.members.is_sparse() && !host.members.neighbours().contains(&node);
             self.fact_sync.peer_up(cx, node, is_on_demand);
-            self.services.peer_up(cx, node, is_on_demand);
+            self.services.peer_up(host, cx, node, is_on_demand);
         }
     }
 
@@ -195,6 +195,11 @@ impl Broadcaster {
     /// Withdraws the services of this agent, which is stopping.
     pub(crate) fn withdraw_services(&mut self, host: &Host, now: Now) {
         self.services.withdraw_all(host, now);
+    }
+
+    /// Returns whether the service list has all that the connected peers have announced since this agent started.
+    pub(crate) fn has_services_of_peers(&self, host: &Host, cx: &Context) -> bool {
+        self.services.has_services_of_peers(host, cx)
     }
 
     /// Returns the cluster's services, as known to this agent.

@@ -13,6 +13,7 @@ use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use quorate_protocol::codec::encode;
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::{Offer, Service};
 use quorate_raft::{Mono, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,8 +60,8 @@ pub(super) struct ServiceSync {
     members_version: u64,
 }
 
-/// The data that this agent still awaits from peers before it publishes its first service list after startup. An
-/// incomplete list would claim that existing services do not exist.
+/// The data that this agent still awaits from peers after startup. The first service list waits for it briefly, because
+/// it would otherwise claim that existing services do not exist. A list that is published without it is incomplete.
 #[derive(Debug, Default)]
 struct FirstList {
     /// The peers that have not yet reported which version of each agent's services they have.
@@ -135,14 +136,16 @@ impl ServiceSync {
     }
 
     /// Starts comparing service versions with a newly connected peer.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64, is_on_demand: bool) {
+    pub(super) fn peer_up(&mut self, host: &Host, cx: &mut Context, node: u64, is_on_demand: bool) {
         if !is_on_demand {
             self.members_changed();
         }
         // If both agents dialed each other, the other connection may replace this one. The hash sent below may then be
         // lost, so schedule another comparison soon.
         self.has_new_peer |= !is_on_demand;
-        self.first_list.uncompared.extend(self.list.services().is_none().then_some(node));
+        if self.awaits_peers(host) {
+            self.first_list.uncompared.insert(node);
+        }
         let hash = self.hash();
         send_message(cx, node, BroadcastMessage::ServicesHash { hash });
     }
@@ -183,11 +186,14 @@ impl ServiceSync {
         if wants_reply && theirs.iter().any(|(node, state)| self.lacks(host, cx, *node, *state)) {
             send_message(cx, peer, self.versions_message(false));
         }
-        if self.list.services().is_none() {
-            self.first_list.uncompared.remove(&peer);
-            for (node, state) in theirs.into_iter().take(SERVICE_MAPS_MAX) {
-                let announced = self.first_list.announced.entry(node).or_default();
-                *announced = state.max(*announced);
+        if self.awaits_peers(host) {
+            let FirstList { uncompared, announced, .. } = &mut self.first_list;
+            uncompared.remove(&peer);
+            for (node, state) in theirs {
+                if announced.len() < SERVICE_MAPS_MAX || announced.contains_key(&node) {
+                    let newest = announced.entry(node).or_default();
+                    *newest = state.max(*newest);
+                }
             }
         }
     }
@@ -209,16 +215,29 @@ impl ServiceSync {
             return self.list.services().is_some();
         }
         let deadline = *self.first_list.deadline.get_or_insert(now.after(FIRST_LIST_TIMEOUT));
+        let knows_owners = self.maps.keys().all(|node| host.members.member(*node).is_some());
+        now >= deadline || knows_owners && self.awaited_agents(host, cx).next().is_none()
+    }
+
+    /// Returns whether [`FirstList`] is still needed.
+    fn awaits_peers(&self, host: &Host) -> bool {
+        self.list.services().is_none() || host.completeness == Completeness::Incomplete
+    }
+
+    /// Returns the peers that have not reported their versions, and the agents whose announced services are missing.
+    fn awaited_agents(&self, host: &Host, cx: &Context) -> impl Iterator<Item = u64> {
         let FirstList { uncompared, announced, .. } = &self.first_list;
-        let is_complete = !uncompared.iter().any(|node| host.peers.is_up(*node))
-            && !announced.iter().any(|(node, state)| {
-                !has_restarted_since(host, cx, *node, state.0) && self.lacks(host, cx, *node, *state)
-            })
-            && self.maps.keys().all(|node| host.members.member(*node).is_some());
-        if is_complete || now >= deadline {
-            self.first_list = FirstList::default();
-        }
-        is_complete || now >= deadline
+        let missing = announced.iter().filter(move |(node, state)| {
+            !has_restarted_since(host, cx, **node, state.0) && self.lacks(host, cx, **node, **state)
+        });
+        uncompared.iter().filter(move |node| host.peers.is_up(**node)).chain(missing.map(|(node, _)| node)).copied()
+    }
+
+    /// Returns whether the list, or else the first one to be published, has the services that peers have announced for
+    /// the members in gossip.
+    pub(super) fn has_services_of_peers(&self, host: &Host, cx: &Context) -> bool {
+        let is_outdated = self.is_changed && self.list.services().is_some();
+        !is_outdated && self.awaited_agents(host, cx).all(|node| host.members.state_of(node).is_none())
     }
 
     /// Handles a batch of service changes from a peer.
@@ -267,6 +286,9 @@ impl ServiceSync {
     ) {
         if std::mem::replace(&mut self.members_version, host.members.version()) != host.members.version() {
             self.is_changed |= self.maps.iter().any(|(node, map)| host.members.is_alive(*node) != map.was_alive);
+        }
+        if !self.awaits_peers(host) {
+            self.first_list = FirstList::default();
         }
         if self.maps.contains_key(&host.me.get()) {
             self.is_changed |= self.list.update_own_address(host, cx);

@@ -1,4 +1,4 @@
-//! The names and addresses that other agents had before this agent started. They are used in messages to operators.
+//! The names and addresses that other agents had before this agent started. They are used only in reports.
 //!
 //! They are unverified. Gossip, live connections and the applied log take precedence.
 
@@ -18,6 +18,11 @@ impl LastKnown {
         let in_log = boot.control.iter().flat_map(registrations).map(|r| (r.node, (r.name, None)));
         let remembered = boot.known.iter().map(|known| (known.node, (known.name.clone(), Some(known.addr))));
         Self(in_log.chain(remembered).collect())
+    }
+
+    /// Returns the peers whose addresses this agent has saved.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(|(_, (_, addr))| addr.is_some()).map(|(node, _)| *node)
     }
 
     pub(crate) fn name(&self, node: u64) -> Option<&str> {

@@ -17,6 +17,7 @@ use peers::Peers;
 use quorate_membership::{Error, Input, Membership, State};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::cluster_size::IMMEDIATE_MESH_MAX;
+use quorate_protocol::listing::Completeness;
 use quorate_raft::{NodeId, Now};
 use shard_directory::ShardDirectory;
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +45,8 @@ pub(crate) struct Host {
     pub(crate) local_address: Option<IpAddr>,
     /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
     pub(crate) lifecycle: Lifecycle,
+    /// Whether the lists of members and services can be relied on, as decided by `completeness`.
+    pub(crate) completeness: Completeness,
     pub(crate) shards: ShardDirectory,
     /// The access table that this agent enforces, for the leaders of all its logs. Copied from `access`.
     pub(crate) access: Option<AccessTable>,
@@ -81,6 +84,7 @@ impl Host {
             has_seen_log: boot.has_seen_log(),
             local_address: None,
             lifecycle: Lifecycle::default(),
+            completeness: Completeness::Incomplete,
             shards: ShardDirectory::default(),
             access: None,
             options,

@@ -125,14 +125,14 @@ declare namespace Api {
   /** The response of each route below `/v1/`. */
   interface Routes {
     status: Status;
-    members: { members: Member[] };
+    members: { members: Member[]; warnings?: Warning[] };
     records: { records: LogRecord[]; cursor: string; at_end: boolean };
     streams: Listing & { streams: Stream[] };
     consumers: Listing & { consumers: Consumer[] };
     topics: { topics?: TopicRow[]; shards?: Shard[] };
     "kv/list": Listing & { keys: Key[] };
     locks: Listing & { locks: Lock[] };
-    services: { services: Service[] };
+    services: { services: Service[]; warnings?: Warning[] };
     doctor: { state: string[]; findings: Finding[]; warnings?: Warning[] };
   }
 }

@@ -9,6 +9,7 @@ use crate::gateway::caller::Caller;
 use quorate_client::client::{Class, Client, ClientError, Code};
 use quorate_protocol::api::ReadLevel;
 use quorate_protocol::kafka_names::{STORE, created_key};
+use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
 use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
 use std::collections::BTreeSet;
@@ -17,14 +18,14 @@ use std::collections::BTreeSet;
 const STREAMS_MAX: usize = 1000;
 const STREAM_PAGES_MAX: usize = 10;
 
-/// Describes the topics with the given `names`, or all.
+/// Describes the topics with the given `names`, or all. Fails if this agent does not know the other brokers.
 pub(super) async fn describe(
     caller: &Caller,
     port: &Port,
     names: Option<Vec<String>>,
 ) -> Result<Metadata, ClientError> {
     let client = caller.client.with_timeout(READ_TIMEOUT);
-    let members = client.members().await?;
+    let Listing { items: members, completeness, .. } = client.member_listing().await?;
     let brokers = port.coordinator.brokers(&members).await;
     let leader = members.iter().find(|member| member.raft == "leader").map(|member| member.name.as_str());
     let known = if names.as_ref().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { client.topics().await };
@@ -32,6 +33,10 @@ pub(super) async fn describe(
     let is_main_lost = caller.leaders.is_lost(0);
     let has_no_leader = |topic: &TopicInfo| topic.shards.iter().all(|shard| shard.leader.is_none());
     let is_isolated = (is_main_lost || leader.is_none()) && known.iter().flatten().all(has_no_leader);
+    // Clients would forget the brokers that this agent has not met yet, and then have no other to turn to.
+    if is_isolated && completeness == Completeness::Incomplete {
+        return Err(ClientError::Unreachable { why: "this agent has not reached its cluster since it started".into() });
+    }
     let controller = brokers.for_log(0, leader).filter(|_| is_isolated || !is_main_lost);
     let voters = members.iter().filter(|member| matches!(&*member.raft, "leader" | "voter"));
     let main = brokers.replicas(controller, voters.map(|member| (&*member.name, member.state == "alive")));

@@ -13,12 +13,14 @@ use crate::json::member::{self, MembersObject, STATES};
 use crate::json::service::ServicesObject;
 use crate::json::status::{Gathered, Report};
 use crate::json::topic::{TopicObject, TopicsObject, with_current_figures};
+use crate::json::warning::Warning;
 use crate::json::{matching, time};
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::ClientError;
 use quorate_protocol::diagnosis::Case;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::limits::{check_name, shown};
+use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::services::{self, ServiceState};
 use quorate_protocol::topics::{TopicFilter, check_topic_name};
 use serde::{Deserialize, Serialize};
@@ -75,23 +77,22 @@ async fn members(call: Call<MembersParams>) -> Result<Response, Problem> {
     let pattern = pattern.as_deref().map(|text| matching::parse_within(text, PATTERN_BYTES_MAX)).transpose();
     let pattern = pattern.map_err(|why| Problem::usage(format!("match: {why}"), "write it as match=KEY=REGEX"))?;
 
-    let mut members = call.members().await?;
+    let Listing { items: mut members, completeness, .. } = call.members().await?;
     member::select(&mut members, name.as_deref(), state.as_deref(), pattern.as_slice());
     members.retain(|member| member::has_tags(member, tags.as_slice()));
     if let Some(name) = name.as_ref().filter(|_| members.is_empty()) {
         let what = format!("this agent knows no member {name}, or it does not match the other parameters");
-        return Err(Problem::not_found(what, "GET /v1/members lists all"));
+        return Err(not_listed(what, "GET /v1/members lists all", completeness));
     }
-    Ok(Json(MembersObject { v: 1, members: members.iter().map(member::object).collect() }).into_response())
+    Ok(Json(MembersObject::new(&members, completeness)).into_response())
 }
 
-/// A part of a report that could not be checked. The command prints it as a warning.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Warning {
-    /// `shards_unchecked` or `consumers_unchecked`.
-    code: &'static str,
-    message: String,
+/// Returns the problem for a name that a list lacks. The name may still exist if that list is not complete.
+fn not_listed(what: String, hint: &str, completeness: Completeness) -> Problem {
+    match completeness.warning() {
+        Some(warning) => Problem::not_found(format!("{what}; {warning}"), hint).with("completeness", &completeness),
+        None => Problem::not_found(what, hint),
+    }
 }
 
 impl Warning {
@@ -150,16 +151,18 @@ struct ServicesParams {
 async fn list_services(call: Call<ServicesParams>) -> Result<Response, Problem> {
     let (name, all) = (call.params.name.as_deref(), call.params.all.unwrap_or(false));
     name.map(services::check_name).transpose()?;
-    let known = call.client.services(name).await.map_err(Problem::of_read)?;
-    let services: Vec<_> = known.iter().filter(|it| all || it.state == ServiceState::Healthy).map(Into::into).collect();
+    let Listing { items: known, completeness, .. } =
+        call.client.service_listing(name).await.map_err(Problem::of_read)?;
+    let services: Vec<_> = known.iter().filter(|it| all || it.state == ServiceState::Healthy).collect();
     if let Some(name) = name.filter(|_| services.is_empty()) {
         let (why, hint) = match known.len() {
             0 => ("no agent offers it", "GET /v1/services?all=true lists all services"),
             _ => ("no instance passes its check", "add all=true to see why"),
         };
-        return Err(Problem::not_found(format!("the service {} has no healthy instance ({why})", shown(name)), hint));
+        let what = format!("the service {} has no healthy instance ({why})", shown(name));
+        return Err(not_listed(what, hint, completeness));
     }
-    Ok(Json(ServicesObject { v: 1, services }).into_response())
+    Ok(Json(ServicesObject::new(services, completeness)).into_response())
 }
 
 #[derive(Deserialize)]

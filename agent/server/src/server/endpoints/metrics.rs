@@ -8,6 +8,7 @@ use prometheus_client::registry::Registry;
 use quorate_protocol::api::{Counts, Histogram, KeyMetrics, Overview, PinMetrics, RequestKind, ShardMetrics};
 use quorate_protocol::diagnosis::reported::NOTICES;
 use quorate_protocol::diagnosis::shards::ShardCase;
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::ServiceState;
 use quorate_protocol::topics::{TopicFilter, TopicRequest};
 use quorate_protocol::wire::rpc::Response;
@@ -47,6 +48,8 @@ impl Format {
 
 /// Renders the current metrics. Returns `None` if the node does not respond.
 pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> {
+    // Read it before the lists, which may become complete in between.
+    let completeness = *context.completeness.borrow();
     let request = TopicRequest::List { filter: TopicFilter::All, from_leader: false };
     let (overview, topics) = tokio::join!(
         context.request(RequestKind::Overview, REQUEST_TIMEOUT),
@@ -63,7 +66,7 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
     shards.add_problems(&mut overview.status);
     let stopped = Arc::clone(&context.stopped_services.borrow());
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Metrics { overview: *overview, shards, stopped }));
+    registry.register_collector(Box::new(Metrics { overview: *overview, shards, stopped, completeness }));
     #[cfg(feature = "kafka")]
     if let Some(port) = context.kafka.get().and_then(std::sync::Weak::upgrade) {
         registry.register_collector(Box::new(port.metrics()));
@@ -84,6 +87,7 @@ struct Metrics {
     shards: ShardCase,
     /// Names of the services that were withdrawn because their agents stopped.
     stopped: Arc<[String]>,
+    completeness: Completeness,
 }
 
 /// A helper that encodes metrics one after another.
@@ -356,6 +360,11 @@ impl Collector for Metrics {
             flag(spaces().any(|space| space.full)),
         )?;
 
+        page.gauge(
+            "quorate_lists_complete",
+            "0 if the lists of members and services are incomplete or stale, because this agent is starting or cut off",
+            flag(self.completeness == Completeness::Complete),
+        )?;
         let count = |state: &str| members.iter().filter(|member| member.state == state).count();
         let states = STATES.map(|state| (count(state) as f64, vec![("state", state.to_owned())]));
         page.gauges("quorate_members", "Members by their state, as this agent sees them", states)?;

@@ -38,6 +38,7 @@ use quorate_node::machine::settings::Settings;
 use quorate_node::node::{self, AccessFile, Formation, ShardBoot};
 use quorate_node::start::PersistedState;
 use quorate_protocol::api::{RequestKind, ResponseKind};
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
 use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
@@ -72,6 +73,7 @@ pub(in crate::server) struct AgentHandles {
     pub(in crate::server) api_certs: Option<CertificateFiles>,
     pub(in crate::server) events: broadcast::WeakSender<Arc<TimedEvent>>,
     pub(in crate::server) services: crate::server::rpc::services::ServiceListReceiver,
+    pub(in crate::server) completeness: watch::Receiver<Completeness>,
     /// The identity that the agent uses.
     pub(in crate::server) identity: watch::Receiver<Arc<Identity>>,
 }
@@ -85,6 +87,7 @@ pub(in crate::server) struct AcrossBoots {
     identity_in_use: Option<watch::Sender<Arc<Identity>>>,
     events: broadcast::Sender<Arc<TimedEvent>>,
     services: watch::Sender<Option<Arc<[Service]>>>,
+    completeness: watch::Sender<Completeness>,
     /// The thread for event handlers and health checks. It is started with the agent, and keeps running when the node
     /// restarts.
     supervisor: Option<Supervisor>,
@@ -102,6 +105,7 @@ impl AcrossBoots {
             identity_in_use: None,
             events,
             services: watch::channel(None).0,
+            completeness: watch::Sender::new(Completeness::Incomplete),
             supervisor: None,
             #[cfg(feature = "gateway")]
             api_certs: None,
@@ -292,6 +296,8 @@ impl RunningAgent {
         supervisor.handlers.node_started();
         supervisor.checks.node_started(inputs.clone());
         let dispatch = supervisor.handlers.clone();
+        // After a log reset, the new node has reached no peer yet.
+        across_boots.completeness.send_replace(Completeness::Incomplete);
         let context = Context {
             requests,
             shard: None,
@@ -307,6 +313,7 @@ impl RunningAgent {
             stop: stop_streams,
             events: across_boots.events.clone(),
             services: across_boots.services.subscribe(),
+            completeness: across_boots.completeness.subscribe(),
             stopped_services: watch::Sender::default(),
             name: options.name.as_str().into(),
             checks: supervisor.checks.clone(),
@@ -344,6 +351,7 @@ impl RunningAgent {
             api_certs: across_boots.api_certs.clone(),
             events: across_boots.events.downgrade(),
             services: context.services.clone(),
+            completeness: context.completeness.clone(),
         };
         let renewal = Renewal {
             data: data.path().to_path_buf(),
@@ -358,6 +366,7 @@ impl RunningAgent {
         };
         let event_loop = EventLoop {
             services: across_boots.services.clone(),
+            completeness: across_boots.completeness.clone(),
             handlers: dispatch,
             paths: path_probe::PathProber::default(),
             node,

@@ -105,10 +105,12 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
         Request::Bind(_) => (Role::Read, Target::Public),
         Request::Ask(ask) => match ask {
             RequestKind::Members
+            | RequestKind::MemberListing
             | RequestKind::Status
             | RequestKind::Barrier
             | RequestKind::Await { .. }
-            | RequestKind::Services { .. } => (Role::Read, Target::Public),
+            | RequestKind::Services { .. }
+            | RequestKind::ServiceListing { .. } => (Role::Read, Target::Public),
             RequestKind::Facts { .. }
             | RequestKind::Overview
             | RequestKind::Watch { .. }

@@ -14,6 +14,7 @@ use quorate_node::machine::access::AccessTable;
 use quorate_node::node::{Published, RequestBody};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
 use quorate_protocol::events::Event;
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::Service;
 use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub(in crate::server) struct Context {
     pub(in crate::server) events: broadcast::Sender<Arc<TimedEvent>>,
     /// The cluster's services. `None` until this agent has contacted the other members.
     pub(in crate::server) services: watch::Receiver<Option<Arc<[Service]>>>,
+    /// Whether the lists of members and services can be relied on.
+    pub(in crate::server) completeness: watch::Receiver<Completeness>,
     /// Names of the services that are unlisted because their agents have stopped.
     pub(in crate::server) stopped_services: watch::Sender<Arc<[String]>>,
     /// The name of this agent.

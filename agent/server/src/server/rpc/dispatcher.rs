@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 enum Exclusive {
     Tail(tail::TailRequest),
     Watch { kinds: Vec<String> },
-    Services { name: Option<String>, follow: bool },
+    Services(services::ListRequest),
     ChangeServices(ServiceRequest),
     SavedState,
     Monitor { level: String },
@@ -34,7 +34,12 @@ impl Exclusive {
         Ok(match request {
             Request::Ask(RequestKind::Watch { kinds }) => Some(Self::Watch { kinds: kinds.clone() }),
             Request::Ask(RequestKind::Services { name, follow }) => {
-                Some(Self::Services { name: name.clone(), follow: *follow })
+                let (name, follow) = (name.clone(), *follow);
+                Some(Self::Services(services::ListRequest { name, follow, with_completeness: false }))
+            }
+            Request::Ask(RequestKind::ServiceListing { name, follow }) => {
+                let (name, follow) = (name.clone(), *follow);
+                Some(Self::Services(services::ListRequest { name, follow, with_completeness: true }))
             }
             Request::Ask(RequestKind::ChangeServices { request }) => {
                 Some(Self::ChangeServices(decode_service_request(request)?))
@@ -132,7 +137,7 @@ async fn serve_requests(
     match request {
         Exclusive::Tail(tail_request) => tail::serve(id, tail_request, rights, send, context).await,
         Exclusive::Watch { kinds } => watch::serve(id, kinds, send, context).await,
-        Exclusive::Services { name, follow } => services::serve(id, name, follow, send, context).await,
+        Exclusive::Services(request) => services::serve(id, request, send, context).await,
         Exclusive::ChangeServices(request) => services::change(id, request, send, context).await,
         Exclusive::SavedState => saved_state::serve(id, send, context).await,
         Exclusive::Monitor { level } => monitor::serve(id, &level, send, context).await,

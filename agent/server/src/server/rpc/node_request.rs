@@ -132,11 +132,13 @@ fn member_name(request: &mut RequestKind) -> Option<&mut String> {
 fn requested_timeout(request: &RequestKind) -> Option<Duration> {
     match request {
         RequestKind::Members
+        | RequestKind::MemberListing
         | RequestKind::Status
         | RequestKind::Barrier
         | RequestKind::Await { .. }
         | RequestKind::Facts { .. }
         | RequestKind::Services { .. }
+        | RequestKind::ServiceListing { .. }
         | RequestKind::Overview
         | RequestKind::Streams(_)
         | RequestKind::Watch { .. }

@@ -6,11 +6,12 @@ use super::unfold::PollAdapter;
 use futures_core::Stream;
 use quorate_protocol::api::Effect;
 use quorate_protocol::events::Notification;
+use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::services::{Offer, Service, ServiceRequest, own_port};
 use quorate_protocol::wire::rpc::Response;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Poll};
+use std::task::{self, Poll, ready};
 use tokio::sync::watch;
 
 /// Maximum number of services per response frame.
@@ -22,42 +23,83 @@ const LIST_UPDATE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(
 /// Receiver for the full service list that the node publishes.
 pub(in crate::server) type ServiceListReceiver = watch::Receiver<Option<Arc<[Service]>>>;
 
-/// Filters the service list by `name`, if one is given.
-fn named(all: Option<&Arc<[Service]>>, name: Option<&str>) -> Option<Vec<Service>> {
-    let is_match = |service: &&Service| name.is_none_or(|name| service.name == name);
-    all.map(|all| all.iter().filter(is_match).cloned().collect())
+/// A client's request for the service list.
+pub(super) struct ListRequest {
+    pub(super) name: Option<String>,
+    /// Whether to send every later change too.
+    pub(super) follow: bool,
+    /// Whether the client can decode `Notification::Completeness`.
+    pub(super) with_completeness: bool,
 }
 
-/// Waits until the services called `name` differ from `last`, and returns them. Returns `None` if the agent has exited.
-async fn next(
-    listed: &mut ServiceListReceiver,
-    name: Option<&str>,
-    last: Option<&Vec<Service>>,
-) -> Option<Vec<Service>> {
-    loop {
-        let current = named(listed.borrow_and_update().as_ref(), name);
-        if current.is_some() && current.as_ref() != last {
-            return current;
+/// Yields each version of the services with one name, or of all services.
+struct Follower {
+    listed: ServiceListReceiver,
+    completeness: watch::Receiver<Completeness>,
+    name: Option<String>,
+    last: Option<Listing<Service>>,
+}
+
+impl Follower {
+    /// Waits until the services or their completeness have changed. Returns `None` if the agent has exited.
+    async fn next(&mut self) -> Option<Listing<Service>> {
+        loop {
+            if let Some(current) = self.current().filter(|current| Some(current) != self.last.as_ref()) {
+                return Some(self.last.insert(current).clone());
+            }
+            tokio::select! {
+                biased;
+                changed = self.listed.changed() => changed.ok()?,
+                Ok(()) = self.completeness.changed() => {}
+            }
         }
-        listed.changed().await.ok()?;
+    }
+
+    fn current(&mut self) -> Option<Listing<Service>> {
+        // The node publishes a list before it calls it complete, so the completeness must be read first.
+        let mut completeness = *self.completeness.borrow_and_update();
+        let has_exited = self.completeness.has_changed().is_err();
+        if has_exited && completeness == Completeness::Complete {
+            completeness = Completeness::Stale;
+        }
+        let all = self.listed.borrow_and_update().clone()?;
+        let is_match = |service: &&Service| self.name.as_ref().is_none_or(|name| service.name == *name);
+        Some(Listing::new(all.iter().filter(is_match).cloned().collect(), completeness))
+    }
+
+    /// Like [`next`](Self::next), but skips the changes that affect only the completeness.
+    async fn next_items(&mut self) -> Option<Listing<Service>> {
+        let before = self.last.as_ref().map(|last| last.items.clone());
+        loop {
+            let listing = self.next().await?;
+            if Some(&listing.items) != before.as_ref() {
+                return Some(listing);
+            }
+        }
     }
 }
 
-/// Sends the service list to one client. If `follow` is set, also sends every later change.
-pub(super) async fn serve(id: u64, name: Option<String>, follow: bool, mut send: impl ResponseSink, context: Context) {
-    let (mut listed, mut stop) = (context.services.clone(), context.stop.clone());
-    let mut last = None;
+/// Sends the service list to one client.
+pub(super) async fn serve(id: u64, request: ListRequest, mut send: impl ResponseSink, context: Context) {
+    let ListRequest { name, follow, with_completeness } = request;
+    let (listed, completeness) = (context.services.clone(), context.completeness.clone());
+    let mut follower = Follower { listed, completeness, name, last: None };
+    let mut stop = context.stop.clone();
     loop {
+        let next = async { if with_completeness { follower.next().await } else { follower.next_items().await } };
         let next = tokio::select! {
-            next = next(&mut listed, name.as_deref(), last.as_ref()) => next,
+            next = next => next,
             () = stopped(&mut stop) => None,
             () = send.closed() => return,
         };
-        let Some(services) = next else { break };
-        if send_list(id, &services, &mut send).await.is_err() {
+        let Some(listing) = next else { break };
+        let completeness = Response::Told(Notification::Completeness(listing.completeness));
+        if with_completeness && send.send(id, completeness).await.is_err() {
             return;
         }
-        last = Some(services);
+        if send_list(id, &listing.items, &mut send).await.is_err() {
+            return;
+        }
         if !follow {
             return finish_stream(&mut send).await;
         }
@@ -115,10 +157,11 @@ async fn send_list(id: u64, services: &[Service], send: &mut impl ResponseSink) 
 
 /// A subscription to an embedded agent's service list. It yields the full current list, then a new list after each
 /// change. Use [`next`](Self::next) or the [`Stream`] implementation.
-pub struct ServiceLists(PollAdapter<Source, Vec<Service>>);
-
-/// The service list receiver, the name filter, and the last list returned.
-type Source = (ServiceListReceiver, Option<String>, Option<Vec<Service>>);
+pub struct ServiceLists {
+    listings: PollAdapter<Follower, Listing<Service>>,
+    /// The services that were returned last.
+    last: Option<Vec<Service>>,
+}
 
 impl std::fmt::Debug for ServiceLists {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -127,8 +170,13 @@ impl std::fmt::Debug for ServiceLists {
 }
 
 impl ServiceLists {
-    pub(in crate::server) fn new(listed: ServiceListReceiver, name: Option<&str>) -> Self {
-        Self(PollAdapter::new((listed, name.map(str::to_owned), None)))
+    pub(in crate::server) fn new(
+        listed: ServiceListReceiver,
+        completeness: watch::Receiver<Completeness>,
+        name: Option<&str>,
+    ) -> Self {
+        let follower = Follower { listed, completeness, name: name.map(str::to_owned), last: None };
+        Self { listings: PollAdapter::new(follower), last: None }
     }
 
     /// Waits for the next version of the list. Returns `None` once the agent has exited.
@@ -138,16 +186,37 @@ impl ServiceLists {
     pub async fn next(&mut self) -> Option<Vec<Service>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
+
+    /// Like [`next`](Self::next), but also returns whether the list is complete, and also returns when only that has
+    /// changed.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no change is lost.
+    pub async fn next_listing(&mut self) -> Option<Listing<Service>> {
+        let listing = std::future::poll_fn(|context| self.poll_listing(context)).await?;
+        self.last = Some(listing.items.clone());
+        Some(listing)
+    }
+
+    fn poll_listing(&mut self, context: &mut task::Context<'_>) -> Poll<Option<Listing<Service>>> {
+        self.listings.poll(context, |mut follower| async move {
+            let next = follower.next().await;
+            (follower, next)
+        })
+    }
 }
 
 /// Yields the same lists as [`ServiceLists::next`], for use with stream combinators.
 impl Stream for ServiceLists {
     type Item = Vec<Service>;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Option<Vec<Service>>> {
-        self.get_mut().0.poll(context, |(mut listed, name, last): Source| async move {
-            let next = next(&mut listed, name.as_deref(), last.as_ref()).await;
-            ((listed, name, next.clone()), next)
-        })
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Option<Vec<Service>>> {
+        while let Some(Listing { items, .. }) = ready!(self.poll_listing(context)) {
+            if self.last.as_ref() != Some(&items) {
+                self.last = Some(items.clone());
+                return Poll::Ready(Some(items));
+            }
+        }
+        Poll::Ready(None)
     }
 }

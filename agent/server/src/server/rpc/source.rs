@@ -67,7 +67,7 @@ pub(super) fn malformed(error: Malformed) -> Failure {
 /// Returns the bytes to reserve for a request's bookkeeping and its response, within the limit on in-flight requests.
 fn response_reserve_bytes(what: &Request) -> usize {
     match what {
-        Request::Ask(RequestKind::Members) => MEMBERS_BYTES,
+        Request::Ask(RequestKind::Members | RequestKind::MemberListing) => MEMBERS_BYTES,
         Request::Ask(RequestKind::Status) => STATUS_BYTES,
         Request::Ask(RequestKind::Overview) => OVERVIEW_BYTES,
         Request::Ask(RequestKind::Autopilot { .. }) => AUTOPILOT_BYTES,

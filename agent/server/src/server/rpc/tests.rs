@@ -216,6 +216,8 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
     let read = vec![
         access(AccessRequest::Authority),
         RequestKind::Members,
+        RequestKind::MemberListing,
+        RequestKind::ServiceListing { name: None, follow: false },
         RequestKind::Status,
         RequestKind::Overview,
         RequestKind::Barrier,

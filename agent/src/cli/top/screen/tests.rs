@@ -101,6 +101,17 @@ fn top_screen_matches_example_in_manual() {
 }
 
 #[test]
+fn top_names_no_leader_once_its_agent_does_not_answer() {
+    let mut view = view();
+    view.cluster.status.problems.clear();
+    assert!(screen(&view, 80, 24)[0].contains("leader a"));
+    view.update(None, Default::default(), Instant::now());
+    let shown = screen(&view, 80, 24);
+    assert!(shown[0].ends_with("   the agent does not answer; this is old data"), "{shown:#?}");
+    assert!(!shown[0].contains("leader") && !shown[2].contains("no problem"), "{shown:#?}");
+}
+
+#[test]
 fn top_counts_shards_and_lists_their_problems_once() {
     let shard = serde_json::json!({
         "shard": 1, "log_id": vec![0; 16], "state": "unavailable", "leader": null, "term": 0, "voters": [], "learners": [],

@@ -1,5 +1,6 @@
 //! Clusters that are too large for a mesh. Most scenarios lower that limit, and use two rings instead of four.
 
+mod claims;
 mod costs;
 mod failures;
 mod features;

@@ -7,7 +7,7 @@ import { NONE, bytes, count, millis, plural, rate } from "./format.js";
 import { picture, roleOf, stateOf } from "./picture.js";
 import { poll, sleep } from "./poll.js";
 import { appendRate, latency, status } from "./status.js";
-import { badge, card, loaded, notice, prose, sparkline, stat, table, tagList, trend } from "./widgets.js";
+import { badge, card, incomplete, loaded, notice, prose, sparkline, stat, table, tagList, trend } from "./widgets.js";
 
 /** The doctor's page has the other problems. */
 const PROBLEMS_MAX = 4;
@@ -16,10 +16,14 @@ const PROBLEMS_MAX = 4;
 export function clusterPage(_params, signal) {
   const lags = new SeriesByKey();
   let size = 0;
+  /** @type {Api.Warning[] | undefined} */
+  let warnings;
   const members = poll(signal, 500, async () => {
     // A long list is expensive for the agent and the leader, so it is requested less often.
     if (size > 64) await sleep(3 * size);
-    const { members: all } = await get("members", {}, signal);
+    const listing = await get("members", {}, signal);
+    const all = listing.members;
+    warnings = listing.warnings;
     size = all.length;
     lags.retain(all.map((member) => member.id));
     for (const member of all) lags.get(member.id).add(member.lag);
@@ -32,6 +36,7 @@ export function clusterPage(_params, signal) {
       const quorum = `A quorum is ${Math.floor(data.voters.length / 2) + 1} of ${plural(data.voters.length, "voter")}`;
       return [
         problems(data),
+        incomplete(warnings),
         summary(data),
         h("div.overview", {},
           card("Main log", data.voters.length > 0 && quorum, loaded(list, picture)),

@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { h } from "./dom.js";
 import { ago } from "./format.js";
 import { poll } from "./poll.js";
-import { badge, card, icon, loaded, notice, prose, tone } from "./widgets.js";
+import { badge, card, icon, incomplete, loaded, prose, tone } from "./widgets.js";
 
 /** @type {import("./screen.js").Page} */
 export function doctorPage(_params, signal) {
@@ -15,8 +15,8 @@ export function doctorPage(_params, signal) {
     h("h3", {}, "No problems found"),
     h("p", {}, "The checks are repeated while this page is open."));
   return () =>
-    loaded(report, ({ state, findings, warnings = [] }) => [
-      warnings.map(({ message }) => notice("warning", h("b", {}, "Incomplete: "), prose(message))),
+    loaded(report, ({ state, findings, warnings }) => [
+      incomplete(warnings),
       findings.length ? findings.map(finding) : healthy,
       card("What the agent sees", `Checked ${ago(report.time)}`, h("div.body.lines", {}, state.map((line) => h("p", {}, line)))),
     ]);

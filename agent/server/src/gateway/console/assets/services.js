@@ -4,11 +4,11 @@ import { get } from "./api.js";
 import { h } from "./dom.js";
 import { NONE, ago } from "./format.js";
 import { poll } from "./poll.js";
-import { badge, card, empty, field, filters, loaded, menu, table, tagList } from "./widgets.js";
+import { badge, card, empty, field, filters, incomplete, loaded, menu, table, tagList } from "./widgets.js";
 
 /** @type {import("./screen.js").Page} */
 export function servicesPage({ search = "", state }, signal) {
-  const services = poll(signal, 1000, async () => (await get("services", { all: "true" }, signal)).services);
+  const services = poll(signal, 1000, () => get("services", { all: "true" }, signal));
 
   /** @param {Api.Service} it */
   const matches = (it) =>
@@ -30,7 +30,7 @@ export function servicesPage({ search = "", state }, signal) {
     filters(
       field("search", "Search", "name, agent, tag", true),
       menu("state", "State", "All states", ["healthy", "failing", "lost", "starting"])),
-    loaded(services, cards),
+    loaded(services, ({ services: all, warnings }) => [incomplete(warnings), (all.length > 0 || !warnings) && cards(all)]),
   ];
 }
 

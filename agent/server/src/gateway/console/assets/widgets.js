@@ -64,6 +64,10 @@ export const empty = (title, text) => h("div.empty", {}, h("h3", {}, title), h("
 /** @type {(state: string, ...text: Child[]) => Child} */
 export const notice = (state, ...text) => h("div.notice", { class: tone(state) }, text);
 
+/** @param {Api.Warning[]} warnings */
+export const incomplete = (warnings = []) =>
+  warnings.map(({ message }) => notice("warning", h("b", {}, "Incomplete: "), prose(message)));
+
 /** @param {Problem} problem */
 export function failure({ status, title, message, hint }) {
   const heading = status === 403 ? "Not permitted for this token" : title;

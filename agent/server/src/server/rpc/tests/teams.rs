@@ -272,6 +272,8 @@ async fn no_grant_opens_the_other_requests_to_a_team() {
                 RequestKind::Members
                     | RequestKind::Status
                     | RequestKind::Services { .. }
+                    | RequestKind::MemberListing
+                    | RequestKind::ServiceListing { .. }
                     | RequestKind::Barrier
                     | RequestKind::Await { .. }
                     | RequestKind::Topics { .. }
