@@ -7,6 +7,7 @@
 mod harness;
 
 mod access;
+mod claims;
 mod cli;
 mod hostile;
 mod http;
