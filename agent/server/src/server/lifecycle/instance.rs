@@ -60,6 +60,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node is given to report all existing members and services, counted from its first contact with the
 /// cluster. After this time, the report is assumed to be complete.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
+/// How long a starting agent that cannot reach its cluster delays the report of the members and services that it misses.
+const COMPLETENESS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The addresses and channels of a running agent that the embedding program can use.
 #[derive(Clone, Debug)]
@@ -503,6 +505,8 @@ fn start_main_disk(
 /// Notifies the handlers once the node has had time to report all members and services.
 async fn announce_settled(mut context: Context, handlers: DispatchHandle) {
     let _ = context.services.wait_for(Option::is_some).await.map(drop);
+    let is_synchronized = |completeness: &Completeness| *completeness != Completeness::Incomplete;
+    let _ = tokio::time::timeout(COMPLETENESS_TIMEOUT, context.completeness.wait_for(is_synchronized)).await.map(drop);
     loop {
         tokio::time::sleep(SETTLE_DELAY).await;
         if let Some(Response::Answer(ResponseKind::Members(members))) =
