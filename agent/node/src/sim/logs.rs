@@ -98,6 +98,8 @@ pub(super) struct ShardFolder {
     pub(super) promises: Promises,
     /// Whether the agent has begun to delete the folder because of a tombstone.
     pub(super) is_deleted: bool,
+    /// Whether a test has destroyed durable data in the folder.
+    pub(super) was_corrupted: bool,
     /// Whether a fault has ever removed the folder.
     pub(super) is_erased: bool,
 }

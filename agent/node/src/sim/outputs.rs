@@ -137,7 +137,14 @@ impl World {
                 self.counters.add("suspicions", text.ends_with("is suspected").into());
                 // A warning that an agent lost acknowledged entries is correct if that agent's disk was deliberately
                 // corrupted or copied. Any other Raft alarm is a violation.
-                let about = |m: &Machine| m.was_corrupted && text.starts_with(&format!("agent {}: ", m.name));
+                let about = |m: &Machine| {
+                    let agent = format!("agent {}: ", m.name);
+                    let mut shards = m.shards.iter().filter(|(_, folder)| folder.was_corrupted);
+                    m.was_corrupted && text.starts_with(&agent)
+                        || shards.any(|(key, _)| {
+                            text.starts_with(&format!("shard {} ", key.number)) && text.contains(&agent)
+                        })
+                };
                 if text.contains("has lost entries that it acknowledged") && self.machines.iter().any(about) {
                     self.counters.count("lost entries told");
                 } else if text.contains("alarm of Raft") {

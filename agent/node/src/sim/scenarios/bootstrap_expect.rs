@@ -58,7 +58,12 @@ fn first_election_falls_back_to_election_timeout() {
     let mut w = World::new(identical(3, 3));
     w.wait_for("a bootstrap vote", 10 * SECOND, |w| (0..3).any(|m| w.has_bootstrap_vote(m)));
     let lowest = (0..3).min_by_key(|m| w.machines[*m].node).expect("there are agents");
-    w.wait_for("it has the log", SECOND, |w| w.status(lowest).is_some_and(|status| status.log_id.is_some()));
+    // The election takes less time than `wait_for` lets pass between two checks.
+    let deadline = w.at + SECOND;
+    while w.status(lowest).is_none_or(|status| status.log_id.is_none()) {
+        assert!(w.at < deadline, "it does not get the log");
+        w.run_to(w.at + MS);
+    }
     assert_eq!(w.leader(), None);
     w.act(&Action::Kill { agent: lowest, down_us: 60 * SECOND });
     w.wait_for("a leader", 5 * SECOND, |w| w.leader().is_some());

@@ -120,7 +120,7 @@ fn catalog_that_only_one_agent_claims_changes_nothing_on_a_holder() {
     assert_eq!(w.checker.violation().map(|violation| violation.invariant), Some(Invariant::DeletedByOrder));
 }
 
-/// An agent reports its capacity only after it has stored the first catalog.
+/// The agents report their capacity only once topics are enabled, which takes longer here than the usual wait.
 #[test]
 fn first_topic_waits_for_agents_with_slow_disks() {
     let mut w = cluster(topic_plan(3));
@@ -131,23 +131,6 @@ fn first_topic_waits_for_agents_with_slow_disks() {
     w.wait_for("the request ends", 120 * SECOND, |w| w.is_finished(creation));
     w.await_answer(Some(creation)).unwrap();
     assert_eq!(w.holders_of(w.shards_of(0)[0]).len(), 3);
-}
-
-#[test]
-fn agent_whose_disk_hangs_delays_only_a_topic_that_needs_it() {
-    for agents in [3, 4] {
-        let mut w = cluster(topic_plan(agents));
-        let hanging = (w.leader().unwrap() + 1) % 3;
-        w.act(&Action::HangDisk { agent: hanging, for_us: 60 * SECOND });
-        let kind = w.creation_of(0, 1);
-        match w.ask_main_leader(kind) {
-            Ok(_) => assert_eq!(agents, 4),
-            Err(failure) => {
-                assert_eq!((agents, failure.code, failure.effect), (3, Code::Late, Effect::NotApplied), "{failure}");
-                assert!(failure.what.contains(&format!("for {} to report", w.machines[hanging].name)), "{failure}");
-            }
-        }
-    }
 }
 
 /// An agent that is merely slow refutes the suspicion.

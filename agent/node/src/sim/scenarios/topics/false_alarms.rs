@@ -4,7 +4,7 @@ use super::{MOVE_TIMEOUT_US, TIMEOUT_US, growing_cluster, move_plan};
 use crate::node::ShardKey;
 use crate::sim::client::OperationKind;
 use crate::sim::logs::LogName;
-use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::plan::{Action, MS};
 use crate::sim::world::World;
 use quorate_membership::State;
 use quorate_protocol::diagnosis::Cause;
@@ -76,6 +76,7 @@ fn data_that_is_lost_while_a_shard_moves_back_is_reported_across_restarts() {
         let is_segment = |name: &String| name.starts_with(&format!("shards/{shard}/")) && name.ends_with(".wal");
         let newest = machine.disk.names().into_iter().filter(is_segment).filter(is_used).max().unwrap();
         assert!(machine.disk.stale_tail(&newest, 4) > 0);
+        machine.shards.get_mut(&shard).unwrap().was_corrupted = true;
     });
     assert_eq!(w.reports_loss(returning, shard), [true; 3]);
     w.restart_holder(returning, shard, |_| {});
@@ -100,7 +101,7 @@ fn agent_that_has_left_reports_only_that() {
     }
     w.act(&Action::Isolate { agent });
     w.act(&Action::Reset { agent });
-    w.run_to(w.at + SECOND);
+    w.run_to(w.at + 100 * MS);
     assert_eq!(w.shard_findings(agent), []);
     assert_eq!(w.status(agent).unwrap().codes, [Some(Cause::NodeLeft.code())]);
 }
