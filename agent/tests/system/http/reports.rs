@@ -221,9 +221,9 @@ fn status_and_doctor_report_a_cluster_without_a_leader() {
     let reports = std::thread::scope(|scope| [(); 6].map(|()| scope.spawn(diagnose)).map(|it| it.join().unwrap()));
     for report in reports {
         assert_eq!((&report["healthy"], &report["leader"]), (&json!(false), &Value::Null), "{report}");
-        // A connection that is still open adds its round trips to the timeout of 2000 ms.
+        // A connection that is still open adds its round trips to the timeout of 2000 ms. A dial gets what is left of that.
         let findings = report["findings"].to_string();
-        assert!((2_000..3_000).any(|ms| findings.contains(&format!("within {ms} ms"))), "{report}");
+        assert!((1_500..3_000).any(|ms| findings.contains(&format!("within {ms} ms"))), "{report}");
     }
     let codes = |report: &Value| report["findings"].as_array().unwrap().iter().map(|it| it["code"].clone()).collect();
     wait_until("the command has the same findings", || {
