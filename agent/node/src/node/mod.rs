@@ -328,6 +328,12 @@ impl Node {
         self.broadcast.is_settled()
     }
 
+    /// Returns whether this node retains an event called `name`, whether or not it has delivered it.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn retains_event(&self, name: &str) -> bool {
+        self.broadcast.retains_event(name)
+    }
+
     /// Returns the cluster's facts (gossiped key-value pairs), as known to this node.
     #[must_use]
     pub fn facts(&self) -> &quorate_protocol::shared_facts::Facts {

@@ -230,8 +230,20 @@ impl World {
         };
         self.event_history.events.iter().find_map(|(number, SentEvent { expected, received, .. })| {
             received.iter().find(|run_id| is_running(run_id))?;
-            let missed = expected.difference(received).find(|run_id| is_running(run_id))?;
+            let missed = expected
+                .difference(received)
+                .find(|run_id| is_running(run_id) && !self.is_misdated(*number, run_id.0))?;
             Some(format!("{} was a member when event {number} was sent, but has not received it", letter(missed.0)))
+        })
+    }
+
+    /// Returns whether event `number` has reached `machine`, and clocks with wrong rates can have made it seem older than
+    /// the process there. No agent can order the two without clocks.
+    fn is_misdated(&self, number: u64, machine: usize) -> bool {
+        let sent_at = self.event_history.events[&number].sent_at;
+        self.machines[machine].process.as_ref().zip(sent_at).is_some_and(|(process, sent_at)| {
+            let error_us = self.plan.clock_error_max(self.at - process.started_at);
+            sent_at < process.started_at + error_us && process.node.retains_event(&number.to_string())
         })
     }
 }

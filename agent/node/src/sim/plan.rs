@@ -294,8 +294,18 @@ pub(super) fn letter(agent: usize) -> char {
 impl Plan {
     /// Returns the rate of the fastest clock, in thousandths of real time.
     pub(super) fn clock_rate_max(&self) -> u64 {
-        let rate_of = |step: &Step| if let Action::Pace { pace, .. } = step.action { pace } else { 0 };
-        self.agents.iter().map(|agent| agent.pace).chain(self.steps.iter().map(rate_of)).fold(NOMINAL_RATE, u64::max)
+        self.clock_rates().fold(NOMINAL_RATE, u64::max)
+    }
+
+    /// Returns by how much two clocks can disagree about a duration of `us` microseconds.
+    pub(super) fn clock_error_max(&self, us: u64) -> u64 {
+        let slowest = self.clock_rates().fold(NOMINAL_RATE, u64::min).max(1);
+        us * (self.clock_rate_max() - slowest) / slowest
+    }
+
+    fn clock_rates(&self) -> impl Iterator<Item = u64> {
+        let rate_of = |step: &Step| if let Action::Pace { pace, .. } = step.action { Some(pace) } else { None };
+        self.agents.iter().map(|agent| agent.pace).chain(self.steps.iter().filter_map(rate_of))
     }
 }
 

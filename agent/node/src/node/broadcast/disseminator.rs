@@ -185,6 +185,11 @@ impl Disseminator {
         self.startup == StartupSync::Known
     }
 
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn retains_event(&self, name: &str) -> bool {
+        self.retained.iter().any(|retained| retained.item.name == name)
+    }
+
     /// Returns whether this agent has learned which events its peers have received, or has stopped waiting for their
     /// reports.
     pub(super) fn is_startup_over(&self) -> bool {

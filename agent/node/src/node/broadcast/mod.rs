@@ -73,6 +73,11 @@ impl Broadcaster {
         self.disseminator.is_settled()
     }
 
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn retains_event(&self, name: &str) -> bool {
+        self.disseminator.retains_event(name)
+    }
+
     /// Starts synchronizing with a newly connected peer, if it supports broadcasts.
     pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64) {
         if let Some(peer) = host.peers.get(node).filter(|peer| peer.hears_news) {
