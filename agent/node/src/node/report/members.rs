@@ -99,9 +99,10 @@ pub(super) fn role_of(host: &Host, cx: &Context, is_out: bool, node: u64) -> &'s
 }
 
 /// Returns the Raft group members that gossip has not seen since this agent started, with their last known addresses.
-/// After a power failure, these are the agents to start.
+/// After a power failure, these are the agents to start. A learner that was dropped stays dropped.
 fn unseen(host: &Host, cx: &Context) -> Vec<Member> {
-    let (voters, learners) = cx.group(host);
+    let (voters, mut learners) = cx.group(host);
+    learners.retain(|node| !is_dropped(host, *node));
     let unseen =
         voters.union(&learners).filter(|node| **node != host.me.get() && host.members.member(**node).is_none());
     let row = |node: &u64| Member {
@@ -111,6 +112,12 @@ fn unseen(host: &Host, cx: &Context) -> Vec<Member> {
         ..member(host, cx, *node)
     };
     unseen.map(row).collect()
+}
+
+/// Returns whether this agent has dropped `node` for good. Gossip drops a member early if it never met it, which is final
+/// unless a restart has made it forget the meeting.
+fn is_dropped(host: &Host, node: u64) -> bool {
+    host.epoch == 1 && host.members.has_dropped(node)
 }
 
 /// On the leader of the main log, returns the registered agents outside the Raft group that gossip would still list as
@@ -125,9 +132,7 @@ fn missing(ReportSources { host, cx, now, .. }: ReportSources<'_>) -> Vec<Member
     let is_recent = |since: Wall| i128::from(time.0) - i128::from(since.0) < retention.as_micros() as i128;
     let row = |node: u64| {
         let absence = registry.absences.get(node);
-        // Gossip drops a member early if it never met it. That is final, unless a restart has made it forget the meeting.
-        let is_dropped = host.epoch == 1 && host.members.has_dropped(node);
-        if is_dropped || absence.is_some_and(|absence| !absence.since.is_some_and(is_recent)) {
+        if is_dropped(host, node) || absence.is_some_and(|absence| !absence.since.is_some_and(is_recent)) {
             return None;
         }
         let addr = absence.map(|it| it.addr.clone()).or_else(|| Some(host.last_addr_of(node)?.to_string()));

@@ -1,4 +1,4 @@
-//! How long the leader lists a failed agent outside the Raft group when all agents restart.
+//! How long the leader lists a failed agent when all agents restart, and how long an agent that never met it does.
 
 use super::plan;
 use crate::sim::plan::{Action, SECOND};
@@ -68,4 +68,21 @@ fn upgrade_does_not_list_a_member_that_an_earlier_release_has_dropped() {
     w.act(&Action::Kill { agent: outside[1], down_us: 60 * MINUTE });
     w.act(&Action::CrashAll { down_us: SECOND });
     assert_eq!(failed_at(&mut w, 21), [row(&w, outside[1])]);
+}
+
+#[test]
+fn newcomer_does_not_list_a_learner_that_it_has_dropped() {
+    let mut plan = plan(5);
+    (plan.knobs.replace_after_us, plan.agents[4].start_us) = (60 * MINUTE, MINUTE);
+    let mut w = World::new(plan);
+    w.run_to(20 * SECOND);
+    let group = w.checker.configuration().unwrap();
+    let learner = (0..4).find(|agent| !group.voters.contains(&w.machines[*agent].node)).unwrap();
+    let node = w.machines[learner].node;
+    w.act(&Action::Kill { agent: learner, down_us: 60 * MINUTE });
+    assert_eq!(failed_at(&mut w, 12), [row(&w, learner)]);
+    assert!(w.checker.configuration().unwrap().is_member(node));
+    let newcomer = &w.machines[4];
+    let (members, _) = newcomer.process.as_ref().unwrap().node.member_report(newcomer.clock(w.at));
+    assert_eq!((members.len(), members.iter().any(|member| member.id == node.get())), (4, false));
 }
