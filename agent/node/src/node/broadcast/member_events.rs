@@ -48,8 +48,14 @@ pub(super) struct MemberEvents {
 impl MemberEvents {
     /// Returns whether events about the services of `node` may be emitted. They name its agent, and follow its join.
     pub(super) fn is_introduced(&self, host: &Host, cx: &Context, node: u64) -> bool {
-        if node == host.me.get() || self.listed.contains_key(&node) {
+        if node == host.me.get() {
             return true;
+        }
+        if let Some(listing) = self.listed.get(&node) {
+            // Gossip may know the new address of a restarted member a moment before it reports the restart.
+            let has_moved =
+                |it: Member| it.state.is_present() && !it.addr.ip().is_unspecified() && it.addr != listing.addr;
+            return !host.members.member(node).is_some_and(has_moved);
         }
         let has_name = cx.known_name(host, node).is_some();
         !host.members.is_alive(node) && has_name || !has_name && mutant!(ServiceEventNamesId)
