@@ -12,6 +12,7 @@ use kafka_protocol::ResponseError::{
     NotLeaderOrFollower, RequestTimedOut,
 };
 use kafka_protocol::messages::ProduceResponse;
+use quorate::client::Completeness;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 /// A name that only a Kafka client can give to a topic. It too means a stream only if the leader confirms that.
@@ -346,6 +347,11 @@ fn agent_that_has_reached_no_peer_does_not_list_itself_as_the_only_broker() {
 
     ["n1", "n2"].into_iter().for_each(|name| cluster.signal(name, "CONT"));
     cluster.wait_group(3, 0);
+    let client = cluster.pinned("n3");
+    wait_until("the agent's lists are complete", || {
+        let listing = cluster.block_on(client.member_listing()).ok()?;
+        (listing.completeness == Completeness::Complete).then_some(())
+    });
     let mut kafka = log_in(&cluster, "n3", &token);
     wait_until("all agents are brokers", || (kafka.call(&requests::metadata(&[])).brokers.len() == 3).then_some(()));
 }

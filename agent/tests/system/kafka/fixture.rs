@@ -53,14 +53,17 @@ pub(super) fn wait_for_features(cluster: &Cluster) {
     });
 }
 
-/// Returns the loopback address of the Kafka port that the agent has opened last.
+/// Returns the loopback address of the Kafka port in the agent's last run.
 #[track_caller]
 pub(super) fn kafka_addr(cluster: &Cluster, agent: &str) -> SocketAddr {
-    const SERVED: &str = "the Kafka port is served at ";
-    cluster.wait_log(agent, &[SERVED]);
-    let log = cluster.log(agent);
-    let addr = log.rsplit_once(SERVED).unwrap().1.split([' ', ',', ';', '\n']).next().unwrap();
-    (Ipv4Addr::LOCALHOST, addr.parse::<SocketAddr>().unwrap().port()).into()
+    // A restarted agent logs this port a moment after it listens. Until then, the log has only the previous run's.
+    let addr = wait_until("the agent serves the Kafka port", || {
+        let log = cluster.log(agent);
+        let last_run = log.rsplit_once(") listens on ").map_or(&*log, |(_, rest)| rest);
+        let (addr, _) = last_run.rsplit_once("the Kafka port is served at ")?.1.split_once(' ')?;
+        addr.parse::<SocketAddr>().ok()
+    });
+    (Ipv4Addr::LOCALHOST, addr.port()).into()
 }
 
 /// Creates an API token for the identity `name`.
