@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quinn::{Connection, RecvStream, Side, VarInt};
+use quorate_certs::Date;
 
 use crate::session::{Session, Sessions};
 
@@ -19,6 +20,10 @@ const UPDATE_BYTES_MAX: usize = 32 * 1024;
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after each received update. It bounds the CPU time that a peer can consume with signature checks.
 const RECEIVE_PAUSE: Duration = Duration::from_secs(1);
+/// The number of connections to agents up to which all get an update at once. A mesh of five has that many.
+const UNSPREAD_CONNECTIONS_MAX: usize = 8;
+/// The average interval between the updates of one agent, when they are spread.
+const SPREAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The label of the TLS exporter from which challenges are derived (RFC 8446 §7.5).
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-quorate-certificate-update";
 
@@ -39,17 +44,39 @@ pub(crate) fn start(session: &Arc<Session>) {
 /// Sends an update whenever the local certificate is not the one last `presented`. Returns if the connection fails.
 async fn send_updates(conn: &Connection, sessions: &Sessions, mut presented: [u8; 32]) -> Option<()> {
     let mut changes = sessions.identity_changes();
+    let challenge = challenge(conn, conn.side())?;
+    let mut presented_until = None;
     loop {
-        while sessions.credentials().fingerprint == presented {
+        while let Some(expiry) = sessions.expiry_if_current(&presented) {
+            presented_until = Some(expiry);
             changes.changed().await.ok()?;
+        }
+        if let Some(expiry) = presented_until.take().filter(|_| sessions.credentials().follows_rotation) {
+            let window = spread_window(sessions.agent_connections(), expiry, Date::now());
+            // The challenge is random, and differs between connections.
+            tokio::time::sleep(window * u32::from(challenge[0]) / 256).await;
         }
         let mut stream = conn.open_uni().await.ok()?;
         let credentials = sessions.credentials();
-        let update = credentials.tls.prove(&challenge(conn, conn.side())?).ok()?;
+        let update = credentials.tls.prove(&challenge).ok()?;
         // The stream is finished when it is dropped. If the peer has stopped it, a later update may still succeed.
         let _ = stream.write_all(&update).await;
         presented = credentials.fingerprint;
     }
+}
+
+/// Returns the time over which an agent with so many `connections` spreads its updates after a rotation.
+///
+/// All agents renew within seconds then, and each update costs its receiver several signature checks. The voters of a
+/// large cluster are connected to every agent, and sending all their updates at once can delay heartbeats until an
+/// election begins. An update is needed only before the `expiry` of the old certificate: an own authority revokes both
+/// keys together.
+fn spread_window(connections: usize, expiry: Date, now: Date) -> Duration {
+    if connections <= UNSPREAD_CONNECTIONS_MAX {
+        return Duration::ZERO;
+    }
+    let remaining = Duration::from_secs(expiry.unix().saturating_sub(now.unix()).try_into().unwrap_or(0));
+    SPREAD_INTERVAL.saturating_mul(connections.try_into().unwrap_or(u32::MAX)).min(remaining / 4)
 }
 
 async fn receive_updates(conn: &Connection, session: Weak<Session>) {
@@ -80,4 +107,17 @@ fn challenge(conn: &Connection, sender: Side) -> Option<[u8; 32]> {
     let mut challenge = [0; 32];
     conn.export_keying_material(&mut challenge, EXPORTER_LABEL, &[u8::from(sender.is_server())]).ok()?;
     Some(challenge)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_updates_are_spread_but_end_long_before_the_old_certificate() {
+        let now = Date::from_unix(1_000_000);
+        let window_s = |(connections, left_s)| spread_window(connections, now.plus_seconds(left_s), now).as_secs();
+        let cases = [(8, 86_400), (9, 86_400), (79, 86_400), (79, 120), (79, 0), (79, -5)];
+        assert_eq!(cases.map(window_s), [0, 9, 79, 30, 0, 0]);
+    }
 }

@@ -16,9 +16,9 @@ pub(crate) struct Credentials {
     /// The fingerprint of the local certificate.
     pub(crate) fingerprint: [u8; 32],
     not_before: Date,
-    not_after: Date,
+    pub(crate) not_after: Date,
     /// Whether the cluster's own authority has issued the certificate, after at least one rotation.
-    follows_rotation: bool,
+    pub(crate) follows_rotation: bool,
 }
 
 impl Credentials {
