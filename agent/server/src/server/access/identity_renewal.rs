@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// The timeout for one attempt to renew.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of attempts in which an agent asks only itself for a certificate that only a rotation has made due.
+const LOCAL_ATTEMPTS_MAX: u32 = 4;
 /// The longest interval between two checks. Polling is needed because the clock may be changed or the machine may sleep.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a certificate must be not valid yet before it is replaced. Until then, NTP may still set the clock.
@@ -99,7 +101,11 @@ impl Renewal {
                 continue;
             }
             attempts += 1;
-            let result = self.attempt(table.as_ref(), is_invalid).await;
+            // Asking other agents helps if this one is cut off, but it has just heard of the rotation. If the leader is
+            // only slow, the handshakes of all renewing agents would slow it down further.
+            let is_urgent = is_invalid || time_until(due).is_zero();
+            let asks_others = is_urgent || attempts > LOCAL_ATTEMPTS_MAX;
+            let result = self.attempt(table.as_ref(), is_invalid, asks_others).await;
             if let Err(why) = &result {
                 let text =
                     format!("the certificate expires at {}, and was not renewed: {why}", self.identity.not_after());
@@ -120,7 +126,12 @@ impl Renewal {
         }
     }
 
-    async fn attempt(&mut self, table: Option<&AccessTable>, is_invalid: bool) -> Result<(), String> {
+    async fn attempt(
+        &mut self,
+        table: Option<&AccessTable>,
+        is_invalid: bool,
+        asks_others: bool,
+    ) -> Result<(), String> {
         let dir = IdentityDir::try_lock(&self.certs).map_err(|error| error.to_string())?;
         let dir = Arc::new(dir.ok_or("another process has locked its directory")?);
         // An earlier attempt may have failed after it had replaced `cert.pem`.
@@ -144,7 +155,10 @@ impl Renewal {
         // Return in time to sign the next certificate.
         let until_margin = time_until(self.identity.not_after()).checked_sub(margin);
         let timeout = until_margin.map_or(ATTEMPT_TIMEOUT, |left| (left + margin / 4).min(ATTEMPT_TIMEOUT));
-        let addrs = known_addrs(&self.data, std::iter::once(self.addr.to_string()).chain(self.seeds.iter().cloned()));
+        let mut addrs = vec![self.addr.to_string()];
+        if asks_others {
+            addrs = known_addrs(&self.data, addrs.into_iter().chain(self.seeds.iter().cloned()));
+        }
         let request = renewal_request(dir, &self.identity, table, &addrs).map_err(|error| error.to_string())?;
         let renewed = request.attempt(Instant::now() + timeout).await.map_err(|error| error.to_string())?;
         log::info!("the certificate was renewed until {}", renewed.not_after());
