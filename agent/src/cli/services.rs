@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::listing::Listing;
 use quorate_protocol::services::{Service, ServiceState, check_name};
-use quorate_server::json::service::ServicesObject;
+use quorate_server::json::service::{ServicesObject, why_unavailable};
 
 /// Arguments of `quorate services`.
 #[derive(Debug, Args)]
@@ -32,16 +32,13 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
     let Listing { items: services, completeness, .. } = listed.map_err(|error| find::error(error, false))?;
     client.close().await;
     listing::warn(ui, completeness);
-    let none_offered = |what: &str| match completeness.warning() {
-        Some(_) => format!("this agent knows of no agent that offers {what}"),
-        None => format!("no agent offers {what}"),
-    };
     let is_shown = |service: &&Service| args.all || service.state == ServiceState::Healthy;
     let chosen: Vec<&Service> = services.iter().filter(is_shown).collect();
     if let Some(name) = args.name.as_ref().filter(|_| chosen.is_empty()) {
-        let (why, next) = match services.len() {
-            0 => (none_offered("it"), "list all services with `quorate services --all`".to_owned()),
-            _ => ("no instance passes its check".into(), format!("see why with `quorate services {name} --all`")),
+        let why = why_unavailable(&services, completeness);
+        let next = match services.len() {
+            0 => "list all services with `quorate services --all`".to_owned(),
+            _ => format!("see why with `quorate services {name} --all`"),
         };
         return Err(CliError::new(
             Exit::NotFound,
@@ -53,12 +50,11 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
         return ui.json(&ServicesObject::new(chosen, completeness));
     }
     if chosen.is_empty() {
-        let hidden = if services.is_empty() {
-            none_offered("a service")
-        } else {
-            "no service is healthy; --all shows why".into()
-        };
-        ui.note(&hidden);
+        ui.note(match completeness.warning() {
+            _ if !services.is_empty() => "no service is healthy; --all shows why",
+            Some(_) => "this agent knows of no agent that offers a service",
+            None => "no agent offers a service",
+        });
         return Ok(());
     }
     ui.line(&table(&chosen))

@@ -3,7 +3,7 @@
 use super::warning::Warning;
 use quorate_protocol::events::ServiceObject;
 use quorate_protocol::listing::Completeness;
-use quorate_protocol::services::Service;
+use quorate_protocol::services::{Service, ServiceState};
 use serde::Serialize;
 #[cfg(test)]
 use std::collections::BTreeMap;
@@ -57,4 +57,36 @@ struct ServiceSchema {
     #[schema(nullable = false)]
     reason: Option<String>,
     tags: BTreeMap<String, String>,
+}
+
+/// Explains why a service is unavailable, given its `instances` in a list of this `completeness`. None is healthy.
+#[doc(hidden)]
+pub fn why_unavailable(instances: &[Service], completeness: Completeness) -> &'static str {
+    if instances.is_empty() {
+        let is_certain = completeness.warning().is_none();
+        return if is_certain { "no agent offers it" } else { "this agent knows of no agent that offers it" };
+    }
+    // The result of a lost instance's check is unknown.
+    let is_any_checked = instances.iter().any(|instance| instance.state != ServiceState::Lost);
+    if is_any_checked { "no instance passes its check" } else { "the agents that offer it do not respond" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reason_for_an_unavailable_service_claims_only_what_is_known() {
+        let instance = |state| quorate_protocol::fields::Service { state, ..Default::default() }.build();
+        let [lost, failing] = [ServiceState::Lost, ServiceState::Failing].map(instance);
+        let rows = [
+            (vec![], Completeness::Complete, "no agent offers it"),
+            (vec![], Completeness::Incomplete, "this agent knows of no agent that offers it"),
+            (vec![lost.clone()], Completeness::Stale, "the agents that offer it do not respond"),
+            (vec![lost, failing], Completeness::Complete, "no instance passes its check"),
+        ];
+        for (instances, completeness, expected) in rows {
+            assert_eq!(why_unavailable(&instances, completeness), expected);
+        }
+    }
 }

@@ -10,7 +10,7 @@ use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
 use crate::json::doctor::{DoctorObject, Examination, diagnose};
 use crate::json::member::{self, MembersObject, STATES};
-use crate::json::service::ServicesObject;
+use crate::json::service::{ServicesObject, why_unavailable};
 use crate::json::status::{Gathered, Report};
 use crate::json::topic::{TopicObject, TopicsObject, with_current_figures};
 use crate::json::warning::Warning;
@@ -155,9 +155,10 @@ async fn list_services(call: Call<ServicesParams>) -> Result<Response, Problem> 
         call.client.service_listing(name).await.map_err(Problem::of_read)?;
     let services: Vec<_> = known.iter().filter(|it| all || it.state == ServiceState::Healthy).collect();
     if let Some(name) = name.filter(|_| services.is_empty()) {
-        let (why, hint) = match known.len() {
-            0 => ("no agent offers it", "GET /v1/services?all=true lists all services"),
-            _ => ("no instance passes its check", "add all=true to see why"),
+        let why = why_unavailable(&known, completeness);
+        let hint = match known.len() {
+            0 => "GET /v1/services?all=true lists all services",
+            _ => "add all=true to see why",
         };
         let what = format!("the service {} has no healthy instance ({why})", shown(name));
         return Err(not_listed(what, hint, completeness));
