@@ -12,6 +12,7 @@ use std::time::Duration;
 use quinn::{Connection, RecvStream, Side, VarInt};
 use quorate_certs::Date;
 
+use crate::credentials::Credentials;
 use crate::session::{Session, Sessions};
 
 /// Maximum size of an update, in bytes. A chain with four links has less than 3 KiB.
@@ -45,14 +46,17 @@ pub(crate) fn start(session: &Arc<Session>) {
 async fn send_updates(conn: &Connection, sessions: &Sessions, mut presented: [u8; 32]) -> Option<()> {
     let mut changes = sessions.identity_changes();
     let challenge = challenge(conn, conn.side())?;
-    let mut presented_until = None;
     loop {
-        while let Some(expiry) = sessions.expiry_if_current(&presented) {
-            presented_until = Some(expiry);
+        let (old_link, old_expiry) = {
+            // Holding the credentials would keep their copy of the access table alive.
+            let Credentials { authority_link, not_after, .. } = sessions.credentials();
+            (authority_link, not_after)
+        };
+        while sessions.credentials().fingerprint == presented {
             changes.changed().await.ok()?;
         }
-        if let Some(expiry) = presented_until.take().filter(|_| sessions.credentials().follows_rotation) {
-            let window = spread_window(sessions.agent_connections(), expiry, Date::now());
+        if sessions.credentials().authority_link != old_link {
+            let window = spread_window(sessions.agent_connections(), old_expiry, Date::now());
             // The challenge is random, and differs between connections.
             tokio::time::sleep(window * u32::from(challenge[0]) / 256).await;
         }
@@ -69,8 +73,8 @@ async fn send_updates(conn: &Connection, sessions: &Sessions, mut presented: [u8
 ///
 /// All agents renew within seconds then, and each update costs its receiver several signature checks. The voters of a
 /// large cluster are connected to every agent, and sending all their updates at once can delay heartbeats until an
-/// election begins. An update is needed only before the `expiry` of the old certificate: an own authority revokes both
-/// keys together.
+/// election begins. An update is needed only before the `expiry` of the old certificate: from feature level 10 on, a
+/// revocation covers both keys.
 fn spread_window(connections: usize, expiry: Date, now: Date) -> Duration {
     if connections <= UNSPREAD_CONNECTIONS_MAX {
         return Duration::ZERO;

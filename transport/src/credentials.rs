@@ -18,15 +18,18 @@ pub(crate) struct Credentials {
     not_before: Date,
     pub(crate) not_after: Date,
     /// Whether the cluster's own authority has issued the certificate, after at least one rotation.
-    pub(crate) follows_rotation: bool,
+    follows_rotation: bool,
+    /// The certificate that links an own authority to its predecessor. Each rotation changes it.
+    pub(crate) authority_link: Option<Arc<[u8]>>,
 }
 
 impl Credentials {
     pub(crate) fn new(identity: &Identity) -> Result<Self, CertsError> {
         let (not_before, not_after) = (identity.not_before(), identity.not_after());
         let follows_rotation = identity.renews_at().is_some() && identity.chain().len() > 1;
+        let authority_link = identity.chain().get(1).filter(|_| follows_rotation).map(|link| Arc::from(&link[..]));
         let tls = Tls::new(identity)?;
-        Ok(Self { tls, fingerprint: identity.fingerprint(), not_before, not_after, follows_rotation })
+        Ok(Self { tls, fingerprint: identity.fingerprint(), not_before, not_after, follows_rotation, authority_link })
     }
 
     pub(crate) fn with_policy(self, policy: Option<Arc<dyn Policy>>) -> Self {

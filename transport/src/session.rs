@@ -108,12 +108,6 @@ impl Sessions {
         lock(&self.state).credentials.clone()
     }
 
-    /// Returns the end of the local certificate's validity, unless that no longer has this `fingerprint`.
-    pub(crate) fn expiry_if_current(&self, fingerprint: &[u8; 32]) -> Option<Date> {
-        let credentials = &lock(&self.state).credentials;
-        (credentials.fingerprint == *fingerprint).then_some(credentials.not_after)
-    }
-
     /// Returns the number of open connections to agents.
     pub(crate) fn agent_connections(&self) -> usize {
         lock(&self.state).agents.len()

@@ -101,8 +101,8 @@ impl Renewal {
                 continue;
             }
             attempts += 1;
-            // Asking other agents helps if this one is cut off, but it has just heard of the rotation. If the leader is
-            // only slow, the handshakes of all renewing agents would slow it down further.
+            // Asking other agents helps only if this one is cut off, and a rotation leaves time to find that out. If the
+            // leader is merely slow, the handshakes of all renewing agents would slow it down further.
             let is_urgent = is_invalid || time_until(due).is_zero();
             let asks_others = is_urgent || attempts > LOCAL_ATTEMPTS_MAX;
             let result = self.attempt(table.as_ref(), is_invalid, asks_others).await;
