@@ -10,6 +10,7 @@ pub(crate) use looking::{brief, event_kind};
 use quorate_membership::{
     Event, Input, Local, Membership, Mono, Now, Options, Output, PACKET_BYTES_MAX, Pool, Tags, is_pure_gossip,
 };
+use quorate_primitives::{SplitMix64, TokenBucket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
@@ -26,9 +27,9 @@ const WAITING_MAX: usize = 8;
 const EVICTION_AGE_MIN: u64 = 5 * S;
 /// Parameters of the token bucket that rate-limits dials: the burst size, the refill rate, and the number of tokens
 /// that plain gossip may not use. The bucket applies only if the number of connections is limited.
-const DIALS_BURST: u64 = 32;
-const DIALS_PER_SECOND: u64 = 16;
-const DIALS_RESERVED: u64 = 16;
+const DIALS_BURST: u32 = 32;
+const DIALS_PER_SECOND: u32 = 16;
+const DIALS_RESERVED: u32 = 16;
 
 /// An outgoing message to another member.
 #[derive(Debug)]
@@ -98,8 +99,7 @@ pub(crate) struct Agent {
     dialling: BTreeMap<SocketAddr, u64>,
     /// Messages that wait for a connection, by peer, each with its expiry time.
     waiting: BTreeMap<Node, VecDeque<(u64, Outgoing)>>,
-    /// The token bucket that rate-limits dials: the balance in millionths of a token, and the time of the last update.
-    dials: (u64, u64),
+    dials: TokenBucket<std::time::Duration>,
     pub(crate) events: Vec<(u64, Event)>,
     pub(crate) alarms: Vec<(Node, &'static str)>,
     pub(crate) left: bool,
@@ -110,7 +110,7 @@ pub(crate) struct Cluster {
     pub(crate) agents: BTreeMap<Node, Agent>,
     queue: BTreeMap<(u64, u64), (Node, SimEvent)>,
     sequence: u64,
-    random: u64,
+    random: SplitMix64,
     /// Number of datagrams lost per thousand.
     pub(crate) loss_per_mille: u64,
     /// Whether all datagrams are dropped. Streams still work.
@@ -157,7 +157,7 @@ impl Cluster {
             agents: BTreeMap::new(),
             queue: BTreeMap::new(),
             sequence: 0,
-            random: seed,
+            random: SplitMix64::new(seed),
             loss_per_mille: 0,
             datagrams_blocked: false,
             blocked: BTreeSet::new(),
@@ -192,12 +192,7 @@ impl Cluster {
     }
 
     fn random(&mut self) -> u64 {
-        // The SplitMix64 random number generator.
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.random.next_u64()
     }
 
     /// Returns a random number below `sides`.
@@ -243,7 +238,7 @@ impl Cluster {
             wake_at: None,
             dialling: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            dials: (DIALS_BURST * S, self.now),
+            dials: TokenBucket::new(DIALS_PER_SECOND, DIALS_BURST, std::time::Duration::ZERO),
             events: vec![],
             alarms: vec![],
             left: false,
@@ -490,11 +485,9 @@ impl Cluster {
     /// Returns whether `node` may dial a peer to send a message, and takes a rate-limit token if so. Without a
     /// connection limit, dials are rare and always allowed.
     fn may_dial(&mut self, node: Node, is_gossip: bool) -> bool {
-        let now = self.now;
-        let dials = &mut self.agents.get_mut(&node).unwrap().dials;
-        let left = (dials.0 + (now - dials.1) * DIALS_PER_SECOND).min(DIALS_BURST * S);
-        let may = left >= if is_gossip { (DIALS_RESERVED + 1) * S } else { S };
-        *dials = (if may { left - S } else { left }, now);
+        let now = std::time::Duration::from_micros(self.now);
+        let reserved = if is_gossip { DIALS_RESERVED } else { 0 };
+        let may = self.agents.get_mut(&node).unwrap().dials.take_leaving(reserved, now);
         may || self.connections_max == usize::MAX
     }
 

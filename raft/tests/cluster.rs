@@ -110,7 +110,7 @@ impl Cluster {
             events: BinaryHeap::new(),
             payloads: BTreeMap::new(),
             sequence: 0,
-            random: Random(1),
+            random: Random::new(1),
             next_ticket: 0,
             boots: 0,
             truncations: 0,
@@ -121,7 +121,11 @@ impl Cluster {
 
     /// Reseeds election timeouts and network delays, and restarts all nodes.
     pub(crate) fn seed(mut self, seed: u64) -> Self {
-        self.random = Random(seed);
+        self.random = Random::new(seed);
+        self.restart_all()
+    }
+
+    pub(crate) fn restart_all(mut self) -> Self {
         let all: Vec<_> = self.machines.keys().copied().collect();
         for id in all {
             self.crash(id);

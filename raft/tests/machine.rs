@@ -3,6 +3,7 @@
 //!
 //! These types are passive. `Cluster` drives them.
 
+use quorate_primitives::SplitMix64;
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_raft::*;
@@ -140,20 +141,19 @@ pub(crate) struct NetworkFaults {
     pub(crate) delay_max: Micros,
 }
 
-/// A SplitMix64 generator for the simulation. Each Raft core has a separate generator.
+/// The random choices of the simulation. Each Raft core has a separate generator.
 #[derive(Clone)]
-pub(crate) struct Random(pub u64);
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(SplitMix64::new(seed))
+    }
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
     pub(crate) fn below(&mut self, n: u64) -> u64 {
-        self.next() % n.max(1)
+        self.0.below(n)
     }
     pub(crate) fn chance(&mut self, per_thousand: u64) -> bool {
         self.below(1000) < per_thousand

@@ -104,7 +104,7 @@ fn run_seed(seed: u64, coverage: &mut Coverage) {
 /// Creates a random cluster. Its limits are usually so small that send windows fill, batches are split, and conflict
 /// responses can list only some of the follower's terms.
 fn random_cluster(seed: u64) -> Cluster {
-    let mut random = Random(seed ^ 0x5eed_5eed);
+    let mut random = Random::new(seed ^ 0x5eed_5eed);
     let initial_voters = [1, 2, 3, 3, 3, 3, 4, 5][random.below(8) as usize];
     let mut c = Cluster::of(initial_voters);
     c.random = random;
@@ -127,9 +127,7 @@ fn random_cluster(seed: u64) -> Cluster {
     c.network_faults = faults;
     c.fsync = MS + if c.random.chance(500) { c.random.below(20 * MS) } else { 0 };
     // Restart all nodes so that they use these options.
-    let seed = c.random.0;
-    c = c.seed(seed);
-    c
+    c.restart_all()
 }
 
 fn random_action(c: &mut Cluster, loses_tails: bool, coverage: &mut Coverage) {

@@ -9,10 +9,10 @@ use std::time::Duration;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quinn::{Connection, ConnectionError, Incoming};
 use quorate_certs::{JOIN_ALPN, Refusal, Verdict};
+use quorate_primitives::TokenBucket;
 use tokio::time::Instant;
 
 use crate::admission::{AdmissionDecision, ConnectionAttempt, HandshakePermit};
-use crate::bucket::TokenBucket;
 use crate::credentials::Credentials;
 use crate::dial::{alert, write_frame};
 use crate::frame::FrameReader;
@@ -69,7 +69,7 @@ pub(crate) async fn accept(inner: Arc<Inner>) {
 }
 
 /// Accepts, retries or refuses an incoming connection attempt, without blocking.
-fn admit(inner: &Arc<Inner>, incoming: Incoming, refusal_limiter: &mut TokenBucket) {
+fn admit(inner: &Arc<Inner>, incoming: Incoming, refusal_limiter: &mut TokenBucket<Instant>) {
     let from = socket::canonical(incoming.remote_address());
     let mut refuse = |incoming: Incoming, why: Refused| {
         if refusal_limiter.take(Instant::now()) {

@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_primitives::TokenBucket;
 use tokio::time::Instant;
 
-use crate::bucket::TokenBucket;
 use crate::lock::lock;
 use crate::source_prefix::SourcePrefix;
 use crate::{Code, Limits, Refused};
@@ -66,15 +66,15 @@ struct AdmissionState {
     per_second: u32,
     active: usize,
     sources: BTreeMap<SourcePrefix, SourceState>,
-    unknown_rate: TokenBucket,
-    unvalidated_rate: TokenBucket,
+    unknown_rate: TokenBucket<Instant>,
+    unvalidated_rate: TokenBucket<Instant>,
 }
 
 /// The active handshake count and rate limiter of one source.
 #[derive(Debug)]
 struct SourceState {
     active: usize,
-    rate: TokenBucket,
+    rate: TokenBucket<Instant>,
 }
 
 /// Permit for one incoming handshake. The handshake counts against the limits until the permit is dropped.

@@ -131,7 +131,6 @@
 mod accept;
 mod activity;
 mod admission;
-mod bucket;
 mod budget;
 mod bulk;
 mod certificate_update;

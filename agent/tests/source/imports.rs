@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use syn::visit::{self, Visit};
 
-const CRATES: [&str; 12] = [
+const CRATES: [&str; 13] = [
     "agent",
     "agent/cli",
     "agent/client",
     "agent/node",
+    "agent/primitives",
     "agent/protocol",
     "agent/server",
     "agent/view",
@@ -306,7 +307,8 @@ fn source_files_have_no_import_cycles() {
     for name in CRATES {
         let src = source(name);
         let dependencies = INDEXES[name].dependencies();
-        assert!(dependencies.len() > 3, "the imports of {name} are read");
+        // The two files of the primitives import nothing from their crate.
+        assert!(dependencies.len() > 3 || name == "agent/primitives", "the imports of {name} are read");
         let short = |path: &Path| path.strip_prefix(&src).unwrap().display().to_string();
         for cycle in cycles(&dependencies) {
             violations.push(String::new());

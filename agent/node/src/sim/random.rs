@@ -2,37 +2,34 @@
 //!
 //! It never uses system entropy.
 
+use quorate_primitives::SplitMix64;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A SplitMix64 generator.
+/// One stream of random numbers.
 #[derive(Clone, Debug)]
-pub(super) struct Random(u64);
+pub(super) struct Random(SplitMix64);
 
 impl Random {
     /// Creates the stream for `seed`.
     pub(super) fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(SplitMix64::new(seed))
     }
 
     /// Creates an independent random number stream for the simulator component `part` and one agent. The stream is
     /// unaffected by how many numbers other components consume.
     pub(super) fn of(seed: u64, part: &str, agent: usize) -> Self {
         let agent = (agent as u64).to_le_bytes();
-        Self(xxh3_64_with_seed(&agent, xxh3_64_with_seed(part.as_bytes(), seed)))
+        Self::new(xxh3_64_with_seed(&agent, xxh3_64_with_seed(part.as_bytes(), seed)))
     }
 
     /// Returns a uniformly distributed `u64`.
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a number below `n`, or zero if `n` is zero.
     pub(super) fn below(&mut self, n: u64) -> u64 {
-        self.next() % n.max(1)
+        self.0.below(n)
     }
 
     /// Returns a number in `low..=high`.

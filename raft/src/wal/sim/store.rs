@@ -2,6 +2,7 @@
 //!
 //! Random numbers are drawn only in a crash or a failed sync, so adding a read does not change the outcome for a seed.
 
+use quorate_primitives::SplitMix64;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -145,25 +146,17 @@ impl Counters {
     }
 }
 
-/// A SplitMix64 generator: small, and good enough to choose what survives a crash.
+/// Chooses what survives a crash.
 #[derive(Clone, Debug)]
-pub(super) struct Rng(u64);
+pub(super) struct Rng(SplitMix64);
 
 impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
     pub(super) fn flip(&mut self) -> bool {
-        self.next() & 1 == 1
+        self.0.next_u64() & 1 == 1
     }
 
     fn below(&mut self, n: usize) -> usize {
-        (self.next() % n.max(1) as u64) as usize
+        self.0.below(n as u64) as usize
     }
 }
 
@@ -230,7 +223,7 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            rng: Rng(seed),
+            rng: Rng(SplitMix64::new(seed)),
             process_run: 1,
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -253,7 +246,7 @@ impl Store {
     }
 
     pub(super) fn split_rng(&mut self) -> Rng {
-        Rng(self.rng.next())
+        Rng(SplitMix64::new(self.rng.0.next_u64()))
     }
 
     /// Runs at the start of every disk call. Fails if the process is dead or the power is off, and fires any matching

@@ -3,6 +3,7 @@
 //! A gossip message for an unconnected member is queued until the connection is up or the message expires. The pool never
 //! dials by itself and makes no membership decisions.
 
+use quorate_primitives::TokenBucket;
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,11 +19,11 @@ const AGE_MIN: Duration = Duration::from_secs(5);
 /// Maximum number of connections closed per tick.
 const CLOSES_PER_TICK_MAX: usize = 8;
 /// The sustained rate and the burst size for dials.
-const DIALS_PER_SECOND: u64 = 16;
-const DIALS_BURST: u64 = 32;
+const DIALS_PER_SECOND: u32 = 16;
+const DIALS_BURST: u32 = 32;
 /// The number of dials out of `DIALS_BURST` that are reserved for gossip probes and their replies. A packet that
 /// carries only membership updates may not use a reserved dial, because those updates can travel in a later packet.
-const DIALS_RESERVED: u64 = 16;
+const DIALS_RESERVED: u32 = 16;
 /// Maximum number of concurrent dials.
 const DIALLING_MAX: usize = 32;
 /// Time after which a dial without a result counts as failed. The transport's own timeout is shorter.
@@ -62,13 +63,12 @@ pub(crate) struct ConnectionPool {
     dialling: BTreeMap<u64, PendingDial>,
     /// For each unreachable member, the number of consecutive failures and the end of its backoff.
     backoffs: BTreeMap<u64, (u32, Mono)>,
-    /// The token bucket for dials: the available tokens in millionths, and the time of the last refill.
-    dial_tokens: (u64, Mono),
+    dial_tokens: TokenBucket<Duration>,
 }
 
 impl Default for ConnectionPool {
     fn default() -> Self {
-        let dial_tokens = (DIALS_BURST * 1_000_000, Mono(0));
+        let dial_tokens = TokenBucket::new(DIALS_PER_SECOND, DIALS_BURST, Duration::ZERO);
         Self { up: BTreeMap::new(), dialling: BTreeMap::new(), backoffs: BTreeMap::new(), dial_tokens }
     }
 }
@@ -121,13 +121,8 @@ impl ConnectionPool {
     }
 
     fn may_dial(&mut self, now: Mono, is_update_only: bool) -> bool {
-        let (left, as_of) = self.dial_tokens;
-        let more = u64::try_from(now.since(as_of).as_micros()).unwrap_or(u64::MAX).saturating_mul(DIALS_PER_SECOND);
-        let left = left.saturating_add(more).min(DIALS_BURST * 1_000_000);
-        let required = if is_update_only { (DIALS_RESERVED + 1) * 1_000_000 } else { 1_000_000 };
-        let is_allowed = left >= required;
-        self.dial_tokens = (if is_allowed { left - 1_000_000 } else { left }, now);
-        is_allowed
+        let reserved = if is_update_only { DIALS_RESERVED } else { 0 };
+        self.dial_tokens.take_leaving(reserved, now.since(Mono(0)))
     }
 
     /// Records a failed dial, and starts the member's backoff.

@@ -1,7 +1,7 @@
 //! The clients through which one worker of a torture run reaches the agents.
 
 use super::notes::Shared;
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use crate::cli::output::{CliError, Exit};
 use quorate_client::client::Client;
 use std::time::Duration;
@@ -41,12 +41,12 @@ impl Clients {
     }
 
     /// Picks the client for the next request. Also returns the index of its agent if the client connects to only one.
-    pub(super) fn pick(&self, rng: &mut SplitMix64) -> (&Client, Option<usize>) {
+    pub(super) fn pick(&self, rng: &mut Rng) -> (&Client, Option<usize>) {
         let agent = self.is_pinned.then(|| rng.below(self.all.len() as u64) as usize);
         (&self.all[agent.unwrap_or(0)], agent)
     }
 }
 
-pub(super) fn millis(rng: &mut SplitMix64, (from, to): (u64, u64)) -> Duration {
+pub(super) fn millis(rng: &mut Rng, (from, to): (u64, u64)) -> Duration {
     Duration::from_millis(rng.log_between(from, to))
 }

@@ -3,7 +3,7 @@
 //! It never touches a file that is in use, changes no more than requested, and reports exactly what it changed.
 
 use super::plan::Corruption;
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -53,7 +53,7 @@ pub(super) fn corrupt(
     data: &Path,
     corruption: Corruption,
     part: LogPart,
-    rng: &mut SplitMix64,
+    rng: &mut Rng,
 ) -> io::Result<Vec<CorruptedRange>> {
     let segments = segments(data)?;
     let all: u64 = segments.iter().map(|log_file| log_file.used).sum();
@@ -184,7 +184,7 @@ mod tests {
         let segments = [5_000, 3_000];
         let dir = directory(&segments);
         assert_eq!(used(dir.path()).unwrap(), 8_000);
-        let corrupted = corrupt(dir.path(), Corruption::Flip(8), LogPart::Any, &mut SplitMix64::new(3)).unwrap();
+        let corrupted = corrupt(dir.path(), Corruption::Flip(8), LogPart::Any, &mut Rng::new(3)).unwrap();
         assert_eq!(corrupted.len(), 8);
         let changed = differences(dir.path(), &segments);
         assert!(!changed.is_empty() && changed.len() <= 8);
@@ -203,14 +203,13 @@ mod tests {
         for seed in 0..50 {
             let segments = [100_000, 100_000];
             let dir = directory(&segments);
-            let corrupted =
-                corrupt(dir.path(), Corruption::Zero(50_000), LogPart::Any, &mut SplitMix64::new(seed)).unwrap();
+            let corrupted = corrupt(dir.path(), Corruption::Zero(50_000), LogPart::Any, &mut Rng::new(seed)).unwrap();
             let changed = differences(dir.path(), &segments);
             assert_eq!(changed.len() as u64, corrupted.iter().map(|corrupted| corrupted.bytes).sum::<u64>());
             assert!(changed.iter().all(|(i, at)| *i == 0 || *at < 100_000 - 65_536));
         }
         let dir = directory(&[9_000]);
-        assert!(corrupt(dir.path(), Corruption::Zero(5), LogPart::Any, &mut SplitMix64::new(1)).unwrap().is_empty());
+        assert!(corrupt(dir.path(), Corruption::Zero(5), LogPart::Any, &mut Rng::new(1)).unwrap().is_empty());
     }
 
     /// When three agents have the same log, no byte is corrupted on two of them.
@@ -222,7 +221,7 @@ mod tests {
             for nth in 0..3 {
                 let dir = directory(&segments);
                 let corruption = if seed % 2 == 0 { Corruption::Flip(8) } else { Corruption::Zero(20_000) };
-                corrupt(dir.path(), corruption, LogPart::Nth(nth, 3), &mut SplitMix64::new(seed)).unwrap();
+                corrupt(dir.path(), corruption, LogPart::Nth(nth, 3), &mut Rng::new(seed)).unwrap();
                 let at: Vec<_> = differences(dir.path(), &segments).iter().map(|(i, at)| i * 50_000 + at).collect();
                 assert!(at.iter().all(|at| (at / 50_000) as u64 == nth), "{seed} {nth} {at:?}");
                 spans.push(at);

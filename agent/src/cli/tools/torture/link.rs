@@ -2,7 +2,7 @@
 //!
 //! It does no I/O: it decides what happens to each datagram, and the proxy carries that out.
 
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
@@ -92,14 +92,14 @@ pub(super) type Deliveries = [Option<Duration>; 2];
 pub(super) struct Link {
     pub(super) policy: LinkPolicy,
     pub(super) counts: LinkCounters,
-    rng: SplitMix64,
+    rng: Rng,
     began: Instant,
     /// The time at which the queue of a rate-limited link will be empty.
     free_at: Instant,
 }
 
 impl Link {
-    pub(super) fn new(policy: LinkPolicy, rng: SplitMix64, now: Instant) -> Self {
+    pub(super) fn new(policy: LinkPolicy, rng: Rng, now: Instant) -> Self {
         Self { policy, counts: LinkCounters::default(), rng, began: now, free_at: now }
     }
 
@@ -129,7 +129,7 @@ impl Link {
             wait = queued + Duration::from_micros(micros);
             self.free_at = now + wait;
         }
-        let late = |rng: &mut SplitMix64| {
+        let late = |rng: &mut Rng| {
             let jitter = rng.below(u64::from(policy.jitter_ms) * 1_000 + 1);
             wait + Duration::from_millis(policy.delay_ms.into()) + Duration::from_micros(jitter)
         };
@@ -151,7 +151,7 @@ mod tests {
 
     fn link(policy: LinkPolicy) -> (Link, Instant) {
         let now = Instant::now();
-        (Link::new(policy, SplitMix64::new(3), now), now)
+        (Link::new(policy, Rng::new(3), now), now)
     }
 
     #[test]

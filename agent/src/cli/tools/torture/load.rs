@@ -9,7 +9,7 @@ use super::follow::follow;
 use super::keys::{self, KeyRecording};
 use super::notes::{Burst, Shared};
 use super::payload::RECORDS;
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use super::topic::{self, TestedShard};
 use crate::cli::output::{CliError, Exit};
 use quorate_client::client::{AppendOptions, Client, Idempotency, ReadLevel, Start, TailFrom};
@@ -101,11 +101,7 @@ impl Recording {
 
 impl Load {
     /// Starts all clients. Times in the history are relative to `began`.
-    pub(super) fn start(
-        directory: &Arc<AgentDirectory>,
-        began: Instant,
-        rng: &mut SplitMix64,
-    ) -> Result<Self, CliError> {
+    pub(super) fn start(directory: &Arc<AgentDirectory>, began: Instant, rng: &mut Rng) -> Result<Self, CliError> {
         let shared = Arc::new(Shared::new(directory.clone(), began, None));
         let mut tasks = Vec::new();
         for i in 0..APPENDERS {
@@ -137,7 +133,7 @@ impl Load {
     }
 
     /// Starts the clients of each shard, and one that writes to the whole topic.
-    pub(super) async fn add_topic(&mut self, shards: &[TestedShard], rng: &mut SplitMix64) -> Result<(), CliError> {
+    pub(super) async fn add_topic(&mut self, shards: &[TestedShard], rng: &mut Rng) -> Result<(), CliError> {
         let main = self.logs[0].clone();
         let (failover, pinned) = (Clients::new(&main, Some(0))?, Clients::new(&main, None)?);
         let client = main.directory.failover_client(1, Duration::from_millis(TIMEOUT_MS.1))?;
@@ -181,11 +177,11 @@ impl Load {
 }
 
 /// Waits between two requests of a client.
-async fn pause(shared: &Shared, rng: &mut SplitMix64, range_ms: (u64, u64)) {
+async fn pause(shared: &Shared, rng: &mut Rng, range_ms: (u64, u64)) {
     sleep(millis(rng, range_ms) * if shared.shard.is_some() { SHARD_PACE_FACTOR } else { 1 }).await;
 }
 
-async fn append(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
+async fn append(shared: Arc<Shared>, clients: Clients, mut rng: Rng) {
     while shared.is_running() {
         let count = if rng.chance(700) { 1 } else { rng.between(2, BATCH_MAX) };
         let values: Vec<_> = (0..count).map(|_| shared.next_value()).collect();
@@ -209,7 +205,7 @@ async fn append(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
 
 /// Appends through an idempotent producer. Each append is retried until the cluster is available again, so the test
 /// expects every append to be acknowledged.
-async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: SplitMix64) {
+async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Rng) {
     let token = loop {
         match client.producer(&name).await {
             Ok(producer) => break producer.token(),
@@ -244,7 +240,7 @@ async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Spl
     }
 }
 
-async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
+async fn read(shared: Arc<Shared>, clients: Clients, mut rng: Rng) {
     while shared.is_running() {
         let (client, agent) = clients.pick(&mut rng);
         let boot = || agent.and_then(|agent| shared.directory.boot(agent));
@@ -287,7 +283,7 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
     }
 }
 
-async fn tail(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
+async fn tail(shared: Arc<Shared>, clients: Clients, mut rng: Rng) {
     while shared.is_running() {
         let (client, _) = clients.pick(&mut rng);
         let end = shared.end.load(Ordering::Relaxed);

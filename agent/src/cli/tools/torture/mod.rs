@@ -47,7 +47,7 @@ use proxy::Proxy;
 use quorate_protocol::history::keys::KeyVerdict;
 use quorate_protocol::history::{self, Verdict};
 use report::{Appends, Reads, Report, Trimmed};
-use rng::SplitMix64;
+use rng::Rng;
 use small_disk::SmallDisk;
 use std::path::Path;
 use std::sync::Arc;
@@ -130,7 +130,7 @@ fn finish_report(mut report: Report, args: &TortureArgs, home: ClusterDir, ui: &
 
 /// Runs one test: forms a cluster, injects faults under load, heals them and checks the result.
 async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline<'_>) -> Result<Report, CliError> {
-    let mut rng = SplitMix64::new(seed);
+    let mut rng = Rng::new(seed);
     let (plan_rng, proxy_rng, mut load_rng, fault_rng) = (rng.fork(), rng.fork(), rng.fork(), rng.fork());
     let (nodes, span) = (args.nodes(), args.duration());
     let proxy = Arc::new(Proxy::start(nodes, args.base_link_policy(), proxy_rng)?);

@@ -4,7 +4,7 @@
 //! It does not depend on the cluster's state: "the leader" is resolved when the fault is injected.
 
 use super::link::LinkPolicy;
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use std::fmt;
 use std::time::Duration;
 
@@ -245,13 +245,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Generates a schedule of length `span` for `nodes` agents. `without` names the fault kinds to exclude.
-    pub(super) fn generate(
-        mut rng: SplitMix64,
-        span: Duration,
-        nodes: usize,
-        has_topic: bool,
-        without: &[String],
-    ) -> Self {
+    pub(super) fn generate(mut rng: Rng, span: Duration, nodes: usize, has_topic: bool, without: &[String]) -> Self {
         let is_without = |what: &str| without.iter().any(|name| name == what);
         let trims = !is_without("trim");
         let retained_records = trims.then(|| rng.log_between(RETAINED_RECORDS.0, RETAINED_RECORDS.1));
@@ -300,17 +294,17 @@ impl Plan {
 
 /// A shuffled deck of faults. Each is dealt once before any repeats, so that even a short run covers many kinds.
 struct Deck {
-    refill: fn(&mut SplitMix64, usize) -> Vec<FaultKind>,
+    refill: fn(&mut Rng, usize) -> Vec<FaultKind>,
     cards: Vec<FaultKind>,
 }
 
 impl Deck {
-    fn new(refill: fn(&mut SplitMix64, usize) -> Vec<FaultKind>) -> Self {
+    fn new(refill: fn(&mut Rng, usize) -> Vec<FaultKind>) -> Self {
         Self { refill, cards: Vec::new() }
     }
 
     /// Returns the next allowed fault, or `None` if no fault is allowed.
-    fn deal(&mut self, rng: &mut SplitMix64, nodes: usize, allowed: impl Fn(&FaultKind) -> bool) -> Option<FaultKind> {
+    fn deal(&mut self, rng: &mut Rng, nodes: usize, allowed: impl Fn(&FaultKind) -> bool) -> Option<FaultKind> {
         for _ in 0..2 {
             while let Some(card) = self.cards.pop() {
                 if allowed(&card) {
@@ -324,14 +318,14 @@ impl Deck {
     }
 }
 
-fn mild_faults(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
+fn mild_faults(rng: &mut Rng, nodes: usize) -> Vec<FaultKind> {
     let mut nth = || rng.below(nodes as u64) as usize;
     let [a, b, c, d, e, f, g] = [nth(), nth(), nth(), nth(), nth(), nth(), nth()];
     let half = 1 + rng.below(nodes as u64 - 1) as usize;
     let flap_ms = rng.log_between(100, 3_000) as u32;
     let kills = rng.between(2, 6) as u8;
     let or_leader =
-        |nth: usize, rng: &mut SplitMix64| if rng.chance(400) { FaultTarget::Leader } else { FaultTarget::Nth(nth) };
+        |nth: usize, rng: &mut Rng| if rng.chance(400) { FaultTarget::Leader } else { FaultTarget::Nth(nth) };
     vec![
         FaultKind::Kill(FaultTarget::Nth(a)),
         FaultKind::Kill(FaultTarget::Leader),
@@ -357,12 +351,12 @@ fn mild_faults(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
     ]
 }
 
-fn severe_faults(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
-    let target = |rng: &mut SplitMix64| match rng.below(nodes as u64 + 1) as usize {
+fn severe_faults(rng: &mut Rng, nodes: usize) -> Vec<FaultKind> {
+    let target = |rng: &mut Rng| match rng.below(nodes as u64 + 1) as usize {
         n if n == nodes => FaultTarget::Leader,
         n => FaultTarget::Nth(n),
     };
-    let nth = |rng: &mut SplitMix64| rng.below(nodes as u64) as usize;
+    let nth = |rng: &mut Rng| rng.below(nodes as u64) as usize;
     vec![
         FaultKind::Damage(target(rng), corruption(rng)),
         FaultKind::Wipe(target(rng)),
@@ -380,13 +374,13 @@ fn severe_faults(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
     ]
 }
 
-fn severe_faults_with_topic(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
+fn severe_faults_with_topic(rng: &mut Rng, nodes: usize) -> Vec<FaultKind> {
     let mut faults = severe_faults(rng, nodes);
     faults.extend([(); 3].map(|()| FaultKind::LoseReplica(FaultTarget::Nth(rng.below(nodes as u64) as usize))));
     faults
 }
 
-fn loss(rng: &mut SplitMix64) -> CheckpointLoss {
+fn loss(rng: &mut Rng) -> CheckpointLoss {
     match rng.below(3) {
         0 => CheckpointLoss::Newest,
         1 => CheckpointLoss::All,
@@ -394,7 +388,7 @@ fn loss(rng: &mut SplitMix64) -> CheckpointLoss {
     }
 }
 
-fn corruption(rng: &mut SplitMix64) -> Corruption {
+fn corruption(rng: &mut Rng) -> Corruption {
     if rng.chance(600) {
         Corruption::Flip(rng.between(1, 8) as u8)
     } else {
@@ -404,7 +398,7 @@ fn corruption(rng: &mut SplitMix64) -> Corruption {
 
 /// Returns a random policy for a degraded link. Fixed delay, jitter, loss, duplication and reordering are each enabled
 /// with probability one half.
-fn degraded_policy(rng: &mut SplitMix64) -> LinkPolicy {
+fn degraded_policy(rng: &mut Rng) -> LinkPolicy {
     let mut maybe = |most: u64| if rng.chance(500) { rng.log_between(1, most) as u32 } else { 0 };
     let policy = LinkPolicy {
         delay_ms: maybe(80),
@@ -521,7 +515,7 @@ mod tests {
 
     fn plan(seed: u64, seconds: u64, without: &[&str]) -> Plan {
         let without: Vec<_> = without.iter().map(|name| (*name).to_owned()).collect();
-        Plan::generate(SplitMix64::new(seed), Duration::from_secs(seconds), 3, false, &without)
+        Plan::generate(Rng::new(seed), Duration::from_secs(seconds), 3, false, &without)
     }
 
     fn names(plan: &Plan) -> BTreeSet<&'static str> {
@@ -538,7 +532,7 @@ mod tests {
     fn ten_minute_schedule_contains_every_fault_kind() {
         let plan = plan(7, 600, &[]);
         assert_eq!(names(&plan), NAMES.into_iter().filter(|name| *name != "lose_replica").collect());
-        let with_topic = Plan::generate(SplitMix64::new(7), Duration::from_secs(600), 5, true, &[]);
+        let with_topic = Plan::generate(Rng::new(7), Duration::from_secs(600), 5, true, &[]);
         assert!(names(&with_topic).contains("lose_replica"));
         assert!(plan.faults.iter().all(|fault| fault.at < Duration::from_secs(600)));
         assert!(plan.faults.is_sorted_by_key(|fault| fault.at));

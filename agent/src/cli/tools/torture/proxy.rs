@@ -9,7 +9,7 @@
 //! that responses can be routed back.
 
 use super::link::{Link, LinkCounters, LinkPolicy};
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use crate::cli::output::CliError;
 use quorate_client::mutex::lock;
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ pub(super) struct Proxy {
 
 impl Proxy {
     /// Starts the proxy with one public socket per agent and `base_policy` on every link.
-    pub(super) fn start(agents: usize, base_policy: LinkPolicy, mut rng: SplitMix64) -> Result<Self, CliError> {
+    pub(super) fn start(agents: usize, base_policy: LinkPolicy, mut rng: Rng) -> Result<Self, CliError> {
         let failed = |e: std::io::Error| CliError::system("cannot start the UDP proxy", &e, "");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let now = Instant::now();
@@ -292,7 +292,7 @@ mod tests {
     /// the same address to which it sent its request.
     #[test]
     fn proxy_forwards_datagrams_from_advertised_addresses() {
-        let proxy = Proxy::start(2, LinkPolicy::default(), SplitMix64::new(1)).unwrap();
+        let proxy = Proxy::start(2, LinkPolicy::default(), Rng::new(1)).unwrap();
         let (a, b, client) = (plain(), plain(), plain());
         proxy.set_real(0, a.local_addr().unwrap());
         proxy.set_real(1, b.local_addr().unwrap());
@@ -313,7 +313,7 @@ mod tests {
     /// One direction is cut while the other delays and duplicates. Removing the policies restores a healthy link.
     #[test]
     fn proxy_link_policy_affects_only_one_direction() {
-        let proxy = Proxy::start(2, LinkPolicy::default(), SplitMix64::new(1)).unwrap();
+        let proxy = Proxy::start(2, LinkPolicy::default(), Rng::new(1)).unwrap();
         let (a, b) = (plain(), plain());
         proxy.set_real(0, a.local_addr().unwrap());
         proxy.set_real(1, b.local_addr().unwrap());
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn proxy_base_delay_survives_policy_changes() {
         let far = LinkPolicy { delay_ms: 30, ..LinkPolicy::default() };
-        let proxy = Proxy::start(2, far, SplitMix64::new(1)).unwrap();
+        let proxy = Proxy::start(2, far, Rng::new(1)).unwrap();
         let (a, b) = (plain(), plain());
         proxy.set_real(0, a.local_addr().unwrap());
         proxy.set_real(1, b.local_addr().unwrap());

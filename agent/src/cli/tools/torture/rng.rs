@@ -1,16 +1,15 @@
-//! A deterministic random number generator: a seed gives the same numbers on every machine.
-//!
-//! It is not cryptographically secure and must not be used for keys.
+//! The random choices of a trial. A seed gives the same ones on every machine.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough for choosing faults.
+use quorate_primitives::SplitMix64;
+
 #[derive(Clone, Debug)]
-pub(super) struct SplitMix64 {
-    state: u64,
+pub(super) struct Rng {
+    numbers: SplitMix64,
 }
 
-impl SplitMix64 {
+impl Rng {
     pub(super) fn new(seed: u64) -> Self {
-        Self { state: seed }
+        Self { numbers: SplitMix64::new(seed) }
     }
 
     /// Returns an independent generator, so that drawing from one does not affect the other.
@@ -19,11 +18,7 @@ impl SplitMix64 {
     }
 
     pub(super) fn next(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.numbers.next_u64()
     }
 
     /// Returns a number in `0..n`, or 0 if `n` is 0.
@@ -63,11 +58,11 @@ mod tests {
     /// A seed in a bug report is useless if a later version generates different numbers from it.
     #[test]
     fn rng_output_for_a_seed_is_stable_across_versions() {
-        let mut rng = SplitMix64::new(7);
+        let mut rng = Rng::new(7);
         let numbers: Vec<_> = (0..4).map(|_| rng.next()).collect();
         assert_eq!(numbers[0], 0x63cb_e1e4_5932_0dd7);
         let again: Vec<_> = {
-            let mut rng = SplitMix64::new(7);
+            let mut rng = Rng::new(7);
             (0..4).map(|_| rng.next()).collect()
         };
         assert_eq!(numbers, again);
@@ -75,7 +70,7 @@ mod tests {
 
     #[test]
     fn random_numbers_stay_within_bounds() {
-        let mut rng = SplitMix64::new(1);
+        let mut rng = Rng::new(1);
         for _ in 0..10_000 {
             assert!(rng.below(3) < 3);
             assert!((5..=9).contains(&rng.between(5, 9)));

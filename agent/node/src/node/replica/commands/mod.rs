@@ -36,6 +36,7 @@ use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use batch::{CommandId, Write};
+use quorate_primitives::TokenBucket;
 use quorate_protocol::api::{Code, Failure, PARTIAL_TRIM, RetentionRequest, WorkerRequest, WriteEffect};
 use quorate_raft::{LogIndex, Mono, Now, Position};
 use request::Queue;
@@ -48,15 +49,34 @@ use workers::WorkerGroups;
 /// Minimum interval between two batches of consumer commands, except commits that advance a position. Thousands of idle
 /// consumers then cost ten entries a second.
 const CONSUMER_INTERVAL: Duration = Duration::from_millis(100);
-/// Commits that advance a position are proposed at once, within a token bucket. It gains one entry in this time, and
-/// holds those of [`COMMIT_BURST`].
-const COMMIT_INTERVAL: Duration = Duration::from_millis(5);
-const COMMIT_BURST: Duration = Duration::from_secs(1);
+/// Commits that advance a position are proposed at once, in at most this many entries a second.
+const COMMITS_PER_SECOND: u32 = 200;
+const COMMIT_INTERVAL: Duration = Duration::from_micros(1_000_000 / COMMITS_PER_SECOND as u64);
 /// Minimum gap between applying a batch that changes the owners of consumers and proposing the next. Producers cannot
 /// append while such a batch is in flight, so they would starve without this gap.
 const CONSUMER_GAP: Duration = Duration::from_millis(20);
 /// Upper bound on the time that a command stays queued.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+
+/// Limits the entries with commits. After a quiet period, they may be one second ahead of their rate.
+#[derive(Debug)]
+struct CommitRate(TokenBucket<Duration>);
+
+impl Default for CommitRate {
+    fn default() -> Self {
+        Self(TokenBucket::new(COMMITS_PER_SECOND, 1 + COMMITS_PER_SECOND, Duration::ZERO))
+    }
+}
+
+impl CommitRate {
+    fn next_at(&self) -> Mono {
+        Mono(0).after(self.0.available_at())
+    }
+
+    fn count(&mut self, now: Mono) {
+        self.0.take(now.since(Mono(0)));
+    }
+}
 
 /// A command that has not been answered yet.
 #[derive(Debug)]
@@ -105,8 +125,7 @@ pub(crate) struct Commands {
     /// marker, an entry at which all members save a checkpoint.
     marker: Option<(CommandId, RetentionChange)>,
     consumers_not_before: Mono,
-    /// The time at which the token bucket of commits is full again.
-    commits_refilled_at: Mono,
+    commit_rate: CommitRate,
     /// The lease clock when this term's last batch was applied. Counted from its proposal, the next entry of the clock
     /// would always be due on slow disks, and every command would wait behind one.
     clock_written_us: Option<u64>,
@@ -155,7 +174,7 @@ impl Commands {
                 cx.timers.wake(Timer::Commands, deadline);
             }
             Queue::Consumers => {
-                let due = if advances_consumer { self.commits_not_before() } else { self.consumers_not_before };
+                let due = if advances_consumer { self.commit_rate.next_at() } else { self.consumers_not_before };
                 // A tick validates the whole queue. While a batch is in flight, it proposes nothing, so many share one.
                 let earliest = if self.in_flight.is_some() { now.mono.after(COMMIT_INTERVAL) } else { now.mono };
                 cx.timers.wake(Timer::Commands, due.max(earliest).min(deadline));
@@ -186,7 +205,7 @@ impl Commands {
         self.workers.expire(cx.lease_clock.us());
         let (mut batch, mut replies, mut unconfirmed) = (Batch::default(), Vec::new(), Vec::new());
         let consumers_are_due = now.mono >= self.consumers_not_before;
-        let (commits_are_due, mut has_commits) = (now.mono >= self.commits_not_before(), false);
+        let (commits_are_due, mut has_commits) = (now.mono >= self.commit_rate.next_at(), false);
         let validator = Validator::new(host, cx, now);
         // A hold is a request to protect records from deletion. This is the lowest offset that any unfinished hold
         // earlier in the queue is about to protect.
@@ -219,7 +238,7 @@ impl Commands {
             }
         }
         if has_commits {
-            self.commits_refilled_at = self.commits_refilled_at.max(now.mono).after(COMMIT_INTERVAL);
+            self.commit_rate.count(now.mono);
         }
         // Expiries come last, so that a renewal in the same batch still counts.
         self.add_own_commands(cx, &mut batch);
@@ -242,11 +261,6 @@ impl Commands {
         }
     }
 
-    /// Returns the time from which the token bucket of commits allows another entry.
-    fn commits_not_before(&self) -> Mono {
-        Mono(0).after(self.commits_refilled_at.since(Mono(0).after(COMMIT_BURST)))
-    }
-
     fn new_id(&mut self) -> CommandId {
         self.next_id.0 += 1;
         self.next_id
@@ -258,7 +272,7 @@ impl Commands {
             // Only the deadline needs a timer, because applying the batch triggers the next tick anyway.
             return Some(deadline);
         }
-        let due = [self.consumers_not_before, self.commits_not_before()].into_iter().filter(|due| *due > now).min();
+        let due = [self.consumers_not_before, self.commit_rate.next_at()].into_iter().filter(|due| *due > now).min();
         Some(deadline.min(due.unwrap_or(now.after(CONSUMER_INTERVAL))))
     }
 

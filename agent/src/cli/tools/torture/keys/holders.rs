@@ -5,7 +5,7 @@
 use super::super::clients::{TIMEOUT_MS, millis};
 use super::super::notes::Shared;
 use super::super::payload::RECORDS;
-use super::super::rng::SplitMix64;
+use super::super::rng::Rng;
 use super::encoding::{KEYS, LOCK, STORE, text};
 use super::load::{PACE_MS, record};
 use super::recording::FencedRequest;
@@ -28,7 +28,7 @@ const WRITES_MAX: u64 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Takes the lock, writes and releases it, until the run ends.
-pub(in crate::cli::tools::torture) async fn hold(shared: Arc<Shared>, client: Client, mut rng: SplitMix64) {
+pub(in crate::cli::tools::torture) async fn hold(shared: Arc<Shared>, client: Client, mut rng: Rng) {
     let kv = client.kv(STORE);
     while shared.is_running() {
         sleep(millis(&mut rng, PACE_MS)).await;
@@ -82,7 +82,7 @@ async fn until_stopped(shared: &Shared) {
 }
 
 /// Puts a key or appends a record, on the condition that the lock is held with `token`.
-async fn write(shared: &Shared, client: &Client, token: u64, rng: &mut SplitMix64) {
+async fn write(shared: &Shared, client: &Client, token: u64, rng: &mut Rng) {
     let value = shared.next_value();
     let (asked, limit) = (shared.now(), millis(rng, TIMEOUT_MS));
     let is_refused = if rng.chance(500) {

@@ -2,7 +2,7 @@
 
 use super::super::clients::{Clients, TIMEOUT_MS, millis};
 use super::super::notes::Shared;
-use super::super::rng::SplitMix64;
+use super::super::rng::Rng;
 use super::encoding::{KEYS, STORE, number, text, version};
 use quorate_client::client::{Client, ClientError, KeyWatch, Kv, Start};
 use quorate_client::mutex::lock;
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Performs random operations until the run ends.
-pub(in crate::cli::tools::torture) async fn operate(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
+pub(in crate::cli::tools::torture) async fn operate(shared: Arc<Shared>, clients: Clients, mut rng: Rng) {
     // The revision of each key as this client last saw it.
     let mut revisions = [None; KEYS as usize];
     let mut key = 0;

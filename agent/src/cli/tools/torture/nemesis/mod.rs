@@ -11,7 +11,7 @@ use super::fleet::{Fleet, copy_dir};
 use super::partition::{self, Overlay};
 use super::plan::{FaultKind, FaultTarget, PartitionKind, Plan, ScheduledFault};
 use super::proxy::Proxy;
-use super::rng::SplitMix64;
+use super::rng::Rng;
 use super::small_disk::SmallDisk;
 use super::tally::Tally;
 use super::topic::TopicMonitor;
@@ -84,7 +84,7 @@ pub(super) struct Nemesis<'a> {
     proxy: Arc<Proxy>,
     pub(super) watch: &'a StatusMonitor,
     narrator: &'a Timeline<'a>,
-    rng: SplitMix64,
+    rng: Rng,
     faults: Vec<ScheduledFault>,
     /// When each active fault ends or takes its next step, earliest first.
     timers: BinaryHeap<Reverse<(Duration, usize)>>,
@@ -112,7 +112,7 @@ impl<'a> Nemesis<'a> {
         watch: &'a StatusMonitor,
         narrator: &'a Timeline<'a>,
         plan: &Plan,
-        rng: SplitMix64,
+        rng: Rng,
         small_disk: Option<SmallDisk>,
     ) -> Self {
         let consecutive_exits = vec![0; fleet.len()];

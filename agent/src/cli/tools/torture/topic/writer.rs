@@ -3,7 +3,7 @@
 use crate::cli::tools::torture::clients::millis;
 use crate::cli::tools::torture::notes::{Burst, Shared};
 use crate::cli::tools::torture::payload::RECORDS;
-use crate::cli::tools::torture::rng::SplitMix64;
+use crate::cli::tools::torture::rng::Rng;
 use quorate_client::client::Topic;
 use quorate_client::mutex::lock;
 use quorate_protocol::history::Outcome;
@@ -17,7 +17,7 @@ const BURST_RECORDS: (u64, u64) = (2, 200);
 const PACE_MS: (u64, u64) = (1, 30);
 
 /// Writes until the run ends, and adds each record to the history of the shard that its key belongs to.
-pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topic: Topic, mut rng: SplitMix64) {
+pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topic: Topic, mut rng: Rng) {
     while shards.iter().all(|shard| shard.is_running()) {
         let mut writer = topic.writer();
         let mut sent: Vec<Vec<_>> = shards.iter().map(|_| Vec::new()).collect();

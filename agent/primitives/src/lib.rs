@@ -1,0 +1,11 @@
+//! The deterministic algorithms that Quorate's otherwise independent crates share.
+//!
+//! This crate is internal, and any version may change its API.
+
+#![no_std]
+
+mod split_mix;
+mod token_bucket;
+
+pub use split_mix::SplitMix64;
+pub use token_bucket::TokenBucket;
