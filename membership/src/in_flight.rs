@@ -160,8 +160,10 @@ pub(crate) struct Neighbours {
     pub(crate) is_sparse: bool,
     /// The successor on the first ring, and then the other neighbours. Empty in a mesh.
     pub(crate) nodes: Vec<u64>,
-    /// The roster's version from which `nodes` was computed, and the earliest time to compute it again.
-    pub(crate) computed: (u64, Mono),
+    /// The roster's version from which `nodes` was computed.
+    pub(crate) roster_version: u64,
+    /// The earliest time to compute `nodes` again.
+    pub(crate) next_update: Mono,
     /// Count the gossip packets and the comparisons, so that each goes to the partners in turn.
     pub(crate) gossip_turn: usize,
     pub(crate) sync_turn: usize,

@@ -66,6 +66,7 @@ impl Membership {
         let is_usable = |entry: &&Entry| entry.connected && entry.is_present();
         let neighbours = self.neighbours().iter().filter_map(|node| self.roster.get(*node));
         let mut partners: Vec<u64> = neighbours.filter(is_usable).map(|entry| entry.node).collect();
+        // A mesh has no neighbours, and in a large cluster all of them may have failed.
         if partners.is_empty() && self.neighbours.topology.is_some() {
             partners.extend(self.roster.others().filter(is_usable).map(|entry| entry.node));
         }
@@ -96,26 +97,44 @@ impl Membership {
     /// Switches between the mesh and the rings, and recomputes the neighbours at most once in a probe period.
     pub(crate) fn update_neighbours(&mut self) {
         let Some(topology) = self.neighbours.topology else { return };
-        let (now, is_sparse) = (self.now.mono, topology.is_sparse(self.roster.present(), self.is_sparse()));
+        let now = self.now.mono;
+        let is_sparse = topology.is_sparse(self.roster.present(), self.is_sparse());
         if is_sparse != self.is_sparse() {
+            // foca arms its next random probe only when the last one fires, so a mesh needs the withheld timers back.
             for timer in self.neighbours.withheld.drain(..) {
                 self.timers.push_foca(now.after(self.options.probe_period), timer);
             }
             self.neighbours = Neighbours { topology: Some(topology), is_sparse, ..Neighbours::default() };
-            (self.ring_probe, self.neighbour_probes) = Default::default();
+            // Each mode times out only its own probes, so none may be left over from the other.
+            self.ring_probe = Default::default();
+            self.neighbour_probes = Default::default();
         }
         if std::mem::take(&mut self.roster.needs_sync) {
             self.neighbours.syncs_left = SYNCS_AFTER_CHANGE;
         }
-        let (version, next) = self.neighbours.computed;
-        if !is_sparse || version == self.roster.version {
+        self.assert_neighbour_invariants(&topology);
+        if !is_sparse || self.neighbours.roster_version == self.roster.version {
             return;
         }
-        if now < next {
-            return self.timers.set(TimerKind::Neighbours, next);
+        // The computation hashes every member, and each new neighbour costs a handshake. Many joins share one update.
+        if now < self.neighbours.next_update {
+            return self.timers.set(TimerKind::Neighbours, self.neighbours.next_update);
         }
         self.neighbours.nodes = self.neighbours_of(self.me);
-        self.neighbours.computed = (self.roster.version, now.after(self.options.probe_period));
+        self.neighbours.roster_version = self.roster.version;
+        self.neighbours.next_update = now.after(self.options.probe_period);
+    }
+
+    fn assert_neighbour_invariants(&self, topology: &Topology) {
+        let Neighbours { is_sparse, nodes, withheld, .. } = &self.neighbours;
+        // Each ring has two neighbours among all members, and two among the connected ones. This bounds the handshakes.
+        assert!(nodes.len() <= 4 * topology.rings, "{} neighbours", nodes.len());
+        assert!(!nodes.contains(&self.me), "a node is not its own neighbour");
+        assert!(withheld.len() <= WITHHELD_MAX);
+        if !is_sparse {
+            assert!(nodes.is_empty(), "a mesh has no neighbours");
+            assert!(withheld.is_empty(), "a mesh needs foca's random probes");
+        }
     }
 
     /// Keeps `timer` from foca if it would probe a random member of a large cluster, and returns it otherwise.
@@ -180,6 +199,7 @@ impl Membership {
     }
 }
 
+/// Returns the next of `nodes`, and advances `turn`. Unlike a random choice, this reaches each with few packets.
 fn in_turn(nodes: &[u64], turn: &mut usize) -> Option<u64> {
     *turn = turn.wrapping_add(1);
     nodes.get(turn.checked_rem(nodes.len())?).copied()
