@@ -8,9 +8,12 @@
 //! user id stays root, so the agents' user can neither stop the process nor access its terminal.
 //! [`named_file`] has the rule for the files that root names.
 
+mod directory_owner;
+
 use super::Global;
 use super::output::{CliError, Exit};
-use quorate_client::named_file::user::is_caller;
+use directory_owner::{Invoker, choose_owner, path_entries};
+use quorate_client::named_file::user::sudo_uid;
 use quorate_client::named_file::{self, Rights};
 use quorate_protocol::limits::printable;
 use quorate_server::descriptor;
@@ -38,9 +41,9 @@ struct Owner {
 }
 
 impl Owner {
-    fn new(dir: PathBuf, meta: &std::fs::Metadata) -> Self {
-        let name = lines("/etc/passwd").iter().find_map(|line| user(line, meta.uid()));
-        Self { dir, uid: meta.uid(), gid: meta.gid(), name }
+    fn of(dir: PathBuf, uid: u32, gid: u32) -> Self {
+        let name = lines("/etc/passwd").iter().find_map(|line| user(line, uid));
+        Self { dir, uid, gid, name }
     }
 
     /// Returns the user in the form that `sudo -u` accepts.
@@ -67,24 +70,20 @@ pub fn for_directory(data: &Path) -> Result<(), CliError> {
     if !is_root() {
         return Ok(());
     }
-    let entries = named_file::path::lookups(data).map_err(|error| CliError::unopened(data, &error))?;
-    let existing = || entries.iter().filter_map(|(path, meta)| Some((path, meta.as_ref()?)));
-    // The creator of a link must not be able to choose another user.
-    let link = existing().find(|(_, meta)| meta.is_symlink() && meta.uid() != 0 && !is_caller(meta.uid()));
-    let Some((dir, meta)) = link.or(existing().next_back()).filter(|(_, meta)| meta.uid() != 0) else { return Ok(()) };
-    // What root creates for the caller of sudo, or in a shared working directory such as a container's bind mount, belongs
-    // to root, as with any other program. A service's directory is private.
-    let is_workspace = meta.mode() & 0o077 != 0 && std::fs::metadata(".").is_ok_and(|it| it.uid() == meta.uid());
-    let is_new = link.is_none() && matches!(entries.last(), Some((_, None)));
-    if is_new && (is_caller(meta.uid()) || is_workspace) {
+    let entries = path_entries(data).map_err(|error| CliError::unopened(data, &error))?;
+    let working_dir_owner = std::fs::metadata(".").ok().map(|meta| meta.uid());
+    let Some(choice) = choose_owner(&entries, Invoker { sudo_uid: sudo_uid(), working_dir_owner }) else {
         return Ok(());
-    }
-    act_as(&Owner::new(dir.clone(), meta))?;
-    // Only root can use a copy in one of its private directories. The owner cannot cause this by locking itself out.
-    let outermost = existing().find(|(_, it)| it.uid() == meta.uid()).map_or(dir, |(path, _)| path);
-    if link.is_none() && Rights::after(outermost, &outermost.symlink_metadata()).is_ok_and(Rights::is_root) {
+    };
+    let dir = &choice.owned.path;
+    act_as(&Owner::of(dir.clone(), choice.owned.uid, choice.owned.gid))?;
+    // Only root can use a copy in one of its private directories. The owner cannot cause this by locking itself out,
+    // because the lookup ends before it enters any directory of the owner.
+    let needs_root = |path: &Path| Rights::after(path, &path.symlink_metadata()).is_ok_and(Rights::is_root);
+    if choice.stays_root_if_denied.is_some_and(needs_root) {
         named_file::user::switch_back();
     } else if let (Err(error), Ok(_)) = (data.try_exists(), dir.read_dir()) {
+        // The owner can read its directory, so the way there is the obstacle, such as root's working directory.
         let hint = printable(&format!("give a path that its owner can follow, beginning with {}", dir.display()));
         return Err(CliError { hint, ..CliError::unopened(data, &error) });
     }
@@ -95,10 +94,13 @@ pub fn for_directory(data: &Path) -> Result<(), CliError> {
 pub fn for_reading(data: &Path) -> Result<(), CliError> {
     named_file::user::switch_back();
     KEEPS_USER.store(data.metadata().is_ok_and(|meta| meta.mode() & 0o022 == 0), Ordering::Relaxed);
+    // Other systems cannot switch the user of one thread.
+    if !cfg!(target_os = "linux") {
+        return Ok(());
+    }
     let is_roots = |name| data.join(name).symlink_metadata().is_ok_and(|meta| meta.uid() == 0);
-    let stays =
-        !cfg!(target_os = "linux") || is_roots("log") && is_roots("node.key") && owner_of(data.into()).is_some();
-    if stays { Ok(()) } else { for_directory(data) }
+    let is_of_roots_agent = is_roots("log") && is_roots("node.key") && owner_of(data.into()).is_some();
+    if is_of_roots_agent { Ok(()) } else { for_directory(data) }
 }
 
 /// Returns whether the command acts as root.
@@ -183,7 +185,7 @@ fn owner() -> Option<Owner> {
 /// choose the user.
 fn owner_of(dir: PathBuf) -> Option<Owner> {
     let meta = std::fs::symlink_metadata(&dir).ok().filter(std::fs::Metadata::is_dir)?;
-    (meta.uid() != rustix::process::geteuid().as_raw()).then(|| Owner::new(dir, &meta))
+    (meta.uid() != rustix::process::geteuid().as_raw()).then(|| Owner::of(dir, meta.uid(), meta.gid()))
 }
 
 /// Returns the user name in a line of `/etc/passwd`, if the line is for `uid`.

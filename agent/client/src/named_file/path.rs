@@ -1,6 +1,6 @@
 //! Decides whether the user that a command acts as could redirect a path.
 
-use super::user::{Raised, is_caller};
+use super::user::{Raised, sudo_uid};
 use quorate_protocol::limits::printable;
 use rustix::fs::{Access, AtFlags, accessat};
 use rustix::io::Errno;
@@ -45,7 +45,7 @@ pub fn lookups(path: &Path) -> io::Result<Vec<(PathBuf, Option<Metadata>)>> {
 /// user cannot invalidate the result, so root may use the path afterwards.
 pub fn check(path: &Path, with_contents: bool) -> io::Result<()> {
     let (user, entries) = (geteuid().as_raw(), as_root(|| lookups(path))?);
-    if is_caller(user) {
+    if sudo_uid() == Some(user) {
         return Ok(());
     }
     let refuse = |verb: &str, entry: &Path| {

@@ -11,9 +11,9 @@ pub(super) fn is_switched() -> bool {
     IS_SWITCHED.load(Ordering::Relaxed)
 }
 
-/// Returns whether the user `uid` has run this command through `sudo`, so that root needs no protection from that user.
-pub fn is_caller(uid: u32) -> bool {
-    std::env::var("SUDO_UID") == Ok(uid.to_string())
+/// Returns the user who has run this command through `sudo`. Root needs no protection from that user.
+pub fn sudo_uid() -> Option<u32> {
+    std::env::var("SUDO_UID").ok()?.parse().ok()
 }
 
 /// Sets the effective user and groups of this thread, and of the threads that it starts afterwards.
