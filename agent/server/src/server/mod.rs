@@ -20,6 +20,8 @@ pub mod lifecycle;
 mod network;
 #[doc(hidden)]
 pub mod offline;
+mod open_files;
+mod port_kind;
 mod replica;
 #[doc(hidden)]
 pub mod rpc;
@@ -42,6 +44,7 @@ use crate::config::{AgentOptions, Config};
 #[cfg(unix)]
 use data_dir::ownership::blame_owner;
 use lifecycle::instance::{AcrossBoots, AgentHandles, BootOutcome, RunningAgent};
+use port_kind::PortKind;
 use quorate_certs::Identity;
 use quorate_client::client::{Client, ConnectOptions, StartError};
 use std::net::SocketAddr;
@@ -117,8 +120,7 @@ impl Agent {
             };
             // Restart on the same ports, so that peers and clients can still reach the agent.
             let options = AgentOptions { bind: handles.addr, ..options };
-            (extras.http, extras.dns, extras.api, extras.kafka) =
-                (handles.http, handles.dns, handles.api, handles.kafka);
+            extras.keep_ports(&handles.ports);
             let ended = loop {
                 match run_one_boot(options.clone(), &extras, &mut across_boots, |_| {}) {
                     Ok((_, BootOutcome::RestartAfterReset)) => {}
@@ -178,25 +180,25 @@ impl Agent {
     /// Returns the address of the HTTP metrics and health endpoint, if enabled.
     #[must_use]
     pub fn http(&self) -> Option<SocketAddr> {
-        self.handles.http
+        self.handles.ports.get(&PortKind::Http).copied()
     }
 
     /// Returns the address of the DNS endpoint for service discovery, if enabled.
     #[must_use]
     pub fn dns(&self) -> Option<SocketAddr> {
-        self.handles.dns
+        self.handles.ports.get(&PortKind::Dns).copied()
     }
 
     /// Returns the address of the HTTP API, if enabled.
     #[must_use]
     pub fn api(&self) -> Option<SocketAddr> {
-        self.handles.api
+        self.handles.ports.get(&PortKind::Api).copied()
     }
 
     /// Returns the address of the Kafka port, if enabled.
     #[must_use]
     pub fn kafka(&self) -> Option<SocketAddr> {
-        self.handles.kafka
+        self.handles.ports.get(&PortKind::Kafka).copied()
     }
 
     /// Reads the files in `api_certs` again, and uses them for new connections to the HTTP API. Does nothing without that
@@ -206,7 +208,7 @@ impl Agent {
     /// Fails if the files are unusable, or the certificate is not valid now. The agent then keeps the old one.
     #[cfg(feature = "gateway")]
     pub fn reload_api_certs(&self) -> Result<(), Error> {
-        Ok(self.handles.api_certs.as_ref().map_or(Ok(()), api::CertificateFiles::reload)?)
+        Ok(self.handles.port_state.api_certs.as_ref().map_or(Ok(()), api::CertificateFiles::reload)?)
     }
 
     /// Subscribes to the cluster's services as this agent sees them: first the current list, then a new list after each

@@ -3,23 +3,21 @@
 //! The operations run on blocking threads. Nothing is started or written until the node requests the first one.
 
 use super::data_dir::catalog_file::CatalogStore;
-use super::data_dir::files::{open_files_hard_max, raise_open_files_max};
 use super::data_dir::shard_folders::ShardFolders;
 use super::disk::completion::{Completions, DiskEvent};
 use super::disk::workers::{Pace, Workers};
 use super::disk::{Disk, LogFiles};
 use super::error::Error;
+use super::open_files::reserve_open_files;
 use super::replica::{self, Replica};
 use super::rpc::diagnostics::leader_status::LeaderStatusCache;
 use super::rpc::shard_table::{self, LocalShard, Opening, ShardTable};
-use crate::config::ConfigError;
 use quorate_node::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
 use quorate_protocol::api::Failure;
-use quorate_protocol::log;
 use quorate_protocol::topics::Bind;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -27,17 +25,6 @@ use tokio::task::JoinSet;
 /// Maximum number of folders that are created or opened at once, and of those that are deleted at once. More would
 /// delay the syncs of the logs that are already serving.
 const CONCURRENT_OPERATIONS_MAX: usize = 2;
-/// The additional open files that the agent requests for shards. An empty replica needs 7, and one that is being read
-/// up to 25.
-const OPEN_FILES_FOR_SHARDS: u64 = 4096;
-/// The open files that are set aside for the main log and the sockets, and for each replica, if the hard limit is low.
-/// A limit of 1,024 then allows the default number of replicas.
-const OPEN_FILES_FOR_AGENT: u64 = 128;
-const OPEN_FILES_PER_REPLICA: u64 = 14;
-/// The open files without which an agent, and each replica that it has, cannot run. An agent whose limit is between these
-/// values and the ones above starts, but takes no further replicas.
-const OPEN_FILES_FOR_AGENT_MIN: u64 = 64;
-const OPEN_FILES_PER_REPLICA_MIN: u64 = 10;
 
 /// A notification from a thread that works on this agent's storage.
 #[derive(Debug)]
@@ -291,38 +278,4 @@ impl StoppedShards {
 fn cause(error: Error) -> String {
     let [what, _] = error.what_and_next();
     what
-}
-
-/// Lowers `replicas_max` to what the hard limit on open files allows, so that a large topic is refused before it takes
-/// the descriptors that the other logs need. `api_files` are set aside for the HTTP API.
-pub(super) fn within_open_files(replicas_max: u32, api_files: u64) -> u32 {
-    let files = open_files_hard_max().unwrap_or(u64::MAX).saturating_sub(OPEN_FILES_FOR_AGENT + api_files);
-    // Zero would mean that the agent only relays, and topics would be created with fewer replicas.
-    replicas_max.min(u32::try_from(files / OPEN_FILES_PER_REPLICA).unwrap_or(u32::MAX).max(1))
-}
-
-/// Fails if the hard limit on open files is too low for the `replicas` that the data directory has. A log that cannot
-/// open its next file would terminate the agent.
-pub(super) fn check_open_files(replicas: usize) -> Result<(), ConfigError> {
-    let (replicas, limit) = (replicas as u64, open_files_hard_max().unwrap_or(u64::MAX));
-    let needed = OPEN_FILES_FOR_AGENT_MIN + replicas * OPEN_FILES_PER_REPLICA_MIN;
-    if replicas == 0 || limit >= needed {
-        return Ok(());
-    }
-    let advised = OPEN_FILES_FOR_AGENT + replicas * OPEN_FILES_PER_REPLICA;
-    Err(ConfigError::new(
-        format!("the limit of {limit} open files is too low"),
-        format!("this agent needs at least {needed} for its replicas of shards, of which it has {replicas}"),
-        format!("raise it to {advised} or more: `ulimit -n`, or LimitNOFILE= in a systemd unit"),
-    ))
-}
-
-/// Raises the process's limit on open files, once.
-fn reserve_open_files() {
-    static RAISED: Once = Once::new();
-    RAISED.call_once(|| {
-        if let Err(error) = raise_open_files_max(OPEN_FILES_FOR_SHARDS) {
-            log::warn!("cannot raise the limit on open files for shards: {error}; raise it with `ulimit -n`");
-        }
-    });
 }

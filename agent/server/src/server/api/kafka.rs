@@ -22,7 +22,8 @@ const RESIGN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves the port in a task. Delays `stop` until the agent's groups are released, because that needs the node.
 pub(super) fn spawn(
-    (listener, tls): (Listener, Option<Tls>),
+    listener: Listener,
+    tls: Option<Tls>,
     backend: Arc<AgentBackend>,
     identity: &Identity,
     stop: &mut watch::Receiver<bool>,

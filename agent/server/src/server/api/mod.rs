@@ -7,9 +7,10 @@ mod issued_certificate;
 mod kafka;
 mod token;
 
-use super::data_dir::files::{open_files_hard_max, raise_open_files_max};
 use super::error::Error;
 use super::extras::Extras;
+use super::open_files::reserve_connections;
+use super::port_kind::{GatewayPort, PortAddrs, PortKind};
 use super::rpc::context::Context;
 use crate::config::{self, AgentOptions, ConfigError};
 use crate::gateway::listener::{self, CONNECTIONS_MAX, Listener, Tls};
@@ -20,23 +21,21 @@ use quorate_certs::Identity;
 use quorate_protocol::log;
 use quorate_transport::Endpoint;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 /// The maximum number of threads that serve requests. One node answers them all, so more would not help.
 const THREADS_MAX: usize = 4;
-/// The open files that are set aside for the main log, the other ports and health checks, and for each replica of a
-/// shard that is being read.
-const OPEN_FILES_FOR_AGENT: u64 = 512;
-const OPEN_FILES_PER_REPLICA: u64 = 25;
 /// How long the stopping thread waits for a blocked disk operation.
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A port, bound early during startup.
 #[derive(Debug)]
 struct Port {
+    about: &'static GatewayPort,
     listener: Listener,
     uses_tls: bool,
 }
@@ -44,8 +43,7 @@ struct Port {
 /// The ports of the gateway. They share its threads, its certificate and the limits of each caller.
 #[derive(Debug)]
 pub(super) struct ApiPorts {
-    http: Option<Port>,
-    kafka: Option<Port>,
+    ports: Vec<Port>,
     /// The maximum number of connections to each port.
     connections_max: usize,
     origins: Vec<String>,
@@ -54,23 +52,37 @@ pub(super) struct ApiPorts {
     kafka_advertise: Option<String>,
 }
 
+/// The running agent that the ports serve.
+pub(super) struct ServedAgent<'a> {
+    pub(super) context: Context,
+    pub(super) endpoint: &'a Endpoint,
+    pub(super) options: &'a AgentOptions,
+    pub(super) identity: &'a Identity,
+    /// The address at which other agents reach it, if that is configured.
+    pub(super) advertise: Option<SocketAddr>,
+    /// Becomes true when the node must stop. A port replaces it if it must do something first.
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "only the Kafka port delays the stop"))]
+    pub(super) stop_requested: &'a mut watch::Receiver<bool>,
+}
+
 impl ApiPorts {
     /// Validates the settings and binds the enabled ports, if there are any. `files` keeps the certificate of
     /// `--api-certs` for the next boot.
     pub(super) fn bind(
         extras: &Extras,
-        (options, identity): (&AgentOptions, &Identity),
+        options: &AgentOptions,
+        identity: &Identity,
         replicas_max: u32,
         files: &mut Option<CertificateFiles>,
     ) -> Result<Option<Self>, Error> {
-        let count = extras.api.iter().chain(&extras.kafka).count();
-        if extras.api_certs.is_some() && count == 0 || !extras.api_origins.is_empty() && extras.api.is_none() {
+        let enabled = extras.gateway_ports();
+        if extras.api_certs.is_some() && enabled.is_empty() || !extras.api_origins.is_empty() && extras.api.is_none() {
             log::warn!("--api-certs and --api-origin have no effect without --api");
         }
         if extras.kafka_advertise.is_some() && extras.kafka.is_none() {
             log::warn!("--kafka-advertise has no effect without --kafka");
         }
-        if count == 0 {
+        if enabled.is_empty() {
             return Ok(None);
         }
         let origins = extras.api_origins.iter().map(|text| config::api::origin(text)).collect::<Result<_, _>>();
@@ -80,12 +92,13 @@ impl ApiPorts {
         if let (Some(dir), None) = (&extras.api_certs, &*files) {
             *files = Some(CertificateFiles::load(dir)?);
         }
-        let connections_max = reserve_connections(replicas_max, count);
-        let bind = |flag: &'static str, addr: SocketAddr| -> Result<Port, Error> {
+        let connections_max = reserve_connections(replicas_max, enabled.len(), CONNECTIONS_MAX);
+        let bind = |(about, addr): (&'static GatewayPort, SocketAddr)| -> Result<Port, Error> {
+            let flag = about.flag;
             let is_loopback = addr.ip().to_canonical().is_loopback();
             if options.dev && !is_loopback {
-                let (why, next) =
-                    ("--dev listens on loopback only", format!("give only a port, such as {}", addr.port()));
+                let why = "--dev listens on loopback only";
+                let next = format!("give only a port, such as {}", addr.port());
                 return Err(ConfigError::new(format!("{flag} {addr}"), why, next).into());
             }
             if files.is_none() && !is_loopback && identity.renews_at().is_none() {
@@ -93,13 +106,10 @@ impl ApiPorts {
             }
             let listener =
                 Listener::bind(addr, connections_max).map_err(|source| Error::Listen { flag, addr, source })?;
-            Ok(Port { listener, uses_tls: files.is_some() || !is_loopback })
+            Ok(Port { about, listener, uses_tls: files.is_some() || !is_loopback })
         };
-        let http = extras.api.map(|addr| bind("--api", addr)).transpose()?;
-        let kafka = extras.kafka.map(|addr| bind("--kafka", addr)).transpose()?;
         Ok(Some(Self {
-            http,
-            kafka,
+            ports: enabled.into_iter().map(bind).collect::<Result<_, _>>()?,
             connections_max,
             origins,
             files: files.clone(),
@@ -107,107 +117,109 @@ impl ApiPorts {
         }))
     }
 
-    /// Returns the addresses of the HTTP API and of the Kafka port.
-    pub(super) fn addrs(&self) -> [Option<SocketAddr>; 2] {
-        [&self.http, &self.kafka].map(|port| port.as_ref().map(|port| port.listener.local_addr()))
+    pub(super) fn addrs(&self) -> PortAddrs {
+        self.ports.iter().map(|port| (port.about.kind, port.listener.local_addr())).collect()
     }
 
-    /// Returns the tag by which other agents find the Kafka port, if that is enabled.
-    #[cfg(feature = "kafka")]
-    pub(super) fn kafka_tag(&self) -> Option<(String, String)> {
-        let addr = self.kafka.as_ref()?.listener.local_addr();
-        Some((crate::gateway::kafka::TAG.into(), self.kafka_advertise.clone().unwrap_or_else(|| addr.to_string())))
+    /// Returns the tags by which other agents find the ports.
+    pub(super) fn tags(&self) -> Vec<(String, String)> {
+        #[cfg(feature = "kafka")]
+        if let Some(port) = self.port(PortKind::Kafka) {
+            let addr = self.kafka_advertise.clone().unwrap_or_else(|| port.listener.local_addr().to_string());
+            return vec![(crate::gateway::kafka::TAG.into(), addr)];
+        }
+        Vec::new()
     }
 
     /// Returns the number of files that the ports may have open.
     pub(super) fn open_files_max(&self) -> u64 {
-        (self.connections_max * self.addrs().iter().flatten().count()) as u64
+        (self.connections_max * self.ports.len()) as u64
+    }
+
+    fn port(&self, kind: PortKind) -> Option<&Port> {
+        self.ports.iter().find(|port| port.about.kind == kind)
     }
 
     /// Starts the task that keeps the certificate current. Returns `None` if no port uses TLS.
-    fn maintain_certificate(
-        &self,
-        context: &Context,
-        (options, identity): (&AgentOptions, &Identity),
-        advertise: Option<SocketAddr>,
-    ) -> Option<Tls> {
+    fn maintain_certificate(&self, agent: &ServedAgent<'_>) -> Option<Tls> {
         if let Some(files) = &self.files {
             tokio::spawn(files.clone().warn_of_expiry());
             return Some(files.subscribe());
         }
-        let secured = self.http.iter().chain(&self.kafka).filter(|port| port.uses_tls);
+        let secured = self.ports.iter().filter(|port| port.uses_tls);
         let bound: Vec<IpAddr> = secured.map(|port| port.listener.local_addr().ip()).collect();
+        if bound.is_empty() {
+            return None;
+        }
         let for_kafka = self.kafka_advertise.as_ref().map(|addr| addr.parse::<SocketAddr>());
-        let needs_name = matches!(for_kafka, Some(Err(_))) && self.kafka.as_ref().is_some_and(|port| port.uses_tls);
+        let is_kafka_secured = self.port(PortKind::Kafka).is_some_and(|port| port.uses_tls);
+        let needs_name = is_kafka_secured && matches!(for_kafka, Some(Err(_)));
         let kafka_host = self.kafka_advertise.as_ref().and_then(|addr| Some(addr.rsplit_once(':')?.0.to_owned()));
-        let advertised = advertise.into_iter().chain(for_kafka.and_then(Result::ok)).map(|addr| addr.ip()).collect();
-        (!bound.is_empty()).then(|| {
-            let issued = IssuedCertificate::load(&options.data, identity.cluster(), bound, advertised);
-            let tls = issued.subscribe();
-            tokio::spawn(issued.renew(context.clone(), kafka_host.filter(|_| needs_name)));
-            tls
-        })
+        let advertised = agent.advertise.into_iter().chain(for_kafka.and_then(Result::ok));
+        let advertised = advertised.map(|addr| addr.ip()).collect();
+        let issued = IssuedCertificate::load(&agent.options.data, agent.identity.cluster(), bound, advertised);
+        let tls = issued.subscribe();
+        tokio::spawn(issued.renew(agent.context.clone(), kafka_host.filter(|_| needs_name)));
+        Some(tls)
     }
 
     /// Starts a task for each port. Must be called inside the gateway's runtime.
-    #[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only the Kafka port delays the stop"))]
-    fn spawn(
-        self,
-        (context, endpoint): (Context, &Endpoint),
-        (options, identity): (&AgentOptions, &Identity),
-        advertise: Option<SocketAddr>,
-        stop_requested: &mut watch::Receiver<bool>,
-    ) -> io::Result<Vec<tokio::task::JoinHandle<()>>> {
-        let (tls, stop) = (self.maintain_certificate(&context, (options, identity), advertise), context.stop.clone());
-        let backend = Arc::new(AgentBackend::new(context, endpoint, identity.cluster(), options.dev));
-        let secure = |name: &str, rights: &str, Port { listener, uses_tls }| {
-            if options.dev {
-                log::warn!("with --dev the {name} needs no token: all users of this machine can {rights}");
+    fn spawn(mut self, mut agent: ServedAgent<'_>) -> io::Result<Vec<JoinHandle<()>>> {
+        let tls = self.maintain_certificate(&agent);
+        let cluster = agent.identity.cluster();
+        let backend = Arc::new(AgentBackend::new(agent.context.clone(), agent.endpoint, cluster, agent.options.dev));
+        let mut tasks = Vec::new();
+        for port in std::mem::take(&mut self.ports) {
+            let GatewayPort { title, dev_rights, .. } = port.about;
+            let tls = tls.clone().filter(|_| port.uses_tls);
+            tasks.push(self.spawn_port(port, tls, Arc::clone(&backend), &mut agent)?);
+            if agent.options.dev {
+                log::warn!("with --dev the {title} needs no token: all users of this machine can {dev_rights}");
             }
             if let count @ ..CONNECTIONS_MAX = self.connections_max {
-                log::info!("the limit on open files allows the {name} {count} connections; raise it with `ulimit -n`");
+                log::info!("the limit on open files allows the {title} {count} connections; raise it with `ulimit -n`");
             }
-            (listener, tls.clone().filter(|_| uses_tls))
-        };
-        let mut tasks = Vec::new();
-        if let Some(port) = self.http {
-            let (addr, scheme) = (port.listener.local_addr(), if port.uses_tls { "https" } else { "http" });
-            log::info!(%addr, "the HTTP API is served at {scheme}://{addr}");
-            let ((listener, tls), router) = (
-                secure("HTTP API", "read and append", port),
-                crate::gateway::router(backend.clone(), &self.origins, stop.clone()),
-            );
-            tasks.push(tokio::spawn(listener::serve(listener, tls, router, stop)));
-        }
-        #[cfg(feature = "kafka")]
-        if let Some(port) = self.kafka {
-            let (addr, security) = (port.listener.local_addr(), if port.uses_tls { "with TLS" } else { "without TLS" });
-            log::info!(%addr, "the Kafka port is served at {addr} {security}");
-            tasks.push(kafka::spawn(
-                secure("Kafka port", "read, append and create topics", port),
-                backend,
-                identity,
-                stop_requested,
-            )?);
         }
         Ok(tasks)
     }
 
-    /// Spawns the thread that serves the ports until the agent stops. When it has ended, no clone of `context` is left.
-    /// `stop_requested` is replaced if the gateway must do something before the node stops.
-    pub(super) fn serve(
-        self,
-        agent: (Context, &Endpoint),
-        own: (&AgentOptions, &Identity),
-        advertise: Option<SocketAddr>,
-        stop_requested: &mut watch::Receiver<bool>,
-    ) -> io::Result<thread::JoinHandle<()>> {
+    fn spawn_port(
+        &self,
+        port: Port,
+        tls: Option<Tls>,
+        backend: Arc<AgentBackend>,
+        agent: &mut ServedAgent<'_>,
+    ) -> io::Result<JoinHandle<()>> {
+        let addr = port.listener.local_addr();
+        match port.about.kind {
+            PortKind::Api => {
+                let scheme = if port.uses_tls { "https" } else { "http" };
+                log::info!(%addr, "the HTTP API is served at {scheme}://{addr}");
+                let stop = agent.context.stop.clone();
+                let router = crate::gateway::router(backend, &self.origins, stop.clone());
+                Ok(tokio::spawn(listener::serve(port.listener, tls, router, stop)))
+            }
+            #[cfg(feature = "kafka")]
+            PortKind::Kafka => {
+                let security = if port.uses_tls { "with TLS" } else { "without TLS" };
+                log::info!(%addr, "the Kafka port is served at {addr} {security}");
+                kafka::spawn(port.listener, tls, backend, agent.identity, agent.stop_requested)
+            }
+            #[cfg(not(feature = "kafka"))]
+            PortKind::Kafka => unreachable!("the startup refuses a port that is not built"),
+            PortKind::Http | PortKind::Dns => unreachable!("these ports are not the gateway's"),
+        }
+    }
+
+    /// Spawns the thread that serves the ports until the agent stops. When it has ended, no clone of the agent's context
+    /// is left.
+    pub(super) fn serve(self, agent: ServedAgent<'_>) -> io::Result<thread::JoinHandle<()>> {
         let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(threads).thread_name("api").enable_all().build()?;
         let tasks = {
             let _entered = runtime.enter();
-            self.spawn(agent, own, advertise, stop_requested)
+            self.spawn(agent)
         };
         let serving = match tasks {
             Ok(tasks) => futures_util::future::join_all(tasks),
@@ -243,20 +255,4 @@ fn needs_certificate(flag: &str, addr: SocketAddr, name: &str) -> ConfigError {
             addr.port()
         ),
     )
-}
-
-/// Returns how many connections the hard limit on open files allows each of `ports`, and raises the soft limit, once.
-///
-/// The logs come first, but the API gets at least an eighth of the files. The agent then holds fewer replicas.
-fn reserve_connections(replicas_max: u32, ports: usize) -> usize {
-    static RAISED: Once = Once::new();
-    let files = open_files_hard_max().unwrap_or(u64::MAX);
-    let spare = files.saturating_sub(OPEN_FILES_FOR_AGENT + OPEN_FILES_PER_REPLICA * u64::from(replicas_max));
-    let connections = (usize::try_from(spare.max(files / 8)).unwrap_or(usize::MAX) / ports).clamp(2, CONNECTIONS_MAX);
-    RAISED.call_once(|| {
-        if let Err(error) = raise_open_files_max((ports * connections) as u64) {
-            log::warn!("cannot raise the limit on open files for the HTTP API: {error}; raise it with `ulimit -n`");
-        }
-    });
-    connections
 }

@@ -1,6 +1,6 @@
 //! Limits the file descriptors used by running checks, so that enough always remain for the log.
 
-use crate::server::data_dir::files::open_files_max;
+use crate::server::open_files::open_files_max;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Checks may use a quarter of the process's file descriptor limit, clamped to this range.

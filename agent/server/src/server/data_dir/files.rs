@@ -69,37 +69,6 @@ pub(in crate::server) fn remove(dir: &Path, name: &str) -> Result<(), Error> {
     }
 }
 
-/// Returns how many files this process may have open; `None` if there is no limit.
-pub(in crate::server) fn open_files_max() -> Option<usize> {
-    #[cfg(unix)]
-    return rustix::process::getrlimit(rustix::process::Resource::Nofile).current?.try_into().ok();
-    #[cfg(not(unix))]
-    None
-}
-
-/// Returns how far this process may raise its limit on open files; `None` if there is no limit.
-pub(in crate::server) fn open_files_hard_max() -> Option<u64> {
-    #[cfg(unix)]
-    return rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
-    #[cfg(not(unix))]
-    None
-}
-
-/// Raises the soft limit on open files by `more`, as far as the hard limit allows. The limit is not simply set to the
-/// hard limit, because child processes inherit it and some of them close every possible descriptor when they start.
-#[cfg(unix)]
-pub(in crate::server) fn raise_open_files_max(more: u64) -> io::Result<()> {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return Ok(()) };
-    let raised = current.saturating_add(more).min(maximum.unwrap_or(u64::MAX));
-    if raised > current { Ok(setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum })?) } else { Ok(()) }
-}
-
-#[cfg(not(unix))]
-pub(in crate::server) fn raise_open_files_max(_more: u64) -> io::Result<()> {
-    Ok(())
-}
-
 /// Fsyncs a directory to make renames and new files durable. Platforms without directory handles do not need this.
 pub(in crate::server) fn sync_dir(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }

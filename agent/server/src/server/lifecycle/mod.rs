@@ -1,14 +1,18 @@
 //! Starts, runs and stops an agent, and integrates it with the operating system: signals, the service manager, child processes.
 
+mod boot;
 mod certificate;
 mod certificate_files;
 pub mod children;
 pub(super) mod descriptor;
 pub(super) mod instance;
 mod local_address;
+mod parts;
+mod ports;
 pub(super) mod process;
 mod sd_notify;
 pub(super) mod shutdown;
 mod signals;
 mod start_retry;
+mod stored_state;
 mod supervisor;
