@@ -148,8 +148,7 @@ pub enum ConsumerRequest {
     },
     /// Makes the log refuse the commits of coordinators with a lower token. It creates no consumer.
     ///
-    /// The response is linearizable. Its first element has only a `token`, which is the epoch for commits. The consumer
-    /// follows if it exists.
+    /// The response is linearizable, and is a [`RaisedFence`].
     #[doc(hidden)]
     Fence { name: String, stream: Option<String>, token: u64, who: String },
     /// Stores a position, and creates the consumer if necessary. Fails with `Conflict` if there is a later coordinator
@@ -213,6 +212,31 @@ impl ConsumerRequest {
     }
 }
 
+/// The response to [`ConsumerRequest::Fence`].
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RaisedFence {
+    /// The epoch for the coordinator's commits.
+    pub epoch: u64,
+    /// The consumer, if it exists.
+    pub consumer: Option<ConsumerInfo>,
+}
+
+impl RaisedFence {
+    /// Converts to the released wire format: a list of consumers, the first of which has only the epoch, as its token.
+    #[must_use]
+    pub fn into_wire(self) -> Vec<ConsumerInfo> {
+        let epoch = ConsumerInfo { token: self.epoch, ..ConsumerInfo::default() };
+        [epoch].into_iter().chain(self.consumer).collect()
+    }
+
+    /// Converts from the wire format. Returns `None` if the list is empty.
+    #[must_use]
+    pub fn from_wire(list: &[ConsumerInfo]) -> Option<Self> {
+        Some(Self { epoch: list.first()?.token, consumer: list.get(1).cloned() })
+    }
+}
+
 with_fields!(
     /// The state of a consumer, as seen by the leader.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -245,3 +269,20 @@ with_fields!(
         pub number: Option<u64>,
     }
 );
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raised_fence_keeps_its_released_encoding() {
+        let epoch = ConsumerInfo { token: 7, ..ConsumerInfo::default() };
+        let consumer = ConsumerInfo { name: "group".into(), token: 3, ..ConsumerInfo::default() };
+        for wire in [vec![epoch.clone()], vec![epoch, consumer]] {
+            let fence = RaisedFence { epoch: 7, consumer: wire.get(1).cloned() };
+            assert_eq!(RaisedFence::from_wire(&wire).as_ref(), Some(&fence));
+            assert_eq!(fence.into_wire(), wire);
+        }
+        assert_eq!(RaisedFence::from_wire(&[]), None);
+    }
+}

@@ -5,30 +5,43 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
+use quorate_protocol::access::Resource;
 use quorate_protocol::api::allowances::{Allowance, AllowanceProtocol};
-use quorate_protocol::api::{Code, Failure, MachineRequest, Protocol, RequestKind, brokers::BrokerProtocol};
+use quorate_protocol::api::brokers::BrokerIdProtocol;
+use quorate_protocol::api::{Code, CommandProtocol, Failure, MachineRequest, QueryProtocol, RequestKind};
+use quorate_protocol::codec;
 use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_protocol::{access::Resource, codec};
-use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::Instant;
 
 impl Client {
     /// Sends `command`, and returns the state machine's result. `retries` must not resend a command that could take
     /// effect twice. Afterwards it has the effect of the failed attempts, which the error does not include.
-    pub(super) async fn submit<P: Protocol>(
+    pub(super) async fn submit<P: CommandProtocol>(
         &self,
         command: &P::Command,
         retries: &mut Retries,
     ) -> Result<Result<P::Output, P::Error>, ClientError> {
-        self.call_machine(MachineRequest::command::<P>(command), P::LEVEL, retries).await
+        self.submit_request::<P>(MachineRequest::command::<P>(command), P::LEVEL, retries).await
+    }
+
+    /// Like [`submit`](Self::submit), for a command that needs a later feature level than its protocol.
+    pub(super) async fn submit_request<P: CommandProtocol>(
+        &self,
+        request: MachineRequest,
+        level: u32,
+        retries: &mut Retries,
+    ) -> Result<Result<P::Output, P::Error>, ClientError> {
+        let body = self.call_machine(request, level, retries).await?;
+        P::decode_result(&body).map_err(|_| unexpected("command"))
     }
 
     /// Returns the Kafka broker ids of `agents`, and assigns those that are missing.
     #[doc(hidden)]
     pub async fn assign_broker_ids(&self, agents: Vec<String>) -> Result<Vec<i32>, ClientError> {
         let mut retries = Retries::idempotent(Instant::now() + self.timeout);
-        Ok(self.submit::<BrokerProtocol>(&agents, &mut retries).await?.unwrap_or_else(|known| known))
+        let Ok(ids) = self.submit::<BrokerIdProtocol>(&agents, &mut retries).await?;
+        Ok(ids)
     }
 
     /// Returns what this client may write to its log. A name counts towards the first allowance that covers it.
@@ -44,36 +57,46 @@ impl Client {
 
     /// Runs a linearizable query.
     #[doc(hidden)]
-    pub async fn query_machine<P: Protocol>(&self, query: &P::Query) -> Result<P::Response, ClientError> {
+    pub async fn query_machine<P: QueryProtocol>(&self, query: &P::Query) -> Result<P::Response, ClientError> {
         let mut retries = Retries::read(Instant::now() + self.timeout).with_short_attempts();
-        self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, &mut retries).await
+        self.send_query::<P>(query, &mut retries).await
     }
 
     /// Runs a query that waits for a change. Returns `None` if there was none within about `timeout`.
-    pub(crate) async fn await_machine<P: Protocol>(
+    pub(crate) async fn await_machine<P: QueryProtocol>(
         &self,
         query: &P::Query,
         timeout: Duration,
     ) -> Result<Option<P::Response>, ClientError> {
         let mut retries =
             Retries::read(Instant::now() + timeout).with_attempt_timeout(timeout).expecting(Expectation::Delayed);
-        match self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, &mut retries).await {
+        match self.send_query::<P>(query, &mut retries).await {
             Err(error) if error.is_late() => Ok(None),
             result => result.map(Some),
         }
     }
 
-    pub(super) async fn call_machine<T: DeserializeOwned>(
+    async fn send_query<P: QueryProtocol>(
+        &self,
+        query: &P::Query,
+        retries: &mut Retries,
+    ) -> Result<P::Response, ClientError> {
+        let body = self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, retries).await?;
+        codec::decode(&body, "response").map_err(|_| unexpected("command"))
+    }
+
+    /// Sends a command or query that needs the feature level `level`, and returns the encoded response.
+    async fn call_machine(
         &self,
         request: MachineRequest,
         level: u32,
         retries: &mut Retries,
-    ) -> Result<T, ClientError> {
+    ) -> Result<bytes::Bytes, ClientError> {
         *retries = retries.at_level(RequiredLevel { level: level.into(), what: "serve this request" });
         let frame =
             |id, timeout_ms, _| Request::Ask(RequestKind::Machine { request: request.clone(), timeout_ms }).encode(id);
         match self.retry(retries, frame).await? {
-            Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("command")),
+            Response::Machine(body) => Ok(body),
             _ => Err(unexpected("command")),
         }
     }

@@ -134,7 +134,7 @@ impl Client {
     ) -> Result<Result<Option<MachineInfo>, PinError>, ClientError> {
         let mut retries = Retries::idempotent(Instant::now() + self.timeout).with_short_attempts();
         let request = MachineRequest::command::<PinProtocol>(command);
-        let result = self.call_machine(request, command.level(), &mut retries).await;
+        let result = self.submit_request::<PinProtocol>(request, command.level(), &mut retries).await;
         result.map_err(|error| error.after(retries.effect))
     }
 }

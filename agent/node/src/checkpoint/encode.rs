@@ -68,6 +68,8 @@ struct ChunkWriter<F> {
     /// The hash of the replicated content, which excludes node-local sections.
     state: Xxh3,
     is_local: bool,
+    /// The kind of the current section.
+    kind: u16,
     count: u64,
 }
 
@@ -85,6 +87,7 @@ impl<F: FnMut(&[u8]) -> Result<(), E>, E> ChunkWriter<F> {
             hash: Xxh3::new(),
             state: Xxh3::new(),
             is_local: false,
+            kind: 0,
             count: 0,
         })
     }
@@ -134,6 +137,8 @@ impl<F: FnMut(&[u8]) -> Result<(), E>, E> Sections for ChunkWriter<F> {
     type Error = E;
 
     fn section(&mut self, kind: u16, items: usize) -> Result<(), E> {
+        assert!(kind > self.kind, "section {kind:#x} follows {:#x}, and no reader accepts that order", self.kind);
+        self.kind = kind;
         // The `Boots` section lists the process starts of other nodes that this node knows of. That list differs
         // between members, so it is excluded from the hash by which members compare their state.
         self.is_local = kind == Section::Boots as u16;
@@ -148,5 +153,22 @@ impl<F: FnMut(&[u8]) -> Result<(), E>, E> Sections for ChunkWriter<F> {
         assert!(bytes.len() <= ITEM_BYTES_MAX, "an item of {} bytes exceeds the format's limit", bytes.len());
         self.put(&(bytes.len() as u32).to_le_bytes())?;
         self.put(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_raft::{NodeId, Position};
+
+    #[test]
+    #[should_panic(expected = "section 0x800c follows 0x8015")]
+    fn writing_sections_out_of_order_panics() {
+        let node = NodeId::new(1).unwrap();
+        let position = Position::default();
+        let header = Header { cluster: [0; 16], log_id: [0; 16], node, position, chain: 0, next_offset: 0, uid: 0 };
+        let mut writer = ChunkWriter::begin(&header, |_: &[u8]| Ok::<(), ()>(())).unwrap();
+        writer.section(0x8015, 0).unwrap();
+        writer.section(0x800C, 0).unwrap();
     }
 }

@@ -53,17 +53,7 @@
 //! | 4 | a boot: node 8, epoch 8, boot id 8 | any |
 //! | 5 | a registry item, MessagePack | any |
 //! | 6 | a stream: next sequence number 8, name | any |
-//! | 7 and above | an item of another state machine (see `State`), MessagePack | any; none if the machine is unused |
-//! | 0x8007 | the clock of stream policies, MessagePack | 1, or no section |
-//! | 0x8008 | the id and the progress of a producer, MessagePack | any |
-//! | 0x8009 | a row of the key-value store, or a piece of one (see `machine/keys/checkpoint.rs`) | any; no section if unused |
-//! | 0x800A | the clock of locks, or a lease, MessagePack | any; no section if unused |
-//! | 0x800B to 0x800D | an item of the pins, the catalog or the access table, MessagePack | any; no section if unused |
-//! | 0x800E | an item of feature level 10 (see `machine/additions.rs`), MessagePack | any; no section if unused |
-//! | 0x800F | a producer's id, its earlier appends and its epoch, MessagePack | any; no section if unused |
-//! | 0x8010 | the fence of a consumer (see `machine/commit_fences.rs`), MessagePack | any; no section if unused |
-//! | 0x8011 | the first unreported deletion, or a stream's last one, MessagePack | any; no section if unused |
-//! | 0x80FF, 0x8100 | the feature level, in 4 bytes (see `machine/unlisted_level.rs`) | 1, and only in a backup |
+//! | 7 and above | an item of another state machine; `SECTIONS` in `machine/mod.rs` lists them | any; no section if unused |
 //!
 //! Older releases skip the sections from 0x8009 on, although the state is incomplete without them. An older
 //! agent would otherwise set aside every checkpoint before it noticed the log's feature level, and an older `backup`

@@ -1,6 +1,6 @@
 //! The part of the member registry that records since when agents outside the Raft group have been absent.
 
-use super::traits::Sections;
+use super::sections::ExtraSection;
 use quorate_protocol::codec;
 use quorate_raft::Wall;
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 
 /// The lowest feature level at which the log records absences.
 pub(crate) const LEVEL_ABSENCES: u32 = 12;
-/// The checkpoint section, with one [`Absence`] in each item. Older releases skip it.
-pub(super) const SECTION: u16 = 0x8014;
 
 /// A registered agent that is not running, or that the leader cannot reach.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,17 +45,19 @@ impl Absences {
     pub(super) fn remove(&mut self, node: u64) {
         self.0.remove(&node);
     }
+}
 
-    /// Writes the checkpoint section, unless it is empty.
-    pub(super) fn save<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
-        if !self.0.is_empty() {
-            to.section(SECTION, self.0.len())?;
-        }
-        self.0.values().try_for_each(|absence| to.item(&codec::encode(absence)))
+/// An item is one [`Absence`].
+impl ExtraSection<0x8014> for Absences {
+    fn items(&self) -> usize {
+        self.0.len()
     }
 
-    /// Loads one item of the checkpoint section. Returns `None` if it is invalid.
-    pub(super) fn load(&mut self, item: &[u8]) -> Option<()> {
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.0.values().try_for_each(|absence| sink(&codec::encode(absence)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
         self.insert(codec::decode(item, "absence").ok()?);
         Some(())
     }

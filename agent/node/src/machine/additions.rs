@@ -3,13 +3,10 @@
 use super::State;
 use super::registry::Command;
 use super::retention::Span;
-use super::traits::Sections;
+use super::sections::ExtraSection;
 use super::unlisted_level::LEVEL_MAX_0_1_2;
 use quorate_protocol::codec;
 use serde::{Deserialize, Serialize};
-
-/// Older releases skip this section, so that their `backup` works. The feature level keeps their agents out.
-pub(super) const SECTION: u16 = 0x800E;
 
 /// An item of the section, encoded as MessagePack with names.
 #[derive(Serialize, Deserialize)]
@@ -22,26 +19,30 @@ enum Item {
     ConsumerLease(u128, u64),
 }
 
-/// Writes the section, unless it is empty.
-pub(super) fn save<S: Sections>(state: &State, to: &mut S) -> Result<(), S::Error> {
+fn items_of(state: &State) -> impl Iterator<Item = Item> {
     let setting = state.registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs);
     let spans = state.keep.timeline.spans().iter().copied().map(Item::Span);
     let level = state.registry.unlisted_level.map(|level| Item::Level(level.min(LEVEL_MAX_0_1_2)));
     let leases = state.consumers.chosen_leases().map(|(id, lease_us)| Item::ConsumerLease(id, lease_us));
-    let items: Vec<Item> = setting.into_iter().chain(spans).chain(level).chain(leases).collect();
-    if !items.is_empty() {
-        to.section(SECTION, items.len())?;
-    }
-    items.iter().try_for_each(|item| to.item(&codec::encode_named(item)))
+    setting.into_iter().chain(spans).chain(level).chain(leases)
 }
 
-/// Loads one item. Returns `None` if it is invalid.
-pub(super) fn load(state: &mut State, item: &[u8]) -> Option<()> {
-    match codec::decode(item, "item of feature level 10").ok()? {
-        Item::ReplaceUrgentAfterMs(ms) => state.registry.replace_urgent_after_ms = Some(ms),
-        Item::Span(span) => state.keep.timeline.load(span)?,
-        Item::Level(level) => state.registry.command(Command::RaiseLevel { level }),
-        Item::ConsumerLease(id, lease_us) => state.consumers.load_lease(id, lease_us)?,
+impl ExtraSection<0x800E> for State {
+    fn items(&self) -> usize {
+        items_of(self).count()
     }
-    Some(())
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        items_of(self).try_for_each(|item| sink(&codec::encode_named(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        match codec::decode(item, "item of feature level 10").ok()? {
+            Item::ReplaceUrgentAfterMs(ms) => self.registry.replace_urgent_after_ms = Some(ms),
+            Item::Span(span) => self.keep.timeline.load(span)?,
+            Item::Level(level) => self.registry.command(Command::RaiseLevel { level }),
+            Item::ConsumerLease(id, lease_us) => self.consumers.load_lease(id, lease_us)?,
+        }
+        Some(())
+    }
 }

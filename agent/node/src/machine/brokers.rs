@@ -2,8 +2,9 @@
 
 use super::command::{CommandContext, CommandMachine, StateView};
 use super::traits::{ApplyContext, Machine};
-use quorate_protocol::api::brokers::{BrokerProtocol, ID_END, preferred_id};
-use quorate_protocol::{limits::NAME_BYTES_MAX, retention::Policy};
+use quorate_protocol::api::NoError;
+use quorate_protocol::api::brokers::{BrokerIdProtocol, ID_END, preferred_id};
+use quorate_protocol::limits::NAME_BYTES_MAX;
 use quorate_raft::wal::Entry;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,14 +24,17 @@ impl BrokerIds {
 }
 
 impl CommandMachine for BrokerIds {
-    type Protocol = BrokerProtocol;
+    type Protocol = BrokerIdProtocol;
 
-    fn validate(&self, _: &StateView<'_>, agents: &Vec<String>) -> Result<(), Vec<i32>> {
-        let ids = Vec::from_iter(agents.iter().map(|agent| self.find(agent)));
-        if ids.iter().all(|id| self.0.contains_key(id)) { Err(ids) } else { Ok(()) }
+    fn output_if_done(&self, agents: &Vec<String>) -> Option<Vec<i32>> {
+        agents.iter().map(|agent| Some(self.find(agent)).filter(|id| self.0.contains_key(id))).collect()
     }
 
-    fn execute(&mut self, _: &StateView<'_>, _: &CommandContext<'_>, names: Vec<String>) -> Result<Vec<i32>, Vec<i32>> {
+    fn validate(&self, _: &StateView<'_>, _: &Vec<String>) -> Result<(), NoError> {
+        Ok(())
+    }
+
+    fn execute(&mut self, _: &StateView<'_>, _: &CommandContext<'_>, names: Vec<String>) -> Result<Vec<i32>, NoError> {
         let assign = |agent: String| {
             let id = self.find(&agent);
             if self.0.len() < NAMES_MAX && agent.len() <= NAME_BYTES_MAX {
@@ -39,10 +43,6 @@ impl CommandMachine for BrokerIds {
             id
         };
         Ok(names.into_iter().map(assign).collect())
-    }
-
-    fn query(&self, state: &StateView<'_>, stream: String) -> Option<Policy> {
-        Some(state.retention.streams().get(&stream).copied().unwrap_or_default())
     }
 }
 

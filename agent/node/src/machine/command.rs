@@ -1,26 +1,17 @@
-//! State machines that clients reach through commands and queries.
+//! State machines that clients change through commands.
 //!
-//! To add one:
-//!
-//! 1. Implement [`Protocol`] for a marker type in `api`, with the types that clients and agents exchange.
-//! 2. Implement [`Machine`] (the checkpoint section) and [`CommandMachine`] in a file of this folder.
-//! 3. List the machine under `@commands` in the table of [`State`](super::State).
-//!
-//! Clients then call `Client::submit` and `Client::query_machine`. Authorization, forwarding, batching and the wire formats need
-//! no change. `counter.rs` is a complete example.
+//! `example.rs` is a complete example, and `docs/internals/agent.md` has the steps for adding one.
 
 use super::log::LogMachine;
 use super::retention::RetentionState;
 use super::traits::Machine;
-use quorate_protocol::api::Protocol;
+use quorate_protocol::api::{CommandProtocol, Protocol};
 use quorate_protocol::codec::{self, Malformed};
 use quorate_raft::{Term, Wall};
 
-type Command<M> = <<M as CommandMachine>::Protocol as Protocol>::Command;
-type Output<M> = <<M as CommandMachine>::Protocol as Protocol>::Output;
-type Error<M> = <<M as CommandMachine>::Protocol as Protocol>::Error;
-type Query<M> = <<M as CommandMachine>::Protocol as Protocol>::Query;
-type Response<M> = <<M as CommandMachine>::Protocol as Protocol>::Response;
+type Command<M> = <<M as CommandMachine>::Protocol as CommandProtocol>::Command;
+type Output<M> = <<M as CommandMachine>::Protocol as CommandProtocol>::Output;
+type Error<M> = <<M as CommandMachine>::Protocol as CommandProtocol>::Error;
 
 /// The sender of a command, and the entry that contains it.
 #[derive(Clone, Copy, Debug)]
@@ -63,10 +54,10 @@ impl<'a> StateView<'a> {
     }
 }
 
-/// A state machine with typed commands and queries. All methods must be deterministic.
+/// A state machine with typed commands. All methods must be deterministic.
 pub(crate) trait CommandMachine: Machine {
     /// The types that clients use.
-    type Protocol: Protocol;
+    type Protocol: CommandProtocol;
 
     /// Checks a command on the leader, so that no log entry is written for a command that cannot succeed.
     ///
@@ -87,66 +78,75 @@ pub(crate) trait CommandMachine: Machine {
         false
     }
 
-    /// Answers a linearizable query. `None` makes the query wait: it is evaluated again after later commands, until
-    /// its timeout.
-    fn query(&self, state: &StateView<'_>, query: Query<Self>) -> Option<Response<Self>>;
-
-    /// Returns a value that changes whenever a waiting query may have an answer, so that the others are not evaluated
-    /// in vain. Only a machine whose queries wait needs to implement it.
-    fn generation(&self) -> u128 {
-        0
+    /// Returns the output of `command` if the state already has its effect. The leader then writes no entry.
+    fn output_if_done(&self, _command: &Command<Self>) -> Option<Output<Self>> {
+        None
     }
 }
 
-/// Exposes two constants of a [`CommandMachine`] to the `machines!` macro: its id, and the feature level (cluster-wide
-/// format version) that it requires.
-pub(super) trait Registered: CommandMachine {
-    const ID: u16 = <Self::Protocol as Protocol>::ID;
-    const LEVEL: u32 = <Self::Protocol as Protocol>::LEVEL;
+/// The leader's decision about an encoded command.
+pub(crate) enum Validation {
+    /// The command must be written to the log.
+    Write { is_allowed_on_full_disks: bool },
+    /// The command is rejected or has nothing to change. This is its encoded result.
+    Respond(Vec<u8>),
 }
 
-impl<M: CommandMachine> Registered for M {}
+/// The encoded result of a command.
+type Encoded = Result<Vec<u8>, Malformed>;
 
-/// A [`CommandMachine`] with encoded arguments and results.
-pub(crate) trait EncodedMachine {
-    /// Returns the encoded result if the command is rejected, and `None` if it is valid.
-    fn validate(&self, state: &StateView<'_>, command: &[u8]) -> Result<Option<Vec<u8>>, Malformed>;
-
-    fn execute(&mut self, state: &StateView<'_>, at: &CommandContext<'_>, command: &[u8])
-    -> Result<Vec<u8>, Malformed>;
-
-    fn query(&self, state: &StateView<'_>, query: &[u8]) -> Result<Option<Vec<u8>>, Malformed>;
-
-    fn is_allowed_on_full_disks(&self, command: &[u8]) -> bool;
-
-    fn generation(&self) -> u128;
+/// Passes encoded commands to one [`CommandMachine`] within a state of type `T`.
+pub(crate) struct CommandHandler<T> {
+    pub(super) id: u16,
+    /// The feature level that the machine needs.
+    pub(crate) level: u32,
+    pub(crate) validate: fn(&T, &StateView<'_>, &[u8]) -> Result<Validation, Malformed>,
+    pub(super) execute: fn(&mut T, &CommandContext<'_>, &[u8]) -> Encoded,
 }
 
-impl<M: CommandMachine> EncodedMachine for M {
-    fn validate(&self, state: &StateView<'_>, command: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
-        let error = CommandMachine::validate(self, state, &codec::decode(command, "command")?).err();
-        Ok(error.map(|error| codec::encode_named(&Err::<Output<M>, _>(error))))
+impl<T> CommandHandler<T> {
+    pub(super) const fn of<M: CommandMachine>(
+        validate: fn(&T, &StateView<'_>, &[u8]) -> Result<Validation, Malformed>,
+        execute: fn(&mut T, &CommandContext<'_>, &[u8]) -> Encoded,
+    ) -> Self {
+        Self { id: <M::Protocol as Protocol>::ID, level: <M::Protocol as Protocol>::LEVEL, validate, execute }
     }
+}
 
-    fn execute(
-        &mut self,
-        state: &StateView<'_>,
-        at: &CommandContext<'_>,
-        command: &[u8],
-    ) -> Result<Vec<u8>, Malformed> {
-        Ok(codec::encode_named(&CommandMachine::execute(self, state, at, codec::decode(command, "command")?)))
-    }
+/// Returns the [`CommandHandler`] for a field of the state.
+macro_rules! handler {
+    ($field:ident: $machine:ty) => {
+        CommandHandler::<State>::of::<$machine>(
+            |state, view, body| command::validate::<$machine>(&state.$field, view, body),
+            |state, at, body| {
+                let view = StateView::new(&state.log, &state.keep, at.time, at.lease_clock_us);
+                command::execute::<$machine>(&mut state.$field, &view, at, body)
+            },
+        )
+    };
+}
+pub(super) use handler;
 
-    fn query(&self, state: &StateView<'_>, query: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
-        Ok(CommandMachine::query(self, state, codec::decode(query, "query")?)
-            .map(|response| codec::encode_named(&response)))
+pub(super) fn validate<M: CommandMachine>(
+    machine: &M,
+    state: &StateView<'_>,
+    body: &[u8],
+) -> Result<Validation, Malformed> {
+    let command = codec::decode(body, "command")?;
+    if let Some(output) = machine.output_if_done(&command) {
+        return Ok(Validation::Respond(M::Protocol::encode_unwritten(output)));
     }
+    Ok(match machine.validate(state, &command) {
+        Ok(()) => Validation::Write { is_allowed_on_full_disks: machine.is_allowed_on_full_disks(&command) },
+        Err(error) => Validation::Respond(codec::encode_named(&Err::<Output<M>, _>(error))),
+    })
+}
 
-    fn is_allowed_on_full_disks(&self, command: &[u8]) -> bool {
-        codec::decode(command, "command").is_ok_and(|command| CommandMachine::is_allowed_on_full_disks(self, &command))
-    }
-
-    fn generation(&self) -> u128 {
-        CommandMachine::generation(self)
-    }
+pub(super) fn execute<M: CommandMachine>(
+    machine: &mut M,
+    state: &StateView<'_>,
+    at: &CommandContext<'_>,
+    body: &[u8],
+) -> Encoded {
+    Ok(codec::encode_named(&machine.execute(state, at, codec::decode(body, "command")?)))
 }

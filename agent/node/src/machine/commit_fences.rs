@@ -4,15 +4,12 @@
 //! also refuses the commits in flight.
 
 use super::cow_map::CowMap;
-use super::traits::Sections;
+use super::sections::ExtraSection;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::FencedCommit;
 use quorate_raft::mutant;
 use serde::{Deserialize, Serialize};
 
-/// The checkpoint section, which older releases skip. An item is a consumer's id and its fence, as MessagePack with
-/// names.
-pub(super) const SECTION: u16 = 0x8010;
 /// The maximum number of fences: one for each consumer, and as many for groups that have not committed yet.
 pub(super) const FENCES_MAX: usize = 32_768;
 
@@ -40,6 +37,7 @@ pub(crate) enum Admission {
 }
 
 impl Fence {
+    /// Decides what happens to `commit`. The leader asks before it writes the commit, and every member when it applies it.
     pub(crate) fn admission(self, commit: &FencedCommit) -> Admission {
         if mutant!(StaleCommitAccepted) && (commit.token, commit.counter) < (self.token, self.counter) {
             Admission::Admitted
@@ -68,17 +66,21 @@ impl CommitFences {
     /// Begins `epoch` for the coordinator with `token`, unless that is deposed.
     pub(super) fn raise(&mut self, id: u128, token: u64, epoch: u64) {
         let before = self.get(id);
+        assert!(before.epoch < Some(epoch), "an epoch is never reused, or an ended one would admit commits again");
         if token < before.token {
             return;
         }
         if self.0.len() >= FENCES_MAX {
             self.evict();
         }
+        // A coordinator that raises its own fence again must not readmit the commits that it has superseded.
         let counter = if token == before.token { before.counter } else { 0 };
         self.0.set::<u128>(id, Fence { token, counter, epoch: Some(epoch), ..before });
+        assert!(self.0.len() <= FENCES_MAX, "at most half of the fences have a commit, so some can be evicted");
     }
 
-    /// Deletes the older half of the fences without a commit.
+    /// Deletes the older half of the fences without a commit. Their coordinators raise them again before the next
+    /// commit. Deleting many at once spreads the cost of the search over many new fences.
     fn evict(&mut self) {
         let unused = self.0.iter().filter(|(_, fence)| !fence.has_commit);
         let mut unused: Vec<_> = unused.map(|(id, fence)| (fence.epoch, *id)).collect();
@@ -90,10 +92,16 @@ impl CommitFences {
     pub(super) fn pass(&mut self, id: u128, commit: &FencedCommit) -> bool {
         let fence = self.0.get_mut(&id).filter(|fence| fence.admission(commit) == Admission::Admitted);
         let Some(fence) = fence else { return false };
-        (fence.token, fence.counter, fence.has_commit) = (commit.token, commit.counter, true);
+        let is_next = commit.token == fence.token && commit.counter > fence.counter;
+        assert!(is_next || mutant!(StaleCommitAccepted), "commits are stored in the order of their coordinator");
+        fence.token = commit.token;
+        fence.counter = commit.counter;
+        fence.has_commit = true;
         true
     }
 
+    /// Ends the epoch, because a native client has moved or opened the consumer. The token stays, so that a deposed
+    /// coordinator cannot raise the fence again.
     pub(super) fn revoke(&mut self, id: u128) {
         if let Some(fence) = self.0.get_mut(&id) {
             fence.epoch = None;
@@ -110,17 +118,19 @@ impl CommitFences {
             self.0.set::<u128>(*id, Fence { has_commit: true, ..Fence::default() });
         }
     }
+}
 
-    /// Writes the section, unless it is empty.
-    pub(super) fn save<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
-        if self.0.len() > 0 {
-            to.section(SECTION, self.0.len())?;
-        }
-        self.0.iter().try_for_each(|item| to.item(&codec::encode_named(&item)))
+/// An item is a consumer's id and its fence, as MessagePack with names.
+impl ExtraSection<0x8010> for CommitFences {
+    fn items(&self) -> usize {
+        self.0.len()
     }
 
-    /// Loads one item. Returns `None` if it is invalid.
-    pub(super) fn load(&mut self, item: &[u8]) -> Option<()> {
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.0.iter().try_for_each(|item| sink(&codec::encode_named(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
         let (id, fence) = codec::decode(item, "fence of a consumer").ok()?;
         (self.0.len() < FENCES_MAX).then(|| self.0.set::<u128>(id, fence))
     }

@@ -1,6 +1,5 @@
 //! The state machine that tracks the offset and the owner of each consumer.
 
-use super::command::{CommandContext, CommandMachine, StateView};
 use super::commit_fences::{CommitFences, FENCES_MAX};
 use super::cow_map::CowMap;
 use super::dedup::hash_of;
@@ -9,7 +8,7 @@ use super::internal_command::{Committed, InternalCommand};
 use super::log::LogMachine;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
-use quorate_protocol::api::{CONSUMERS_PAGE_MAX, ages::NoCommand, group_offsets::GroupOffsetProtocol};
+use quorate_protocol::api::CONSUMERS_PAGE_MAX;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::{Commit, ConsumerRequest, FencedCommit, LEASE_DEFAULT};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
@@ -323,24 +322,13 @@ impl Consumers {
         self.newest_token = self.newest_token.max(token);
         self.put(recorded);
     }
-}
 
-impl CommandMachine for Consumers {
-    type Protocol = GroupOffsetProtocol;
-
-    fn validate(&self, _: &StateView<'_>, command: &NoCommand) -> Result<(), ()> {
-        match *command {}
-    }
-
-    fn execute(&mut self, _: &StateView<'_>, _: &CommandContext<'_>, command: NoCommand) -> Result<(), ()> {
-        match command {}
-    }
-
-    fn query(&self, _: &StateView<'_>, (prefix, after): (String, String)) -> Option<Vec<String>> {
-        let matching = self.iter().filter(|it| it.name.starts_with(&prefix) && *it.name > *after);
+    /// Returns a page of the consumers that a Kafka commit has marked: the names with `prefix` that follow `after`.
+    pub(crate) fn group_offsets(&self, prefix: &str, after: &str) -> Vec<String> {
+        let matching = self.iter().filter(|it| it.name.starts_with(prefix) && *it.name > *after);
         let mut names: Vec<_> = matching.filter(|it| self.fences.get(it.id).has_commit).map(|it| &*it.name).collect();
         names.sort_unstable();
-        Some(names.into_iter().take(CONSUMERS_PAGE_MAX).map(str::to_owned).collect())
+        names.into_iter().take(CONSUMERS_PAGE_MAX).map(str::to_owned).collect()
     }
 }
 

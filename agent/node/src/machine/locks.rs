@@ -290,14 +290,19 @@ impl CommandMachine for Locks {
         }
         Ok(self.state_of(&key, id))
     }
+}
 
+impl Locks {
+    /// Returns a value that changes whenever a waiting query may have an answer.
+    ///
     /// Every grant changes the token, and a lock that becomes free without any grant lowers the count. A waiter whose
     /// lease has expired finds that out with its next renewal.
-    fn generation(&self) -> u128 {
+    pub(crate) fn generation(&self) -> u128 {
         u128::from(self.token) << 64 | u128::from(self.held())
     }
 
-    fn query(&self, _state: &StateView<'_>, query: LockQuery) -> Option<LockResponse> {
+    /// Answers a query, or returns `None` if it must wait for a change.
+    pub(crate) fn query(&self, query: LockQuery) -> Option<LockResponse> {
         let holder = |lock: &LockName| self.table.get(&key_of(lock));
         match query {
             LockQuery::List { store, prefix, after } => Some(self.page(&store, &prefix, after.as_deref())),

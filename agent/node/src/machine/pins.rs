@@ -391,9 +391,11 @@ impl CommandMachine for Pins {
             | PinCommand::Unpin { .. } => true,
         }
     }
+}
 
-    fn query(&self, state: &StateView<'_>, query: PinQuery) -> Option<PinResponse> {
-        Some(match query {
+impl Pins {
+    pub(crate) fn query(&self, state: &StateView<'_>, query: PinQuery) -> PinResponse {
+        match query {
             PinQuery::Machine(name) => PinResponse::Machine(self.machine(state, &name).map(Box::new)),
             PinQuery::Machines { after } => {
                 let (machines, more) = page(self.machines(state, &after));
@@ -403,6 +405,6 @@ impl CommandMachine for Pins {
                 let (pins, more) = page(self.named(state, &after));
                 PinResponse::Pins { pins, more }
             }
-        })
+        }
     }
 }

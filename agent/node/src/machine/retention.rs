@@ -11,13 +11,14 @@ mod deletions;
 mod timeline;
 mod trim_points;
 
-pub(super) use deletions::Deletions;
+use deletions::Deletions;
 pub(super) use timeline::Span;
 pub use trim_points::TrimPoint;
 
 use super::checkpoint_marker::CheckpointMarker;
 use super::internal_command::{self, Hold, InternalCommand, StreamRetention};
-use super::traits::{ApplyContext, Machine, OptionalSection, Sections};
+use super::sections;
+use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
 use quorate_protocol::retention::Policy;
 use quorate_raft::wal::{Entry, EntryHeader, EntryKind, Start};
@@ -484,16 +485,16 @@ fn start_of(last: &EntryHeader) -> Start {
 /// Stores the time used for per-stream age limits, from feature level 5 (a cluster-wide format version) on. This time
 /// has its own checkpoint section. Clients of earlier releases would reject an extra item in the main retention section
 /// (kind 7).
-impl OptionalSection for RetentionState {
-    const KIND: u16 = 0x8007;
-
-    fn save_section<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
-        let Some(clock) = self.clock else { return Ok(()) };
-        to.section(Self::KIND, 1)?;
-        to.item(&codec::encode(&clock))
+impl sections::ExtraSection<0x8007> for RetentionState {
+    fn items(&self) -> usize {
+        usize::from(self.clock.is_some())
     }
 
-    fn load_item(&mut self, item: &[u8]) -> Option<()> {
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.clock.iter().try_for_each(|clock| sink(&codec::encode(clock)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
         self.clock = Some(codec::decode(item, "clock of stream policies").ok()?);
         Some(())
     }

@@ -1,6 +1,9 @@
-//! Tests of `State`, which combines all state machines. They use the example `Counter` machine.
+//! Tests of `State`, which combines all state machines. They use the example `Tally` machine.
 
-use super::counter::{Counter, Overflow};
+pub(crate) mod full_state;
+mod sections;
+
+use super::example::{Overflow, Tally, TallyProtocol};
 use super::internal_command::MachineCommand;
 use super::*;
 use bytes::Bytes;
@@ -46,7 +49,7 @@ fn entry(index: u64, kind: EntryKind, payload: &[u8]) -> Entry {
 
 fn state_at_counter_level() -> State {
     let mut state = State::default();
-    let level = codec::encode(&registry::Command::RaiseLevel { level: Counter::LEVEL });
+    let level = codec::encode(&registry::Command::RaiseLevel { level: TallyProtocol::LEVEL });
     state.apply(&entry(1, EntryKind::Registry, &level)).unwrap();
     state
 }
@@ -60,7 +63,7 @@ fn commands(machine: u16, amounts: &[u64]) -> Bytes {
 
 #[test]
 fn each_command_of_an_entry_gets_its_own_result() {
-    let entry = entry(2, EntryKind::Normal, &commands(Counter::ID, &[60, 60, 30]));
+    let entry = entry(2, EntryKind::Normal, &commands(TallyProtocol::ID, &[60, 60, 30]));
     let results = state_at_counter_level().apply_with_results(&entry).unwrap();
     let results: Vec<Result<u64, Overflow>> = results.iter().map(|bytes| codec::decode(bytes, "").unwrap()).collect();
     assert_eq!(results, [Ok(60), Err(Overflow { value: 60 }), Ok(90)]);
@@ -75,7 +78,7 @@ fn command_for_unknown_machine_asks_for_an_upgrade() {
 #[test]
 fn client_command_state_machine_round_trips_through_checkpoint() {
     let mut state = state_at_counter_level();
-    state.apply(&entry(2, EntryKind::Normal, &commands(Counter::ID, &[7]))).unwrap();
+    state.apply(&entry(2, EntryKind::Normal, &commands(TallyProtocol::ID, &[7]))).unwrap();
     let mut written = CapturedSections::default();
     state.save(&mut written).unwrap();
     assert!(written.0.is_sorted_by_key(|(kind, ..)| *kind));
@@ -84,16 +87,9 @@ fn client_command_state_machine_round_trips_through_checkpoint() {
         assert_eq!(items, section.len(), "section {kind}");
         section.iter().for_each(|item| loaded.load(kind, item).unwrap());
     }
-    assert_ne!(loaded.counter, Counter::default());
-    assert_eq!(loaded.counter, state.counter);
+    assert_ne!(loaded.example, Tally::default());
+    assert_eq!(loaded.example, state.example);
     assert_eq!(loaded.load(0x7777, &[]), None, "unknown section");
-}
-
-#[test]
-fn checkpoint_sections_are_saved_in_ascending_order() {
-    let mut written = CapturedSections::default();
-    State::default().save(&mut written).unwrap();
-    assert!(written.0.is_sorted_by_key(|(kind, ..)| *kind));
 }
 
 #[test]

@@ -36,19 +36,6 @@ pub trait Machine: Clone + Default + PartialEq {
     fn load(&mut self, item: &[u8]) -> Option<()>;
 }
 
-/// An additional checkpoint section of a state machine, which older releases skip.
-pub(super) trait OptionalSection {
-    /// The number that identifies the section in a checkpoint, 0x8000 or above.
-    const KIND: u16;
-
-    /// Writes the section, unless it is empty.
-    fn save_section<S: Sections>(&self, to: &mut S) -> Result<(), S::Error>;
-
-    /// Loads one item of this section. Called after the machine's main section has been loaded. Returns `None` if the
-    /// item is invalid.
-    fn load_item(&mut self, item: &[u8]) -> Option<()>;
-}
-
 /// A sink for the sections of a checkpoint.
 pub trait Sections {
     /// The error returned when a write fails.

@@ -17,7 +17,7 @@ use quorate_protocol::retention::{Policy, RetentionRequest};
 use quorate_protocol::topics::{TopicFilter, TopicOptions, TopicRequest};
 use quorate_raft::Mono;
 #[cfg(test)]
-use {crate::machine::counter::Counter, quorate_protocol::api::MachineRequest};
+use {crate::machine::example::TallyProtocol, quorate_protocol::api::MachineRequest};
 
 /// The maximum time by which a response may arrive after the request's deadline. This is one tick of the agent's event
 /// loop.
@@ -247,9 +247,9 @@ impl OperationKind {
             #[cfg(test)]
             Self::RetentionStatus => retention_request(RetentionRequest::Show, timeout_us),
             #[cfg(test)]
-            Self::Add { amount } => machine(MachineRequest::command::<Counter>(&amount), timeout_us),
+            Self::Add { amount } => machine(MachineRequest::command::<TallyProtocol>(&amount), timeout_us),
             #[cfg(test)]
-            Self::Count => machine(MachineRequest::query::<Counter>(&()), timeout_us),
+            Self::Count => machine(MachineRequest::query::<TallyProtocol>(&()), timeout_us),
             Self::Event { number } => {
                 RequestBody::Ask(RequestKind::Event { name: number.to_string(), payload: Vec::new(), coalesce: false })
             }

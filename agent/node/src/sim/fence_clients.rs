@@ -13,6 +13,7 @@ use super::world::World;
 use crate::node::Reply;
 use quorate_protocol::api::Code;
 use quorate_protocol::api::deletions::DeletedEnd;
+use quorate_protocol::consumers::RaisedFence;
 use quorate_protocol::limits::STREAM_DEFAULT;
 
 /// The faults after which a leader may be unable to read deleted entries, and so overestimates a stream's loss.
@@ -132,7 +133,8 @@ impl World {
                 ("batches forgotten", !last(5, &clients.epochs.get(&epoch)?.1).contains(&batch))
             }
             (FenceRequest::Fence { token }, Ok(Reply::Consumers(all))) => {
-                let (epoch, position) = (all.first()?.token, all.get(1).map(|consumer| consumer.position));
+                let RaisedFence { epoch, consumer } = RaisedFence::from_wire(&all[..])?;
+                let position = consumer.map(|consumer| consumer.position);
                 let during = model.history[states.saturating_sub(1)..].iter();
                 let mut fences =
                     during.filter(|it| (it.token, it.position) == (token, position)).filter_map(|it| it.fence);

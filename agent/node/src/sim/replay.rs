@@ -3,22 +3,14 @@
 //! restoring.
 
 use crate::checkpoint::Checkpoint;
-use crate::machine::access::AccessTable;
-use crate::machine::catalog::Catalog;
 use crate::machine::command::{CommandContext, CommandMachine, StateView};
-use crate::machine::consumers::Consumers;
-use crate::machine::dedup::{DedupState, LEVEL_DEDUP};
+use crate::machine::dedup::LEVEL_DEDUP;
 use crate::machine::internal_command::{self, InternalCommand};
-use crate::machine::keys::Keys;
-use crate::machine::locks::Locks;
-use crate::machine::log::LogMachine;
-use crate::machine::pins::Pins;
-use crate::machine::registry::{Command, Registration, Registry};
-use crate::machine::retention::RetentionState;
-use crate::machine::{ApplyContext, Machine};
+use crate::machine::registry::{Command, Registration};
+use crate::machine::{ApplyContext, Machine, State};
 use crate::node::Bootstrap;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
-use quorate_protocol::api::{LEVEL_FENCING, Protocol};
+use quorate_protocol::api::{CommandProtocol, LEVEL_FENCING};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
 use quorate_raft::wal::{Entry, EntryKind};
@@ -29,16 +21,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct ReplayState {
     entries: usize,
-    log: LogMachine,
-    retention: RetentionState,
-    dedup: DedupState,
-    consumers: Consumers,
-    keys: Keys,
-    locks: Locks,
-    pins: Pins,
-    registry: Registry,
-    catalog: Catalog,
-    access: AccessTable,
+    /// Only its fields are used, and none of its methods.
+    state: State,
     lamport: u64,
     record_bytes_max: u64,
     configuration: Option<(LogIndex, Configuration)>,
@@ -64,25 +48,29 @@ impl ReplayState {
         if let Some(next) = configuration(entry) {
             self.configuration = Some((header.index, next));
         }
-        let at = ApplyContext { level: self.registry.level() };
+        let at = ApplyContext { level: self.state.registry.level() };
         let time = (at.level >= LEVEL_DEDUP).then_some(header.time);
-        let first = self.retention.first();
-        let applied =
-            self.retention.apply_with(entry, self.pins.clamp(u64::MAX)).and_then(|()| self.dedup.apply(&at, entry));
-        let applied =
-            applied.and_then(|()| self.consumers.apply(&at, entry)).and_then(|()| self.keys.apply(&at, entry));
+        let first = self.state.keep.first();
+        let applied = self
+            .state
+            .keep
+            .apply_with(entry, self.state.pins.clamp(u64::MAX))
+            .and_then(|()| self.state.once.apply(&at, entry));
+        let applied = applied
+            .and_then(|()| self.state.consumers.apply(&at, entry))
+            .and_then(|()| self.state.keys.apply(&at, entry));
         if let Err(why) = applied.and_then(|()| self.apply_to_command_machines(&at, entry)) {
             self.error.get_or_insert(format!("entry {}: {why}", header.index));
         }
-        if self.retention.first() > first && at.level >= LEVEL_FENCING {
-            self.retention.deletions.unreported.get_or_insert(first);
+        if self.state.keep.first() > first && at.level >= LEVEL_FENCING {
+            self.state.keep.deletions.unreported.get_or_insert(first);
         }
         if header.kind == EntryKind::Normal {
             self.lamport = self.lamport.max(header.lamport);
         }
         match header.kind {
             EntryKind::Normal if header.count > 0 => {
-                if let Err(why) = self.log.append(header.base_offset, header.count, &entry.payload(), time) {
+                if let Err(why) = self.state.log.append(header.base_offset, header.count, &entry.payload(), time) {
                     self.error.get_or_insert(format!("entry {}: {why}", header.index));
                 }
             }
@@ -101,36 +89,30 @@ impl ReplayState {
     }
 
     fn apply_registry_command(&mut self, command: Command, time: Wall) {
-        self.access.apply_registry_command(time, self.registry.level(), &command);
+        self.state.access.apply_registry_command(time, self.state.registry.level(), &command);
         let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
         match command {
             Command::Register(registration) => self.register(registration),
-            command => self.registry.command(command),
+            command => self.state.registry.command(command),
         }
-        self.catalog.apply_registry_entry(&self.registry, time, change);
+        self.state.catalog.apply_registry_entry(&self.state.registry, time, change);
     }
 
     fn apply_to_command_machines(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
-        self.locks.apply(at, entry)?;
-        self.pins.apply(at, entry)?;
-        let (term, time) = (entry.header().term, entry.header().time);
-        let Some((lease_clock_us, commands)) = lock_commands(entry)? else { return Ok(()) };
-        let state = StateView::new(&self.log, &self.retention, time, lease_clock_us);
-        // A refused command changes nothing.
-        for (client, command) in commands {
-            let _ =
-                self.locks.execute(&state, &CommandContext { client: &client, term, time, lease_clock_us }, command);
-        }
-        for (client, command) in pin_commands(entry)? {
-            let _ = self.pins.execute(&state, &CommandContext { client: &client, term, time, lease_clock_us }, command);
-        }
+        let state = &mut self.state;
+        let view = StateView::new(&state.log, &state.keep, entry.header().time, 0);
+        replay_commands(&mut state.locks, view, at, entry)?;
+        replay_commands(&mut state.pins, view, at, entry)?;
+        replay_commands(&mut state.brokers, view, at, entry)?;
+        #[cfg(test)]
+        replay_commands(&mut state.example, view, at, entry)?;
         Ok(())
     }
 
     fn register(&mut self, registration: Registration) {
         let epoch = self.epochs.entry(registration.node).or_default();
         *epoch = registration.epoch.max(*epoch);
-        self.registry.command(Command::Register(registration));
+        self.state.registry.command(Command::Register(registration));
     }
 
     /// Names the first part of the state in which the checkpoint `from` differs from the replay, if any. The replay
@@ -140,16 +122,6 @@ impl ReplayState {
         let knows_boots = self.epochs.iter().all(|(node, epoch)| boots.get(node).is_some_and(|known| known >= epoch));
         let parts = [
             (self.entries as u64 == from.index().0, "the index"),
-            (self.log == from.state.log, "offsets or stream numbers"),
-            (self.registry == from.state.registry, "the registry"),
-            (self.catalog == from.state.catalog, "the catalog"),
-            (self.access == from.state.access, "the access table"),
-            (self.retention == from.state.keep, "what is kept"),
-            (self.dedup == from.state.once, "the deduplication state"),
-            (self.consumers == from.state.consumers, "the consumers"),
-            (self.keys == from.state.keys, "the keys or their sessions"),
-            (self.locks == from.state.locks, "the locks"),
-            (self.pins == from.state.pins, "the machines or pins"),
             (self.lamport == from.lamport, "the Lamport time"),
             (self.record_bytes_max == from.record_bytes_max as u64, "the maximum record size"),
             (self.configuration.as_ref() == Some(&from.configuration), "the active configuration"),
@@ -157,8 +129,44 @@ impl ReplayState {
             (knows_boots, "the boots recorded in the log"),
         ];
         let part = parts.into_iter().find(|(same, _)| !same).map(|(_, part)| part.to_owned());
-        self.error.clone().or(part)
+        self.error.clone().or_else(|| self.differing_machine(&from.state)).or(part)
     }
+
+    fn differing_machine(&self, saved: &State) -> Option<String> {
+        let own = &self.state;
+        let machines = [
+            (own.log == saved.log, "offsets or stream numbers"),
+            (own.registry == saved.registry, "the registry"),
+            (own.catalog == saved.catalog, "the catalog"),
+            (own.access == saved.access, "the access table"),
+            (own.keep == saved.keep, "what is kept"),
+            (own.once == saved.once, "the deduplication state"),
+            (own.consumers == saved.consumers, "the consumers"),
+            (own.keys == saved.keys, "the keys or their sessions"),
+            (own.locks == saved.locks, "the locks"),
+            (own.pins == saved.pins, "the machines or pins"),
+            (own == saved, "another state machine"),
+        ];
+        machines.into_iter().find(|(same, _)| !same).map(|(_, machine)| machine.to_owned())
+    }
+}
+
+/// Applies `entry` to a command machine, and executes the entry's commands for it.
+fn replay_commands<M: CommandMachine>(
+    machine: &mut M,
+    view: StateView<'_>,
+    at: &ApplyContext,
+    entry: &Entry,
+) -> Result<(), String> {
+    machine.apply(at, entry)?;
+    let Some((lease_clock_us, commands)) = commands_of::<M::Protocol>(entry)? else { return Ok(()) };
+    let (term, time) = (entry.header().term, entry.header().time);
+    for (client, command) in commands {
+        let context = CommandContext { client: &client, term, time, lease_clock_us };
+        // A refused command changes nothing.
+        let _ = machine.execute(&StateView { lease_clock_us, ..view }, &context, command);
+    }
+    Ok(())
 }
 
 /// Returns the Raft configuration in `entry`, if it contains one.
@@ -185,7 +193,7 @@ pub(super) fn pin_commands(entry: &Entry) -> Result<Vec<(String, PinCommand)>, S
     Ok(commands_of::<PinProtocol>(entry)?.map(|(_, commands)| commands).unwrap_or_default())
 }
 
-fn commands_of<P: Protocol>(entry: &Entry) -> Result<Option<Commands<P::Command>>, String> {
+fn commands_of<P: CommandProtocol>(entry: &Entry) -> Result<Option<Commands<P::Command>>, String> {
     if entry.header().kind != EntryKind::Normal || entry.header().count > 0 {
         return Ok(None);
     }
@@ -198,4 +206,20 @@ fn commands_of<P: Protocol>(entry: &Entry) -> Result<Option<Commands<P::Command>
         }
     }
     Ok(Some((lease_clock_us, commands)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::tests::full_state::FullLog;
+
+    /// Without this, the simulator would not check the checkpoints of a machine that the replay lacks.
+    #[test]
+    fn replay_covers_every_state_machine() {
+        let log = FullLog::new();
+        let mut replay = ReplayState::default();
+        replay.advance(&log.entries, log.entries.len() as u64);
+        assert_eq!(replay.error, None);
+        assert_eq!(replay.differing_machine(&log.state), None, "add it to `apply_to_command_machines`");
+    }
 }

@@ -1,19 +1,18 @@
 //! The query for the records that have reached an age, as retention measures it.
 
-use super::Protocol;
+use super::{Protocol, QueryProtocol};
 use serde::{Deserialize, Serialize};
 
-/// The protocol of the retention state machine, which only answers queries.
+/// The protocol of the query.
 #[derive(Debug)]
 pub struct AgeProtocol;
 
 impl Protocol for AgeProtocol {
     const ID: u16 = 3;
     const LEVEL: u32 = 10;
+}
 
-    type Command = NoCommand;
-    type Output = ();
-    type Error = ();
+impl QueryProtocol for AgeProtocol {
     type Query = AgeQuery;
     /// The timestamp up to which all records have reached the age.
     type Response = i64;
@@ -22,10 +21,6 @@ impl Protocol for AgeProtocol {
         16
     }
 }
-
-#[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
-pub enum NoCommand {}
 
 #[derive(Debug, Serialize, Deserialize)]
 #[doc(hidden)]

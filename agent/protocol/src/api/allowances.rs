@@ -7,10 +7,9 @@ pub struct AllowanceProtocol;
 impl super::Protocol for AllowanceProtocol {
     const ID: u16 = 10;
     const LEVEL: u32 = super::LEVEL_FENCING;
+}
 
-    type Command = super::ages::NoCommand;
-    type Output = ();
-    type Error = ();
+impl super::QueryProtocol for AllowanceProtocol {
     /// Streams and an empty string, or keys and their store.
     type Query = (crate::access::Resource, String);
     type Response = Option<[Allowance; 2]>;

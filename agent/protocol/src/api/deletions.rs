@@ -1,20 +1,18 @@
 //! The query for the last record that trims have deleted from a stream.
 
-use super::ages::NoCommand;
-use super::{LEVEL_FENCING, Protocol};
+use super::{LEVEL_FENCING, Protocol, QueryProtocol};
 use serde::{Deserialize, Serialize};
 
-/// The protocol of the table of deletions, which only answers queries.
+/// The protocol of the query.
 #[derive(Debug)]
 pub struct DeletionProtocol;
 
 impl Protocol for DeletionProtocol {
     const ID: u16 = 7;
     const LEVEL: u32 = LEVEL_FENCING;
+}
 
-    type Command = NoCommand;
-    type Output = ();
-    type Error = ();
+impl QueryProtocol for DeletionProtocol {
     /// The name of the stream.
     type Query = String;
     type Response = DeletedEnd;

@@ -7,10 +7,9 @@ pub struct GroupOffsetProtocol;
 impl super::Protocol for GroupOffsetProtocol {
     const ID: u16 = 9;
     const LEVEL: u32 = super::LEVEL_FENCING;
+}
 
-    type Command = super::ages::NoCommand;
-    type Output = ();
-    type Error = ();
+impl super::QueryProtocol for GroupOffsetProtocol {
     /// The prefix of the names, and the name after which the page starts.
     type Query = (String, String);
     type Response = Vec<String>;

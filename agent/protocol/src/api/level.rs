@@ -1,7 +1,6 @@
 //! The query for the feature level of a log.
 
-use super::Protocol;
-use super::ages::NoCommand;
+use super::{Protocol, QueryProtocol};
 
 /// The lowest feature level at which a log fences producers by epoch and commits by token, and records each stream's
 /// last deleted offset.
@@ -14,10 +13,9 @@ pub struct LevelProtocol;
 impl Protocol for LevelProtocol {
     const ID: u16 = 4;
     const LEVEL: u32 = LEVEL_FENCING;
+}
 
-    type Command = NoCommand;
-    type Output = ();
-    type Error = ();
+impl QueryProtocol for LevelProtocol {
     type Query = ();
     type Response = u32;
 

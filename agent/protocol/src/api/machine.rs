@@ -1,25 +1,50 @@
 //! Commands and queries for a replicated state machine, as clients send them.
 
+use crate::codec::{self, Malformed};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of an encoded command, query or response, in bytes.
 pub const MACHINE_BODY_BYTES_MAX: usize = 32 << 10;
 
-/// The types that clients and one state machine exchange.
+/// Identifies the commands or queries of one part of the replicated state.
 pub trait Protocol {
-    /// Identifies the state machine on the wire and in the log. An id is never reused.
+    /// The number on the wire and in the log. A number is never reused.
     const ID: u16;
-    /// The feature level (cluster-wide format version) that introduced the state machine.
+    /// The feature level (cluster-wide format version) that introduced the protocol.
     const LEVEL: u32;
+}
 
-    /// A request that changes the state. The client's certificate must grant the role `append`.
+/// The types of a request that changes the state. The client's certificate must grant the role `append`.
+pub trait CommandProtocol: Protocol {
+    /// The request.
     type Command: Serialize + DeserializeOwned;
     /// The result of a successful command.
     type Output: Serialize + DeserializeOwned;
     /// The reason why a command changed nothing.
     type Error: Serialize + DeserializeOwned;
-    /// A request that reads the state. The client's certificate must grant the role `read`.
+
+    /// Encodes the result of a successful command that needed no log entry.
+    fn encode_unwritten(output: Self::Output) -> Vec<u8> {
+        codec::encode_named(&Ok::<_, Self::Error>(output))
+    }
+
+    /// Decodes the result of a command.
+    ///
+    /// # Errors
+    /// Fails if `bytes` is not such a result.
+    fn decode_result(bytes: &[u8]) -> Result<Result<Self::Output, Self::Error>, Malformed> {
+        codec::decode(bytes, "response")
+    }
+}
+
+/// The error of a command that cannot fail.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NoError {}
+
+/// The types of a linearizable request that changes nothing. The client's certificate must grant the role `read`.
+pub trait QueryProtocol: Protocol {
+    /// The request.
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Response: Serialize + DeserializeOwned;
@@ -61,19 +86,19 @@ impl MachineRequest {
 }
 
 impl MachineRequest {
-    pub fn command<P: Protocol>(command: &P::Command) -> Self {
+    pub fn command<P: CommandProtocol>(command: &P::Command) -> Self {
         Self {
             machine: P::ID,
             is_query: false,
-            body: crate::codec::encode_named(command),
+            body: codec::encode_named(command),
             client: String::new(),
             response_bytes_max: None,
             overrides_owner: false,
         }
     }
 
-    pub fn query<P: Protocol>(query: &P::Query) -> Self {
-        let (body, response_bytes_max) = (crate::codec::encode_named(query), Some(P::response_bytes_max(query) as u32));
+    pub fn query<P: QueryProtocol>(query: &P::Query) -> Self {
+        let (body, response_bytes_max) = (codec::encode_named(query), Some(P::response_bytes_max(query) as u32));
         Self { machine: P::ID, is_query: true, body, client: String::new(), response_bytes_max, overrides_owner: false }
     }
 }

@@ -24,6 +24,7 @@ mod record_filter;
 mod request;
 mod response;
 mod status;
+pub mod stream_policy;
 mod tail;
 mod workers;
 
@@ -38,7 +39,7 @@ pub use autopilot::{
 pub use conflict::Conflict;
 pub use failure::{Code, Effect, Failure, PARTIAL_TRIM, WriteEffect, not_applied, read_failed};
 pub use level::{LEVEL_FENCING, LevelProtocol};
-pub use machine::{MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
+pub use machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, MachineRequest, NoError, Protocol, QueryProtocol};
 pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};
 pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};
 pub use overview::{Counts, Overview};

@@ -1,6 +1,6 @@
 //! What the agents store about users' state machines, and the pins that protect records from trimming.
 
-use super::machine::{MACHINE_BODY_BYTES_MAX, Protocol};
+use super::machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
 use crate::has_fields::with_fields;
 use crate::limits::{Illegal, STREAM_BYTES_MAX, check_stream, shown};
 use serde::{Deserialize, Serialize};
@@ -173,11 +173,16 @@ pub struct PinProtocol;
 impl Protocol for PinProtocol {
     const ID: u16 = 2;
     const LEVEL: u32 = LEVEL_PINS;
+}
 
+impl CommandProtocol for PinProtocol {
     type Command = PinCommand;
     /// The machine after the command, if the command names one and it still exists.
     type Output = Option<MachineInfo>;
     type Error = PinError;
+}
+
+impl QueryProtocol for PinProtocol {
     type Query = PinQuery;
     type Response = PinResponse;
 

@@ -3,7 +3,7 @@
 use super::binary;
 use super::limits::{LEVEL_KEYS, LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX, check_store, out_of_range};
 use super::types::LockInfo;
-use crate::api::{MACHINE_BODY_BYTES_MAX, Protocol};
+use crate::api::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
 use crate::limits::{Illegal, check_id};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,15 @@ pub struct LockProtocol;
 impl Protocol for LockProtocol {
     const ID: u16 = 1;
     const LEVEL: u32 = LEVEL_KEYS;
+}
 
+impl CommandProtocol for LockProtocol {
     type Command = LockCommand;
     type Output = LeaseState;
     type Error = LockError;
+}
+
+impl QueryProtocol for LockProtocol {
     type Query = LockQuery;
     type Response = LockResponse;
 

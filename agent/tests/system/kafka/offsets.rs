@@ -118,7 +118,7 @@ fn offset_fetch_seek_and_drop_refuse_commits_in_flight() {
     for (partition, log, name) in [(ORDERS, main, "workers:orders"), (("sharded", 1), shard, "workers")] {
         let first = kafka.produce(partition, &Batch::of(&["a", "b", "c"])).unwrap();
         let begin = |token| {
-            let (epoch, _) = cluster.block_on(log.fence_consumer(name, None, token)).unwrap();
+            let epoch = cluster.block_on(log.fence_consumer(name, None, token)).unwrap().epoch;
             FencedCommit { name: name.into(), token, counter: u64::MAX, epoch, ..FencedCommit::default() }
         };
         let refusal =

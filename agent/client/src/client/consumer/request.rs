@@ -7,7 +7,7 @@ use crate::client::level::RequiredLevel;
 use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, LEVEL_FENCING, RequestKind};
-use quorate_protocol::consumers::{LEVEL_LEASES, SHORT_RENEWAL_TIMEOUT};
+use quorate_protocol::consumers::{LEVEL_LEASES, RaisedFence, SHORT_RENEWAL_TIMEOUT};
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
@@ -30,17 +30,16 @@ impl Client {
             .map_err(|error| error.after(retries.effect))
     }
 
-    /// Sends [`ConsumerRequest::Fence`]. Returns the epoch for commits, and the consumer if it exists.
+    /// Sends [`ConsumerRequest::Fence`].
     #[doc(hidden)]
     pub async fn fence_consumer(
         &self,
         name: &str,
         stream: Option<String>,
         token: u64,
-    ) -> Result<(u64, Option<ConsumerInfo>), ClientError> {
+    ) -> Result<RaisedFence, ClientError> {
         let request = ConsumerRequest::Fence { name: name.into(), stream, token, who: String::new() };
-        let mut response = self.consumer_request(request).await?.into_iter();
-        Ok((response.next().ok_or_else(|| unexpected("an epoch"))?.token, response.next()))
+        RaisedFence::from_wire(&self.consumer_request(request).await?).ok_or_else(|| unexpected("an epoch"))
     }
 
     pub(super) async fn send_to_consumers(

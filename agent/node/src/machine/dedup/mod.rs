@@ -11,14 +11,12 @@ mod producers;
 pub(crate) use super::entry_content::LEVEL_DEDUP;
 use super::entry_content::{self, EntryContent};
 use super::internal_command::InternalCommand;
-use super::traits::{ApplyContext, Machine, OptionalSection, Sections};
+use super::traits::{ApplyContext, Machine};
 pub(crate) use append_position::AppendPosition;
 pub(crate) use epoch::Epoch;
 use ids::IdempotencyKeys;
 pub use ids::{SHORT_LIVED_WINDOW_S, Table as IdTable, client_range, hash_of};
-use producers::Producer;
-pub(super) use producers::Producers;
-use quorate_protocol::api::progress::StoredProgress;
+use producers::{Producer, Producers};
 use quorate_protocol::append_options::OpenProducerRequest;
 use quorate_protocol::codec;
 use quorate_protocol::record::{self, dedup_header::DedupSource};
@@ -42,26 +40,6 @@ impl DedupState {
     /// too, but the newest key may be much more recent than the last marker.
     pub(crate) fn lease_clock_us(&self) -> u64 {
         u64::from(self.ids.newest_s()) * 1_000_000
-    }
-}
-
-/// Stores how far each producer has read its input, for the producers that report this. Used from feature level 5 (a
-/// cluster-wide format version) on. The data cannot be added to the main deduplication section (kind 8), because
-/// clients of earlier releases decode that section when they make a backup.
-impl OptionalSection for DedupState {
-    const KIND: u16 = 0x8008;
-
-    fn save_section<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
-        let items = self.producers.progress().count();
-        if items > 0 {
-            to.section(Self::KIND, items)?;
-        }
-        self.producers.progress().try_for_each(|item| to.item(&codec::encode(&item)))
-    }
-
-    fn load_item(&mut self, item: &[u8]) -> Option<()> {
-        let (id, stored): (u128, StoredProgress) = codec::decode(item, "progress of a producer").ok()?;
-        self.producers.load_progress(id, stored)
     }
 }
 

@@ -8,7 +8,7 @@
 //! therefore keep working after a restore from a backup that contains only records.
 
 use super::super::cow_map::CowMap;
-use super::super::traits::Sections;
+use super::super::sections;
 use super::append_position::AppendPosition;
 use super::epoch::Epoch;
 use super::ids::client_range;
@@ -52,7 +52,7 @@ pub(crate) struct Producer {
     /// of this struct cannot change, because earlier releases read it.
     #[serde(skip)]
     stored: Option<StoredProgress>,
-    /// Saved in [`Producers::EXTENSIONS`].
+    /// Saved in a checkpoint section of its own.
     #[serde(skip)]
     extension: Extension,
 }
@@ -102,9 +102,6 @@ pub struct Producers {
 }
 
 impl Producers {
-    /// The checkpoint section with the id and extension of each producer that has one. Older releases skip it.
-    pub(in crate::machine) const EXTENSIONS: u16 = 0x800F;
-
     pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
@@ -267,25 +264,40 @@ impl Producers {
         Some(())
     }
 
-    /// Restores the input progress of an already loaded producer from a checkpoint.
-    pub(super) fn load_progress(&mut self, id: u128, stored: StoredProgress) -> Option<()> {
+    fn extended(&self) -> impl Iterator<Item = &Producer> {
+        self.iter().filter(|producer| producer.extension != Extension::default())
+    }
+}
+
+/// How far each producer has read its input, for those that report it. An item is a producer's id and its progress.
+impl sections::ExtraSection<0x8008> for Producers {
+    fn items(&self) -> usize {
+        self.progress().count()
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.progress().try_for_each(|item| sink(&codec::encode(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        let (id, stored): (u128, StoredProgress) = codec::decode(item, "progress of a producer").ok()?;
         let producer = *self.get(id).filter(|producer| producer.stored.is_none())?;
         self.put(Producer { stored: Some(stored), ..producer });
         Some(())
     }
+}
 
-    /// Writes the section [`EXTENSIONS`](Self::EXTENSIONS), unless it is empty.
-    pub(in crate::machine) fn save_extensions<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
-        let extended = || self.iter().filter(|producer| producer.extension != Extension::default());
-        let items = extended().count();
-        if items > 0 {
-            to.section(Self::EXTENSIONS, items)?;
-        }
-        extended().try_for_each(|producer| to.item(&codec::encode(&(producer.id, producer.extension))))
+/// The state that feature level 11 adds. An item is a producer's id and its [`Extension`].
+impl sections::ExtraSection<0x800F> for Producers {
+    fn items(&self) -> usize {
+        self.extended().count()
     }
 
-    /// Restores the extension of an already loaded producer. Returns `None` if the item is invalid.
-    pub(in crate::machine) fn load_extension(&mut self, item: &[u8]) -> Option<()> {
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.extended().try_for_each(|producer| sink(&codec::encode(&(producer.id, producer.extension))))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
         let (id, Extension { earlier, epoch }): (u128, _) = codec::decode(item, "extension of a producer").ok()?;
         self.all.get_mut(&id).filter(|producer| producer.extension == Extension::default())?.extension.earlier =
             earlier;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::machine::log::InFlight;
 use crate::machine::registry::Command;
-use crate::machine::{State, internal_command};
+use crate::machine::{Sections, State, internal_command};
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::api::LEVEL_FENCING;
 use quorate_protocol::api::progress::Progress;
@@ -136,7 +136,7 @@ fn dedup_state_tracks_appends_and_survives_checkpoint() {
         .unwrap();
     assert_eq!(loaded.producers.progress().count(), 0, "released clients refuse progress in section 8");
     for item in log.0.once.producers.progress() {
-        loaded.load_item(&codec::encode(&item)).unwrap();
+        crate::machine::ExtraSection::<0x8008>::load(&mut loaded.producers, &codec::encode(&item)).unwrap();
     }
     assert_eq!((&loaded, items), (&log.0.once, log.0.once.items()));
     assert!(State::has_section(0x8008));

@@ -2,7 +2,7 @@
 
 use super::Keys;
 use super::tests::entry;
-use crate::machine::command::{CommandContext, EncodedMachine, StateView};
+use crate::machine::command::{CommandContext, StateView, execute};
 use crate::machine::locks::Locks;
 use crate::machine::{ApplyContext, Machine};
 use bytes::BytesMut;
@@ -66,7 +66,7 @@ fn items(machine: &impl Machine) -> Vec<Vec<u8>> {
 fn state() -> (Keys, Locks) {
     let (mut keys, mut locks) = (Keys::default(), Locks::default());
     keys.apply(&LEVEL, &entry(2, 2, &batch())).unwrap();
-    locks.execute(&StateView::empty(), &AT, &command()).unwrap();
+    execute(&mut locks, &StateView::empty(), &AT, &command()).unwrap();
     (keys, locks)
 }
 
@@ -98,12 +98,12 @@ fn fuzzed_keys_and_locks_are_decoded_or_rejected() {
         let (mut keys, mut locks) = state.clone();
         let _ = (keys.apply(&LEVEL, &entry(3, 2, &bytes)), keys.load(&bytes));
         let _ = (
-            locks.execute(&StateView::empty(), &AT, &bytes),
-            locks.query(&StateView::empty(), &bytes),
+            execute(&mut locks, &StateView::empty(), &AT, &bytes),
+            codec::decode(&bytes, "").map(|query| locks.query(query)),
             locks.load(&bytes),
         );
         // The state must remain usable, whatever was accepted.
-        let _ = (keys.apply(&LEVEL, &entry(4, 2, &batch())), locks.execute(&StateView::empty(), &AT, &command()));
+        let _ = (keys.apply(&LEVEL, &entry(4, 2, &batch())), execute(&mut locks, &StateView::empty(), &AT, &command()));
         assert_eq!((items(&keys).len(), items(&locks).len()), (keys.items(), locks.items()));
     });
 }

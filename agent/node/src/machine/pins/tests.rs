@@ -1,13 +1,12 @@
 //! Tests the rules for machines, snapshots and pins on a state that applies entries, and the stored formats.
 
 use super::*;
-use crate::machine::command::EncodedMachine;
 use crate::machine::internal_command::{self, InternalCommand, MachineCommand};
 use crate::machine::log::InFlight;
 use crate::machine::registry::Command;
 use crate::machine::{Machine, State};
 use bytes::BytesMut;
-use quorate_protocol::api::Protocol;
+use quorate_protocol::api::{Protocol, QueryProtocol};
 use quorate_protocol::fields;
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_raft::wal::{CHAIN_GENESIS, EntryFields};
@@ -195,7 +194,9 @@ fn full_tables_refuse_more_and_their_responses_fit_the_limits() {
 
     let query = |query: PinQuery| {
         let view = log.0.view(Wall(0), 0);
-        let encoded = EncodedMachine::query(&log.0.pins, &view, &codec::encode_named(&query)).unwrap().unwrap();
+        let encoded = codec::encode_named(
+            &log.0.pins.query(&view, codec::decode(&codec::encode_named(&query), "query").unwrap()),
+        );
         // The numbers that are small here may take 100 bytes more.
         let slack = if matches!(query, PinQuery::Machine(_)) { 100 } else { 0 };
         assert!(encoded.len() + slack <= PinProtocol::response_bytes_max(&query), "{} bytes", encoded.len());

@@ -1,8 +1,6 @@
 //! Decides the least possible age of records, for the log's policy, stream policies and previews.
 
 use super::RetentionState;
-use crate::machine::command::{CommandContext, CommandMachine, StateView};
-use quorate_protocol::api::ages::{AgeProtocol, AgeQuery, NoCommand};
 use quorate_raft::Wall;
 
 impl RetentionState {
@@ -42,22 +40,5 @@ impl RetentionState {
     pub(crate) fn hidden_until(&self, age_us: u64, now: Wall, lease_clock_us: u64) -> i64 {
         let limit = self.stream_time(now, lease_clock_us).0.saturating_sub_unsigned(age_us);
         self.old_until(age_us, now, lease_clock_us, limit)
-    }
-}
-
-impl CommandMachine for RetentionState {
-    type Protocol = AgeProtocol;
-
-    fn validate(&self, _: &StateView<'_>, command: &NoCommand) -> Result<(), ()> {
-        match *command {}
-    }
-
-    fn execute(&mut self, _: &StateView<'_>, _: &CommandContext<'_>, command: NoCommand) -> Result<(), ()> {
-        match command {}
-    }
-
-    /// The rate limit does not apply, because the client's clock confirms the time.
-    fn query(&self, state: &StateView<'_>, query: AgeQuery) -> Option<i64> {
-        Some(self.old_until(query.age_us, state.now.min(Wall(query.now_us)), state.lease_clock_us, i64::MAX))
     }
 }

@@ -5,11 +5,10 @@
 
 use crate::machine::cow_map::CowMap;
 use crate::machine::internal_command::DeletionReport;
-use crate::machine::traits::{ApplyContext, Machine};
+use crate::machine::sections::ExtraSection;
 use quorate_protocol::codec;
 use quorate_protocol::limits::STREAMS_MAX;
 use quorate_raft::mutant;
-use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -56,14 +55,7 @@ impl Deletions {
     }
 }
 
-impl Machine for Deletions {
-    const SECTION: u16 = 0x8011;
-
-    /// The retention state applies the reports.
-    fn apply(&mut self, _: &ApplyContext, _: &Entry) -> Result<(), String> {
-        Ok(())
-    }
-
+impl ExtraSection<0x8011> for Deletions {
     fn items(&self) -> usize {
         usize::from(self.unreported.is_some()) + self.ends.len()
     }

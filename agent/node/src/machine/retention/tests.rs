@@ -389,7 +389,7 @@ fn retention_state_round_trips_and_is_omitted_when_unused() {
         log.records(3);
         log.state.save(&mut written).unwrap();
         assert_eq!(written.0.iter().any(|(kind, _)| *kind == RetentionState::SECTION), is_used);
-        for skipped in [RetentionState::KIND, crate::machine::additions::SECTION] {
+        for skipped in [0x8007, 0x800E] {
             assert_eq!(written.0.iter().any(|(kind, _)| *kind == skipped), is_used, "released clients skip the clocks");
         }
         let last = log.last.unwrap();
@@ -412,12 +412,12 @@ fn retention_state_round_trips_and_is_omitted_when_unused() {
 
 #[test]
 fn deletions_count_from_level_11_and_survive_checkpoints_and_restores() {
-    use crate::machine::command::CommandMachine;
     use crate::machine::internal_command::DeletionReport;
     use crate::machine::registry::Command;
+    use crate::machine::sections::ExtraSection;
 
     let bounds = |log: &TestLog, stream: &str| {
-        let end = log.state.keep.deletions.query(&log.state.view(log.now(), 0), stream.into()).unwrap();
+        let end = log.state.keep.deletions.deleted_end(&log.state.view(log.now(), 0), stream);
         (end.min, end.max)
     };
     let mut log = TestLog::new();
@@ -440,7 +440,7 @@ fn deletions_count_from_level_11_and_survive_checkpoints_and_restores() {
     assert_eq!(bounds(&log, "default"), (10, 10));
 
     let (keep, mut loaded) = (&log.state.keep, State::default());
-    keep.deletions.save(&mut |item| loaded.load(Deletions::SECTION, item).ok_or(())).unwrap();
+    keep.deletions.save(&mut |item| loaded.load(0x8011, item).ok_or(())).unwrap();
     assert_eq!(loaded.keep.deletions, keep.deletions);
     let restored = |first| RetentionState { first, ..RetentionState::default() }.restored(keep, log.now()).deletions;
     assert_eq!(restored(10), keep.deletions);

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use super::appends::PEER_REQUEST_TIMEOUT_MAX;
-use super::commands::Request as Command;
+use super::commands::{Request as Command, queries};
 use super::shares::level_for;
 use crate::checkpoint::Checkpoint;
 use crate::machine::State;
@@ -208,7 +208,10 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),
         LeaderRequest::Enrol(_) => Some(LEVEL_ACCESS),
         LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PROGRESS)),
-        LeaderRequest::Machine(request) => Some(State::machine_level(request.machine).unwrap_or(u32::MAX)),
+        LeaderRequest::Machine(request) if request.is_query => Some(queries::leader_level(request).unwrap_or(u32::MAX)),
+        LeaderRequest::Machine(request) => {
+            Some(State::command_handler(request.machine).map_or(u32::MAX, |handler| handler.level))
+        }
         _ => None,
     }
 }

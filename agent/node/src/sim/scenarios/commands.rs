@@ -1,6 +1,6 @@
 //! Commands to replicated state machines: their results, batching, queue limits and leader changes.
 
-use crate::machine::counter::{LIMIT, Overflow};
+use crate::machine::example::{LIMIT, Overflow};
 use crate::node::Reply;
 use crate::sim::client::OperationKind;
 use crate::sim::plan::{Action, MS, SECOND};

@@ -12,7 +12,7 @@ use crate::server::access::rights::{Namespace, Rights};
 use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::allowances::AllowanceProtocol;
-use quorate_protocol::api::brokers::BrokerProtocol;
+use quorate_protocol::api::brokers::BrokerIdProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
@@ -145,7 +145,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             RequestKind::Consume { ask, .. } => (Role::Append, Target::Consumers(ask)),
             RequestKind::Open { .. } | RequestKind::Producers { .. } => (Role::Append, Target::Producers),
             RequestKind::Machine { request, .. }
-                if request.overrides_owner || request.machine == BrokerProtocol::ID =>
+                if request.overrides_owner || request.machine == BrokerIdProtocol::ID =>
             {
                 (Role::Admin, Target::AllData)
             }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_node::machine::teams::team_of;
 use quorate_protocol::api::pins::{PinProtocol, PinQuery, PinResponse};
 use quorate_protocol::api::{
-    CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, MachineRequest, Protocol, ReadLevel, RequestKind,
-    StreamsRequest, WorkerRequest, read_failed,
+    CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, MachineRequest, QueryProtocol, ReadLevel,
+    RequestKind, StreamsRequest, WorkerRequest, read_failed,
 };
 use quorate_protocol::codec;
 use quorate_protocol::fields;
@@ -87,7 +87,7 @@ impl Lister {
         if let Response::Machine(body) = self.call(request).await? { Ok(body) } else { Err(unexpected_response()) }
     }
 
-    async fn query<P: Protocol>(&self, query: &P::Query) -> Result<P::Response, Failure> {
+    async fn query<P: QueryProtocol>(&self, query: &P::Query) -> Result<P::Response, Failure> {
         let request = RequestKind::Machine { request: MachineRequest::query::<P>(query), timeout_ms: 0 };
         decode(&self.call_encoded(request).await?)
     }

@@ -196,10 +196,15 @@ struct Counter;
 impl quorate_protocol::api::Protocol for Counter {
     const ID: u16 = 0xFFFF;
     const LEVEL: u32 = 5;
+}
 
+impl quorate_protocol::api::CommandProtocol for Counter {
     type Command = u64;
     type Output = u64;
     type Error = ();
+}
+
+impl quorate_protocol::api::QueryProtocol for Counter {
     type Query = ();
     type Response = u64;
 }

@@ -10,7 +10,7 @@ use crate::node::context::Context;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
-use quorate_protocol::consumers::{FencedCommit, SHORT_RENEWAL_TIMEOUT, check_lease};
+use quorate_protocol::consumers::{FencedCommit, RaisedFence, SHORT_RENEWAL_TIMEOUT, check_lease};
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
@@ -261,9 +261,8 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
         ConsumerRequest::Fence { name, token, .. } => match fence(name) {
             stored if stored.token > *token => deposed(name),
             Fence { token: stored, epoch: Some(epoch), .. } if stored == *token => {
-                let epoch = fields::ConsumerInfo { token: epoch, ..Default::default() }.build();
                 let consumer = all.named(name).map(|consumer| info(validator, consumer));
-                Verdict::IfLeading(Ok([epoch].into_iter().chain(consumer).collect()))
+                Verdict::IfLeading(Ok(RaisedFence { epoch, consumer }.into_wire()))
             }
             _ => Verdict::Write(()),
         },

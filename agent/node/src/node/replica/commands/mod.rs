@@ -17,6 +17,7 @@ mod consumers;
 mod leases;
 mod machines;
 mod producers;
+pub(super) mod queries;
 mod request;
 mod retention;
 mod shares;
@@ -380,8 +381,7 @@ impl Pending {
     }
 
     fn timed_out(&self, host: &Host, cx: &Context) -> Failure {
-        if matches!((&self.request, self.confirmation), (Request::Machine(query), Confirmation::Confirmed) if query.is_query)
-        {
+        if matches!((&self.request, self.confirmation), (Request::Query(_), Confirmation::Confirmed)) {
             return not_applied(Code::Late, "the awaited change did not happen in time", "retry");
         }
         self.request.timed_out(host, cx, self.entry.is_some())

@@ -2,7 +2,7 @@
 
 use super::batch::Write;
 use super::validator::Validator;
-use super::{consumers, machines, producers, retention};
+use super::{consumers, machines, producers, queries, retention};
 use crate::node::context::Context;
 use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_committed, unknown_outcome};
 use crate::node::host::Host;
@@ -23,8 +23,10 @@ pub(crate) enum Request {
     OpenProducer(OpenProducerRequest),
     LookUpProducers(ProducerLookup),
     Retention(RetentionRequest),
-    /// A command or query for a [`CommandMachine`](crate::machine::command::CommandMachine).
+    /// A command for a [`CommandMachine`](crate::machine::command::CommandMachine).
     Machine(MachineRequest),
+    /// One of the [`queries`].
+    Query(MachineRequest),
 }
 
 /// A class of requests with its own queue length limit, so that a flood of one class cannot lock out another.
@@ -76,6 +78,7 @@ impl TryFrom<LeaderRequest> for Request {
             LeaderRequest::Open(opening) => Ok(Self::OpenProducer(opening)),
             LeaderRequest::Producers(lookup) => Ok(Self::LookUpProducers(lookup)),
             LeaderRequest::Keep(request) => Ok(Self::Retention(request)),
+            LeaderRequest::Machine(request) if request.is_query => Ok(Self::Query(request)),
             LeaderRequest::Machine(request) => Ok(Self::Machine(request)),
             other => Err(other),
         }
@@ -85,8 +88,7 @@ impl TryFrom<LeaderRequest> for Request {
 impl Request {
     pub(super) fn queue(&self) -> Queue {
         match self {
-            Self::Retention(RetentionRequest::Show) | Self::LookUpProducers(_) => Queue::Queries,
-            Self::Machine(request) if request.is_query => Queue::Queries,
+            Self::Retention(RetentionRequest::Show) | Self::LookUpProducers(_) | Self::Query(_) => Queue::Queries,
             Self::Consumer(_) => Queue::Consumers,
             Self::OpenProducer(_) => Queue::Producers,
             Self::Retention(_) => Queue::Retention,
@@ -105,7 +107,8 @@ impl Request {
             )
             | Self::OpenProducer(OpenProducerRequest { who, .. })
             | Self::LookUpProducers(ProducerLookup { who, .. })
-            | Self::Machine(MachineRequest { client: who, .. }) => who,
+            | Self::Machine(MachineRequest { client: who, .. })
+            | Self::Query(MachineRequest { client: who, .. }) => who,
             Self::Consumer(_) | Self::Retention(_) => "",
         }
     }
@@ -121,10 +124,10 @@ impl Request {
         matches!(self, Self::Consumer(request) if consumers::advances(cx, request))
     }
 
-    /// If this is a query for a state machine, returns that machine's generation.
+    /// If this is a query, returns a value that changes whenever it may have an answer.
     pub(super) fn query_generation(&self, cx: &Context) -> Option<u128> {
-        let Self::Machine(request @ MachineRequest { is_query: true, .. }) = self else { return None };
-        cx.state.machine(request.machine).map(|machine| machine.generation())
+        let Self::Query(request) = self else { return None };
+        queries::generation(&cx.state, request)
     }
 
     /// Runs the checks that are needed only once, when the request arrives. Returns the response if the request need
@@ -144,6 +147,7 @@ impl Request {
             }
             Self::Retention(request) => require_level(request.level()).map(|()| None),
             Self::Machine(request) => require_level(machines::precheck(request)?).map(|()| None),
+            Self::Query(request) => require_level(queries::precheck(request)?).map(|()| None),
         }
     }
 
@@ -173,7 +177,7 @@ impl Request {
                 shares.open_producer(&cx.state, &share, opening, (cx.lease_clock.us() / 1_000_000) as u32)
             }
             Self::Machine(request) => shares.execute(&cx.state, &share, request),
-            Self::Consumer(_) | Self::LookUpProducers(_) | Self::Retention(_) => Ok(()),
+            Self::Consumer(_) | Self::LookUpProducers(_) | Self::Retention(_) | Self::Query(_) => Ok(()),
         };
         admitted.map_or_else(Verdict::from, |()| verdict)
     }
@@ -196,6 +200,7 @@ impl Request {
             // State machine commands are not idempotent, so never write one a second time.
             Self::Machine(_) if is_proposed => Verdict::Wait,
             Self::Machine(request) => machines::validate(validator, request).map(LeaderResponse::Machine),
+            Self::Query(request) => queries::answer(validator, request).map(LeaderResponse::Machine),
         }
     }
 
@@ -214,7 +219,7 @@ impl Request {
                 "the change of a backup's hold on the records"
             }
             Self::Retention(_) => "the retention request",
-            Self::LookUpProducers(_) | Self::Machine(_) => {
+            Self::LookUpProducers(_) | Self::Machine(_) | Self::Query(_) => {
                 return unknown_outcome("the command was not committed in time", QUERY_BEFORE_RETRY);
             }
         };
@@ -233,7 +238,7 @@ impl Request {
             Self::Retention(_) => {
                 unknown_outcome(what, "check with `quorate log keep`, and repeat the command if needed")
             }
-            Self::Machine(_) => unknown_outcome(what, QUERY_BEFORE_RETRY),
+            Self::Machine(_) | Self::Query(_) => unknown_outcome(what, QUERY_BEFORE_RETRY),
         }
     }
 }

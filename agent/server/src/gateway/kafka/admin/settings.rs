@@ -8,7 +8,7 @@ use crate::gateway::kafka::partition::{find_topic, lookup_failed, scoped};
 use crate::gateway::kafka::port::Port;
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::client::{Client, ClientError};
-use quorate_protocol::api::brokers::BrokerProtocol;
+use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::limits::{STREAM_DEFAULT, shown};
 use quorate_protocol::retention::{Policy, RetentionRequest};
 use quorate_protocol::topics::TopicInfo;
@@ -71,7 +71,7 @@ fn logs_of(main: &Client, topic: Option<TopicInfo>) -> Result<Vec<Client>, Clien
 /// Returns the policies of `log` and of its `stream`.
 async fn policies(log: &Client, stream: Option<&str>) -> Result<[Policy; 2], ClientError> {
     let own = match stream {
-        Some(stream) if log.is_fencing().await? => log.query_machine::<BrokerProtocol>(&stream.into()).await?,
+        Some(stream) if log.is_fencing().await? => log.query_machine::<StreamPolicyProtocol>(&stream.into()).await?,
         Some(stream) => log.stream_info(stream).await?.unwrap_or_default().policy,
         None => Policy::default(),
     };

@@ -80,7 +80,9 @@ async fn fetch_one(caller: &Caller, group: &str, partition: (&str, i32), token: 
     };
     let consumer = match token {
         Some(token) if is_fencing(caller, &log).await? => {
-            while_led(caller, &log, log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token)).await?.1
+            while_led(caller, &log, log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token))
+                .await?
+                .consumer
         }
         _ => {
             // A deposed leader would list its consumers too, but cannot pass a barrier.
@@ -140,9 +142,9 @@ pub(super) async fn prepare(
     // kafkajs resets a group by committing -1 or -2. Clients interpret them differently, so they are stored exactly.
     let position = offset.cast_unsigned();
     let fence =
-        async { if is_fenced { log.fence_consumer(&name, stream.clone(), token).await } else { Ok((0, None)) } };
+        async { if is_fenced { Ok(log.fence_consumer(&name, stream.clone(), token).await?.epoch) } else { Ok(0) } };
     let both = async { tokio::try_join!(fence, next_sequence_number(&partition, position)) };
-    let ((epoch, _), number) = while_led(caller, &log, both).await?;
+    let (epoch, number) = while_led(caller, &log, both).await?;
     let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new() };
     Ok(Prepared { log, commit, is_fenced })
 }

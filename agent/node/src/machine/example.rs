@@ -2,7 +2,7 @@
 
 use super::command::{CommandContext, CommandMachine, StateView};
 use super::traits::{ApplyContext, Machine};
-use quorate_protocol::api::Protocol;
+use quorate_protocol::api::{CommandProtocol, Protocol, QueryProtocol};
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
 
@@ -11,29 +11,43 @@ pub(crate) const LIMIT: u64 = 100;
 
 /// The error of an addition that would exceed [`LIMIT`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Overflow {
+pub(crate) struct Overflow {
     pub(crate) value: u64,
 }
 
-/// A number that clients add to.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counter(u64);
+/// The wire types. Those of a real machine belong in `quorate_protocol::api`, where clients can use them.
+pub(crate) struct TallyProtocol;
 
-impl Protocol for Counter {
+impl Protocol for TallyProtocol {
     const ID: u16 = 0xFFFF;
     const LEVEL: u32 = 5;
+}
 
+impl CommandProtocol for TallyProtocol {
     /// The amount to add.
     type Command = u64;
-    /// The counter's value after the addition.
+    /// The value after the addition.
     type Output = u64;
     type Error = Overflow;
+}
+
+impl QueryProtocol for TallyProtocol {
     type Query = ();
     type Response = u64;
 }
 
-impl CommandMachine for Counter {
-    type Protocol = Self;
+/// A number that clients add to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tally(u64);
+
+impl Tally {
+    pub(crate) fn value(&self) -> u64 {
+        self.0
+    }
+}
+
+impl CommandMachine for Tally {
+    type Protocol = TallyProtocol;
 
     fn validate(&self, _state: &StateView<'_>, amount: &u64) -> Result<(), Overflow> {
         if self.0.saturating_add(*amount) <= LIMIT { Ok(()) } else { Err(Overflow { value: self.0 }) }
@@ -44,13 +58,9 @@ impl CommandMachine for Counter {
         self.0 += amount;
         Ok(self.0)
     }
-
-    fn query(&self, _state: &StateView<'_>, (): ()) -> Option<u64> {
-        Some(self.0)
-    }
 }
 
-impl Machine for Counter {
+impl Machine for Tally {
     const SECTION: u16 = 0xFFFF;
 
     fn apply(&mut self, _at: &ApplyContext, _entry: &Entry) -> Result<(), String> {

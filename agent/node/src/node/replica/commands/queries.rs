@@ -1,0 +1,165 @@
+//! Answers the linearizable queries of the replicated state. They write nothing.
+
+use super::batch::Write;
+use super::machines::{check_size, respond, undecodable, unknown_machine};
+use super::validator::Validator;
+use crate::machine::State;
+use crate::machine::command::StateView;
+use crate::machine::registry::LEVEL_BASE;
+use crate::node::host::Host;
+use crate::node::replica::shares::Share;
+use crate::node::replica::verdict::Verdict;
+use quorate_protocol::api::ages::AgeProtocol;
+use quorate_protocol::api::allowances::AllowanceProtocol;
+use quorate_protocol::api::deletions::DeletionProtocol;
+use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
+use quorate_protocol::api::pins::PinProtocol;
+use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
+use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
+use quorate_protocol::codec::{self, Malformed};
+use quorate_protocol::kv::LEVEL_KEYS;
+use quorate_protocol::kv::locks::LockProtocol;
+use quorate_raft::Wall;
+
+/// All queries. A function returns `None` to make its query wait: it is evaluated again later, until its timeout.
+const QUERIES: &[&dyn EncodedQuery] = &[
+    &Query::<LockProtocol>::new(|at, query| at.state.locks.query(query)).woken_by(|state| state.locks.generation()),
+    &Query::<PinProtocol>::new(|at, query| Some(at.state.pins.query(at.view, query))),
+    // The rate limit on age does not apply, because the client's clock confirms the time.
+    &Query::<AgeProtocol>::new(|at, query| {
+        let now = at.view.now.min(Wall(query.now_us));
+        Some(at.state.keep.old_until(query.age_us, now, at.view.lease_clock_us, i64::MAX))
+    })
+    // It needs only the frames that came with locks.
+    .needing(Levels { leader: LEVEL_KEYS, log: LEVEL_KEYS }),
+    &Query::<LevelProtocol>::new(|at, ()| Some(at.state.registry.level())).at_any_level(),
+    &Query::<DeletionProtocol>::new(|at, stream| Some(at.state.keep.deletions.deleted_end(at.view, &stream))),
+    &Query::<StreamPolicyProtocol>::new(|at, stream| {
+        Some(at.state.keep.streams().get(&stream).copied().unwrap_or_default())
+    }),
+    &Query::<GroupOffsetProtocol>::new(|at, (prefix, after)| Some(at.state.consumers.group_offsets(&prefix, &after))),
+    &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
+        let share = Share::of_member(at.host, at.client);
+        Some(share.map(|share| share.allowances(at.state, kind, &store)))
+    })
+    .at_any_level(),
+    #[cfg(test)]
+    &Query::<crate::machine::example::TallyProtocol>::new(|at, ()| Some(at.state.example.value())),
+];
+
+/// What a query may read.
+struct QueryContext<'a> {
+    host: &'a Host,
+    state: &'a State,
+    view: &'a StateView<'a>,
+    /// The name in the client's certificate.
+    client: &'a str,
+}
+
+/// The feature levels that a query needs.
+#[derive(Clone, Copy)]
+struct Levels {
+    /// The level that the leader's program must support.
+    leader: u32,
+    /// The level that the log must have reached.
+    log: u32,
+}
+
+struct Query<P: QueryProtocol> {
+    answer: fn(&QueryContext<'_>, P::Query) -> Option<P::Response>,
+    levels: Levels,
+    /// Returns a value that changes whenever a waiting query may have an answer, so that it is not evaluated in vain.
+    generation: fn(&State) -> u128,
+}
+
+impl<P: QueryProtocol> Query<P> {
+    const fn new(answer: fn(&QueryContext<'_>, P::Query) -> Option<P::Response>) -> Self {
+        Self { answer, levels: Levels { leader: P::LEVEL, log: P::LEVEL }, generation: |_| 0 }
+    }
+
+    const fn woken_by(self, generation: fn(&State) -> u128) -> Self {
+        Self { generation, ..self }
+    }
+
+    const fn needing(self, levels: Levels) -> Self {
+        Self { levels, ..self }
+    }
+
+    /// Makes a leader that supports the query answer it, whatever the level of its log.
+    const fn at_any_level(self) -> Self {
+        self.needing(Levels { leader: P::LEVEL, log: LEVEL_BASE })
+    }
+}
+
+/// A [`Query`] with an encoded argument and response.
+trait EncodedQuery {
+    fn id(&self) -> u16;
+    fn levels(&self) -> Levels;
+    fn generation(&self, state: &State) -> u128;
+    fn answer(&self, at: &QueryContext<'_>, body: &[u8]) -> Result<Option<Vec<u8>>, Malformed>;
+}
+
+impl<P: QueryProtocol> EncodedQuery for Query<P> {
+    fn id(&self) -> u16 {
+        P::ID
+    }
+
+    fn levels(&self) -> Levels {
+        self.levels
+    }
+
+    fn generation(&self, state: &State) -> u128 {
+        (self.generation)(state)
+    }
+
+    fn answer(&self, at: &QueryContext<'_>, body: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
+        let response = (self.answer)(at, codec::decode(body, "query")?);
+        Ok(response.map(|response| codec::encode_named(&response)))
+    }
+}
+
+fn find(request: &MachineRequest) -> Option<&'static dyn EncodedQuery> {
+    QUERIES.iter().copied().find(|query| query.id() == request.machine)
+}
+
+/// Returns the feature level that a leader must support for `request`, or `None` if this build lacks the query.
+pub(in crate::node::replica) fn leader_level(request: &MachineRequest) -> Option<u32> {
+    find(request).map(|query| query.levels().leader)
+}
+
+/// Checks the query's size, and returns the feature level that the log must have.
+pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
+    check_size(request)?;
+    find(request).map(|query| query.levels().log).ok_or_else(|| unknown_machine(request))
+}
+
+/// Returns a value that changes whenever `request` may have an answer.
+pub(super) fn generation(state: &State, request: &MachineRequest) -> Option<u128> {
+    find(request).map(|query| query.generation(state))
+}
+
+pub(super) fn answer(validator: &Validator<'_>, request: &MachineRequest) -> Verdict<Vec<u8>, Write> {
+    let Some(query) = find(request) else { return Verdict::Refused(unknown_machine(request)) };
+    let (state, view) = (&validator.cx.state, validator.state_view());
+    match query.answer(&QueryContext { host: validator.host, state, view, client: &request.client }, &request.body) {
+        Ok(Some(response)) => respond(request, response),
+        Ok(None) => Verdict::Wait,
+        Err(error) => Verdict::Refused(undecodable(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    /// Agents of different releases forward queries to each other by these levels.
+    #[test]
+    fn queries_have_distinct_ids_and_their_released_levels() {
+        let levels: BTreeMap<_, _> =
+            QUERIES.iter().map(|it| (it.id(), (it.levels().leader, it.levels().log))).collect();
+        assert_eq!(levels.len(), QUERIES.len());
+        let released = [1, 2, 3, 4, 7, 8, 9, 10].map(|id| levels[&id]);
+        assert_eq!(released, [(6, 6), (7, 7), (6, 6), (11, 1), (11, 11), (11, 11), (11, 11), (11, 1)]);
+    }
+}

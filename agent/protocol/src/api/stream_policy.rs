@@ -1,0 +1,20 @@
+//! The query for the retention policy of a stream.
+
+use super::{LEVEL_FENCING, Protocol, QueryProtocol};
+use crate::retention::Policy;
+
+/// Returns the policy of a stream, even if it has no record.
+#[derive(Debug)]
+pub struct StreamPolicyProtocol;
+
+impl Protocol for StreamPolicyProtocol {
+    /// It was released with the number of the command for broker ids. Commands and queries are looked up separately.
+    const ID: u16 = 8;
+    const LEVEL: u32 = LEVEL_FENCING;
+}
+
+impl QueryProtocol for StreamPolicyProtocol {
+    /// The name of the stream.
+    type Query = String;
+    type Response = Policy;
+}
