@@ -3,12 +3,21 @@
 use crate::gateway::backend::Backend;
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, Failure};
-use quorate_protocol::api::RequestKind;
+
+/// Something that a caller may be allowed to do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Privilege<'a> {
+    /// To create and delete topics.
+    ManageTopics,
+    ListConsumers,
+    /// To change the position of the consumer with this name.
+    MoveConsumer(&'a str),
+}
 
 /// What the Kafka port needs from the agent, in addition to what the HTTP API needs.
 pub(crate) trait KafkaBackend: Backend {
-    /// Decides whether `caller` may make `request`, without making it.
-    fn authorize(&self, caller: &Caller, request: RequestKind) -> Result<(), Failure>;
+    /// Fails unless `caller` has `privilege`.
+    fn authorize(&self, caller: &Caller, privilege: Privilege<'_>) -> Result<(), Failure>;
 
     /// Returns the client through which callers without a token create topics, if there are such callers.
     fn anonymous_admin(&self) -> Option<Client>;

@@ -38,7 +38,7 @@ mod sasl;
 mod sequence;
 mod session;
 
-pub(crate) use backend::KafkaBackend;
+pub(crate) use backend::{KafkaBackend, Privilege};
 pub(crate) use brokers::TAG;
 pub(crate) use port::{Port, PortMetrics};
 

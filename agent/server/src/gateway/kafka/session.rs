@@ -1,6 +1,7 @@
 //! Passes each request of an authenticated connection to the part that serves it.
 
 use super::admin::{delete_topics, settings};
+use super::backend::Privilege;
 use super::codec::request::{ByTopic, Request, Sender};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
@@ -12,8 +13,6 @@ use super::{create_topics, metadata};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use quorate_client::client::{Client, ClientError, new_nonce};
-use quorate_protocol::api::RequestKind;
-use quorate_protocol::topics::{TopicOptions, TopicRequest};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,8 +142,7 @@ impl Session<'_> {
         if let Some(admin) = self.port.backend.anonymous_admin().filter(|_| !self.has_token) {
             return Ok(admin.with_timeout(timeout));
         }
-        let request = TopicRequest::Create { name: String::new(), options: TopicOptions::new(1), nonce: [0; 16] };
-        let authorized = self.port.backend.authorize(self.caller, RequestKind::Topics { request, timeout_ms: 0 });
+        let authorized = self.port.backend.authorize(self.caller, Privilege::ManageTopics);
         authorized.map_err(|failure| change_failed(ClientError::Failed(failure)))?;
         Ok(self.caller.client.with_timeout(timeout))
     }

@@ -2,14 +2,14 @@
 
 use super::backend::{AgentBackend, DEV_NAME};
 use crate::gateway::caller::Caller;
-use crate::gateway::kafka::{self, KafkaBackend, Port};
+use crate::gateway::kafka::{self, KafkaBackend, Port, Privilege};
 use crate::gateway::listener::{Listener, Tls};
 use crate::server::lifecycle::shutdown::stopped;
 use crate::server::rpc::caller::Caller as RpcCaller;
 use crate::server::rpc::local;
 use quorate_certs::{Identity, Principal, Role};
 use quorate_client::client::Client;
-use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
+use quorate_protocol::api::{Code, Effect, Failure};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,14 +44,14 @@ pub(super) fn spawn(
 }
 
 impl KafkaBackend for AgentBackend {
-    fn authorize(&self, caller: &Caller, request: RequestKind) -> Result<(), Failure> {
+    fn authorize(&self, caller: &Caller, privilege: Privilege<'_>) -> Result<(), Failure> {
         let principal = Principal::client(self.cluster, caller.role, &caller.name).map_err(|error| Failure {
             code: Code::NotAuthorised,
             effect: Effect::NotApplied,
             what: error.to_string(),
             hint: String::new(),
         })?;
-        local::authorize(&RpcCaller::new(principal, None, 0), &self.context, request)
+        local::authorize(&RpcCaller::new(principal, None, 0), &self.context, privilege)
     }
 
     fn anonymous_admin(&self) -> Option<Client> {

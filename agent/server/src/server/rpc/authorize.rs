@@ -8,6 +8,8 @@ use super::lists::{KeyList, List};
 use super::permissions::{Permissions, Team};
 use super::source::malformed;
 use super::team_tail::Selection;
+#[cfg(feature = "kafka")]
+use crate::gateway::kafka::Privilege;
 use crate::server::access::rights::{Namespace, Rights};
 use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
@@ -16,6 +18,7 @@ use quorate_protocol::api::brokers::BrokerIdProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
+use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{
     AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, LevelProtocol, MachineRequest, Protocol, Reason,
     RequestKind, RetentionRequest, StreamsRequest, WorkerRequest,
@@ -59,12 +62,15 @@ enum Target<'a> {
     Cluster,
     /// The data of all teams at once. Refused to teams.
     AllData,
-    /// Producers, which belong to the caller's name.
-    Producers,
+    /// Only what the caller may use anyway, such as its producers or a list that is filtered for it.
+    OwnNames,
     Append(&'a [u8], Option<&'a AppendOptions>),
     Records(Selection<'a>),
     Streams(&'a StreamsRequest),
     Consumers(&'a ConsumerRequest),
+    /// The position of this consumer.
+    #[cfg(feature = "kafka")]
+    Consumer(&'a str),
     Workers(&'a WorkerRequest),
     Keys(&'a KeysRequest),
     Machine(&'a MachineRequest),
@@ -73,6 +79,25 @@ enum Target<'a> {
 /// Decides whether and how `request` is served for `caller`.
 pub(super) fn authorize(caller: &Caller, permissions: &mut Permissions, request: &Request) -> Result<Verdict, Failure> {
     let (role, target) = requirements(caller, request)?;
+    decide(caller, permissions, role, target)
+}
+
+/// Decides whether `caller` has `privilege`, which the Kafka port needs to know before it has a request to send.
+#[cfg(feature = "kafka")]
+pub(super) fn authorize_privilege(
+    caller: &Caller,
+    permissions: &mut Permissions,
+    privilege: Privilege<'_>,
+) -> Result<Verdict, Failure> {
+    let (role, target) = match privilege {
+        Privilege::ManageTopics => (Role::Admin, Target::Cluster),
+        Privilege::ListConsumers => (Role::Read, Target::OwnNames),
+        Privilege::MoveConsumer(name) => (Role::Append, Target::Consumer(name)),
+    };
+    decide(caller, permissions, role, target)
+}
+
+fn decide(caller: &Caller, permissions: &mut Permissions, role: Role, target: Target<'_>) -> Result<Verdict, Failure> {
     let is_closed_to_teams = role == Role::Admin || matches!(target, Target::Cluster | Target::AllData);
     if let Some(team) = caller.team().filter(|_| is_closed_to_teams) {
         return Err(closed_to_teams(team, role));
@@ -143,12 +168,8 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 (Role::Read, Target::Consumers(ask))
             }
             RequestKind::Consume { ask, .. } => (Role::Append, Target::Consumers(ask)),
-            RequestKind::Open { .. } | RequestKind::Producers { .. } => (Role::Append, Target::Producers),
-            RequestKind::Machine { request, .. }
-                if request.overrides_owner || request.machine == BrokerIdProtocol::ID =>
-            {
-                (Role::Admin, Target::AllData)
-            }
+            RequestKind::Open { .. } | RequestKind::Producers { .. } => (Role::Append, Target::OwnNames),
+            RequestKind::Machine { request, .. } if needs_admin(request) => (Role::Admin, Target::AllData),
             RequestKind::Machine { request, .. } if request.is_query => (Role::Read, Target::Machine(request)),
             RequestKind::Machine { request, .. } => (Role::Append, Target::Machine(request)),
             RequestKind::Keys { request, .. } => (role_for_keys(&request.action), Target::Keys(request)),
@@ -180,6 +201,13 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
     })
 }
 
+fn needs_admin(request: &MachineRequest) -> bool {
+    // Only agents send these two, for their Kafka ports.
+    let is_of_broker =
+        matches!((request.machine, request.is_query), (BrokerIdProtocol::ID, false) | (StreamPolicyProtocol::ID, true));
+    is_of_broker || request.overrides_owner
+}
+
 fn role_for_keys(action: &Action) -> Role {
     match action {
         Action::Read(..) => Role::Read,
@@ -195,7 +223,7 @@ fn authorize_team(team: &mut Team, target: Target<'_>) -> Result<Verdict, Failur
     match target {
         Target::Public => Ok(Verdict::Report),
         Target::Cluster | Target::AllData => Err(closed_to_teams(rights.team(), Role::Read)),
-        Target::Producers => Ok(Verdict::Allowed),
+        Target::OwnNames => Ok(Verdict::Allowed),
         Target::Append(batch, options) => {
             check_batch(team, batch)?;
             options.map_or(Ok(Verdict::Allowed), |options| check_options(&team.rights, options))
@@ -210,6 +238,8 @@ fn authorize_team(team: &mut Team, target: Target<'_>) -> Result<Verdict, Failur
         }
         Target::Streams(request) => Ok(filtered(rights, List::Streams(request.clone()))),
         Target::Consumers(request) => check_consumer(rights, request),
+        #[cfg(feature = "kafka")]
+        Target::Consumer(name) => change_consumer(rights, name, None),
         Target::Workers(WorkerRequest::Owners) => Ok(filtered(rights, List::Workers)),
         Target::Workers(WorkerRequest::Heartbeat { group, .. } | WorkerRequest::Leave { group, .. }) => {
             require(rights, Right::Write, Namespace::Consumers, group).map(|()| Verdict::Allowed)

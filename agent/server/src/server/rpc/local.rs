@@ -19,18 +19,18 @@ pub(in crate::server) struct LocalConnection {
     pub(in crate::server) welcome: RpcWelcome,
 }
 
-/// Decides whether `caller` may make `request`, without making it.
+/// Fails unless `caller` has `privilege`.
 #[cfg(feature = "kafka")]
 pub(in crate::server) fn authorize(
     caller: &Caller,
     context: &Context,
-    request: quorate_protocol::api::RequestKind,
+    privilege: crate::gateway::kafka::Privilege<'_>,
 ) -> Result<(), Failure> {
-    use super::authorize::{Verdict, authorize};
+    use super::authorize::{Verdict, authorize_privilege};
     use quorate_protocol::api::{Code, not_applied};
 
     let mut permissions = super::permissions::PermissionsWatch::new(caller, context);
-    match authorize(caller, permissions.current(), &quorate_protocol::wire::rpc::Request::Ask(request))? {
+    match authorize_privilege(caller, permissions.current(), privilege)? {
         Verdict::Wait => {
             let what = "this agent cannot check rights until it hears a leader";
             Err(not_applied(Code::Unavailable, what, "ask another agent"))

@@ -32,8 +32,15 @@ pub(crate) struct Setting {
     pub(crate) is_default: bool,
 }
 
-/// The protocol type and the state of each group.
-pub(crate) type GroupList = BTreeMap<String, (String, &'static str)>;
+/// Groups by their names.
+pub(crate) type GroupList = BTreeMap<String, ListedGroup>;
+
+#[derive(Debug)]
+pub(crate) struct ListedGroup {
+    pub(crate) protocol_type: String,
+    /// Kafka's name of the state, such as `Stable`.
+    pub(crate) state: &'static str,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct GroupDescription {
@@ -104,7 +111,7 @@ impl Frame {
         self.throttle_time_from(1);
         put_code(&mut self.out, groups);
         self.out.put_count(is_flexible, groups.as_ref().map_or(0, GroupList::len));
-        for (name, (protocol_type, state)) in groups.iter().flatten() {
+        for (name, ListedGroup { protocol_type, state }) in groups.iter().flatten() {
             let texts = [name.as_str(), protocol_type].into_iter().chain((self.version >= 4).then_some(*state));
             texts.for_each(|text| self.out.put_string_as(is_flexible, Some(text)));
             self.out.put_tags(is_flexible);

@@ -93,8 +93,16 @@ pub(crate) struct Generation {
     pub(crate) number: i32,
     pub(crate) protocol: String,
     pub(crate) leader: String,
-    /// The id, instance id and subscription of each member. Only the leader gets them.
-    pub(crate) members: Vec<(String, Option<String>, Bytes)>,
+    /// Only the leader gets the members.
+    pub(crate) members: Vec<JoinedMember>,
+}
+
+/// A member, as the leader needs it to compute the assignments.
+#[derive(Clone, Debug)]
+pub(crate) struct JoinedMember {
+    pub(crate) id: String,
+    pub(crate) instance: Option<String>,
+    pub(crate) subscription: Bytes,
 }
 
 impl Response {
@@ -330,7 +338,7 @@ impl Frame {
         put_code(out, result);
         out.put_i32(*number);
         [protocol, leader, member].into_iter().for_each(|text| out.put_string(text));
-        out.put_array(members, |out, (id, instance, subscription)| {
+        out.put_array(members, |out, JoinedMember { id, instance, subscription }| {
             out.put_string(id);
             if *version >= 5 {
                 out.put_nullable_string(instance.as_deref());

@@ -17,16 +17,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
+/// Returns the caller's groups that this broker lists. Unless `states` is empty, they must be in one of those.
 pub(crate) async fn list(coordinator: &Coordinator, caller: &Caller, states: &[String]) -> Result<GroupList, Error> {
-    let (mut all, team) = (coordinator.list(with_offsets(caller).await?).await?, scoped(caller, ""));
-    all.retain(|_, (_, state)| states.is_empty() || states.iter().any(|it| it.eq_ignore_ascii_case(state)));
+    let mut all = coordinator.list(with_offsets(caller).await?).await?;
+    all.retain(|_, group| states.is_empty() || states.iter().any(|state| state.eq_ignore_ascii_case(group.state)));
+    let team = scoped(caller, "");
     Ok(all.into_iter().filter_map(|(name, group)| Some((name.strip_prefix(&team)?.to_owned(), group))).collect())
 }
 
 pub(crate) async fn describe(coordinator: &Arc<Coordinator>, caller: &Caller, mut names: Vec<String>) -> Response {
-    let (mut results, mut seen, searched) = (Vec::new(), BTreeSet::new(), OnceCell::new());
     // Repeating the name of a large group must not multiply the response.
+    let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
+    // The search asks every log, so the groups of a request share one.
+    let searched = OnceCell::new();
+    let mut results = Vec::new();
     for name in names {
         let result = async {
             let group = Group::readable(coordinator, caller, &name)?;
@@ -52,20 +57,21 @@ async fn delete_one(coordinator: &Arc<Coordinator>, caller: &Caller, name: &str)
     if !is_fencing(caller, &caller.client).await? {
         return Err(Error::new(ErrorCode::UnsupportedVersion, "deleting a group needs feature level 11"));
     }
-    let (token, _) = coordinator.next_fence(&group.name)?;
+    let token = coordinator.token(&group.name)?;
     let _deleting = group.with_members(|members, _| members.begin_delete())?;
     let mut offsets = Vec::new();
-    let own =
-        |log: &Client, of: &str, it: &str| offsets.extend((of == group.name).then(|| (log.clone(), it.to_owned())));
-    group.while_coordinating(token, search(caller, &group.name, own)).await??;
-    for (log, name) in &offsets {
-        if while_led(caller, log, log.consumer_info(name)).await?.is_some_and(|consumer| consumer.is_owned) {
-            return Err(Error::new(ErrorCode::NonEmptyGroup, format!("a native client owns the consumer {name}")));
+    // The search also finds the groups whose names begin with this one's.
+    let keep_own = |offset: StoredOffset| offsets.extend((offset.group() == group.name).then_some(offset));
+    group.while_coordinating(token, search(caller, &group.name, keep_own)).await??;
+    // The leaders would refuse these drops too, but only after others have succeeded.
+    for StoredOffset { log, consumer } in &offsets {
+        if while_led(caller, log, log.consumer_info(consumer)).await?.is_some_and(|info| info.is_owned) {
+            return Err(Error::new(ErrorCode::NonEmptyGroup, format!("a native client owns the consumer {consumer}")));
         }
     }
-    let drops = Vec::from_iter(offsets.iter().map(|(log, name)| async {
+    let drops = Vec::from_iter(offsets.iter().map(|offset| async {
         group.check_token(token)?;
-        log.with_timeout(WRITE_TIMEOUT).drop_consumer(name).await.map_err(failed)
+        offset.log.with_timeout(WRITE_TIMEOUT).drop_consumer(&offset.consumer).await.map_err(failed)
     }));
     // No drop is abandoned after an error, because it could delete a later commit.
     let dropped: Vec<_> = stream::iter(drops).buffer_unordered(SEARCHES_MAX).collect().await;
@@ -74,33 +80,54 @@ async fn delete_one(coordinator: &Arc<Coordinator>, caller: &Caller, name: &str)
     if had_members || !offsets.is_empty() { Ok(()) } else { Err(ErrorCode::GroupIdNotFound.into()) }
 }
 
-async fn with_offsets(caller: &Caller) -> Result<BTreeSet<String>, Error> {
-    let mut groups = BTreeSet::new();
-    search(caller, &scoped(caller, ""), |_, group, _| _ = groups.insert(group.to_owned())).await.map(|()| groups)
+/// A consumer that a Kafka commit has marked.
+struct StoredOffset {
+    log: Client,
+    consumer: String,
 }
 
-/// Calls `visit` with the log, group and name of each marked consumer that begins with `prefix`. All logs must answer.
-async fn search(caller: &Caller, prefix: &str, mut visit: impl FnMut(&Client, &str, &str)) -> Result<(), Error> {
-    let mut logs = vec![caller.client.with_timeout(READ_TIMEOUT)];
+impl StoredOffset {
+    /// Returns the native name of the group. In the main log, a colon and a stream follow it.
+    fn group(&self) -> &str {
+        match self.consumer.rsplit_once(':') {
+            Some((group, _stream)) if self.log.shard_number() == 0 => group,
+            _ => &self.consumer,
+        }
+    }
+}
+
+/// Returns the native names of the caller's groups that have offsets.
+async fn with_offsets(caller: &Caller) -> Result<BTreeSet<String>, Error> {
+    let mut groups = BTreeSet::new();
+    search(caller, &scoped(caller, ""), |offset| _ = groups.insert(offset.group().to_owned())).await?;
+    Ok(groups)
+}
+
+/// Calls `visit` with each offset whose consumer's name begins with `prefix`. All logs must answer.
+async fn search(caller: &Caller, prefix: &str, mut visit: impl FnMut(StoredOffset)) -> Result<(), Error> {
+    let main = caller.client.with_timeout(READ_TIMEOUT);
+    let mut logs = vec![main.clone()];
     for info in live_topics(caller).await? {
-        let topic = caller.topics.get(&logs[0], &info.name).await.map_err(failed)?;
+        let topic = caller.topics.get(&main, &info.name).await.map_err(failed)?;
         logs.extend(topic.shards().iter().map(|log| log.with_timeout(READ_TIMEOUT)));
     }
-    let lists = Vec::from_iter(logs.iter().map(|log| async move {
-        let (mut names, mut has_more) = (Vec::<String>::new(), is_fencing(caller, log).await?);
-        while has_more {
-            let query = (prefix.to_owned(), names.last().cloned().unwrap_or_default());
-            let page = while_led(caller, log, log.query_machine::<GroupOffsetProtocol>(&query)).await?;
-            has_more = page.len() == CONSUMERS_PAGE_MAX;
-            names.extend(page);
-        }
-        Ok::<_, Error>((log, names))
-    }));
-    let mut lists = stream::iter(lists).buffer_unordered(SEARCHES_MAX);
-    while let Some((log, names)) = lists.try_next().await? {
-        for name in names.iter().map(String::as_str) {
-            visit(log, name.rsplit_once(':').filter(|_| log.shard_number() == 0).map_or(name, |it| it.0), name);
-        }
+    let searches = Vec::from_iter(logs.iter().map(|log| search_log(caller, log, prefix)));
+    let mut searches = stream::iter(searches).buffer_unordered(SEARCHES_MAX);
+    while let Some(offsets) = searches.try_next().await? {
+        offsets.into_iter().for_each(&mut visit);
     }
     Ok(())
+}
+
+async fn search_log(caller: &Caller, log: &Client, prefix: &str) -> Result<Vec<StoredOffset>, Error> {
+    let mut names = Vec::<String>::new();
+    // Below that feature level, no consumer is marked.
+    let mut has_more = is_fencing(caller, log).await?;
+    while has_more {
+        let query = (prefix.to_owned(), names.last().cloned().unwrap_or_default());
+        let page = while_led(caller, log, log.query_machine::<GroupOffsetProtocol>(&query)).await?;
+        has_more = page.len() == CONSUMERS_PAGE_MAX;
+        names.extend(page);
+    }
+    Ok(names.into_iter().map(|consumer| StoredOffset { log: log.clone(), consumer }).collect())
 }

@@ -30,18 +30,18 @@ impl Group<'_> {
     }
 
     async fn store_offsets(&self, sender: &Sender, offsets: Table<i64>) -> Result<Table<Result<(), Error>>, Error> {
-        let fence = self.coordinator.next_fence(&self.name)?;
-        let check = || self.with_members(|members, now| members.check_commit(now, &self.caller.name, sender));
+        let order = self.coordinator.number_commit(&self.name)?;
+        let check = || self.with_members(|members, now| members.begin_commit(now, &self.caller.name, sender));
         let _committing = check()?;
         let offsets = offsets.into_iter().map(|(topic, all)| (topic, Vec::from_iter(all))).collect();
         let prepare = |topic: String, index, offset| async move {
-            offsets::prepare(self.caller, &self.name, (&topic, index), offset, fence).await
+            offsets::prepare(self.caller, &self.name, &topic, index, offset, order).await
         };
-        let prepared = self.while_coordinating(fence.0, serve_partitions(offsets, prepare)).await?;
-        // The group may have rebalanced meanwhile.
+        let prepared = self.while_coordinating(order.token, serve_partitions(offsets, prepare)).await?;
+        // The group may have rebalanced meanwhile, and the partitions' new owners may have read their offsets.
         check()?;
         let stored = serve_partitions(prepared, |_, _, commit| async move { commit?.store(self.caller).await }).await;
-        self.check_token(fence.0)?;
+        self.check_token(order.token)?;
         Ok(stored.into_iter().map(|(topic, all)| (topic, BTreeMap::from_iter(all))).collect())
     }
 
@@ -51,8 +51,9 @@ impl Group<'_> {
         confirmed.and_then(|()| self.check_token(token)).map(|()| output)
     }
 
+    /// Fails unless this agent holds the group's lock with `token`.
     pub(super) fn check_token(&self, token: u64) -> Result<(), Error> {
-        if self.coordinator.next_fence(&self.name)?.0 == token { Ok(()) } else { Err(ErrorCode::NotCoordinator.into()) }
+        if self.coordinator.token(&self.name)? == token { Ok(()) } else { Err(ErrorCode::NotCoordinator.into()) }
     }
 
     /// Returns the committed offsets of `partitions`, or all that the group has.
@@ -66,7 +67,7 @@ impl Group<'_> {
             match Group::authorized(coordinator, caller, group) {
                 Ok(group) if offsets::is_fencing(caller, &caller.client).await? => {
                     let group = group.claimed().await?;
-                    let (token, _) = coordinator.next_fence(&group.name)?;
+                    let token = coordinator.token(&group.name)?;
                     group.while_coordinating(token, group.read_offsets(partitions.clone(), Some(token))).await?
                 }
                 // A caller that cannot commit needs no fence. Its own client checks its right to read.
@@ -78,6 +79,7 @@ impl Group<'_> {
         };
         match fetched.await {
             Ok(topics) => Response::OffsetFetch(Ok(()), map_partitions(topics, |_, _, offset| Ok(offset))),
+            // Version 1 has no error of the whole request, so each partition repeats it.
             Err(error) => {
                 let topics = map_partitions(partitions.unwrap_or_default(), |_, _, ()| Err(error.clone()));
                 Response::OffsetFetch(Err(error), topics)

@@ -7,7 +7,7 @@ use super::store::{self, GroupKey, STORE};
 use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::broker_ids::IdCache;
 use crate::gateway::kafka::brokers::Brokers;
-use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList};
+use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList, ListedGroup};
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
@@ -41,10 +41,19 @@ struct Group {
     lock: Lock,
     membership: Membership,
     used_at: Instant,
-    /// The number of fences that were issued under this lock.
-    fences: u64,
+    /// The number of commits that have begun under this lock.
+    commits: u64,
     /// Wakes the group's task, because a deadline may have changed or the group was removed.
     changed: Arc<Notify>,
+}
+
+/// The position of a commit among all commits of its group. A log stores an offset only if this is higher than before.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CommitOrder {
+    /// The fencing token of the coordinator's lock.
+    pub(super) token: u64,
+    /// The number of the commit under that lock, from 1.
+    pub(super) counter: u64,
 }
 
 /// The groups that this agent coordinates.
@@ -63,7 +72,7 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     pub(crate) fn new(agent: String, client: &Client, backend: Arc<dyn KafkaBackend>) -> Self {
-        let (client, capacity) = (client.with_timeout(READ_TIMEOUT), Arc::new(Semaphore::new(GROUPS_MAX as usize)));
+        let client = client.with_timeout(READ_TIMEOUT);
         Self {
             agent,
             locks: client.kv(STORE),
@@ -71,7 +80,7 @@ impl Coordinator {
             ids: IdCache::default(),
             backend,
             groups: Mutex::default(),
-            capacity,
+            capacity: Arc::new(Semaphore::new(GROUPS_MAX as usize)),
             is_resigning: watch::Sender::new(false),
         }
     }
@@ -122,42 +131,53 @@ impl Coordinator {
     /// Returns the broker that coordinates the group `name`, or that should.
     pub(super) async fn find(&self, name: &str) -> Result<Broker, Error> {
         let holder = self.locks.holder(name).await.map_err(unavailable)?;
-        let mut members = self.client.members().await.map_err(unavailable)?;
-        let Some(holder) = holder else {
-            // The caller only reads, this agent takes no more groups, or the lock has ended since `claim`. After an
-            // error, clients would ask this agent again, so it names a broker that can claim the group.
-            let is_unfit = self.is_leaving() || self.capacity.available_permits() == 0;
-            members.iter_mut().for_each(|member| member.draining |= is_unfit && member.name == self.agent);
-            return self.brokers(&members).await.choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
-                let why = format!("no broker can coordinate the group: one that is not drained takes {GROUPS_MAX}");
-                Error::new(ErrorCode::CoordinatorNotAvailable, why)
-            });
-        };
-        // A lock with this agent's name may be that of an earlier process.
-        let agent =
-            str::from_utf8(&holder.value).ok().filter(|agent| *agent != self.agent || self.groups().contains_key(name));
+        let members = self.client.members().await.map_err(unavailable)?;
+        // The caller only reads, this agent takes no more groups, or the lock has ended since `claim`. After an error,
+        // clients would ask this agent again, so it names a broker that can claim the group.
+        let Some(holder) = holder else { return self.choose_broker(members).await };
         let brokers = self.brokers(&members).await;
+        let agent = str::from_utf8(&holder.value).ok();
+        // A lock with this agent's name may be that of an earlier process.
+        let agent = agent.filter(|agent| *agent != self.agent || self.groups().contains_key(name));
         agent.and_then(|agent| brokers.named(agent).cloned()).ok_or(ErrorCode::CoordinatorNotAvailable.into())
     }
 
-    /// Returns the groups that this broker lists, with their types and states: those that it coordinates, and its share
-    /// of those `with_offsets` that no broker coordinates. Tools describe a group at the broker that has listed it.
+    /// Returns a random broker that is not drained. This agent counts as drained if it takes no more groups.
+    async fn choose_broker(&self, mut members: Vec<Member>) -> Result<Broker, Error> {
+        if self.is_leaving() || self.capacity.available_permits() == 0 {
+            members.iter_mut().filter(|member| member.name == self.agent).for_each(|own| own.draining = true);
+        }
+        let brokers = self.brokers(&members).await;
+        brokers.choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
+            let why = format!("no broker can coordinate the group: one that is not drained takes {GROUPS_MAX}");
+            Error::new(ErrorCode::CoordinatorNotAvailable, why)
+        })
+    }
+
+    /// Returns the groups that this broker lists: those that it coordinates, and its share of those `with_offsets` that
+    /// no broker coordinates. Tools describe a group at the broker that has listed it.
     pub(super) async fn list(&self, with_offsets: BTreeSet<String>) -> Result<GroupList, Error> {
         let locks = self.locks.locks("").await.map_err(unavailable)?;
         let brokers = self.brokers(&self.client.members().await.map_err(unavailable)?).await;
         let holders: HashMap<_, _> = locks.iter().map(|it| (&it.name, String::from_utf8_lossy(&it.value))).collect();
-        let is_own = |name: &String| {
-            let holder = holders.get(name).and_then(|agent| brokers.named(agent));
-            let broker = holder.or_else(|| brokers.choose(xxh3_64(name.as_bytes())));
-            broker.map(|it| it.id) == brokers.named(&self.agent).map(|it| it.id)
-        };
-        let state =
-            |name: &String| if holders.get(name).is_some_and(|it| *it != self.agent) { "Unknown" } else { "Empty" };
-        let mut all: GroupList = with_offsets.iter().map(|it| (it.clone(), (CONSUMER.into(), state(it)))).collect();
-        for (name, group) in self.groups().iter() {
-            all.extend(group.membership.describe().map(|it| (name.clone(), (it.protocol_type, it.state))));
+        let mut all = GroupList::new();
+        for name in with_offsets {
+            // If another agent holds the lock but is no broker any more, the group may still have members.
+            let is_held_elsewhere = holders.get(&name).is_some_and(|agent| *agent != self.agent);
+            let state = if is_held_elsewhere { "Unknown" } else { "Empty" };
+            all.insert(name, ListedGroup { protocol_type: CONSUMER.into(), state });
         }
-        all.retain(|name, _| is_own(name));
+        for (name, group) in self.groups().iter() {
+            if let Some(GroupDescription { protocol_type, state, .. }) = group.membership.describe() {
+                all.insert(name.clone(), ListedGroup { protocol_type, state });
+            }
+        }
+        let own_id = brokers.named(&self.agent).map(|broker| broker.id);
+        all.retain(|name, _| {
+            let holder = holders.get(name).and_then(|agent| brokers.named(agent));
+            let lister = holder.or_else(|| brokers.choose(xxh3_64(name.as_bytes())));
+            lister.map(|broker| broker.id) == own_id
+        });
         Ok(all)
     }
 
@@ -186,14 +206,20 @@ impl Coordinator {
         })
     }
 
-    /// Returns the fencing token of the lock of the group `name`, and a counter that rises with each call, from 1.
-    pub(super) fn next_fence(&self, name: &str) -> Result<(u64, u64), Error> {
+    /// Returns the fencing token of the lock of the group `name`, if this agent holds it.
+    pub(super) fn token(&self, name: &str) -> Result<u64, Error> {
+        self.with_group(name, |group| Ok(group.lock.token()))
+    }
+
+    /// Assigns a new commit of the group `name` its position, after all that have begun earlier.
+    pub(super) fn number_commit(&self, name: &str) -> Result<CommitOrder, Error> {
         self.with_group(name, |group| {
-            group.fences += 1;
-            Ok((group.lock.token(), group.fences))
+            group.commits += 1;
+            Ok(CommitOrder { token: group.lock.token(), counter: group.commits })
         })
     }
 
+    /// Calls `change` with the group `name` and marks it as used, if this agent holds its lock.
     fn with_group<T>(&self, name: &str, change: impl FnOnce(&mut Group) -> Result<T, Error>) -> Result<T, Error> {
         let mut groups = self.groups();
         let group = groups.get_mut(name).filter(|group| !group.lock.is_lost()).ok_or(ErrorCode::NotCoordinator)?;
@@ -213,57 +239,73 @@ impl Coordinator {
         self.with_members(name, |_, _| Ok(()))
     }
 
+    /// Removes the group `name`, unless this agent has taken its lock again since it had `token`.
     fn remove(&self, name: &str, token: u64) -> Option<Lock> {
         let mut groups = self.groups();
-        groups.get(name).filter(|group| group.lock.token() == token)?.changed.notify_one();
+        with_token(&mut groups, name, token)?.changed.notify_one();
         groups.remove(name).map(|group| group.lock)
     }
 
+    /// Begins to coordinate a group. Its task holds `permit` until the lock is released.
     fn begin(
         self: &Arc<Self>,
         name: &str,
         lock: Lock,
-        mut key: GroupKey,
+        key: GroupKey,
         membership: Membership,
         permit: OwnedSemaphorePermit,
     ) {
-        let (token, changed) = (lock.token(), Arc::new(Notify::new()));
-        let group = Group { lock, membership, used_at: Instant::now(), fences: 0, changed: Arc::clone(&changed) };
+        let token = lock.token();
+        let changed = Arc::new(Notify::new());
+        let group = Group { lock, membership, used_at: Instant::now(), commits: 0, changed: Arc::clone(&changed) };
         self.groups().insert(name.into(), group);
         log::debug!("this agent coordinates the Kafka group {}", shown(name));
-        let (this, name, mut is_resigning) = (Arc::clone(self), name.to_owned(), self.is_resigning.subscribe());
+        let this = Arc::clone(self);
+        let name = name.to_owned();
         tokio::spawn(async move {
-            while this.save(&name, token, &mut key).await
-                && let Some(deadline) = this.expire(&name, token)
-            {
-                tokio::select! {
-                    () = sleep_until(deadline) => {}
-                    () = changed.notified() => {}
-                    _ = is_resigning.changed() => {}
-                }
-            }
-            if let Some(lock) = this.remove(&name, token)
-                && let Err(error) = lock.release().await
-            {
-                log::warn!("this agent no longer coordinates the Kafka group {}: {}", shown(&name), error.what());
-            }
+            this.maintain(&name, token, key, &changed).await;
+            this.release(&name, token).await;
             drop(permit);
         });
     }
 
+    /// Saves a group and expires its members, until this agent must release it. Only this task writes the group's key,
+    /// so the saves keep their order.
+    async fn maintain(&self, name: &str, token: u64, mut key: GroupKey, changed: &Notify) {
+        let mut is_resigning = self.is_resigning.subscribe();
+        while self.save(name, token, &mut key).await
+            && let Some(deadline) = self.expire(name, token)
+        {
+            tokio::select! {
+                () = sleep_until(deadline) => {}
+                () = changed.notified() => {}
+                _ = is_resigning.changed() => {}
+            }
+        }
+    }
+
+    async fn release(&self, name: &str, token: u64) {
+        if let Some(lock) = self.remove(name, token)
+            && let Err(error) = lock.release().await
+        {
+            log::warn!("this agent no longer coordinates the Kafka group {}: {}", shown(name), error.what());
+        }
+    }
+
     /// Saves a group if that is due. Returns `false` if this agent must release the group.
     async fn save(&self, name: &str, token: u64, key: &mut GroupKey) -> bool {
-        let stored = match self.groups().get_mut(name).filter(|group| group.lock.token() == token) {
+        let stored = match with_token(&mut self.groups(), name, token) {
             Some(group) if group.membership.is_unsaved() || key.due_at <= Instant::now() => {
                 group.membership.begin_save()
             }
-            group => return group.is_some(),
+            Some(_) => return true,
+            None => return false,
         };
         let is_saved = key.save(stored).await.unwrap_or_else(|error| {
             log::warn!("this agent cannot store the Kafka group {}, and releases it: {}", shown(name), error.what());
             false
         });
-        if let Some(group) = self.groups().get_mut(name).filter(|group| is_saved && group.lock.token() == token) {
+        if is_saved && let Some(group) = with_token(&mut self.groups(), name, token) {
             group.membership.end_save(Instant::now());
         }
         is_saved
@@ -271,15 +313,27 @@ impl Coordinator {
 
     /// Expires the members of a group. Returns when to do so again, or `None` if this agent must release the group.
     fn expire(&self, name: &str, token: u64) -> Option<Instant> {
-        let (is_leaving, now, mut groups) = (self.is_leaving(), Instant::now(), self.groups());
-        let group =
-            groups.get_mut(name).filter(|group| group.lock.token() == token && !group.lock.is_lost() && !is_leaving)?;
-        let deadline = group.membership.expire(now).into_iter().chain([now + CHECK_INTERVAL]).min();
+        if self.is_leaving() {
+            return None;
+        }
+        let now = Instant::now();
+        let mut groups = self.groups();
+        let group = with_token(&mut groups, name, token).filter(|group| !group.lock.is_lost())?;
+        let next_expiry = group.membership.expire(now);
         if group.membership.is_unsaved() {
             return Some(now);
         }
-        deadline.filter(|_| !group.membership.is_empty() || now < group.used_at + UNUSED_MAX)
+        if group.membership.is_empty() && now >= group.used_at + UNUSED_MAX {
+            return None;
+        }
+        let next_check = now + CHECK_INTERVAL;
+        Some(next_expiry.map_or(next_check, |expiry| expiry.min(next_check)))
     }
+}
+
+/// Returns the group `name` if its lock has `token`. The task of an ended lock must not touch the group of a new one.
+fn with_token<'a>(groups: &'a mut HashMap<String, Group>, name: &str, token: u64) -> Option<&'a mut Group> {
+    groups.get_mut(name).filter(|group| group.lock.token() == token)
 }
 
 fn unavailable(error: ClientError) -> Error {

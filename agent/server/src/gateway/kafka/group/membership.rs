@@ -1,21 +1,26 @@
 //! The members, generations and assignments of one consumer group: Kafka's classic rebalance protocol, without I/O or a
 //! clock.
 //!
-//! A rebalance has two phases. All members join; then the leader among them sends the assignments, which the others wait
-//! for until the group is saved. The coordinator reads neither subscriptions nor assignments.
+//! ```text
+//!          a member joins,          all have         the leader has sent
+//!          leaves or expires        joined           the assignments           stored
+//! Stable ───────────────────► Joining ──────► Syncing ───────────────► Saving ────────► Stable
+//! ```
+//!
+//! A change of members restarts the rebalance from any phase. The leader is one of the members: it computes the
+//! assignments, so the coordinator reads neither subscriptions nor assignments.
 
-use super::store::{Snapshot, Stored, StoredMember};
-use crate::gateway::kafka::codec::admin::{GroupDescription, MemberDescription};
+use super::activity::{Activity, ActivityGuard};
+use super::member::{Awaited, Member, milliseconds};
+use super::store::{Snapshot, Stored};
+use crate::gateway::kafka::codec::admin::GroupDescription;
 use crate::gateway::kafka::codec::request::{Join, Sender};
-use crate::gateway::kafka::codec::response::Generation;
+use crate::gateway::kafka::codec::response::{Generation, JoinedMember};
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The maximum number of members. As many ids may be issued to clients that have not joined yet.
@@ -28,12 +33,6 @@ pub(super) const ID_BYTES: usize = 16;
 pub(super) const CONSUMER: &str = "consumer";
 const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1_000..=30 * 60_000;
 
-/// The response to a request that may have to wait. Dropping the sender means that the agent no longer coordinates.
-pub(super) type Awaited<T> = oneshot::Receiver<Result<T, Error>>;
-/// A commit in progress. Its member does not expire meanwhile, because its heartbeats wait behind the commit.
-pub(super) type Committing = Arc<()>;
-type Waiter<T> = Option<oneshot::Sender<Result<T, Error>>>;
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     /// All members have their assignments, or there are none.
@@ -43,8 +42,27 @@ enum Phase {
     Joining { deadline: Instant },
     /// The leader is removed unless it sends the assignments by the deadline.
     Syncing { deadline: Instant },
-    /// The members get their assignments once the next coordinator would know them.
+    /// The members get their assignments once they are stored. Otherwise the next coordinator could give away
+    /// partitions that a member is processing.
     Saving,
+}
+
+impl Phase {
+    fn is_joining(self) -> bool {
+        matches!(self, Self::Joining { .. })
+    }
+
+    /// Returns whether a generation has begun whose members have no assignments yet.
+    fn awaits_assignments(self) -> bool {
+        matches!(self, Self::Syncing { .. } | Self::Saving)
+    }
+
+    fn deadline(self) -> Option<Instant> {
+        match self {
+            Self::Joining { deadline } | Self::Syncing { deadline } => Some(deadline),
+            Self::Stable | Self::Saving => None,
+        }
+    }
 }
 
 /// The period in which nothing is assigned, because unknown members of an earlier coordinator may own partitions.
@@ -54,99 +72,46 @@ struct Grace {
     unknown: BTreeSet<String>,
 }
 
-struct Member {
-    /// The name of the caller that has joined. No other may use the member's id.
+/// An id that was sent with `MEMBER_ID_REQUIRED`, and with which its client has not joined yet.
+struct IssuedId {
     owner: String,
-    request: Join,
-    /// The end of its session. It does not apply while the member waits for a response.
     expires_at: Instant,
-    joining: Waiter<Generation>,
-    syncing: Waiter<Bytes>,
-    assignment: Bytes,
-    committing: Option<Committing>,
-    /// Whether this coordinator has had a request of the member.
-    has_appeared: bool,
-    /// A restored member has none, and is bounded by the limit on keys.
-    _subscription_memory: Option<Permit>,
 }
 
-impl Member {
-    fn new(now: Instant, owner: String, request: Join, memory: Option<Permit>) -> Self {
-        Self {
-            owner,
-            expires_at: now + milliseconds(request.session_timeout_ms),
-            request,
-            joining: None,
-            syncing: None,
-            assignment: Bytes::new(),
-            committing: None,
-            has_appeared: memory.is_some(),
-            _subscription_memory: memory,
-        }
-    }
-
-    fn renew(&mut self, now: Instant) {
-        self.expires_at = now + milliseconds(self.request.session_timeout_ms);
-    }
-
-    fn expiry(&self) -> Option<Instant> {
-        (self.joining.is_none() && self.syncing.is_none()).then_some(self.expires_at)
-    }
-
-    fn subscription(&self, protocol: &str) -> Option<&Bytes> {
-        self.request.protocols.iter().find(|(name, _)| name == protocol).map(|(_, subscription)| subscription)
-    }
-
-    /// Answers the requests that the member waits for with `code`.
-    fn interrupt(&mut self, code: ErrorCode) {
-        answer(&mut self.joining, Err(code.into()));
-        answer(&mut self.syncing, Err(code.into()));
-    }
-}
-
+/// One consumer group. In its methods, `owner` is the name of the caller that has sent the request.
 #[derive(Default)]
 pub(super) struct Membership {
     phase: Phase,
     generation: i32,
+    /// The id of the member that computes the assignments.
     leader: String,
     members: BTreeMap<String, Member>,
-    /// The ids that were sent with `MEMBER_ID_REQUIRED`, each with its owner and its expiry.
-    issued: BTreeMap<String, (String, Instant)>,
+    issued: BTreeMap<String, IssuedId>,
     assignments_memory: Option<Permit>,
     grace: Option<Grace>,
+    /// An empty group is stored only if it may have offsets. Its next coordinator then needs no grace period.
     may_have_offsets: bool,
     is_unsaved: bool,
-    /// Shared with a deletion in progress.
-    deleting: Arc<()>,
+    deletion: Activity,
 }
 
 impl Membership {
     /// Continues the group of an earlier coordinator. Each member gets a new session.
     pub(super) fn restore(now: Instant, stored: Stored) -> Self {
-        let mut this = Self { may_have_offsets: true, ..Self::default() };
-        let group = match stored {
-            Stored::Unused => return Self::default(),
-            Stored::Unknown => return Self { grace: Some(Grace { since: now, unknown: BTreeSet::new() }), ..this },
-            Stored::Known(group) => group,
-        };
-        (this.generation, this.leader) = (group.generation, group.leader);
-        for stored in group.members {
-            let request = Join {
-                client_id: stored.client.0,
-                client_host: stored.client.1,
-                member: stored.id.clone(),
-                instance: stored.instance,
-                accepts_id: false,
-                session_timeout_ms: stored.session_timeout_ms,
-                rebalance_timeout_ms: stored.rebalance_timeout_ms,
-                protocol_type: stored.protocol_type,
-                protocols: stored.protocols.into_iter().map(|name| (name, Bytes::new())).collect(),
-            };
-            let member = Member { assignment: stored.assignment, ..Member::new(now, stored.owner, request, None) };
-            this.members.insert(stored.id, member);
-        }
-        if group.is_rebalancing {
-            this.rebalance(now);
+        let mut this = Self { may_have_offsets: !matches!(stored, Stored::Unused), ..Self::default() };
+        match stored {
+            Stored::Unused => {}
+            Stored::Unknown => this.grace = Some(Grace { since: now, unknown: BTreeSet::new() }),
+            Stored::Known(group) => {
+                this.generation = group.generation;
+                this.leader = group.leader;
+                for member in group.members {
+                    this.members.insert(member.id.clone(), Member::restored(now, member));
+                }
+                if group.is_rebalancing {
+                    this.rebalance(now);
+                }
+            }
         }
         this
     }
@@ -158,34 +123,29 @@ impl Membership {
     /// Returns what the next coordinator needs. Call [`end_save`](Self::end_save) once it is stored.
     pub(super) fn begin_save(&mut self) -> Stored {
         self.is_unsaved = false;
-        let members = self.members.iter().map(|(id, Member { owner, request, assignment, .. })| StoredMember {
-            id: id.clone(),
-            owner: owner.clone(),
-            instance: request.instance.clone(),
-            client: (request.client_id.clone(), request.client_host.clone()),
-            session_timeout_ms: request.session_timeout_ms,
-            rebalance_timeout_ms: request.rebalance_timeout_ms,
-            protocol_type: request.protocol_type.clone(),
-            protocols: request.protocols.iter().map(|(name, _)| name.clone()).collect(),
-            assignment: assignment.clone(),
-        });
-        let (generation, leader) = (self.generation, self.leader.clone());
-        let is_rebalancing = !matches!(self.phase, Phase::Stable | Phase::Saving);
-        match self.grace {
-            Some(_) => Stored::Unknown,
-            None if self.is_empty() && !self.may_have_offsets => Stored::Unused,
-            None => Stored::Known(Snapshot { generation, leader, is_rebalancing, members: members.collect() }),
+        if self.grace.is_some() {
+            return Stored::Unknown;
         }
+        if self.is_empty() && !self.may_have_offsets {
+            return Stored::Unused;
+        }
+        Stored::Known(Snapshot {
+            generation: self.generation,
+            leader: self.leader.clone(),
+            is_rebalancing: !matches!(self.phase, Phase::Stable | Phase::Saving),
+            members: self.members.iter().map(|(id, member)| member.to_stored(id)).collect(),
+        })
     }
 
     /// Sends the assignments, unless they are newer than the save.
     pub(super) fn end_save(&mut self, now: Instant) {
-        if self.phase == Phase::Saving && !self.is_unsaved {
-            self.phase = Phase::Stable;
-            for member in self.members.values_mut().filter(|member| member.syncing.is_some()) {
-                answer(&mut member.syncing, Ok(member.assignment.clone()));
-                member.renew(now);
-            }
+        if self.phase != Phase::Saving || self.is_unsaved {
+            return;
+        }
+        self.phase = Phase::Stable;
+        for member in self.members.values_mut().filter(|member| member.sync.is_waiting()) {
+            member.send_assignment();
+            member.renew(now);
         }
     }
 
@@ -193,146 +153,180 @@ impl Membership {
         self.members.is_empty()
     }
 
-    /// Returns the protocol type if the group has had members.
-    pub(super) fn protocol_type(&self) -> Option<&str> {
-        let current = self.members.values().next().map(|member| member.request.protocol_type.as_str());
-        current.or((self.generation > 0).then_some(CONSUMER))
-    }
-
     /// Describes the group if it has had members. As on Kafka, only a stable one shows its assignor and assignments.
     pub(super) fn describe(&self) -> Option<GroupDescription> {
-        let (state, protocol) = match self.phase {
-            _ if self.is_empty() => ("Empty", None),
-            Phase::Stable => ("Stable", Some(self.elect_protocol())),
-            Phase::Joining { .. } => ("PreparingRebalance", None),
-            Phase::Syncing { .. } | Phase::Saving => ("CompletingRebalance", None),
+        let protocol_type = match self.members.values().next() {
+            Some(member) => member.request.protocol_type.clone(),
+            None if self.generation > 0 => CONSUMER.into(),
+            None => return None,
         };
-        let members = self.members.iter().map(|(id, member)| MemberDescription {
-            id: id.clone(),
-            instance: member.request.instance.clone(),
-            client_id: member.request.client_id.clone(),
-            client_host: member.request.client_host.clone(),
-            subscription: protocol.as_ref().and_then(|name| member.subscription(name)).cloned().unwrap_or_default(),
-            assignment: if protocol.is_some() { member.assignment.clone() } else { Bytes::new() },
-        });
-        let (members, protocol_type) = (members.collect(), self.protocol_type()?.into());
+        let state = match self.phase {
+            _ if self.is_empty() => "Empty",
+            Phase::Stable => "Stable",
+            Phase::Joining { .. } => "PreparingRebalance",
+            Phase::Syncing { .. } | Phase::Saving => "CompletingRebalance",
+        };
+        let protocol = (self.phase == Phase::Stable).then(|| self.elect_protocol());
+        let members = self.members.iter().map(|(id, member)| member.describe(id, protocol.as_deref())).collect();
         Some(GroupDescription { state, protocol_type, protocol: protocol.unwrap_or_default(), members })
     }
 
-    /// Begins to delete an empty group. Joins and commits fail retriably until the result is dropped.
-    pub(super) fn begin_delete(&self) -> Result<Arc<()>, Error> {
+    /// Begins to delete an empty group. Joins and commits fail retriably until the guard is dropped, because the
+    /// deletion could remove the offsets that they read or write.
+    pub(super) fn begin_delete(&self) -> Result<ActivityGuard, Error> {
         self.check_not_deleting()?;
-        if self.is_empty() { Ok(Arc::clone(&self.deleting)) } else { Err(ErrorCode::NonEmptyGroup.into()) }
+        if self.is_empty() { Ok(self.deletion.begin()) } else { Err(ErrorCode::NonEmptyGroup.into()) }
     }
 
     /// Forgets a group whose offsets are deleted. Returns whether it has had members.
     pub(super) fn end_delete(&mut self) -> bool {
-        (self.may_have_offsets, self.is_unsaved) = (false, true);
-        std::mem::take(&mut self.generation) > 0
+        let has_had_members = self.generation > 0;
+        self.generation = 0;
+        self.may_have_offsets = false;
+        self.is_unsaved = true;
+        has_had_members
     }
 
     fn check_not_deleting(&self) -> Result<(), Error> {
-        if Arc::strong_count(&self.deleting) == 1 { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress.into()) }
+        if self.deletion.is_running() { Err(ErrorCode::CoordinatorLoadInProgress.into()) } else { Ok(()) }
     }
 
     /// Adds a member or updates it, and starts a rebalance. `id` is the request's member id, or a new one if it has none.
     pub(super) fn join(
         &mut self,
         now: Instant,
-        (owner, id): (&str, &str),
+        owner: &str,
+        id: &str,
         request: Join,
         memory: Permit,
     ) -> Result<Awaited<Generation>, Error> {
         self.check_not_deleting()?;
         if !SESSION_TIMEOUTS_MS.contains(&request.session_timeout_ms) {
-            return Err(Error::new(
-                ErrorCode::InvalidSessionTimeout,
-                "session.timeout.ms must be 1 second to 30 minutes",
-            ));
+            let why = "session.timeout.ms must be 1 second to 30 minutes";
+            return Err(Error::new(ErrorCode::InvalidSessionTimeout, why));
         }
         self.forget_unknown(id);
-        let (is_new, is_issued) = (request.member.is_empty(), self.issued.get(id).is_some_and(|(to, _)| to == owner));
-        let replaced = match self.with_instance(request.instance.as_deref()) {
-            predecessor if is_new || is_issued => predecessor.cloned(),
-            _ => self.member(owner, id, request.instance.as_deref()).map(|_| Some(id.to_owned()))?,
-        };
-        let others: Vec<_> =
-            self.members.iter().filter(|(id, _)| Some(*id) != replaced.as_ref()).map(|(_, it)| it).collect();
-        let is_common =
-            |(protocol, _): &(String, Bytes)| others.iter().all(|other| other.subscription(protocol).is_some());
+        let replaced = self.replaced_by(owner, id, &request)?;
+        self.check_compatible(&request, replaced.as_deref())?;
+        // A client that disconnects before it has learned its id would otherwise leave a member behind at each attempt.
+        // A static member needs no such care, because its next attempt replaces it.
+        if request.member.is_empty() && request.accepts_id && request.instance.is_none() {
+            return Err(self.issue_id(now, owner, id, &request).into());
+        }
+        self.issued.remove(id);
+        if let Some((old_id, mut old)) = replaced.and_then(|old| self.members.remove_entry(&old)) {
+            old.interrupt(if old_id == id { ErrorCode::RebalanceInProgress } else { ErrorCode::FencedInstanceId });
+        }
+        let mut member = Member::joined(now, owner, request, memory);
+        let joined = member.join.wait();
+        self.members.insert(id.into(), member);
+        self.rebalance(now);
+        Ok(joined)
+    }
+
+    /// Returns the id of the member that a join replaces: the same one, or an earlier process of a static member.
+    fn replaced_by(&mut self, owner: &str, id: &str, request: &Join) -> Result<Option<String>, Error> {
+        let instance = request.instance.as_deref();
+        let is_issued = self.issued.get(id).is_some_and(|issued| issued.owner == owner);
+        if request.member.is_empty() || is_issued {
+            return Ok(self.with_instance(instance).cloned());
+        }
+        self.member(owner, id, instance)?;
+        Ok(Some(id.into()))
+    }
+
+    /// Checks that the group has a place for the sender of `request`, and an assignor in common with it.
+    fn check_compatible(&self, request: &Join, replaced: Option<&str>) -> Result<(), Error> {
+        let others = self.members.iter().filter(|(id, _)| Some(id.as_str()) != replaced);
+        let others: Vec<&Member> = others.map(|(_, member)| member).collect();
+        let is_common = |protocol: &str| others.iter().all(|other| other.supports(protocol));
         if request.protocols.len() > PROTOCOLS_MAX
-            || !request.protocols.iter().any(is_common)
+            || !request.protocols.iter().any(|(protocol, _)| is_common(protocol))
             || others.iter().any(|other| other.request.protocol_type != request.protocol_type)
         {
             let why =
                 "the members of a group have no assignor in common; give them the same partition.assignment.strategy";
             return Err(Error::new(ErrorCode::InconsistentGroupProtocol, why));
         }
-        let needs_id = is_new && request.accepts_id && request.instance.is_none();
         if others.len() >= MEMBERS_MAX {
             return Err(Error::new(ErrorCode::GroupMaxSizeReached, format!("a group may have {MEMBERS_MAX} members")));
         }
-        // A client that disconnects before it has learned its id would otherwise leave a member behind at each attempt.
-        if needs_id {
-            if self.issued.len() >= MEMBERS_MAX {
-                return Err(ErrorCode::CoordinatorLoadInProgress.into());
-            }
-            self.issued.insert(id.into(), (owner.into(), now + milliseconds(request.session_timeout_ms)));
-            return Err(ErrorCode::MemberIdRequired.into());
+        Ok(())
+    }
+
+    /// Reserves `id` for a client's next attempt to join, and returns the error that makes it try again.
+    fn issue_id(&mut self, now: Instant, owner: &str, id: &str, request: &Join) -> ErrorCode {
+        if self.issued.len() >= MEMBERS_MAX {
+            return ErrorCode::CoordinatorLoadInProgress;
         }
-        self.issued.remove(id);
-        if let Some((old_id, mut old)) = replaced.and_then(|old| self.members.remove_entry(&old)) {
-            old.interrupt(if old_id == id { ErrorCode::RebalanceInProgress } else { ErrorCode::FencedInstanceId });
-        }
-        let (joining, joined) = oneshot::channel();
-        let member = Member { joining: Some(joining), ..Member::new(now, owner.into(), request, Some(memory)) };
-        self.members.insert(id.into(), member);
-        self.rebalance(now);
-        Ok(joined)
+        let expires_at = now + milliseconds(request.session_timeout_ms);
+        self.issued.insert(id.into(), IssuedId { owner: owner.into(), expires_at });
+        ErrorCode::MemberIdRequired
     }
 
     /// Returns the sender's assignment once the leader has sent all `assignments`, and they are saved.
     pub(super) fn sync(
         &mut self,
         now: Instant,
-        (owner, sender): (&str, &Sender),
+        owner: &str,
+        sender: &Sender,
         assignments: Vec<(String, Bytes)>,
         memory: Permit,
     ) -> Result<Awaited<Bytes>, Error> {
         self.heartbeat(now, owner, sender)?;
         let phase = self.phase;
-        let (member, (syncing, synced)) = (self.member(owner, &sender.member, None)?, oneshot::channel());
+        let member = self.member(owner, &sender.member, None)?;
+        // A client repeats its request after a timeout, on a new connection.
         member.interrupt(ErrorCode::RebalanceInProgress);
-        member.syncing = Some(syncing);
-        if phase == Phase::Stable {
-            answer(&mut member.syncing, Ok(member.assignment.clone()));
-        } else if phase != Phase::Saving && sender.member == self.leader {
-            (self.phase, self.is_unsaved, self.assignments_memory) = (Phase::Saving, true, Some(memory));
-            for (id, assignment) in assignments {
-                self.members.entry(id).and_modify(|member| member.assignment = assignment);
-            }
+        let synced = member.sync.wait();
+        match phase {
+            Phase::Stable => member.send_assignment(),
+            Phase::Syncing { .. } if sender.member == self.leader => self.assign(assignments, memory),
+            Phase::Syncing { .. } | Phase::Saving => {}
+            Phase::Joining { .. } => unreachable!("the heartbeat fails while members join"),
         }
         Ok(synced)
     }
 
+    fn assign(&mut self, assignments: Vec<(String, Bytes)>, memory: Permit) {
+        for (id, assignment) in assignments {
+            if let Some(member) = self.members.get_mut(&id) {
+                member.assignment = assignment;
+            }
+        }
+        self.assignments_memory = Some(memory);
+        self.phase = Phase::Saving;
+        self.is_unsaved = true;
+    }
+
+    /// Renews the sender's session. The error of a heartbeat is how a member learns that it must join again.
     pub(super) fn heartbeat(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<(), Error> {
         self.renew(now, owner, sender)?;
-        if matches!(self.phase, Phase::Joining { .. }) { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
+        if self.phase.is_joining() { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
     }
 
     /// Checks that the sender may commit offsets. Members commit before they join again, so that is allowed.
-    pub(super) fn check_commit(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<Committing, Error> {
+    ///
+    /// If the sender is a member, it does not expire until the guard is dropped.
+    pub(super) fn begin_commit(
+        &mut self,
+        now: Instant,
+        owner: &str,
+        sender: &Sender,
+    ) -> Result<Option<ActivityGuard>, Error> {
         self.check_not_deleting()?;
-        if sender.generation < 0 && self.members.is_empty() {
-            self.is_unsaved |= !std::mem::replace(&mut self.may_have_offsets, true);
-            return Ok(Committing::default());
+        // Tools, and consumers that choose their own partitions, commit without a generation.
+        if sender.generation < 0 && self.is_empty() {
+            self.is_unsaved |= !self.may_have_offsets;
+            self.may_have_offsets = true;
+            return Ok(None);
         }
         self.renew(now, owner, sender)?;
-        if matches!(self.phase, Phase::Syncing { .. } | Phase::Saving) {
+        if self.phase.awaits_assignments() {
             return Err(ErrorCode::RebalanceInProgress.into());
         }
         self.may_have_offsets = true;
-        Ok(Arc::clone(self.member(owner, &sender.member, None)?.committing.get_or_insert_default()))
+        Ok(Some(self.member(owner, &sender.member, None)?.begin_commit()))
     }
 
     pub(super) fn leave(&mut self, now: Instant, owner: &str, id: &str) -> Result<(), Error> {
@@ -345,39 +339,41 @@ impl Membership {
 
     /// Removes the members whose session or deadline has ended, and returns when to call this again.
     pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
-        self.issued.retain(|_, (_, expires_at)| now < *expires_at);
-        let before = self.members.len();
+        self.issued.retain(|_, issued| now < issued.expires_at);
+        let count_before = self.members.len();
         self.members.retain(|id, member| {
-            if member.committing.is_some() {
-                member.renew(now);
-                member.committing.take_if(|committing| Arc::strong_count(committing) == 1);
-            }
+            member.renew_during_commits(now);
             let is_late = match self.phase {
-                Phase::Joining { deadline } => deadline <= now && member.joining.is_none(),
+                Phase::Joining { deadline } => deadline <= now && !member.join.is_waiting(),
                 Phase::Syncing { deadline } => deadline <= now && *id == self.leader,
                 Phase::Stable | Phase::Saving => false,
             };
             !is_late && member.expiry().is_none_or(|expiry| now < expiry)
         });
         let is_grace_over = self.grace_end().is_some_and(|end| end <= now);
-        self.grace.take_if(|_| is_grace_over);
-        if self.members.len() < before || is_grace_over {
+        if is_grace_over {
+            self.grace = None;
+        }
+        if self.members.len() < count_before || is_grace_over {
             self.rebalance(now);
         }
-        let deadline = match self.phase {
-            Phase::Joining { deadline } | Phase::Syncing { deadline } => Some(deadline),
-            Phase::Stable | Phase::Saving => None,
-        };
-        self.members.values().filter_map(Member::expiry).chain(self.grace_end().or(deadline)).min()
+        self.assert_invariants();
+        // The deadline for joining may pass during the grace period, when all known members have joined already.
+        let deadline = self.grace_end().or(self.phase.deadline());
+        self.members.values().filter_map(Member::expiry).chain(deadline).min()
     }
 
     /// Returns the end of the grace period, if members wait for it. Their timeouts are assumed for the unknown ones.
+    ///
+    /// An unknown member that stays silent has stopped after a session. One that has appeared may process its records
+    /// until its rebalance timeout.
     fn grace_end(&self) -> Option<Instant> {
         let grace = self.grace.as_ref()?;
-        let timeouts = self.members.values().map(|Member { request, .. }| {
-            request.session_timeout_ms.max(if grace.unknown.is_empty() { 0 } else { request.rebalance_timeout_ms })
+        let timeouts = self.members.values().map(|member| match grace.unknown.is_empty() {
+            true => member.session_timeout(),
+            false => member.session_timeout().max(member.rebalance_timeout()),
         });
-        Some(grace.since + milliseconds(timeouts.max()?))
+        Some(grace.since + timeouts.max()?)
     }
 
     fn forget_unknown(&mut self, id: &str) {
@@ -386,9 +382,11 @@ impl Membership {
         }
     }
 
+    /// Returns the id of the static member with this `group.instance.id`.
     fn with_instance(&self, instance: Option<&str>) -> Option<&String> {
-        let has_it = |member: &Member| instance.is_some() && member.request.instance.as_deref() == instance;
-        self.members.iter().find(|(_, member)| has_it(member)).map(|(id, _)| id)
+        let instance = instance?;
+        let found = self.members.iter().find(|(_, member)| member.request.instance.as_deref() == Some(instance));
+        found.map(|(id, _)| id)
     }
 
     /// Returns the member `id`, unless it is another caller's or was replaced.
@@ -423,66 +421,78 @@ impl Membership {
 
     /// Starts a rebalance unless members are joining already, and begins the next generation once all have joined.
     fn rebalance(&mut self, now: Instant) {
-        let timeout = self.members.values().map(|member| member.request.rebalance_timeout_ms).max();
-        let deadline = now + milliseconds(timeout.unwrap_or(0));
-        if !matches!(self.phase, Phase::Joining { .. }) {
-            (self.phase, self.assignments_memory) = (Phase::Joining { deadline }, None);
+        let deadline = now + self.members.values().map(Member::rebalance_timeout).max().unwrap_or_default();
+        if !self.phase.is_joining() {
+            self.phase = Phase::Joining { deadline };
+            self.assignments_memory = None;
             for member in self.members.values_mut() {
                 member.assignment = Bytes::new();
-                if member.syncing.is_some() {
+                if member.sync.is_waiting() {
                     member.interrupt(ErrorCode::RebalanceInProgress);
                     member.renew(now);
                 }
             }
         }
-        if self.grace_end().is_none() && self.members.values().all(|member| member.joining.is_some()) {
+        if self.grace_end().is_none() && self.members.values().all(|member| member.join.is_waiting()) {
             self.begin_generation(now, deadline);
         }
+        self.assert_invariants();
     }
 
+    /// Answers all joins. The leader must send the assignments by `deadline`.
     fn begin_generation(&mut self, now: Instant, deadline: Instant) {
+        // Clients take a negative generation for none.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
+        // The leader stays if it can, because a sticky assignor remembers its last result.
         let Some((leader, _)) = self.members.get_key_value(&self.leader).or(self.members.first_key_value()) else {
-            (self.phase, self.is_unsaved) = (Phase::Stable, true);
+            self.phase = Phase::Stable;
+            self.is_unsaved = true;
             return;
         };
-        (self.phase, self.leader) = (Phase::Syncing { deadline }, leader.clone());
-        let (number, protocol) = (self.generation, self.elect_protocol());
-        let describe = |(id, member): (&String, &Member)| {
-            (id.clone(), member.request.instance.clone(), member.subscription(&protocol).cloned().unwrap_or_default())
-        };
-        let mut all: Vec<_> = self.members.iter().map(describe).collect();
+        self.leader = leader.clone();
+        self.phase = Phase::Syncing { deadline };
+        let protocol = self.elect_protocol();
+        let all = self.members.iter().map(|(id, member)| JoinedMember {
+            id: id.clone(),
+            instance: member.request.instance.clone(),
+            subscription: member.subscription(&protocol).cloned().unwrap_or_default(),
+        });
+        let mut for_leader: Vec<JoinedMember> = all.collect();
+        let generation = Generation { number: self.generation, protocol, leader: self.leader.clone(), members: vec![] };
         for (id, member) in &mut self.members {
-            let members = if *id == self.leader { std::mem::take(&mut all) } else { Vec::new() };
-            answer(
-                &mut member.joining,
-                Ok(Generation { number, protocol: protocol.clone(), leader: self.leader.clone(), members }),
-            );
+            let members = if *id == self.leader { std::mem::take(&mut for_leader) } else { Vec::new() };
+            member.join.answer(Ok(Generation { members, ..generation.clone() }));
             member.renew(now);
         }
     }
 
     /// Returns the assignor that most members prefer among those that all support.
     fn elect_protocol(&self) -> String {
-        let is_common =
-            |protocol: &&String| self.members.values().all(|member| member.subscription(protocol).is_some());
-        let mut votes = BTreeMap::<&String, usize>::new();
-        for member in self.members.values() {
-            let preferred = member.request.protocols.iter().map(|(protocol, _)| protocol).find(is_common);
-            preferred.into_iter().for_each(|protocol| *votes.entry(protocol).or_default() += 1);
+        let is_common = |protocol: &&str| self.members.values().all(|member| member.supports(protocol));
+        let mut votes = BTreeMap::<&str, usize>::new();
+        for preferred in self.members.values().filter_map(|member| member.protocols().find(is_common)) {
+            *votes.entry(preferred).or_default() += 1;
         }
-        votes.into_iter().max_by_key(|(_, count)| *count).map(|(protocol, _)| protocol.clone()).unwrap_or_default()
+        let winner = votes.into_iter().max_by_key(|(_, count)| *count);
+        winner.map(|(protocol, _)| protocol.to_owned()).unwrap_or_default()
     }
-}
 
-fn answer<T>(waiter: &mut Waiter<T>, result: Result<T, Error>) {
-    if let Some(waiter) = waiter.take() {
-        let _ = waiter.send(result);
+    /// These hold for any stored group too, which a client with the right to write its key could have made up.
+    fn assert_invariants(&self) {
+        let phase = self.phase;
+        for member in self.members.values() {
+            // A waiting member never expires, so it must wait for something that the phase will end with.
+            assert!(!member.join.is_waiting() || phase.is_joining(), "a join waits in {phase:?}");
+            assert!(!member.sync.is_waiting() || phase.awaits_assignments(), "a sync waits in {phase:?}");
+        }
+        assert!(!self.is_empty() || phase == Phase::Stable, "an empty group is in {phase:?}");
+        if phase.awaits_assignments() {
+            assert!(self.members.contains_key(&self.leader), "the leader of a generation is a member");
+            assert!(self.grace.is_none(), "nothing is assigned during the grace period");
+        }
+        assert!(self.issued.len() <= MEMBERS_MAX);
+        assert!(self.grace.as_ref().is_none_or(|grace| grace.unknown.len() <= MEMBERS_MAX));
     }
-}
-
-fn milliseconds(count: i32) -> Duration {
-    Duration::from_millis(count.max(0) as u64)
 }
 
 #[cfg(test)]

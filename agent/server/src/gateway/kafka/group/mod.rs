@@ -5,17 +5,20 @@
 //! | `admin` | ListGroups, DescribeGroups and DeleteGroups |
 //! | `commits` | OffsetCommit and OffsetFetch |
 //! | `coordinator` | which agent coordinates a group |
-//! | `membership` | the rebalance protocol |
+//! | `membership`, `member`, `activity` | the rebalance protocol |
 //! | `offsets` | committed offsets |
 //! | `store` | the members, for the next coordinator |
 
+mod activity;
 pub(super) mod admin;
 mod commits;
 pub(super) mod coordinator;
+mod member;
 mod membership;
 mod offsets;
 mod store;
 
+use super::backend::Privilege;
 use super::codec::request::{Join, Sender};
 use super::codec::response::{Broker, Response};
 use super::error::{Error, ErrorCode};
@@ -24,9 +27,9 @@ use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use coordinator::Coordinator;
-use membership::{Awaited, ID_BYTES, Membership};
+use member::Awaited;
+use membership::{ID_BYTES, Membership};
 use quorate_client::client::{ClientError, new_nonce};
-use quorate_protocol::api::{ConsumerRequest, RequestKind};
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -63,22 +66,22 @@ impl<'a> Group<'a> {
         group: &str,
     ) -> Result<Self, Error> {
         let group = Self::named(coordinator, caller, group)?;
-        let ask = ConsumerRequest::Seek { name: group.name.clone(), position: 0, number: 0 };
-        group.permitting(ask)
+        group.require(Privilege::MoveConsumer(&group.name))?;
+        Ok(group)
     }
 
     /// Returns the group if the caller may list its consumers.
     fn readable(coordinator: &'a Arc<Coordinator>, caller: &'a Caller, group: &str) -> Result<Self, Error> {
-        Self::named(coordinator, caller, group)?.permitting(ConsumerRequest::List { from: String::new() })
+        let group = Self::named(coordinator, caller, group)?;
+        group.require(Privilege::ListConsumers)?;
+        Ok(group)
     }
 
-    fn permitting(self, ask: ConsumerRequest) -> Result<Self, Error> {
-        let request = RequestKind::Consume { ask, timeout_ms: 0 };
-        self.coordinator.backend.authorize(self.caller, request).map_err(|failure| {
-            let (refused, retriable) = (ErrorCode::GroupAuthorizationFailed, ErrorCode::CoordinatorNotAvailable);
-            Error::of_client(&ClientError::Failed(failure), refused, retriable)
-        })?;
-        Ok(self)
+    fn require(&self, privilege: Privilege<'_>) -> Result<(), Error> {
+        self.coordinator.backend.authorize(self.caller, privilege).map_err(|failure| {
+            let error = ClientError::Failed(failure);
+            Error::of_client(&error, ErrorCode::GroupAuthorizationFailed, ErrorCode::CoordinatorNotAvailable)
+        })
     }
 
     /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
@@ -118,19 +121,18 @@ impl<'a> Group<'a> {
         group.while_led(coordinator.find(&group.name)).await
     }
 
+    /// Serves a JoinGroup request of `bytes` bytes.
     pub(super) async fn join(group: Result<Self, Error>, request: Join, bytes: usize) -> Response {
         let mut id = request.member.clone();
         let awaited = group.and_then(|group| {
             if id.is_empty() {
-                id = format!(
-                    "{:0ID_BYTES$x}",
-                    new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?
-                );
+                id = new_member_id()?;
             }
-            let (member, memory) = ((group.caller.name.as_str(), id.as_str()), group.reserve(bytes)?);
-            group.with_members(|members, now| members.join(now, member, request.clone(), memory))
+            let memory = group.reserve(bytes)?;
+            group.with_members(|members, now| members.join(now, &group.caller.name, &id, request.clone(), memory))
         });
         let result = answer(awaited).await;
+        // After any other error, the client would join with an id that the group does not know.
         let has_id = result.as_ref().err().is_none_or(|error| error.code == ErrorCode::MemberIdRequired);
         Response::JoinGroup(if has_id { id } else { request.member }, result)
     }
@@ -142,8 +144,9 @@ impl<'a> Group<'a> {
         bytes: usize,
     ) -> Result<Bytes, Error> {
         let memory = self.reserve(bytes)?;
-        answer(self.with_members(|members, now| members.sync(now, (&self.caller.name, sender), assignments, memory)))
-            .await
+        let synced =
+            self.with_members(|members, now| members.sync(now, &self.caller.name, sender, assignments, memory));
+        answer(synced).await
     }
 
     pub(super) async fn heartbeat(&self, sender: &Sender) -> Result<(), Error> {
@@ -156,6 +159,12 @@ impl<'a> Group<'a> {
     }
 }
 
+fn new_member_id() -> Result<String, Error> {
+    let nonce = new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?;
+    Ok(format!("{nonce:0ID_BYTES$x}"))
+}
+
+/// Waits for a response. There is none if this agent stops coordinating the group meanwhile.
 async fn answer<T>(awaited: Result<Awaited<T>, Error>) -> Result<T, Error> {
     awaited?.await.unwrap_or(Err(ErrorCode::NotCoordinator.into()))
 }

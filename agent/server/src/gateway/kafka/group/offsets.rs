@@ -4,6 +4,7 @@
 //! A commit has two steps. The first writes the coordinator's token to the log if necessary, and reads the epoch of the
 //! fence. The second is conditional on both. Below feature level 11, it is an unconditional seek.
 
+use super::coordinator::CommitOrder;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
@@ -24,13 +25,18 @@ pub(super) fn failed(error: ClientError) -> Error {
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::CoordinatorLoadInProgress)
 }
 
-/// Returns the partition, and the name of the group's consumer in its log.
-async fn find(caller: &Caller, group: &str, (name, index): (&str, i32)) -> Result<(Partition, String), Error> {
-    let partition = Partition::find(caller, name, index).await;
-    let partition = partition.map_err(|error| error.retriable_as(ErrorCode::CoordinatorLoadInProgress))?;
-    let stream = partition.stream.as_ref().filter(|_| partition.log.shard_number() == 0);
-    let consumer = stream.map_or_else(|| group.to_owned(), |stream| format!("{group}:{stream}"));
-    Ok((partition, consumer))
+async fn find_partition(caller: &Caller, topic: &str, index: i32) -> Result<Partition, Error> {
+    let partition = Partition::find(caller, topic, index).await;
+    partition.map_err(|error| error.retriable_as(ErrorCode::CoordinatorLoadInProgress))
+}
+
+/// Returns the name of the consumer that stores the offset of `group` in the log of `partition`.
+fn consumer_name(group: &str, partition: &Partition) -> String {
+    match &partition.stream {
+        // The main log has many partitions, one for each stream.
+        Some(stream) if partition.log.shard_number() == 0 => format!("{group}:{stream}"),
+        _ => group.to_owned(),
+    }
 }
 
 /// Runs `work` while `log` has a leader.
@@ -59,7 +65,7 @@ pub(super) async fn fetch(
     let (errors, mut first_error) = tokio::sync::mpsc::channel(1);
     let errors = &errors;
     let serve = |topic: String, index, ()| async move {
-        match fetch_one(caller, group, (&topic, index), token).await {
+        match fetch_one(caller, group, &topic, index, token).await {
             Ok(offset) => offset,
             Err(error) => {
                 let _ = errors.try_send(error);
@@ -73,11 +79,13 @@ pub(super) async fn fetch(
     }
 }
 
-async fn fetch_one(caller: &Caller, group: &str, partition: (&str, i32), token: Option<u64>) -> Result<i64, Error> {
-    let (Partition { log, stream, .. }, name) = match find(caller, group, partition).await {
+async fn fetch_one(caller: &Caller, group: &str, topic: &str, index: i32, token: Option<u64>) -> Result<i64, Error> {
+    let partition = match find_partition(caller, topic, index).await {
         Err(Error { code: ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopic, .. }) => return Ok(-1),
         found => found?,
     };
+    let name = consumer_name(group, &partition);
+    let Partition { log, stream, .. } = partition;
     let consumer = match token {
         Some(token) if is_fencing(caller, &log).await? => {
             while_led(caller, &log, log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token))
@@ -103,7 +111,8 @@ pub(super) async fn committed(caller: &Caller, group: &str) -> Result<ByTopic<()
 
 /// Returns the partitions in which the group may have offsets: all those of topics, and its streams.
 async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
-    let (main, prefix) = (caller.client.with_timeout(READ_TIMEOUT), format!("{group}:{}", scoped(caller, "")));
+    let main = caller.client.with_timeout(READ_TIMEOUT);
+    let prefix = format!("{group}:{}", scoped(caller, ""));
     while_led(caller, &main, main.barrier()).await?;
     let consumers = while_led(caller, &main, main.consumers_after(&prefix, STREAMS_MAX)).await?;
     let streams = consumers.iter().filter_map(|consumer| consumer.name.strip_prefix(&prefix));
@@ -129,21 +138,24 @@ pub(super) struct Prepared {
 pub(super) async fn prepare(
     caller: &Caller,
     group: &str,
-    partition: (&str, i32),
+    topic: &str,
+    index: i32,
     offset: i64,
-    (token, counter): (u64, u64),
+    CommitOrder { token, counter }: CommitOrder,
 ) -> Result<Prepared, Error> {
-    let (partition, name) = find(caller, group, partition).await?;
-    let (log, stream) = (partition.log.with_timeout(WRITE_TIMEOUT), partition.stream.clone());
+    let partition = find_partition(caller, topic, index).await?;
+    let name = consumer_name(group, &partition);
+    let log = partition.log.with_timeout(WRITE_TIMEOUT);
+    let stream = partition.stream.clone();
     let is_fenced = is_fencing(caller, &log).await?;
     if offset < 0 && !is_fenced {
         return Err(Error::new(ErrorCode::InvalidRequest, "a negative offset needs feature level 11"));
     }
     // kafkajs resets a group by committing -1 or -2. Clients interpret them differently, so they are stored exactly.
     let position = offset.cast_unsigned();
-    let fence =
+    let epoch =
         async { if is_fenced { Ok(log.fence_consumer(&name, stream.clone(), token).await?.epoch) } else { Ok(0) } };
-    let both = async { tokio::try_join!(fence, next_sequence_number(&partition, position)) };
+    let both = async { tokio::try_join!(epoch, next_sequence_number(&partition, position)) };
     let (epoch, number) = while_led(caller, &log, both).await?;
     let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new() };
     Ok(Prepared { log, commit, is_fenced })
@@ -180,7 +192,8 @@ async fn move_consumer(log: Client, commit: FencedCommit) -> Result<(), ClientEr
         Err(error) if error.is_not_found() => {}
         result => return result.map(drop),
     }
-    let (begin, claim) = (Some(position), new_nonce()?);
+    let begin = Some(position);
+    let claim = new_nonce()?;
     let open = ConsumerRequest::Open { name, stream, begin, claim, takes_over: false, holds_back: false, number, who };
     for opened in log.consumer_request(open).await? {
         let commit = Commit {

@@ -50,7 +50,7 @@ pub(super) struct StoredMember {
     pub(super) id: String,
     pub(super) owner: String,
     pub(super) instance: Option<String>,
-    /// The client's id and host.
+    /// The client's id and host. The released format has them as a pair.
     #[serde(default)]
     pub(super) client: (String, String),
     pub(super) session_timeout_ms: i32,
@@ -96,6 +96,7 @@ impl GroupKey {
         let found = client.kv(STORE).get(&key).await?;
         let stored = match &found {
             Some(found) => decode(&found.value, &client.log_id().await?),
+            // A group with offsets but without a key had a coordinator that stored no members.
             None if client.is_fencing().await? && has_offsets(&client, lock.name()).await? => Stored::Unknown,
             None => Stored::Unused,
         };
@@ -119,7 +120,8 @@ impl GroupKey {
             Stored::Unused | Stored::Unknown => return Ok(true),
         };
         let ttl = if group.members.is_empty() { EMPTY_TTL } else { TTL };
-        // A group that does not fit continues to work, but its earlier members must not remain stored.
+        // A group that does not fit continues to work, but its earlier members must not remain stored. The empty
+        // value means that the members are unknown.
         for value in [encode(group, self.client.log_id().await?), Vec::new()] {
             match self.write(Some((value, ttl))).await {
                 Err(error) if matches!(error.class(), Class::Code(Code::Refused | Code::Invalid)) => {
@@ -132,8 +134,10 @@ impl GroupKey {
         if self.exists { self.write(None).await } else { Ok(true) }
     }
 
+    /// Stores a value with its time to live, or deletes the key. Returns `false` if the lock has ended.
     async fn write(&mut self, value: Option<(Vec<u8>, Duration)>) -> Result<bool, ClientError> {
-        let (kv, exists) = (self.client.kv(STORE), value.is_some());
+        let kv = self.client.kv(STORE);
+        let exists = value.is_some();
         let txn = match value {
             Some((value, ttl)) => kv.txn().put_with_ttl(&self.key, value, ttl),
             None => kv.txn().delete(&self.key),
@@ -151,10 +155,11 @@ pub(super) async fn has_members(client: &Client, group: &str) -> Result<bool, Cl
 
 /// Returns whether `group` has an offset in the main log, or in a shard that can answer.
 async fn has_offsets(client: &Client, group: &str) -> Result<bool, ClientError> {
-    let (prefix, mut searches) = (format!("{group}:"), Vec::new());
+    let prefix = format!("{group}:");
     if client.consumers_after(&prefix, 1).await?.iter().any(|consumer| consumer.name.starts_with(&prefix)) {
         return Ok(true);
     }
+    let mut searches = Vec::new();
     for info in client.topics().await? {
         let Ok(topic) = client.listed_topic(info.clone()) else { continue };
         for (log, _) in topic.shards().iter().cloned().zip(info.shards).filter(|(_, shard)| shard.leader.is_some()) {

@@ -367,3 +367,37 @@ async fn team_is_refused_below_the_feature_level() {
     })
     .await;
 }
+
+/// The Kafka port asks for a privilege before it sends the requests that need it.
+#[cfg(feature = "kafka")]
+#[tokio::test]
+async fn privilege_is_granted_exactly_if_its_requests_are() {
+    use crate::gateway::kafka::Privilege;
+    use quorate_protocol::topics::{TopicOptions, TopicRequest};
+
+    with_agent(async |mut context| {
+        let mut node = stub_node_with_consumers(&mut context);
+        let grant = Grant::new("red", Right::Write, Resource::Consumer, "shared/");
+        let _tables = control_table(&mut context, Some(table_with([grant])));
+        let consume = |ask| RequestKind::Consume { ask, timeout_ms: 1_000 };
+        let create = TopicRequest::Create { name: "orders".into(), options: TopicOptions::new(1), nonce: [0; 16] };
+        let mut rows = vec![
+            (Privilege::ManageTopics, RequestKind::Topics { request: create, timeout_ms: 1_000 }),
+            (Privilege::ListConsumers, consume(ConsumerRequest::List { from: String::new() })),
+        ];
+        for name in NAMES {
+            let seek = ConsumerRequest::Seek { name: name.into(), position: 0, number: 0 };
+            rows.push((Privilege::MoveConsumer(name), consume(seek)));
+        }
+        let members = [("red/app", Role::Read), ("red/app", Role::Append)];
+        for (name, role) in members.into_iter().chain(ROLES.map(|role| ("app", role))) {
+            for (privilege, request) in &rows {
+                let request = Request::Ask(request.clone());
+                let lacks_it = crate::server::rpc::local::authorize(&client(name, role), &context, *privilege).is_err();
+                let is_refused = is_refused(&context, &mut node, client(name, role), &request).await;
+                assert_eq!(lacks_it, is_refused, "{name} ({role}): {privilege:?}");
+            }
+        }
+    })
+    .await;
+}

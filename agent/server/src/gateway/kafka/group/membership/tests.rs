@@ -5,6 +5,7 @@ use crate::gateway::kafka::group::store::{decode, encode};
 use crate::gateway::quota::{Quota, Quotas};
 use proptest::prelude::*;
 use std::sync::Arc;
+use std::time::Duration;
 
 const SESSION_S: u64 = 10;
 const REBALANCE_S: u64 = 60;
@@ -52,7 +53,7 @@ impl Group {
     }
 
     fn join_with(&mut self, id: &str, request: Join) -> Result<Awaited<Generation>, Error> {
-        self.members.join(self.now, (OWNER, id), request, self.quota.groups.try_acquire(1).unwrap())
+        self.members.join(self.now, OWNER, id, request, self.quota.groups.try_acquire(1).unwrap())
     }
 
     fn join(&mut self, id: &str) -> Awaited<Generation> {
@@ -93,7 +94,7 @@ impl Group {
 
     fn sync_without_saving(&mut self, id: &str) -> Result<Awaited<Bytes>, Error> {
         let assignments = self.members.members.keys().map(|id| (id.clone(), format!("to {id}").into())).collect();
-        self.members.sync(self.now, (OWNER, &self.sender(id)), assignments, self.quota.groups.try_acquire(1).unwrap())
+        self.members.sync(self.now, OWNER, &self.sender(id), assignments, self.quota.groups.try_acquire(1).unwrap())
     }
 
     fn heartbeat(&mut self, id: &str) -> Option<ErrorCode> {
@@ -153,7 +154,7 @@ fn member_id_is_bound_to_its_caller() {
     let mut group = Group::of_two();
     let (now, sender, unknown) = (group.now, group.sender("a"), Some(ErrorCode::UnknownMemberId));
     assert_eq!(code(group.members.heartbeat(now, "other", &sender)), unknown);
-    assert_eq!(code(group.members.check_commit(now, "other", &sender)), unknown);
+    assert_eq!(code(group.members.begin_commit(now, "other", &sender)), unknown);
     assert_eq!(code(group.members.leave(now, "other", "a")), unknown);
     assert_eq!(
         code(group.join_with("c", Join { accepts_id: true, ..request("", &["range"]) })),
@@ -161,7 +162,7 @@ fn member_id_is_bound_to_its_caller() {
     );
     for id in ["a", "c"] {
         let memory = group.quota.groups.try_acquire(1).unwrap();
-        assert_eq!(code(group.members.join(now, ("other", id), request(id, &["range"]), memory)), unknown);
+        assert_eq!(code(group.members.join(now, "other", id, request(id, &["range"]), memory)), unknown);
     }
     assert_eq!(group.heartbeat("a"), None);
 }
@@ -189,7 +190,7 @@ fn most_preferred_common_assignor_is_chosen() {
     let generation =
         group.join_with("a", request("a", &["own", "sticky", "range"])).unwrap().try_recv().unwrap().unwrap();
     assert_eq!(generation.protocol, "range");
-    assert!(generation.members.iter().map(|(.., subscription)| subscription).eq(["for range"; 3]));
+    assert!(generation.members.iter().map(|member| &member.subscription).eq(["for range"; 3]));
 }
 
 #[test]
@@ -255,7 +256,7 @@ fn empty_group_is_stored_only_if_it_has_offsets() {
     assert!(group.members.is_unsaved());
     group.save();
     assert!(group.key.is_none());
-    group.members.check_commit(group.now, OWNER, &Sender { generation: -1, ..group.sender("") }).unwrap();
+    group.members.begin_commit(group.now, OWNER, &Sender { generation: -1, ..group.sender("") }).unwrap();
     assert!(group.members.is_unsaved());
     group.save();
     group.change_coordinator();
@@ -285,7 +286,7 @@ fn grace_period_lasts_a_session_or_while_an_unknown_member_works() {
 #[test]
 fn member_does_not_expire_during_its_commit() {
     let mut group = Group::of_two();
-    let committing = group.members.check_commit(group.now, OWNER, &group.sender("a")).unwrap();
+    let committing = group.members.begin_commit(group.now, OWNER, &group.sender("a")).unwrap();
     group.pass(3 * SESSION_S, &["b"]);
     drop(committing);
     group.pass(SESSION_S, &["b"]);
@@ -362,7 +363,7 @@ fn description_follows_the_phases_and_deletion_excludes_joins_and_commits() {
 
     let (deleting, outsider) = (group.members.begin_delete().unwrap(), Sender { generation: -1, ..group.sender("") });
     let join = code(group.join_with("c", request("", &["range"])));
-    let commit = code(group.members.check_commit(group.now, OWNER, &outsider));
+    let commit = code(group.members.begin_commit(group.now, OWNER, &outsider));
     assert_eq!([join, commit, code(group.members.begin_delete())], [Some(ErrorCode::CoordinatorLoadInProgress); 3]);
     assert!(group.members.end_delete());
     drop(deleting);
