@@ -35,7 +35,7 @@ fn file_of(test: &str) -> (PathBuf, &str) {
         ["core", file, _] => format!("src/{file}.rs"),
         ["wal", file, _] => format!("src/wal/tests/{file}.rs"),
         ["sim", file, _] => format!("../agent/node/src/sim/scenarios/{file}.rs"),
-        ["process", file, _] => format!("../agent/tests/system/process/{file}.rs"),
+        ["system", folder, file, _] => format!("../agent/tests/system/{folder}/{file}.rs"),
         [file, _] => format!("tests/{file}.rs"),
         _ => panic!("`{test}` names no test"),
     };

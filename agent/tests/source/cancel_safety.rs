@@ -1,4 +1,4 @@
-//! Every public async method documents what happens when its future is dropped. `system/process/cancelling.rs` tests the behaviour.
+//! Every public async method documents what happens when its future is dropped. `system/library/cancelling.rs` tests the behaviour.
 
 use std::path::{Path, PathBuf};
 use syn::visit::Visit;

@@ -13,8 +13,25 @@ mod access {
     mod shares;
 }
 
+mod backup {
+    mod recover;
+    mod restore;
+}
+
 mod cli {
     mod demo;
+}
+
+mod consumers {
+    mod library;
+}
+
+mod diagnostics {
+    mod monitoring;
+}
+
+mod host {
+    mod children;
 }
 
 mod http {
@@ -33,30 +50,39 @@ mod kafka {
     mod records;
 }
 
-mod process {
-    pub(crate) mod doctor_report;
-    mod history;
-    mod shim;
-
-    mod cancelling;
-    mod catchup;
-    mod children;
-    mod consumer_api;
-    mod dns;
-    mod embedding;
-    mod failover;
+mod keys {
     mod kv_commands;
-    mod library;
     mod lock_command;
-    mod manual;
-    mod monitoring;
-    mod power;
-    mod recover;
-    mod registration;
-    mod restore;
-    mod retention;
+}
+
+mod library {
+    mod api;
+    pub(crate) mod cancelling;
+    mod embedding;
+}
+
+mod manual {
+    mod references;
+}
+
+mod membership {
     mod tags;
+}
+
+mod records {
+    mod retention;
+}
+
+mod replication {
+    pub(crate) mod catchup;
+    mod failover;
+    mod power;
     mod transfer;
+}
+
+mod services {
+    mod dns;
+    mod registration;
 }
 
 mod state {
@@ -64,6 +90,12 @@ mod state {
 
     mod commands;
     mod lifecycle;
+}
+
+mod support {
+    pub(crate) mod doctor_report;
+    pub(crate) mod history;
+    pub(crate) mod shim;
 }
 
 mod topics {

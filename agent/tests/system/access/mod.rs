@@ -1,6 +1,7 @@
-//! Tests of joining, renewal, revocation and teams, with real agent processes.
+//! Tests of authentication, joining, renewal, revocation and teams, with real agent processes.
 
 mod authority;
+mod certificate_expiry;
 mod certificates;
 mod clocks;
 mod commands;
@@ -19,3 +20,4 @@ mod second_cluster;
 mod shares;
 mod table;
 mod teams;
+mod trust;

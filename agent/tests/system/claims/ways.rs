@@ -5,7 +5,7 @@ use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
 use crate::harness::terminal::Session;
-use crate::process::doctor_report::DOCTOR_TIMEOUT;
+use crate::support::doctor_report::DOCTOR_TIMEOUT;
 use quorate::client::{ClientError, Completeness, Listing, Member};
 use serde_json::Value;
 use std::sync::Mutex;

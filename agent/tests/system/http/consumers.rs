@@ -1,8 +1,8 @@
 //! Consumers that are owned through the API.
 
+use crate::consumers::dead_letters::dead_letter;
 use crate::harness::api::{Api, Reply, cluster_of, token};
 use crate::http::reads::{append_numbers, cursor_of, numbers_of, trim};
-use crate::process::dead_letters::dead_letter;
 use serde_json::{Value, json};
 
 /// Sends the owner's request `action`, which commits the cursor of `page`.

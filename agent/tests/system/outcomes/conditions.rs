@@ -115,7 +115,7 @@ static int delayed(long call, int fd) {
 int fsync(int fd) { return delayed(SYS_fsync, fd); }
 int fdatasync(int fd) { return delayed(SYS_fdatasync, fd); }
 "#;
-    crate::process::shim::compile(cluster, SOURCE)
+    crate::support::shim::compile(cluster, SOURCE)
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -1,9 +1,9 @@
 //! Checks that the table has a row for every command and route.
 
 use crate::harness::cluster::Cluster;
+use crate::manual::references::subcommands;
 use crate::outcomes::row::route;
 use crate::outcomes::rows::{self, EXEMPT, WAVES};
-use crate::process::manual::subcommands;
 use std::collections::BTreeSet;
 
 fn calls() -> impl Iterator<Item = &'static str> {

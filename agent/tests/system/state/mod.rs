@@ -2,6 +2,7 @@
 
 mod fixture;
 
+mod backup;
 mod changes;
 mod check;
 mod commands;
@@ -10,6 +11,7 @@ mod encoding;
 mod events;
 mod lifecycle;
 mod limits;
+mod operator_commands;
 mod runtime;
 mod snapshots;
 mod stops;

@@ -1,9 +1,9 @@
 //! Records at which a replica stops, what the cluster shows then, and the ways out.
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
-use crate::process::doctor_report::{json, wait_any_finding};
-use crate::process::keys_reports::{metrics, value};
+use crate::keys::reports::{metrics, value};
 use crate::state::fixture::{Command::Add, NAME, Tally, open, raw, start, sum, until};
+use crate::support::doctor_report::{json, wait_any_finding};
 use quorate::state::{Error, StopReason, replay};
 use quorate::{Client, Record};
 

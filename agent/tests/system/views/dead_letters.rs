@@ -1,7 +1,7 @@
 //! Tests which views apply dead letters.
 
+use crate::consumers::dead_letters::dead_letter;
 use crate::harness::database::Db;
-use crate::process::dead_letters::dead_letter;
 use crate::views::subject::with_each_database;
 use quorate::Item;
 use quorate::view::{Database, Mapping, Postgres, Sqlite, View};

@@ -1,0 +1,8 @@
+//! Tests backup and restore, export and import, and recovery from a single data directory.
+
+mod import;
+mod online;
+mod recover;
+mod restore;
+mod restored;
+mod under_load;

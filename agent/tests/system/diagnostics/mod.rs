@@ -1,0 +1,8 @@
+//! Tests what `doctor`, `status`, `top` and the logs report about healthy and broken clusters.
+
+mod doctor;
+pub(crate) mod doctor_scenarios;
+mod monitoring;
+mod mtu_black_hole;
+mod reporting;
+mod top;

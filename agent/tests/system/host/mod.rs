@@ -1,0 +1,9 @@
+//! Tests an agent on its host: configuration, startup, file permissions, child processes and faults of the environment.
+
+mod children;
+mod config_input;
+mod faults;
+mod permissions;
+mod root;
+mod start;
+mod startup_waits;

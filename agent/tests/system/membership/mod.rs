@@ -1,0 +1,11 @@
+//! Tests how agents form a cluster, join it and leave it, and how the cluster identifies its members.
+
+pub(crate) mod bootstrap_expect;
+mod discovery;
+mod forget;
+mod formation;
+mod identity;
+mod joining;
+mod leave;
+mod operate;
+mod tags;

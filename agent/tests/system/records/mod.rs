@@ -1,0 +1,14 @@
+//! Tests appending records to the log, reading them, and deleting them through trims and retention policies.
+
+mod deleting;
+mod idempotence;
+mod limits;
+mod merged_appends;
+mod order;
+mod readers;
+mod reading;
+mod retention;
+mod retention_origins;
+mod spreading;
+mod streams;
+mod values;

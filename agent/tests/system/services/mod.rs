@@ -1,0 +1,8 @@
+//! Tests service discovery, DNS, and the events and queries that agents gossip.
+
+mod balancer;
+mod discovery;
+mod dns;
+mod events;
+mod registration;
+mod side_ports;

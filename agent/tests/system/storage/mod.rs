@@ -1,0 +1,8 @@
+//! Tests agents whose disks are full, corrupt, failing or hung.
+
+mod bad_sectors;
+mod copy_on_write;
+mod damage;
+mod full_disk;
+mod sick_disk;
+mod verify;
