@@ -361,7 +361,7 @@ fn root_owned_key_may_be_group_readable() {
         // is rejected.
         mode(0o640);
         assert!(matches!(Identity::load(&out.join("n1")), Err(CertsError::Loose { .. })));
-        return;
+        return crate::skip::skip("root");
     }
     for good in [0o440, 0o640, 0o400] {
         mode(good);

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod shake;
+#[path = "../../agent/tests/harness/skip.rs"]
+mod skip;
 
 mod files;
 mod hand_edited_files;

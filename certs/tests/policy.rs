@@ -357,7 +357,7 @@ fn certificate_with_four_links_verifies_under_every_generation() {
         std::fs::write(dir.path().join("ca.pem"), certificates_to_pem(&[authority])).unwrap();
         let arguments = "verify -x509_strict -purpose sslserver -CAfile ca.pem -untrusted cert.pem cert.pem";
         let Ok(output) = Command::new("openssl").args(arguments.split(' ')).current_dir(&dir).output() else {
-            return println!("openssl is not installed, so it has not verified the chain");
+            return crate::skip::skip("openssl");
         };
         assert_eq!(output.status.success(), *authority != stranger, "{output:?}");
     }

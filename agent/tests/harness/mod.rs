@@ -14,6 +14,7 @@ pub(crate) mod postgres_server;
 pub(crate) mod program;
 pub(crate) mod prometheus;
 pub(crate) mod relay;
+pub(crate) mod skip;
 pub(crate) mod small_disk;
 pub(crate) mod team_member;
 pub(crate) mod terminal;

@@ -5,8 +5,8 @@
 
 // Each binary that includes this file uses a part of it.
 
+use super::skip::skip;
 use std::fs;
-use std::io::Write;
 use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -39,8 +39,7 @@ pub(crate) struct PostgresServer {
 }
 
 impl PostgresServer {
-    /// Starts a server with the default settings. Returns `None`, with a message on stderr, if PostgreSQL is not
-    /// installed. With `QUORATE_REQUIRE_POSTGRES=1` it panics instead.
+    /// Starts a server with the default settings. Calls [`skip`] and returns `None` if PostgreSQL is not installed.
     pub(crate) fn start() -> Option<Self> {
         Self::start_with(&[])
     }
@@ -49,10 +48,7 @@ impl PostgresServer {
     /// `pg_hba.conf`.
     pub(crate) fn start_with(files: &[(&str, &str)]) -> Option<Self> {
         let Some(programs) = find_programs() else {
-            let is_required = std::env::var("QUORATE_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
-            assert!(!is_required, "QUORATE_REQUIRE_POSTGRES is set, but PostgreSQL's initdb was not found");
-            // The test harness captures `eprintln!`, but not this.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: the tests with PostgreSQL, because initdb was not found");
+            skip("PostgreSQL");
             return None;
         };
         // The path of a Unix socket must be short, and another user must be able to reach it.

@@ -3,9 +3,9 @@
 use super::api::{Api, encoded};
 use super::cluster::{Cluster, wait_until};
 use super::program::Program;
+use super::skip::skip;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::Write;
 use std::net::SocketAddr;
 use std::process::Command;
 
@@ -27,13 +27,11 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Scrapes the running agents every second. Each alert fires once its condition has held for `delay`. Returns `None`,
-    /// with a message on stderr, if Prometheus is not installed. With `QUORATE_REQUIRE_PROMETHEUS` it panics instead.
+    /// Scrapes the running agents every second. Each alert fires once its condition has held for `delay`. Calls [`skip`]
+    /// and returns `None` if Prometheus is not installed.
     pub(crate) fn start(cluster: &Cluster, delay: &str) -> Option<Self> {
         if Command::new("prometheus").arg("--version").output().is_err() {
-            assert!(std::env::var_os("QUORATE_REQUIRE_PROMETHEUS").is_none(), "install the package prometheus");
-            // The test harness captures `eprintln!`, but not this.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: the checks of alerts, because prometheus was not found");
+            skip("prometheus");
             return None;
         }
         let shorten = |line: &str| match line.split_once("  for: ") {

@@ -1,19 +1,16 @@
 //! A small private file system that a test can fill or make read-only.
 //!
 //! It is either a tmpfs in a mount namespace, which needs root or user namespaces, or an image on a loop device, which
-//! needs root. Without them, a test prints a notice and passes without checking anything.
+//! needs root. Without them, the constructors call [`skip`] and return `None`.
 #![cfg(target_os = "linux")]
 
 use super::cluster::{Cluster, wait_until};
+use super::skip::skip;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Message that a test prints when it is skipped because no file system can be mounted.
-pub(crate) const NO_DISK: &str =
-    "skipped: this system lets nobody mount a file system (root or user namespaces are needed)";
-pub(crate) const NO_BTRFS: &str = "skipped: this takes root, a loop device and mkfs.btrfs";
 /// Size of the small disk, chosen so that the disk fills quickly. An agent keeps a tenth of its disk free as a reserve.
 /// At this size, the reserve is still larger than the step by which a log segment grows.
 pub(crate) const DISK_BYTES: u64 = 64 << 20;
@@ -35,7 +32,11 @@ impl SmallDisk {
     pub(crate) fn of_size(dir: PathBuf, bytes: u64) -> Option<Self> {
         fs::create_dir_all(&dir).unwrap();
         let mount = format!("mount -t tmpfs -o size={bytes},mode=0700 tmpfs \"$0\"");
-        [true, false].into_iter().find_map(|as_root| Self::try_on(&dir, as_root, &mount))
+        let disk = [true, false].into_iter().find_map(|as_root| Self::try_on(&dir, as_root, &mount));
+        if disk.is_none() {
+            skip("a mount namespace");
+        }
+        disk
     }
 
     /// Creates a btrfs in `image` and mounts it on `dir`. btrfs is copy-on-write and returns a read error for a flipped
@@ -44,9 +45,16 @@ impl SmallDisk {
         fs::create_dir_all(&dir).unwrap();
         fs::File::create(image).and_then(|file| file.set_len(400 << 20)).unwrap();
         let made = Command::new("mkfs.btrfs").arg("-q").arg(image).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        made.is_ok_and(|status| status.success()).then_some(())?;
+        if !made.is_ok_and(|status| status.success()) {
+            skip("mkfs.btrfs");
+            return None;
+        }
         let mount = format!("mount -o loop '{}' \"$0\" && chmod 700 \"$0\"", image.display());
-        Self::try_on(&dir, true, &mount)
+        let disk = Self::try_on(&dir, true, &mount);
+        if disk.is_none() {
+            skip("btrfs on a loop device");
+        }
+        disk
     }
 
     fn try_on(dir: &Path, as_root: bool, mount: &str) -> Option<Self> {

@@ -3,6 +3,7 @@
 
 use super::cluster::{Cluster, wait_until};
 use super::program::Program;
+use super::skip::skip;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -17,9 +18,13 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Returns whether the programs that a session needs are installed.
+    /// Returns whether the programs that a session needs are installed. Calls [`skip`] if they are not.
     pub(crate) fn is_available() -> bool {
-        ["script", "dash"].iter().all(|tool| Command::new(tool).arg("--version").output().is_ok())
+        let is_available = ["script", "dash"].iter().all(|tool| Command::new(tool).arg("--version").output().is_ok());
+        if !is_available {
+            skip("script and dash");
+        }
+        is_available
     }
 
     /// Starts the shell, whose prompt shows the last exit code. `$PROGRAM` is the `quorate` binary.

@@ -1,7 +1,12 @@
 //! Checks rules about the source code itself.
 #![allow(clippy::unwrap_used)]
 
+#[allow(dead_code, reason = "these tests have no prerequisites")]
+#[path = "../harness/skip.rs"]
+mod skip;
+
 mod cancel_safety;
 mod imports;
 mod profiles;
+mod skipped_tests;
 mod wildcards;

@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
+use crate::harness::skip::skip;
 use quorate_certs::Role;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ pub(crate) struct Program {
 /// Returns the released binary, set up for `cluster`, or `None` if `QUORATE_OLD_BINARY` is not set.
 pub(crate) fn released(cluster: &Cluster) -> Option<Program> {
     let Some(binary) = std::env::var_os("QUORATE_OLD_BINARY") else {
-        println!("not tried, for want of the released program: .ci/upgrade builds it");
+        skip("the released program in QUORATE_OLD_BINARY, which .ci/upgrade builds");
         return None;
     };
     let binary = PathBuf::from(binary);

@@ -5,6 +5,7 @@ use crate::harness::api::{API, Api, token};
 use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
+use crate::harness::skip::skip;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,8 +18,7 @@ pub(super) fn faketime() -> Option<PathBuf> {
     let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
     let library = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|library| library.exists());
     if library.is_none() {
-        assert!(std::env::var_os("QUORATE_REQUIRE_FAKETIME").is_none(), "install the package libfaketime");
-        println!("skipped: there is no libfaketime");
+        skip("libfaketime");
     }
     library
 }

@@ -131,7 +131,7 @@ fn keys_and_names_are_revoked(cluster: &Cluster) {
 fn revocation_asks_on_a_terminal(cluster: &Cluster) {
     use crate::harness::terminal::Session;
     if !Session::is_available() {
-        return println!("skipped: this takes script and dash");
+        return;
     }
     let (mut session, spared) = (Session::start(cluster), cluster.client_certs("spared", Role::Read));
     for (answer, exit, status) in [("n\n", "exit=10;", 0), ("y\n", "exit=0;", 4)] {

@@ -66,7 +66,7 @@ fn contains_any(bytes: &[u8], secrets: &[Vec<u8>]) -> bool {
 fn printed_command_adds_four_agents_even_after_first_agent_is_killed() {
     use crate::harness::terminal::Session;
     if !Session::is_available() {
-        return println!("skipped: there is no script or dash");
+        return;
     }
     let mut cluster = OwnCluster(Cluster::new());
     let mut terminal = Session::start(&cluster);

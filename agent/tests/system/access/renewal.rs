@@ -4,6 +4,7 @@ use crate::access::clocks::{faketime, shift_clock};
 use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::own::{LARGE, OwnCluster, agents_without_log, has_login, released_programs};
+use crate::harness::skip::skip;
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::{Client, ConnectOptions, JoinTokenOptions};
 use quorate::record::Record;
@@ -278,7 +279,10 @@ fn verify_with_openssl(cluster: &OwnCluster, dir: &Path, first_ca: &Path) -> boo
     fs::copy(dir.join("cert.pem"), &chain).unwrap();
     let mut command = Command::new("openssl");
     command.args(["verify", "-x509_strict", "-CAfile"]).arg(first_ca).arg("-untrusted").args([&chain, &chain]);
-    let Ok(output) = command.output() else { return false };
+    let Ok(output) = command.output() else {
+        skip("openssl");
+        return false;
+    };
     assert!(output.status.success(), "{}: {}", dir.display(), String::from_utf8_lossy(&output.stderr));
     true
 }

@@ -304,11 +304,11 @@ fn damaged_access_table_is_reported_by_verify_and_doctor() {
 #[cfg(target_os = "linux")]
 #[test]
 fn revocation_commits_when_all_disks_are_full() {
-    use crate::harness::small_disk::{NO_DISK, SmallDisk, start};
+    use crate::harness::small_disk::{SmallDisk, start};
     let mut cluster = Cluster::new();
     let names = ["n1", "n2", "n3"];
     let Some(disks) = names.iter().map(|name| SmallDisk::on(cluster.data(name))).collect::<Option<Vec<_>>>() else {
-        return println!("{NO_DISK}");
+        return;
     };
     start(&mut cluster, &disks[0], "n1", "127.0.0.1:0", &["--bootstrap", API[0], API[1]]);
     let seed = cluster.addr("n1").to_string();

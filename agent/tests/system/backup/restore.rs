@@ -287,9 +287,7 @@ int fsync(int fd) {
 }
 ";
     let cluster = Cluster::of(1);
-    let Some(shim) = crate::support::shim::compile(&cluster, NO_DIRECTORY_SYNC) else {
-        return println!("{}", crate::support::shim::NO_SHIM);
-    };
+    let Some(shim) = crate::support::shim::compile(&cluster, NO_DIRECTORY_SYNC) else { return };
     let (certs, file) = (cluster.client_certs("admin", Role::Admin), cluster.path("all"));
     CommandOutput::run(cluster.command_via("n1", &certs, &["backup", path_str(&file)]).env("LD_PRELOAD", shim)).ok();
     cluster.run(&["backup", "--verify", path_str(&file)]).ok();

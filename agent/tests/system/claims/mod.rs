@@ -105,7 +105,7 @@ fn resume_all(cluster: &OwnCluster) {
 #[test]
 fn no_way_of_asking_claims_more_than_the_agent_knows() {
     if !Session::is_available() {
-        return println!("skipped: needs script and dash");
+        return;
     }
     let mut cluster = start_cluster();
     let token = api::token(&cluster, "app", &["--role", "read"]);

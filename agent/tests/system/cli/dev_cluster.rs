@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
+use crate::harness::skip::skip;
 use std::net::UdpSocket;
 use std::process::Command;
 
@@ -96,7 +97,7 @@ fn two_dev_agents_form_cluster_without_configuration() {
 fn dev_agents_join_over_ipv6_loopback() {
     let mut cluster = Cluster::new();
     if UdpSocket::bind("[::1]:0").is_err() {
-        return println!("skipped: this machine has no [::1]");
+        return skip("IPv6");
     }
     let first_agent = cluster.command(&["agent", "--dev", "--name", "a", "--bind", "[::1]:0"]);
     cluster.spawn("a", first_agent).unwrap();

@@ -4,9 +4,9 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::program::Program;
-use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+use crate::harness::small_disk::{self, SmallDisk};
 use crate::support::doctor_report::{DOCTOR_TIMEOUT, finding, json, wait_any_finding, wait_first_finding};
-use crate::support::shim::{self, NO_SHIM};
+use crate::support::shim;
 use serde_json::Value;
 use std::fs;
 use std::process::{Command, Stdio};
@@ -48,7 +48,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 #[test]
 fn doctor_reports_clock_skew_and_clock_jump() {
     let mut cluster = Cluster::of(2);
-    let Some(shim) = shim::compile(&cluster, CLOCK_SHIM) else { return println!("{NO_SHIM}") };
+    let Some(shim) = shim::compile(&cluster, CLOCK_SHIM) else { return };
     let (seed, ahead) = (cluster.addr("n1").to_string(), cluster.path("ahead"));
     fs::write(&ahead, "150").unwrap();
     let mut command = cluster.agent_command("n3", "127.0.0.1:0", &["--join", &seed]);
@@ -73,7 +73,7 @@ fn doctor_reports_clock_skew_and_clock_jump() {
 #[test]
 fn doctor_reports_read_only_file_system() {
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return println!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return };
     small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
     cluster.wait_group(1, 0);
     cluster.run_via("n1", &["append", "while it is well"]).ok();

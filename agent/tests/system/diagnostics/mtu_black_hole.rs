@@ -3,7 +3,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::support::doctor_report::{DOCTOR_TIMEOUT, json, wait_first_finding};
-use crate::support::network::{NO_NETWORK, Network};
+use crate::support::network::Network;
 use serde_json::Value;
 
 /// An MTU that is too small for a handshake but large enough for heartbeats.
@@ -36,7 +36,7 @@ fn restore_leader(network: &Network, cluster: &Cluster, third: u32, old: u32) {
 /// restored, `doctor` finds no problem.
 #[test]
 fn doctor_reports_mtu_black_hole() {
-    let Some(network) = Network::new() else { return println!("{NO_NETWORK}") };
+    let Some(network) = Network::new() else { return };
     let mut cluster = Cluster::new();
     network.start(&mut cluster, 1, &["--bootstrap"]);
     let seeds = ["--join", "10.73.0.1:7373,10.73.0.2:7373"];

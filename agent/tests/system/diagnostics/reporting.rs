@@ -22,8 +22,8 @@ fn doctor(cluster: &Cluster, name: &str) -> (i32, Value) {
 #[cfg(target_os = "linux")]
 #[test]
 fn voter_with_full_disk_does_not_count_towards_fault_tolerance() {
-    use crate::harness::small_disk::{NO_DISK, three_voters};
-    let Some((cluster, disk)) = three_voters() else { return println!("{NO_DISK}") };
+    use crate::harness::small_disk::three_voters;
+    let Some((cluster, disk)) = three_voters() else { return };
     for name in ["n1", "n2", "n3"] {
         cluster.wait_status(name, "one failure is tolerated", |s| s.healthy && s.tolerates == 1);
         assert_eq!(status(&cluster, name)["state"], "healthy");
@@ -284,11 +284,9 @@ fn recover_reports_timestamp_of_last_record_not_last_entry() {
 #[cfg(target_os = "linux")]
 #[test]
 fn doctor_reports_record_timestamps_that_are_ahead_of_the_clocks() {
-    use crate::support::shim::{self, NO_SHIM};
+    use crate::support::shim;
     let mut cluster = Cluster::new();
-    let Some(shim) = shim::compile(&cluster, crate::diagnostics::doctor_scenarios::CLOCK_SHIM) else {
-        return println!("{NO_SHIM}");
-    };
+    let Some(shim) = shim::compile(&cluster, crate::diagnostics::doctor_scenarios::CLOCK_SHIM) else { return };
     let ahead = cluster.path("ahead");
     fs::write(&ahead, "200000").unwrap();
     let mut command = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
@@ -310,11 +308,9 @@ fn doctor_reports_record_timestamps_that_are_ahead_of_the_clocks() {
 #[cfg(target_os = "linux")]
 #[test]
 fn doctor_reports_clock_jump_before_retention_deletes_records() {
-    use crate::support::shim::{self, NO_SHIM};
+    use crate::support::shim;
     let mut cluster = Cluster::new();
-    let Some(shim) = shim::compile(&cluster, crate::diagnostics::doctor_scenarios::CLOCK_SHIM) else {
-        return println!("{NO_SHIM}");
-    };
+    let Some(shim) = shim::compile(&cluster, crate::diagnostics::doctor_scenarios::CLOCK_SHIM) else { return };
     let ahead = cluster.path("ahead");
     let mut command = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
     command.env("LD_PRELOAD", &shim).env("AHEAD", &ahead);

@@ -47,7 +47,7 @@ impl Session {
 #[test]
 fn top_restores_terminal_on_exit_and_suspend() {
     if !Session::is_available() {
-        return println!("skipped: needs script and dash");
+        return;
     }
     let mut cluster = Cluster::new();
     let mut agent = cluster.command(&["agent", "--dev", "--name", "d", "--bind", "127.0.0.1:0"]);

@@ -4,6 +4,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::program::Program;
+use crate::harness::skip::skip;
 use quorate_certs::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -176,7 +177,7 @@ fn agent_running_as_pid_1_reaps_orphans_and_handles_signals() {
         command
     };
     if !unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
-        return println!("skipped: this machine gives no PID namespace");
+        return skip("user namespaces");
     }
     let mut cluster = Cluster::new();
     let children = |pid: u32| -> Vec<u32> {

@@ -6,7 +6,8 @@
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::Program;
-use crate::support::shim::{self, NO_SHIM};
+use crate::harness::skip::skip;
+use crate::support::shim;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -65,7 +66,7 @@ int getaddrinfo(const char *node, const char *service, const struct addrinfo *hi
 #[test]
 fn agent_exits_on_sigterm_while_dns_lookup_hangs() {
     let mut cluster = Cluster::new();
-    let Some(shim) = shim::compile(&cluster, HANGING_DNS_SHIM) else { return println!("{NO_SHIM}") };
+    let Some(shim) = shim::compile(&cluster, HANGING_DNS_SHIM) else { return };
     for (name, args) in [("n1", ["--join", "n2.example:7373"]), ("n2", ["--advertise", "n2.example:7373"])] {
         let lookup_marker = cluster.path(&format!("asked-{name}"));
         let mut command = cluster.agent_command(name, "0.0.0.0:0", &args);
@@ -109,7 +110,7 @@ fn file_size_limit_rejects_appends_without_killing_agent() {
         };
     }
     if Command::new("prlimit").stdout(Stdio::null()).status().is_err() {
-        return println!("skipped: there is no prlimit here");
+        return skip("prlimit");
     }
     cluster.spawn("n1", limited).unwrap();
     cluster.wait_group(1, 0);
@@ -153,7 +154,7 @@ int flock(int fd, int what) {
 #[test]
 fn offline_tools_work_without_file_lock_support() {
     let mut cluster = Cluster::of(3);
-    let Some(shim) = shim::compile(&cluster, FLOCK_SHIM) else { return println!("{NO_SHIM}") };
+    let Some(shim) = shim::compile(&cluster, FLOCK_SHIM) else { return };
     cluster.run_via("n1", &["append", "kept"]).ok();
     for name in ["n1", "n2"] {
         cluster.wait_status(name, "it holds the record", |s| s.next == 1);

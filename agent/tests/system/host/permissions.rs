@@ -3,6 +3,7 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::{Program, copy_executable};
+use crate::harness::skip::skip;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -68,7 +69,7 @@ const OTHER_UID: u32 = 23_456;
 #[test]
 fn root_can_query_agent_running_as_another_user() {
     if !rustix::process::geteuid().is_root() {
-        return println!("skipped: only root can start an agent as another user");
+        return skip("root");
     }
     let cluster = Cluster::new();
     // Copy the binary, because other users may be unable to access the build directory.

@@ -3,6 +3,7 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::{Program, copy_executable};
+use crate::harness::skip::skip;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -66,7 +67,7 @@ const STOPPED: &[Row] = &[
 #[test]
 fn root_opens_named_files_unless_the_service_could_redirect_them() {
     if !cfg!(target_os = "linux") || !rustix::process::geteuid().is_root() {
-        return println!("skipped: only root can start an agent as another user");
+        return skip("root");
     }
     let cluster = Cluster::new();
     // Other users may be unable to access the build directory.

@@ -5,7 +5,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::Program;
 #[cfg(target_os = "linux")]
-use crate::harness::small_disk::{NO_DISK, SmallDisk};
+use crate::harness::small_disk::SmallDisk;
 use quorate_certs::{Date, Subject, Validity};
 use rustix::process::Signal;
 use std::fs::{self, File};
@@ -118,7 +118,7 @@ fn agent_waits_for_offline_tool_to_release_directory_lock() {
 #[test]
 fn new_agent_on_full_disk_waits_for_free_space() {
     let cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return println!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return };
     disk.leave_free(0);
     let command = disk.inside(&cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]));
     let agent = WaitingAgent::start(&cluster, command);

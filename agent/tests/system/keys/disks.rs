@@ -2,7 +2,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
-use crate::harness::small_disk::{DISK_BYTES, NO_DISK, SmallDisk, start};
+use crate::harness::small_disk::{DISK_BYTES, SmallDisk, start};
 use crate::keys::checkpoints::{local_keys, put_large, store};
 use crate::support::doctor_report::{finding, json};
 use quorate::api::Code;
@@ -17,9 +17,7 @@ fn lacks_space<T>(result: &Result<T, ClientError>) -> bool {
 #[test]
 fn full_disk_freezes_keys_and_locks_until_a_trim_frees_space() {
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n1")) else {
-        return println!("{NO_DISK}");
-    };
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return };
     start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
     let (client, kv) = (cluster.client("n1"), store(&cluster, "n1"));
     // A checkpoint of these keys does not fit into the configured reserve.
@@ -65,7 +63,7 @@ fn keys_that_fill_the_disks_can_be_deleted() {
     let mut cluster = Cluster::new();
     let names = ["n1", "n2", "n3"];
     let Some(disks) = names.iter().map(|name| SmallDisk::on(cluster.data(name))).collect::<Option<Vec<_>>>() else {
-        return println!("{NO_DISK}");
+        return;
     };
     start(&mut cluster, &disks[0], "n1", "127.0.0.1:0", &["--bootstrap"]);
     let seed = cluster.addr("n1").to_string();

@@ -177,7 +177,7 @@ fn limit_refuses_growth(cluster: &Cluster) {
 #[cfg(target_os = "linux")]
 fn terminal_gets_escaped_values_and_a_prompt(cluster: &Cluster) {
     if !crate::harness::terminal::Session::is_available() {
-        return println!("skipped: needs script and dash");
+        return;
     }
     run_with_input(cluster, "kv put tty/a -", "one\x1b[2J\ntwo\n").ok();
     let mut session = crate::harness::terminal::Session::start(cluster);

@@ -151,7 +151,7 @@ fn lost_lock_terminates_the_process_group(cluster: &Cluster) {
 #[test]
 fn lock_supports_job_control_on_a_terminal() {
     if !Session::is_available() {
-        return println!("skipped: needs script and dash");
+        return;
     }
     let cluster = Cluster::of(1);
     let mut session = Session::start(&cluster);

@@ -7,8 +7,9 @@
 use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::program::copy_executable;
+use crate::harness::skip::skip;
 use crate::manual::references::blocks;
-use crate::support::network::{NO_NETWORK, Network};
+use crate::support::network::Network;
 use saphyr::{LoadableYamlNode, Scalar, Yaml};
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
@@ -92,17 +93,14 @@ struct Host {
 }
 
 impl Host {
-    /// Creates the host. Prints the reason and returns `None` if the test is not run as root or cannot create network
+    /// Creates the host. Calls [`skip`] and returns `None` if the test is not run as root or cannot create network
     /// namespaces.
     fn new() -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            println!("skipped: only root can start an agent as another user");
+            skip("root");
             return None;
         }
-        let Some(network) = Network::on_one_link() else {
-            println!("{NO_NETWORK}");
-            return None;
-        };
+        let network = Network::on_one_link()?;
         let home = tempfile::Builder::new().prefix("quorate-containers-").tempdir().unwrap();
         let host = Self { home, image: Image::new(), network };
         let root = host.root();

@@ -6,6 +6,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
+use crate::harness::skip::skip;
 use crate::manual::references::{blocks, pages, root};
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -208,7 +209,10 @@ fn paste(text: &str) -> Option<CommandOutput> {
     let can_unshare = |as_root: &bool| {
         unshared(*as_root).args(["ip", "link", "set", "lo", "up"]).output().is_ok_and(|output| output.status.success())
     };
-    let as_root = [true, false].into_iter().find(can_unshare)?;
+    let Some(as_root) = [true, false].into_iter().find(can_unshare) else {
+        skip("ip and network namespaces");
+        return None;
+    };
     let cluster = Cluster::new();
     for name in ["program", "home", "tmp"] {
         std::fs::create_dir(cluster.path(name)).unwrap();
@@ -268,12 +272,10 @@ fn every_shell_block_in_manual_runs_or_is_explicitly_skipped() {
         };
         let missing = ["openssl", "jq"].into_iter().find(|tool| block.contains(&format!("{tool} ")) && !has(tool));
         if let Some(missing) = missing {
-            println!("{page}: not tried, because there is no {missing} here:\n{block}");
+            skip(missing);
             continue;
         }
-        let Some(output) = paste(&format!("{before}\n{block}\n{after}")) else {
-            return println!("{}", crate::support::network::NO_NETWORK);
-        };
+        let Some(output) = paste(&format!("{before}\n{block}\n{after}")) else { return };
         println!("{page}: {:?}:\n{block}", output.took);
         assert_eq!(output.code, 0, "{page}:\n{block}\n{}\n{}", output.out, output.err);
     }
@@ -285,6 +287,6 @@ fn every_shell_block_in_manual_runs_or_is_explicitly_skipped() {
 fn concurrently_started_dev_agents_each_get_own_port() {
     let block = "for n in a b c d; do quorate agent --dev --name $n & done\n\
                  for n in a b c d; do quorate append $n --agent $n; done";
-    let Some(output) = paste(block) else { return println!("{}", crate::support::network::NO_NETWORK) };
+    let Some(output) = paste(block) else { return };
     assert_eq!((output.code, &*output.out), (0, "0\n0\n0\n0\n"), "{}", output.err);
 }

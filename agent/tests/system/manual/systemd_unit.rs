@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::Cluster;
+use crate::harness::skip::skip;
 use std::fs;
 use std::process::{Command, Stdio};
 
@@ -18,7 +19,7 @@ fn systemd_analyze_accepts_example_unit() {
     let file = cluster.path("quorate.service");
     fs::write(&file, UNIT.replace(PROGRAM, env!("CARGO_BIN_EXE_quorate"))).unwrap();
     let verify = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).stdin(Stdio::null()).output();
-    let Ok(output) = verify else { return println!("skipped: there is no systemd-analyze") };
+    let Ok(output) = verify else { return skip("systemd-analyze") };
     let complaints = String::from_utf8_lossy(&output.stderr);
     let unit_complaints: Vec<&str> = complaints.lines().filter(|line| line.contains("quorate.service")).collect();
     assert!(unit_complaints.is_empty(), "{complaints}");

@@ -3,7 +3,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
-use crate::support::network::{NO_NETWORK, Network};
+use crate::support::network::Network;
 use quorate_certs::Role;
 use std::fs;
 
@@ -17,7 +17,7 @@ fn hosts(machine: u32, others: &[u32]) -> String {
 /// Forms a cluster from three machines that all join one DNS name, as with a Kubernetes headless service. If
 /// `resolves_late`, the name includes the other machines only after startup.
 fn form_cluster_by_dns_name(flags: impl Fn(u32) -> &'static [&'static str], resolves_late: bool) {
-    let Some(network) = Network::new() else { return println!("{NO_NETWORK}") };
+    let Some(network) = Network::new() else { return };
     let mut cluster = Cluster::new();
     let file = |machine: u32| cluster.path(&format!("hosts{machine}"));
     for machine in 1..=3 {
@@ -65,7 +65,7 @@ fn agents_find_bootstrap_agent_added_to_dns_name_after_startup() {
 /// gossip are reached over that same interface.
 #[test]
 fn cluster_forms_over_ipv6_link_local_addresses() {
-    let Some(network) = Network::on_one_link() else { return println!("{NO_NETWORK}") };
+    let Some(network) = Network::on_one_link() else { return };
     let mut cluster = Cluster::new();
     network.start_at(&mut cluster, 1, "[::]:7373", &["--bootstrap"]);
     for machine in 2..=3 {

@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::harness::output::CommandOutput;
+use crate::harness::skip::skip;
 use crate::support::history::{self, Attempt};
 use bytes::Bytes;
 use quorate::client::TailFrom;
@@ -242,8 +243,7 @@ fn separately_bootstrapped_logs_are_reported_and_never_merged() {
 #[test]
 fn dual_stack_agents_join_over_ipv6_and_ipv4() {
     if UdpSocket::bind("[::1]:0").is_err() {
-        println!("skipped: this machine has no IPv6 loopback");
-        return;
+        return skip("IPv6");
     }
     let mut cluster = Cluster::new();
     let spawn = |cluster: &mut Cluster, name: &str, args: &[&str]| {

@@ -52,7 +52,7 @@ struct Job<'a> {
 pub(crate) fn run(condition: Condition, stages: &[Stage]) {
     let mut cluster = OwnCluster(Cluster::new());
     let shim = if condition == Condition::SlowDisks {
-        let Some(shim) = slow_syncs(&cluster) else { return println!("skipped: syncs cannot be delayed here") };
+        let Some(shim) = slow_syncs(&cluster) else { return };
         Some(shim)
     } else {
         None
@@ -120,6 +120,8 @@ int fdatasync(int fd) { return delayed(SYS_fdatasync, fd); }
 
 #[cfg(not(target_os = "linux"))]
 fn slow_syncs(_: &Cluster) -> Option<PathBuf> {
+    use crate::harness::skip::skip;
+    skip("Linux");
     None
 }
 

@@ -56,8 +56,9 @@ fn trim_by_time_includes_records_hidden_by_stream_policy_and_dry_run_deletes_not
 #[cfg(target_os = "linux")]
 #[test]
 fn deleting_commands_prompt_on_terminal_in_every_output_format() {
+    use crate::harness::skip::skip;
     if Command::new("script").arg("--version").output().is_err() {
-        return println!("skipped: a terminal needs the program `script`");
+        return skip("script");
     }
     let cluster = Cluster::of(1);
     let written = append(&cluster, "a", 100);
@@ -118,9 +119,9 @@ fn retention_policy_needs_explicit_flag_and_applies_to_existing_records() {
 #[cfg(target_os = "linux")]
 #[test]
 fn trim_sent_to_lagging_agent_with_full_disk_keeps_newer_records() {
-    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    use crate::harness::small_disk::{self, SmallDisk};
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return };
     small_disk::start_three(&mut cluster, &disk);
     append(&cluster, "old", 10);
     cluster.wait_status("n3", "the old records", |status| status.next == 10);
@@ -137,11 +138,9 @@ fn trim_sent_to_lagging_agent_with_full_disk_keeps_newer_records() {
 #[cfg(target_os = "linux")]
 #[test]
 fn single_skewed_clock_does_not_expire_recent_records() {
-    use crate::support::shim::{self, NO_SHIM};
+    use crate::support::shim;
     let mut cluster = Cluster::new();
-    let Some(shim) = shim::compile(&cluster, crate::diagnostics::doctor_scenarios::CLOCK_SHIM) else {
-        return println!("{NO_SHIM}");
-    };
+    let Some(shim) = shim::compile(&cluster, crate::diagnostics::doctor_scenarios::CLOCK_SHIM) else { return };
     let ahead = cluster.path("ahead");
     let shifted = |mut command: Command| {
         command.env("LD_PRELOAD", &shim).env("AHEAD", &ahead);

@@ -3,6 +3,7 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use crate::harness::program::Program;
+use crate::harness::skip::skip;
 use quorate::client::{Client, ReadLevel, TailFrom};
 use quorate_certs::Role;
 use rustix::process::Signal;
@@ -169,7 +170,7 @@ fn append_ignores_closed_stdout_but_reports_write_error_on_full_device() {
     assert_eq!((closed.status.code(), closed.stderr.as_slice()), (Some(0), &b""[..]));
     assert_eq!(numbers(&cluster, &cluster.client("n1"), "closed").len(), 20_000);
 
-    let Ok(full) = File::options().write(true).open("/dev/full") else { return };
+    let Ok(full) = File::options().write(true).open("/dev/full") else { return skip("/dev/full") };
     let full = run("full", full.into());
     let output = String::from_utf8(full.stderr).unwrap();
     let committed = numbers(&cluster, &cluster.client("n1"), "full").len();

@@ -145,10 +145,10 @@ fn running_tail_fails_with_conflict_after_log_is_restored() {
 #[cfg(target_os = "linux")]
 #[test]
 fn readers_fail_over_from_agent_with_full_disk() {
-    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    use crate::harness::small_disk::{self, SmallDisk};
     // The full agent is a learner. A voter would accept entries into its reserve whenever a commit takes over a second.
     let mut cluster = Cluster::of(1);
-    let Some(disk) = SmallDisk::on(cluster.data("n2")) else { return println!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n2")) else { return };
     let seed = cluster.addr("n1").to_string();
     small_disk::start(&mut cluster, &disk, "n2", "127.0.0.1:0", &["--join", &seed]);
     cluster.wait_group(1, 1);

@@ -3,7 +3,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 #[cfg(target_os = "linux")]
-use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+use crate::harness::small_disk::{self, SmallDisk};
 use crate::replication::catchup::{fill, log_bytes};
 use quorate_certs::Role;
 use std::io::{self, Read};
@@ -88,7 +88,7 @@ const HALF_MIB: usize = 36;
 #[test]
 fn log_reset_succeeds_on_disk_too_small_for_old_and_new_log() {
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return };
     small_disk::start_three(&mut cluster, &disk);
     let seed = cluster.addr("n1").to_string();
     fill(&cluster, "n1", HALF_MIB, 256 << 10);

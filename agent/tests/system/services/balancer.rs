@@ -4,6 +4,7 @@
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::harness::program::Program;
+use crate::harness::skip::skip;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -68,7 +69,7 @@ fn request(socket: &Path) -> Option<char> {
 #[test]
 fn haproxy_drops_no_request_during_service_maintenance() {
     if Command::new("haproxy").arg("-v").output().is_err() {
-        return println!("skipped: there is no haproxy");
+        return skip("haproxy");
     }
     let mut cluster = Cluster::new();
     cluster.start("n1", &["--bootstrap", "--dns", "127.0.0.1:0"]);

@@ -237,7 +237,11 @@ fn large_responses_are_truncated_and_complete_over_tcp(server: SocketAddr) {
 #[cfg(target_os = "linux")]
 #[test]
 fn dns_wildcard_socket_responds_from_queried_address() {
+    use crate::harness::skip::skip;
     let has_ipv6 = UdpSocket::bind("[::1]:0").is_ok();
+    if !has_ipv6 {
+        skip("IPv6");
+    }
     for bind in ["0.0.0.0:0", "[::]:0"].into_iter().take(if has_ipv6 { 2 } else { 1 }) {
         let mut cluster = Cluster::new();
         cluster.start("n1", &["--bootstrap", "--dns", bind]);

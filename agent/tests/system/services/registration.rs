@@ -108,6 +108,7 @@ fn runtime_service_registrations_survive_restarts() {
 #[cfg(target_os = "linux")]
 #[test]
 fn agent_bound_to_wildcard_publishes_concrete_address() {
+    use crate::harness::skip::skip;
     use std::process::Command;
     let setup = "ip link set lo up && ip addr add 10.9.0.2/24 dev lo";
     let unshare = |script: &str| {
@@ -116,7 +117,7 @@ fn agent_bound_to_wildcard_publishes_concrete_address() {
         command
     };
     if !unshare(setup).output().is_ok_and(|output| output.status.success()) {
-        return println!("skipped: this machine gives no network namespace");
+        return skip("user namespaces");
     }
     let mut cluster = Cluster::new();
     let seen = cluster.path("seen");

@@ -204,9 +204,9 @@ fn snapshot_that_cannot_be_loaded_is_not_written() {
 #[cfg(target_os = "linux")]
 #[test]
 fn snapshot_fits_on_a_full_disk_and_lets_a_trim_free_it() {
-    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    use crate::harness::small_disk::{self, SmallDisk};
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return eprintln!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return };
     small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
     let client = cluster.pinned_with_timeout("n1", crate::harness::cluster::WAIT_TIMEOUT);
     cluster.block_on(async {

@@ -3,16 +3,14 @@
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::{Cluster, wait_until};
-use crate::harness::small_disk::{NO_BTRFS, SmallDisk, start};
+use crate::harness::small_disk::{SmallDisk, start};
 use std::fs;
 use std::process::{Command, Stdio};
 
 #[test]
 fn agent_still_starts_and_votes_when_btrfs_disk_is_full() {
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::btrfs(cluster.data("n3"), &cluster.path("image")) else {
-        return println!("{NO_BTRFS}");
-    };
+    let Some(disk) = SmallDisk::btrfs(cluster.data("n3"), &cluster.path("image")) else { return };
     cluster.start("n1", &["--bootstrap"]);
     let seed = cluster.addr("n1").to_string();
     cluster.start("n2", &["--join", &seed]);

@@ -4,7 +4,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
-use crate::harness::small_disk::{DISK_BYTES, NO_DISK, SmallDisk, start};
+use crate::harness::small_disk::{DISK_BYTES, SmallDisk, start};
 use crate::support::history::{self, Load};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -17,9 +17,7 @@ fn leader_with_full_disk_transfers_leadership_and_still_votes() {
     let mut cluster = Cluster::new();
     let names = ["n1", "n2", "n3"];
     let disks: Option<Vec<SmallDisk>> = names.iter().map(|name| SmallDisk::on(cluster.data(name))).collect();
-    let Some(disks) = disks else {
-        return println!("{NO_DISK}");
-    };
+    let Some(disks) = disks else { return };
     let disk_of = |name: &str| &disks[names.iter().position(|n| *n == name).unwrap()];
     start(&mut cluster, &disks[0], "n1", "127.0.0.1:0", &["--bootstrap"]);
     let seed = cluster.addr("n1").to_string();

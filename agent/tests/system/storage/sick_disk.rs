@@ -4,7 +4,7 @@
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::support::doctor_report;
 use crate::support::history::{self, Load};
-use crate::support::shim::{self, NO_SHIM};
+use crate::support::shim;
 use quorate::client::{ReadLevel, Start, TailFrom};
 use quorate::record::Record;
 use std::fs;
@@ -126,7 +126,7 @@ impl FaultyDiskCluster {
 /// becomes a voter again. No acknowledged record is lost.
 #[test]
 fn failed_fsync_terminates_agent_without_retry() {
-    let Some(mut faulty) = FaultyDiskCluster::new() else { return println!("{NO_SHIM}") };
+    let Some(mut faulty) = FaultyDiskCluster::new() else { return };
     let load = Load::on(&faulty.cluster, 3);
     load.wait_ack_after(Instant::now());
     let leader = faulty.cluster.leader();
@@ -154,7 +154,7 @@ fn failed_fsync_terminates_agent_without_retry() {
 
 #[test]
 fn tail_from_timestamp_waits_for_committed_entries_not_yet_on_disk() {
-    let Some(faulty) = FaultyDiskCluster::new() else { return println!("{NO_SHIM}") };
+    let Some(faulty) = FaultyDiskCluster::new() else { return };
     let leader = faulty.cluster.leader();
     let follower = faulty.cluster.other_than(&leader);
     let (writer, reader) =
@@ -178,7 +178,7 @@ fn tail_from_timestamp_waits_for_committed_entries_not_yet_on_disk() {
 /// leader becomes a follower, and no acknowledged record is lost.
 #[test]
 fn leader_with_hung_fsync_is_replaced() {
-    let Some(faulty) = FaultyDiskCluster::new() else { return println!("{NO_SHIM}") };
+    let Some(faulty) = FaultyDiskCluster::new() else { return };
     let load = Load::on(&faulty.cluster, 3);
     load.wait_ack_after(Instant::now());
     let leader = faulty.cluster.leader();
@@ -207,7 +207,7 @@ fn leader_with_hung_fsync_is_replaced() {
 /// `doctor` reports this along with the hung disk, and the cluster recovers once the disk does.
 #[test]
 fn doctor_reports_leader_that_cannot_commit_its_first_entry() {
-    let Some(mut faulty) = FaultyDiskCluster::new() else { return println!("{NO_SHIM}") };
+    let Some(mut faulty) = FaultyDiskCluster::new() else { return };
     let leader = faulty.cluster.leader();
     let others: Vec<String> = faulty.cluster.running().into_iter().filter(|name| *name != leader).collect();
     faulty.inject_fault(&others[0], "w");

@@ -2,20 +2,18 @@
 //! link's MTU can be changed.
 //!
 //! Everything lives in private namespaces that disappear with the [`Network`]. This requires `ip`, and root or user
-//! namespaces. Without them, a test prints a notice and passes without checking anything.
+//! namespaces. Without them, the constructors call [`skip`] and return `None`.
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
+use crate::harness::skip::skip;
 use quorate_certs::Role;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Message that a test prints when it is skipped because no network can be created.
-pub(crate) const NO_NETWORK: &str =
-    "skipped: this system lets nobody make networks (`ip`, and root or user namespaces, are needed)";
 /// The default MTU of an interface.
 const DEFAULT_MTU: u32 = 1_500;
 
@@ -73,13 +71,25 @@ pub(crate) struct Network {
 impl Network {
     /// Creates three machines with a link between each pair. Returns `None` if the system does not allow it.
     pub(crate) fn new() -> Option<Self> {
-        [true, false].into_iter().find_map(|as_root| Self::from_script(MESH_SCRIPT, as_root))
+        Self::create(MESH_SCRIPT)
     }
 
     /// Creates five machines on one shared link, with link-local addresses only. Returns `None` if the system does not
     /// allow it.
     pub(crate) fn on_one_link() -> Option<Self> {
-        [true, false].into_iter().find_map(|as_root| Self::from_script(SHARED_LINK_SCRIPT, as_root))
+        if !Path::new("/proc/net/if_inet6").exists() {
+            skip("IPv6");
+            return None;
+        }
+        Self::create(SHARED_LINK_SCRIPT)
+    }
+
+    fn create(script: &str) -> Option<Self> {
+        let network = [true, false].into_iter().find_map(|as_root| Self::from_script(script, as_root));
+        if network.is_none() {
+            skip("ip and network namespaces");
+        }
+        network
     }
 
     fn from_script(script: &str, as_root: bool) -> Option<Self> {

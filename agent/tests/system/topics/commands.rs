@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
+use crate::harness::skip::skip;
 use crate::topics::fixture::cluster_of;
 use quorate::topics::shard_index;
 use quorate_certs::Role;
@@ -59,7 +60,10 @@ impl Shell<'_> {
 
     /// Runs a command on a terminal and types `answer`. Returns `None` if the program `script` is missing.
     fn on_terminal(&self, line: &str, answer: &str) -> Option<CommandOutput> {
-        Command::new("script").arg("--version").output().ok().filter(|output| output.status.success())?;
+        if !Command::new("script").arg("--version").output().is_ok_and(|output| output.status.success()) {
+            skip("script");
+            return None;
+        }
         let inner = self.command(line);
         let words = [inner.get_program()].into_iter().chain(inner.get_args());
         let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();

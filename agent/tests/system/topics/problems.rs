@@ -5,7 +5,7 @@ use crate::harness::api::{API, Api, addr_in};
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::harness::machines::{add, diverge, open};
 use crate::harness::prometheus::{HTTP, Prometheus, metrics_addr};
-use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+use crate::harness::small_disk::{self, SmallDisk};
 use crate::harness::terminal::Session;
 use crate::topics::fixture::{create_topic, shard_client, shard_folders, wait_for_level};
 use quorate::api::{Policy, RetentionRequest};
@@ -78,7 +78,6 @@ fn start(flags: &[&[&str]], has_small_disk: bool) -> Option<(Cluster, Option<Sma
     let mut cluster = Cluster::new();
     let disk = has_small_disk.then(|| SmallDisk::on(cluster.data("n3"))).flatten();
     if has_small_disk && disk.is_none() {
-        eprintln!("{NO_DISK}");
         return None;
     }
     cluster.start("n1", &[&["--bootstrap"], &HTTP[..], &API, flags[0]].concat());

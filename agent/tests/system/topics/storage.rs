@@ -236,10 +236,10 @@ fn topic_that_exceeds_the_limit_on_open_files_is_refused() {
 #[cfg(target_os = "linux")]
 #[test]
 fn topic_that_fills_the_disk_can_be_deleted() {
-    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    use crate::harness::small_disk::{self, SmallDisk};
 
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return eprintln!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return };
     small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
     wait_for_level(&cluster);
     let shard = create_topic(&cluster, "orders", 1).shards.remove(0);
@@ -276,10 +276,10 @@ fn trim_of_all_records_frees_their_space() {
 #[test]
 fn trim_ends_the_wait_of_a_worker_for_a_full_disk() {
     use crate::harness::program::Program;
-    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    use crate::harness::small_disk::{self, SmallDisk};
 
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return eprintln!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return };
     small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
     wait_for_level(&cluster);
     create_topic(&cluster, "orders", 1);
@@ -307,10 +307,10 @@ fn trim_ends_the_wait_of_a_worker_for_a_full_disk() {
 #[cfg(target_os = "linux")]
 #[test]
 fn size_limit_frees_a_disk_that_many_shards_have_filled() {
-    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    use crate::harness::small_disk::{self, SmallDisk};
 
     let mut cluster = Cluster::new();
-    let Some(disk) = SmallDisk::of_size(cluster.data("n1"), 256 << 20) else { return eprintln!("{NO_DISK}") };
+    let Some(disk) = SmallDisk::of_size(cluster.data("n1"), 256 << 20) else { return };
     small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
     wait_for_level(&cluster);
     let topic = create_topic(&cluster, "orders", 8);

@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::database::{Db, shared_server};
+use crate::harness::skip::skip;
 use crate::views::subject::{Subject, with_postgres};
 use quorate::view::rusqlite::{Error, ffi};
 use quorate::view::{Notice, Postgres, Sqlite, ViewError};
@@ -88,7 +89,7 @@ fn rebuild_installs_an_extension() {
     with_postgres(|s| {
         // Some distributions package the extensions separately.
         if s.db.query("SELECT 1 FROM pg_available_extensions WHERE name = 'citext'").is_empty() {
-            return;
+            return skip("PostgreSQL's extension citext");
         }
         s.append(&[s.record("", "", "Ann")]);
         let view = s.mapped(&mapping("CREATE EXTENSION IF NOT EXISTS citext; CREATE TABLE t (n citext)"));

@@ -3,6 +3,7 @@
 use crate::harness::cluster::wait_until;
 use crate::harness::database::Db;
 use crate::harness::program::Program;
+use crate::harness::skip::skip;
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
@@ -19,13 +20,13 @@ pub(crate) struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts a pooler with further `settings`. Returns `None` if it is not installed, unless PostgreSQL is required.
+    /// Starts a pooler with further `settings`. Calls [`skip`] and returns `None` if it is not installed.
     pub(crate) fn to(db: &Db, settings: &str) -> Option<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut candidates =
             std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]).map(|it| it.join("pgbouncer"));
         let Some(binary) = candidates.find(|path| path.exists()) else {
-            assert!(std::env::var_os("QUORATE_REQUIRE_POSTGRES").is_none(), "PgBouncer was not found");
+            skip("pgbouncer");
             return None;
         };
         let upstream = db.url().split([':', '/']).nth(4).unwrap();

@@ -1,5 +1,9 @@
 //! Tests that run the log on a real file system.
 
+#[cfg(target_os = "linux")]
+#[path = "../../../../agent/tests/harness/skip.rs"]
+mod skip;
+
 use super::*;
 
 fn temp() -> (tempfile::TempDir, Arc<dyn Disk>) {
@@ -166,7 +170,7 @@ fn page_cache_eviction_covers_every_byte_of_requested_range() {
     };
     file.forget_cached(0, 0);
     if is_cached(5000) {
-        return println!("skipped: disk reads in {} are not counted", dir.path().display());
+        return skip::skip("disk read counters");
     }
     for (from, len) in [(3_000_000, 10), (4096, 1 << 20), (5_000_001, 100_000), ((8 << 20) - 3, 3), (100, 0)] {
         let end = if len == 0 { bytes.len() as u64 } else { from + len };

@@ -4,6 +4,7 @@ use super::replica::{NAME, Slots};
 use super::{level, replace};
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::harness::program::Program;
+use crate::harness::skip::skip;
 use crate::museum::programs::{current_build, released};
 use quorate::ReadLevel;
 use quorate::node::level::FEATURE_LEVEL;
@@ -34,9 +35,12 @@ impl Released {
 fn replicas_of_both_versions_agree_before_and_after_the_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
+    if !Command::new(&old.binary).args(["machine", "--help"]).output().unwrap().status.success() {
+        return println!("not tried: this release has no state machines");
+    }
     let program = old.binary.with_file_name("replica");
     if !program.exists() {
-        return println!("skipped: `.ci/released` has built no replica for this release");
+        return skip("the replica that .ci/released builds beside the released program");
     }
     old.start(&mut cluster, "n1", "127.0.0.1:0", &["--bootstrap"]).unwrap();
     let client = cluster.pinned_with_timeout("n1", WAIT_TIMEOUT);
