@@ -6,6 +6,7 @@
 mod skip;
 
 mod cancel_safety;
+mod ci_index;
 mod imports;
 mod profiles;
 mod skipped_tests;
