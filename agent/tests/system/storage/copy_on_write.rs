@@ -64,6 +64,8 @@ fn agent_still_starts_and_votes_when_btrfs_disk_is_full() {
     assert!(cluster.running().contains(&"n3".to_owned()));
     cluster.status("n3").unwrap();
     disk.empty();
-    cluster.run_via(other, &["append", "there is room again", "--timeout", "60s"]).ok();
+    // The leader refuses appends at once until it has heard of the free space.
+    let append = ["append", "there is room again", "--timeout", "60s"];
+    wait_until("appends are accepted again", || (cluster.run_via(other, &append).code == 0).then_some(()));
     wait_until("there is a ballast again", || has_reserved_space(&cluster));
 }
