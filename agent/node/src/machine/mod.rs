@@ -93,7 +93,7 @@ pub struct State {
 
 /// The checkpoint sections of the state, in ascending order of their numbers. A number is never reused.
 ///
-/// A new section takes the next number below 0x80FF.
+/// A new section follows the highest one below 0x80FF.
 const SECTIONS: &[Section<State>] = &[
     section!(5, Machine, registry),
     section!(6, Machine, log),
