@@ -51,6 +51,7 @@ pub(crate) fn served_versions(cluster: &Cluster, name: &str) -> BTreeSet<String>
 /// A client of one agent. It repeats requests that fail with a retriable error.
 pub(crate) struct KafkaClient<'a> {
     cluster: &'a Cluster,
+    agent: String,
     token: &'a str,
     connection: Connection,
 }
@@ -60,7 +61,12 @@ impl<'a> KafkaClient<'a> {
     pub(crate) fn connect(cluster: &'a Cluster, name: &str, token: &'a str) -> Self {
         wait_until("the agent accepts the token", || {
             let mut connection = Connection::plain(advertised_addr(cluster, name)?);
-            connection.log_in("user", token.trim()).ok().map(|()| Self { cluster, token, connection })
+            connection.log_in("user", token.trim()).ok().map(|()| Self {
+                cluster,
+                agent: name.into(),
+                token,
+                connection,
+            })
         })
     }
 
@@ -133,7 +139,8 @@ impl<'a> KafkaClient<'a> {
 
     /// Connects to the coordinator of `group`, unless the agent still names a port from before a restart.
     fn coordinator(&mut self, group: &str) -> Result<Connection, ResponseError> {
-        let port = self.connection.coordinator(group)?;
+        // An agent closes a connection a few seconds after a failed lookup, as during an election.
+        let port = Self::connect(self.cluster, &self.agent, self.token).connection.coordinator(group)?;
         let has_port =
             |name: &String| advertised_addr(self.cluster, name).is_some_and(|it| port == i32::from(it.port()));
         let name = self.cluster.running().into_iter().find(has_port).ok_or(ResponseError::CoordinatorNotAvailable)?;
