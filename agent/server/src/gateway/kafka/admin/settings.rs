@@ -45,7 +45,7 @@ const BATCH_PREFIX_BYTES: u64 = 12;
 /// Kafka's value of a retention setting without a limit.
 const UNLIMITED: &str = "-1";
 
-/// The logs that a described resource stands for.
+/// The logs whose settings describe a topic or a broker.
 struct Subject {
     /// `None` for the main log.
     topic: Option<TopicInfo>,
