@@ -56,7 +56,8 @@ pub enum Event {
         reason: Reason,
     },
     /// One connection to a peer closed while another remains open. Frames that were queued or in flight on the closed
-    /// connection, in either direction, may be lost.
+    /// connection, in either direction, may be lost. The idle timeout of a bulk connection is not reported if the peer
+    /// has acknowledged all that was sent on it.
     FramesLost {
         /// The peer's node id.
         node: u64,

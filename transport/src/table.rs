@@ -219,14 +219,17 @@ impl ConnectionTable {
         }
         *slot = None;
         let (node, class) = key;
-        let lost = Event::FramesLost { node, bulk: class == Class::Bulk };
+        // An unused bulk connection times out by design. Reporting that as a loss would make the caller abandon its
+        // requests on the other connections to this peer.
+        let was_unused = class == Class::Bulk && matches!(reason, Reason::Silent) && link.stalled_checks() == 0;
+        let lost = (!was_unused).then_some(Event::FramesLost { node, bulk: class == Class::Bulk });
         if pair.preferred().is_some() {
-            return Some(lost);
+            return lost;
         }
         self.pairs.remove(&key);
         match class {
             Class::Peer => Some(Event::PeerDown { node, reason }),
-            Class::Bulk => self.link(node, Class::Peer).is_some().then_some(lost),
+            Class::Bulk => lost.filter(|_| self.link(node, Class::Peer).is_some()),
         }
     }
 

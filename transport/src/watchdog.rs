@@ -23,10 +23,14 @@ pub(crate) async fn watch(inner: Arc<Inner>) {
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !inner.closing() {
         timer.tick().await;
-        let links: Vec<Arc<Link>> = inner.table().all().filter(|link| link.class == Class::Peer).cloned().collect();
-        for link in links.iter().filter(|link| link.stalled_checks() > checks_max) {
-            link.close_stalled();
+        let mut links: Vec<Arc<Link>> = inner.table().all().cloned().collect();
+        for link in &links {
+            // A bulk connection is checked only to know, at its idle timeout, whether it has lost anything.
+            if link.stalled_checks() > checks_max && link.class == Class::Peer {
+                link.close_stalled();
+            }
         }
+        links.retain(|link| link.class == Class::Peer);
         let connected: Vec<_> = links.iter().map(|link| &link.info.name).collect();
         if let Some(by) = inner.sessions.revoked_by(&connected) {
             inner.events.try_send(Event::Revoked { by });

@@ -191,3 +191,37 @@ async fn refused_ipv4_peer_is_reported_with_plain_ipv4_address() {
         .await;
     assert!(from.is_ipv4(), "{from}");
 }
+
+#[tokio::test]
+async fn idle_timeout_of_a_bulk_connection_is_a_loss_only_with_unacknowledged_frames() {
+    let pki = TestPki::new();
+    let never = Duration::from_secs(600);
+    let limits = Limits { rpc_idle: Duration::from_secs(3), peer_unanswered: never, ..Limits::default() };
+    let mut a = agent(&pki, "a", limits);
+    let mut b = agent(&pki, "b", Limits::default());
+    let relay = Relay::start(b.addr).await;
+    a.endpoint.dial(relay.addr, None).await.unwrap();
+    let frame = [Bytes::from_static(b"frame")];
+    let is_bulk_frame = |event| matches!(event, Event::BulkFrame { .. }).then_some(());
+
+    a.endpoint.send_bulk(b.node, &frame).unwrap();
+    b.wait_for_event(is_bulk_frame).await;
+    with_timeout(async {
+        while a.endpoint.stats().links.iter().any(|link| link.bulk) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    b.endpoint.send_parts(a.node, &frame).unwrap();
+    a.wait_for_event(|event| {
+        assert!(!matches!(event, Event::FramesLost { .. }), "the frame had arrived");
+        matches!(event, Event::PeerFrame { .. }).then_some(())
+    })
+    .await;
+
+    a.endpoint.send_bulk(b.node, &frame).unwrap();
+    b.wait_for_event(is_bulk_frame).await;
+    relay.paused.send_replace(true);
+    a.endpoint.send_bulk(b.node, &frame).unwrap();
+    a.wait_for_event(|event| matches!(event, Event::FramesLost { bulk: true, .. }).then_some(())).await;
+}
