@@ -54,8 +54,9 @@ impl Caller {
         let is_early = |(code, _): &Output| *code == 10 && row.stage == Stage::Departures;
         let call = || Some(self.call(cluster, row, log, granted)).filter(|it| !is_early(it));
         let (mut code, mut text) = wait_until("the departure is not refused", call);
-        // A forwarded append without an idempotency key has an unknown outcome if any connection to its leader closes
-        // meanwhile, as an idle one does. A timeout that is too short for the condition would fail the repetition too.
+        // A forwarded append without an idempotency key has an unknown outcome if a connection to its leader fails
+        // meanwhile, as a handshake on an overloaded machine can. A timeout that is too short for the condition would
+        // fail the repetition too.
         if code == 504 && text.contains("it was sent to a leader, which did not answer") {
             (code, text) = self.call(cluster, row, log, granted);
         }

@@ -10,6 +10,7 @@ use crate::outcomes::caller::Caller;
 use crate::outcomes::row::{Log, Row, Stage, shows};
 use crate::outcomes::rows;
 use crate::outcomes::trial::{SETTINGS, VOTERS, admin_certs, leader};
+use kafka_protocol::messages::ApiKey;
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::JoinTokenOptions;
 use quorate::state::Machine;
@@ -83,7 +84,7 @@ pub(crate) fn run(condition: Condition, stages: &[Stage]) {
         }
         let (cluster, caller, mut jobs) = (&cluster, &caller, Vec::new());
         cluster.wait_status(caller.agent, "its role", |it| (it.raft == "none") == (condition == Condition::NoLog));
-        for row in kafka::rows::ROWS.iter().filter(|_| stage == Stage::First) {
+        for row in kafka::rows::ROWS.iter().filter(|row| stage == stage_of(row)) {
             jobs.extend(row.topics.iter().map(|topic| Job {
                 name: format!("Kafka {:?} | {topic}", row.requests),
                 no_team: row.no_team,
@@ -98,6 +99,10 @@ pub(crate) fn run(condition: Condition, stages: &[Stage]) {
         failed.extend(run_at_once(cluster, condition, jobs));
     }
     assert!(failed.is_empty(), "{condition:?}:\n{}", failed.join("\n"));
+}
+
+fn stage_of(row: &kafka::rows::Row) -> Stage {
+    if row.requests.contains(&ApiKey::CreateTopics) { Stage::NewKafkaTopics } else { Stage::First }
 }
 
 /// Builds a library that delays each sync while the file `$SLOW` exists.

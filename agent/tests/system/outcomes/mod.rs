@@ -15,9 +15,9 @@ mod trial;
 
 use conditions::Condition;
 use proxy::Event;
-use row::Stage::{self, AfterReads, Departures, First, NewTopics, Transfers};
+use row::Stage::{self, AfterReads, Departures, First, NewKafkaTopics, NewTopics, Rotation, Transfers};
 
-const STAGES: [Stage; 5] = [First, NewTopics, AfterReads, Transfers, Departures];
+const STAGES: [Stage; 7] = [First, NewKafkaTopics, NewTopics, AfterReads, Rotation, Transfers, Departures];
 
 #[test]
 fn quorum_is_lost_after_the_proposal() {
@@ -51,9 +51,12 @@ fn every_row_works_for_a_member_of_a_team() {
 
 #[test]
 fn every_row_works_with_syncs_of_two_seconds() {
-    // These clusters mostly wait, so the stages run side by side.
+    // These clusters mostly wait, so the stages run side by side. A stage whose effects linger is the last in its cluster.
+    let clusters: [&[Stage]; 3] =
+        [&[First, NewKafkaTopics], &[NewTopics, Rotation], &[AfterReads, Transfers, Departures]];
+    assert!(STAGES.iter().all(|stage| clusters.concat().contains(stage)));
     std::thread::scope(|scope| {
-        for stages in [&STAGES[..1], &STAGES[1..2], &STAGES[2..]] {
+        for stages in clusters {
             scope.spawn(move || conditions::run(Condition::SlowDisks, stages));
         }
     });

@@ -45,10 +45,14 @@ pub(crate) enum Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     First,
+    /// Kafka's groups cannot be listed until every new shard has a leader.
+    NewKafkaTopics,
     /// A new replica needs dozens of syncs.
     NewTopics,
     /// The row takes away records or tokens that others need.
     AfterReads,
+    /// On slow disks, the agents renew their certificates for more than a minute afterwards.
+    Rotation,
     Transfers,
     /// `n6` and `n7` have failed. Afterwards, every agent has a log.
     Departures,

@@ -1,7 +1,7 @@
 //! The table of commands and HTTP routes.
 
 use crate::outcomes::row::Log::{Shard, Topic};
-use crate::outcomes::row::Stage::{AfterReads, Departures, NewTopics, Transfers};
+use crate::outcomes::row::Stage::{AfterReads, Departures, NewTopics, Rotation, Transfers};
 use crate::outcomes::row::{Row, acknowledged, follows, row, shows};
 
 const ADMIN: &str = "it needs the role admin, which no team's member has";
@@ -129,7 +129,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
     // A transfer would interrupt other rows. Its state cannot be compared, because the faults change the leader too.
     &[acknowledged("transfer {follower}", "Transfer").no_team(ADMIN).at(Transfers)],
     // After a rotation, the proxies no longer accept the clients.
-    &[row("ca rotate --yes", "Rotate", "authority").no_team(ADMIN).at(AfterReads)],
+    &[row("ca rotate --yes", "Rotate", "authority").no_team(ADMIN).at(Rotation)],
 ];
 
 /// The calls that change nothing. They run only under the conditions.
