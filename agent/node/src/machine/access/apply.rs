@@ -298,7 +298,7 @@ impl AccessTable {
     }
 
     /// Returns the number of rows that count against [`ROWS_MAX`] at the time `now`. A renewal does not raise it.
-    fn row_count(&self, now: i64) -> usize {
+    pub fn row_count(&self, now: i64) -> usize {
         let is_counted = |it: &&Credential| it.successor().is_none() && !self.has_expired(it, now);
         self.grant_count() + self.credentials().filter(is_counted).count()
     }

@@ -6,6 +6,7 @@
 mod apply;
 mod delta;
 mod handover;
+mod lockout;
 mod revoke;
 mod rows;
 mod table;

@@ -122,6 +122,11 @@ impl AccessTable {
         self.insert(Row::Revocation(Revocation { id, kind, owner, expires, by, creator, closes: None, chain: None }));
     }
 
+    /// Returns the number of revocations and bans that count against [`REVOCATIONS_MAX`] at the time `now`.
+    pub fn revocation_count(&self, now: i64) -> usize {
+        self.ban_count() + self.revocations().filter(|it| it.expires >= now).count()
+    }
+
     /// Removes as many revocations of expired credentials as the limit requires, oldest first.
     pub(super) fn limit_revocations(&mut self, now: i64) -> Result<(), Rejection> {
         let excess = (self.revocations().count() + self.ban_count()).saturating_sub(REVOCATIONS_MAX);

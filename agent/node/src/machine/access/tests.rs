@@ -231,6 +231,24 @@ fn revoking_a_holder_revokes_its_unused_tokens_and_requires_a_rotation_without_i
 }
 
 #[test]
+fn fifth_rotation_or_a_lost_signing_key_locks_out_clients_that_have_not_renewed() {
+    let rotate = |authority| AccessCommand::Rotate { authority, holders: [(1, "a".into())].into() };
+    let mut table = renewed_twice();
+    for generation in 2..=5 {
+        run(&mut table, TTL, rotate(authority(generation))).unwrap();
+        assert!(table.locked_out_clients(TTL).is_empty());
+    }
+    run(&mut table, TTL, issue(5, 7, "")).unwrap();
+    run(&mut table, TTL, rotate(authority(6))).unwrap();
+    assert_eq!(table.locked_out_clients(TTL), ["app"]);
+    assert!(table.locked_out_clients(TTL + 1).is_empty(), "the key 6 has expired, and the key 5 was renewed");
+    run(&mut table, TTL, revoke_id(6)).unwrap();
+    assert!(table.locked_out_clients(TTL).is_empty());
+    run(&mut table, TTL, rotate(Authority { link: Vec::new(), ..authority(7) })).unwrap();
+    assert_eq!(table.locked_out_clients(TTL), ["app"]);
+}
+
+#[test]
 fn departed_agent_keeps_its_key_until_it_is_retired_but_cannot_renew() {
     let mut table = initialized();
     table.apply_departure(Wall(0), 1);
