@@ -24,6 +24,18 @@ pub(crate) fn is_link(certificate: &CertificateDer<'_>) -> bool {
     })
 }
 
+/// Whether `certificate` claims the same cluster's own authority as `earlier`, and is not older.
+pub(crate) fn is_later_of_same_cluster(certificate: &CertificateDer<'_>, earlier: &CertificateDer<'_>) -> bool {
+    let origin = |der: &[u8]| {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        Some((own_authority_cluster(parsed.issuer())?, dates(&parsed).0))
+    };
+    let Some(((cluster, start), (earlier_cluster, earlier_start))) = origin(certificate).zip(origin(earlier)) else {
+        return false;
+    };
+    cluster == earlier_cluster && start >= earlier_start
+}
+
 /// Returns whether the DER-encoded certificate of an authority limits the names that it may certify.
 #[doc(hidden)]
 pub fn has_name_constraint(authority: &[u8]) -> bool {

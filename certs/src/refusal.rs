@@ -59,6 +59,9 @@ pub enum Refusal {
         /// The TLS alert code.
         alert: u8,
     },
+    /// A client cannot verify an agent whose certificate claims a later generation of their cluster's own authority.
+    /// The agent sees this as [`OtherAuthority`](Self::OtherAuthority).
+    AuthorityRotated,
 }
 
 impl Refusal {
@@ -158,7 +161,7 @@ impl Refusal {
             Self::OtherCluster { .. } | Self::UnknownKey => CertificateError::ApplicationVerificationFailure,
             Self::WrongRole => CertificateError::InvalidPurpose,
             Self::Nameless(_) => CertificateError::Other(rustls::OtherError(std::sync::Arc::new(NamelessCertificate))),
-            Self::OtherAuthority => CertificateError::UnknownIssuer,
+            Self::OtherAuthority | Self::AuthorityRotated => CertificateError::UnknownIssuer,
             Self::Expired { .. } | Self::AuthorityDates(_) => CertificateError::Expired,
             Self::Unfit(Fault::KeyUsage) => CertificateError::InvalidPurpose,
             Self::NotYetValid { .. } | Self::ClocksDiffer => CertificateError::NotValidYet,
@@ -176,7 +179,7 @@ impl Refusal {
     pub fn code(&self) -> &'static str {
         match self {
             Self::NoCertificate => "no_certificate",
-            Self::OtherAuthority => "other_authority",
+            Self::OtherAuthority | Self::AuthorityRotated => "other_authority",
             Self::OtherCluster { .. } => "other_cluster",
             Self::Expired { .. } => "expired",
             Self::NotYetValid { .. } => "not_yet_valid",
@@ -200,6 +203,9 @@ impl fmt::Display for Refusal {
         match self {
             Self::NoCertificate => f.write_str("no certificate was presented"),
             Self::OtherAuthority => f.write_str("the certificate was issued by another authority (CA)"),
+            Self::AuthorityRotated => f.write_str(
+                "this client is locked out, because it has missed five rotations of the cluster's authority (CA), or the authority was replaced",
+            ),
             Self::OtherCluster { theirs: Some(id) } => write!(f, "the certificate belongs to another cluster ({id})"),
             Self::OtherCluster { theirs: None } => f.write_str("the certificate belongs to another cluster"),
             Self::Expired { not_after: Some(at) } => write!(f, "the certificate expired at {at}"),

@@ -11,11 +11,14 @@ use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVer
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use crate::certificates::is_later_of_same_cluster;
 use crate::dialling::dialling_config;
 use crate::joining::{self, Acceptor};
 use crate::trust::{Expected, Trust};
 use crate::verifier::{Chain, Verifier};
-use crate::{CertsError, Date, Identity, JOIN_ALPN, KeyHash, Peer, Policy, Refusal, Subject, Verdict, proof, provider};
+use crate::{
+    CertsError, Date, Identity, JOIN_ALPN, KeyHash, Peer, Policy, Principal, Refusal, Subject, Verdict, proof, provider,
+};
 
 /// The TLS state shared by all handshakes of one identity. Building a configuration from it for each handshake is
 /// cheap.
@@ -92,8 +95,16 @@ impl Tls {
     /// Builds the client configuration for one handshake, offering only the protocol `alpn`.
     pub fn client(&self, alpn: &[u8], verdict: &Verdict) -> Result<rustls::ClientConfig, CertsError> {
         let (servers, checks) = (self.servers.clone(), self.checks(verdict));
+        let own = self.certified.clone();
         let check = move |(leaf, others): Chain<'_>, name: &ServerName<'_>, now| {
-            let standard = || servers.verify_server_cert(leaf, others, name, &[], now);
+            let standard = || {
+                servers.verify_server_cert(leaf, others, name, &[], now).inspect_err(|error| {
+                    // The verdict keeps the first reason.
+                    if is_locked_out(&own, leaf, error) {
+                        checks.verdict.record(Refusal::AuthorityRotated);
+                    }
+                })
+            };
             checks.validate((leaf, others), now, Expected::Agent, standard)
         };
         dialling_config(Arc::new(Verifier { check, verdict: verdict.clone() }), self.resolver(), alpn)
@@ -173,6 +184,14 @@ impl PeerChecks {
         let remaining = self.trust.verify_remaining(end_entity, intermediates, Date::of(now), expected);
         remaining.map_err(|why| self.verdict.refuse(why))
     }
+}
+
+/// Returns whether rotations explain why the client `own` cannot verify `agent`. This only selects the message.
+fn is_locked_out(own: &CertifiedKey, agent: &CertificateDer<'_>, error: &rustls::Error) -> bool {
+    let Ok(own) = own.end_entity_cert() else { return false };
+    Refusal::from_rustls(error) == Refusal::OtherAuthority
+        && Principal::from_der(own).is_ok_and(|principal| !principal.is_agent())
+        && is_later_of_same_cluster(agent, own)
 }
 
 /// Records a verification error in `verdict` as a `Refusal`, and returns the error to pass to rustls.

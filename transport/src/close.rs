@@ -136,7 +136,7 @@ impl Refused {
     pub(crate) fn of_certificate(refusal: &Refusal) -> Self {
         let code = match refusal {
             Refusal::NoCertificate => Code::AuthRequired,
-            Refusal::OtherAuthority | Refusal::OtherCluster { .. } => Code::ClusterMismatch,
+            Refusal::OtherAuthority | Refusal::AuthorityRotated | Refusal::OtherCluster { .. } => Code::ClusterMismatch,
             Refusal::Expired { .. }
             | Refusal::NotYetValid { .. }
             | Refusal::ClocksDiffer

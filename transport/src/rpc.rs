@@ -433,8 +433,10 @@ impl RpcClient {
         let started = tokio::time::Instant::now();
         loop {
             let result = self.connect_once(addr, deadline.saturating_sub(started.elapsed())).await;
-            let may_renew = matches!(result, Err(DialError::NotTrusted { why: Refusal::OtherAuthority, .. }))
-                && self.sessions.credentials().may_be_ahead_of_agents();
+            let may_renew = matches!(
+                result,
+                Err(DialError::NotTrusted { why: Refusal::OtherAuthority | Refusal::AuthorityRotated, .. })
+            ) && self.sessions.credentials().may_be_ahead_of_agents();
             // The last quarter is left for the last handshake, so that a foreign agent is not reported as silent.
             if !may_renew || started.elapsed() + RENEWAL_PAUSE >= deadline - deadline / 4 {
                 return result;

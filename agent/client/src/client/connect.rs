@@ -149,6 +149,7 @@ fn dial_failure(error: &DialError) -> DialFailure {
         );
     // Discard the transport error's hint to the user, because `ClientError` adds its own hint.
     let [why, _] = error.what_and_next();
-    let has_other_authority = matches!(error, DialError::NotTrusted { why: Refusal::OtherAuthority, .. });
+    let has_other_authority =
+        matches!(error, DialError::NotTrusted { why: Refusal::OtherAuthority | Refusal::AuthorityRotated, .. });
     DialFailure { why, refused, has_other_authority }
 }

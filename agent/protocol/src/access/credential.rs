@@ -181,5 +181,9 @@ with_fields!(
         #[doc(hidden)]
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub generation: Option<u32>,
+        /// Whether this is the key of a client that has missed too many rotations of the authority, and must log in
+        /// again. Agents up to version 0.1.3 do not report it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub is_locked_out: bool,
     }
 );

@@ -28,3 +28,11 @@ pub const ROWS_MAX: usize = 16_384;
 pub const REVOCATIONS_MAX: usize = 16_384;
 /// The percentage of each shared table that one team can fill, unless an admin has changed it.
 pub const TEAM_SHARE_PERCENT_DEFAULT: u8 = 25;
+
+/// Returns the newest generation whose `ca.pem` cannot verify the certificates of `generation`, if there is one.
+/// `is_linked` is whether the previous generation has signed that one.
+#[doc(hidden)]
+pub fn outdated_generation(generation: u32, is_linked: bool) -> Option<u32> {
+    let working = if is_linked { AUTHORITIES_MAX as u32 } else { 1 };
+    generation.checked_sub(working).filter(|outdated| *outdated > 0)
+}

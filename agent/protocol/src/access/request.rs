@@ -215,6 +215,10 @@ with_fields!(
         #[doc(hidden)]
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub awaits_second_copy: bool,
+        /// The oldest generation whose `ca.pem` still verifies the agents. Agents up to version 0.1.3 do not send it.
+        #[doc(hidden)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub oldest_generation: Option<u32>,
     }
 );
 

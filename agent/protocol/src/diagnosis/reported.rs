@@ -96,12 +96,12 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::PinBlocksRetention => finding
             .next("start a replica of that machine, or the program that owns the pin")
             .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`; retention then deletes its records on all agents"),
-        Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`; that voids all join tokens, so replace those in templates"),
+        Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`; that voids all join tokens, so replace those in templates, and give HTTP and Kafka clients the new ca.pem"),
         Cause::LinkBroken => finding.next("see which paths fail: `quorate reachability`; then check the firewalls, and --advertise on both ends"),
         Cause::SigningKeyMissing => finding
             .next("start an agent that has the key: `quorate ca show` lists them")
             .next("or copy a saved ca.key into the data directory of a voter, which needs no restart")
-            .next("if the key is lost: `quorate ca rotate`, which names the voters that it waits for; all clients must then log in again"),
+            .next("if the key is lost: `quorate ca rotate`, which names the voters that it waits for; all clients must then log in again, or get the new ca.pem"),
         Cause::ForeignToken => finding
             .next(format!("if {about} is in the right cluster, restart it without the token"))
             .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),

@@ -173,7 +173,7 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
             continue;
         };
         if is_foreign(cause) {
-            out.push(foreign::calls(view, diagnostics, cause, attempt));
+            out.push(add_lockout(view, foreign::calls(view, diagnostics, cause, attempt)));
             continue;
         }
         let known = |m: &&MemberDiagnostics| {
@@ -204,6 +204,17 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
         finding.explains.extend(source.map(|m| m.node));
         out.push(add_remedies(view, finding, cause, &about, ""));
     }
+}
+
+/// Adds the other explanation for calls that seem foreign. A locked-out client ends the handshake before it sends its
+/// certificate, so the agent cannot distinguish the two.
+fn add_lockout(view: &CaseView<'_>, mut finding: Finding) -> Finding {
+    if view.has_own_authority && finding.cause == Cause::OtherAuthority {
+        finding.title = format!("a client that rotations have locked out, or {}", finding.title);
+        let step = "if `quorate access list` marks a client as locked_out, it needs `quorate login` with a new token";
+        finding.next.insert(0, step.into());
+    }
+    finding
 }
 
 /// Reports a certificate rejection on an outgoing connection.
@@ -338,7 +349,9 @@ fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str,
             if is_address { finding.next("a client needs `quorate login` with a new token") } else { finding }
         }
         // The agent reports the expiry of its own certificate as an overdue renewal, so this is that of the authority.
-        Cause::CertificateEndsSoon if is_managed => finding.next("replace the authority: `quorate ca rotate`"),
+        Cause::CertificateEndsSoon if is_managed => {
+            finding.next("replace the authority: `quorate ca rotate`; then give HTTP and Kafka clients the new ca.pem")
+        }
         Cause::CertificateNotYetValid if is_managed => finding
             .next("compare the clocks: `date -u` on both machines; correct the wrong one with NTP")
             .next(format!("if they are right, keep {name} running: it replaces the certificate after a minute")),

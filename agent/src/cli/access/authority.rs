@@ -61,12 +61,15 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
         }
     };
     client.close().await;
-    let AuthorityInfo { generation, certificate, holders, departed_holders, is_linked, .. } = authority?;
+    let authority = authority?;
+    let remaining = lockout::remaining_rotations(&authority);
+    let AuthorityInfo { generation, certificate, holders, departed_holders, is_linked, .. } = authority;
     let is_rotation = matches!(command, CaCommand::Rotate { .. });
     if is_rotation && !is_linked {
         let text =
             "the previous signing key was lost, so all clients and stopped agents must join again with new tokens";
         ui.warn("authority_replaced", text);
+        lockout::warn_of_ca_files(generation, false, ui);
     }
     let pem = quorate_certs::certificates_to_pem(&[certificate]);
     if ui.is_json() {
@@ -79,11 +82,13 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
             ui.note(
                 "the agents renew their certificates one after another, and then the clients; join tokens are void",
             );
+            ui.note(lockout::DISTRIBUTE_CA);
         }
         return Ok(());
     }
     ui.data(pem.as_bytes())?;
     ui.note(&summary);
+    ui.note(&remaining);
     if !departed_holders.is_empty() {
         let names = printable(&departed_holders.join(", "));
         ui.note(&format!("no longer members: {names}; replace the key with `quorate ca rotate`"));
@@ -106,6 +111,7 @@ async fn rotate(client: &Client, yes: bool, ui: &Ui) -> Result<AuthorityInfo, Cl
     let generation = read(client).await.map_err(|error| error.outcome(Outcome::NotApplied))?.generation;
     let listed = client.access_list().await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
     lockout::warn_of_outdated(&listed.credentials, generation.saturating_add(1), ui);
+    lockout::warn_of_ca_files(generation.saturating_add(1), true, ui);
     let what = format!("this replaces the signing key of generation {generation}, and voids all join tokens");
     confirm::deletion(&what, yes, ui)?;
     let rotated = client.rotate_authority(generation).await;

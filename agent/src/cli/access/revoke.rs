@@ -158,11 +158,7 @@ async fn revoke(
                 .filter(|doubt| doubt.is_team || !was_known)
                 .inspect(|doubt| ui.warn("unknown_name", &doubt.to_string()));
             if revoked.rotated || revoked.is_rotation_due {
-                let read = async { tokio::try_join!(client.authority(), client.access_list()) };
-                if let Ok(Ok((Some(open), list))) = tokio::time::timeout(LIST_TIMEOUT, read).await {
-                    let generation = open.generation.saturating_add(revoked.is_rotation_due.into());
-                    lockout::warn_of_outdated(&list.credentials, generation, ui);
-                }
+                warn_of_rotation(client, revoked.is_rotation_due, ui).await;
             }
             Ok(revoked)
         }
@@ -173,6 +169,9 @@ async fn revoke(
         ) if may_be_own => {
             let what = "this command's own certificate is revoked, so it cannot see which agents have confirmed that";
             ui.warn("unconfirmed", &format!("{what}; to see them, repeat it with another certificate"));
+            if !is_outside && route.identity.principal().is_agent() {
+                lockout::warn_of_unknown_rotation(ui);
+            }
             listed.iter_mut().for_each(|info| info.state = CredentialState::Revoked);
             let (confirmed, silent, made, rotated, is_rotation_due, covers_renewals) = Default::default();
             Ok(fields::Revoked { revoked: listed, confirmed, silent, rotated, is_rotation_due, made, covers_renewals }
@@ -182,6 +181,23 @@ async fn revoke(
             (error, Some(hint)) if error.exit == Exit::NotFound => CliError { hint, ..error },
             (error, _) => error,
         }),
+    }
+}
+
+/// Warns of what the rotation after a revocation locks out. If it `is_due`, it has not happened yet.
+async fn warn_of_rotation(client: &Client, is_due: bool, ui: &Ui) {
+    let (open, list) = tokio::join!(
+        tokio::time::timeout(LIST_TIMEOUT, client.authority()),
+        tokio::time::timeout(LIST_TIMEOUT, client.access_list())
+    );
+    let Ok(Ok(Some(open))) = open else { return lockout::warn_of_unknown_rotation(ui) };
+    let generation = open.generation.saturating_add(is_due.into());
+    let is_linked = is_due || open.is_linked;
+    lockout::warn_of_ca_files(generation, is_linked, ui);
+    let Ok(Ok(list)) = list else { return };
+    lockout::warn_of_outdated(&list.credentials, generation, ui);
+    if !is_linked {
+        lockout::warn_of_clients(&list.credentials, ui);
     }
 }
 
@@ -268,6 +284,7 @@ fn print(result: &Revoked, ui: &Ui) -> Result<(), CliError> {
         }
         if *rotated {
             ui.line("the authority is rotated, because the agent held its key; join tokens are void")?;
+            ui.note(lockout::DISTRIBUTE_CA);
         }
         if !made.is_empty() {
             ui.line("\nthese stem from what is revoked, and stay valid; revoke those that you do not recognise:")?;

@@ -18,6 +18,7 @@ pub(super) struct CredentialObject<'a> {
     expires: Option<String>,
     by: &'a str,
     reused: bool,
+    locked_out: bool,
 }
 
 impl<'a> CredentialObject<'a> {
@@ -45,6 +46,7 @@ impl<'a> CredentialObject<'a> {
             expires: info.expires.map(date),
             by: &info.by,
             reused: info.is_reused,
+            locked_out: info.is_locked_out,
         }
     }
 
@@ -58,7 +60,9 @@ impl<'a> CredentialObject<'a> {
 
 pub(super) fn credentials_table(credentials: &[CredentialObject<'_>]) -> String {
     let row = |it: &CredentialObject<'_>| {
-        let state = if it.reused { format!("{},reused", it.state) } else { it.state.into() };
+        let reused = if it.reused { ",reused" } else { "" };
+        let locked_out = if it.locked_out { ",locked_out" } else { "" };
+        let state = [it.state, reused, locked_out].concat();
         let (name, expires) = (cell(it.name.map(printable)), cell(it.expires.as_ref()));
         [cell(it.id.as_ref()), it.kind.into(), name, cell(it.role), state, expires, printable(it.by)]
     };

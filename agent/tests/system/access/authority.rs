@@ -398,16 +398,34 @@ fn restored_signing_key_is_used_without_a_restart() {
 }
 
 #[test]
-fn fifth_rotation_names_the_idle_client() {
-    let cluster = OwnCluster::of(1);
-    enrol(&cluster, "n1", &client_token(&cluster, "idle"), frame(&new_key(), None)).unwrap();
-    for rotation in 1..=5 {
+fn fifth_rotation_names_the_idle_client_and_the_outdated_ca_file() {
+    let mut cluster = OwnCluster::of(1);
+    let idle = cluster.login("idle", JoinTokenOptions::client(Owner::new("idle", OwnerRole::Read)));
+    let remaining = ["1, works for 3", "1, works for 2", "1, works for 1", "1, stops working", "2, stops working"];
+    for (rotation, remaining) in (1..).zip(remaining) {
         let rotated = cluster.run_via("n1", &["ca", "rotate", "--yes", "--timeout", "60s"]);
         assert_eq!((rotated.code, rotated.err.contains("locks out idle (")), (0, rotation == 5), "{}", rotated.err);
+        assert_eq!(rotated.err.contains("ca.pem of generation 1 or older"), rotation == 5, "{}", rotated.err);
+        assert!(rotated.err.contains("the new ca.pem"), "{}", rotated.err);
         wait_until("n1 has renewed", || {
             (cluster.log("n1").matches("certificate was renewed").count() >= rotation).then_some(())
         });
+        let shown = cluster.run(&["ca", "show", "--timeout", "60s"]);
+        assert!(shown.err.contains(remaining), "{}", shown.err);
+        let list = cluster.retry_on("n1", &["access", "list"]);
+        let key = list["credentials"].as_array().unwrap().iter().find(|it| it["name"] == "idle" && it["kind"] == "key");
+        assert_eq!(key.unwrap()["locked_out"], rotation == 5);
     }
+    let doctor = cluster.run_via_as("n1", &idle, &["doctor", "--timeout", "60s"]);
+    assert!(doctor.one_error(4).contains("missed five rotations"), "{}", doctor.err);
+
+    cluster.log_in_admin();
+    ["n2", "n3"].into_iter().for_each(|name| cluster.add(name, &[]));
+    wait_for_signing_key(&cluster, &["n1", "n2", "n3"]);
+    let revoked = wait_until("n3 is revoked", || {
+        Some(cluster.run(&["--agent", "n1", "revoke", "n3", "--yes", "--format", "json"])).filter(|it| it.code == 0)
+    });
+    assert!(revoked.err.contains(r#""code":"ca_outdated""#), "{}", revoked.err);
 }
 
 #[test]
@@ -421,6 +439,7 @@ fn lost_signing_key_is_replaced_by_a_rotation() {
     let rotated = cluster.run(&["ca", "rotate", "--yes", "--timeout", "60s"]);
     assert!(rotated.code == 0 && rotated.err.contains("must join again"), "{}", rotated.err);
     assert!(rotated.err.contains("locks out admin ("), "{}", rotated.err);
+    assert!(rotated.err.contains("ca.pem of generation 1 or older"), "{}", rotated.err);
     cluster.wait_log("n1", &["the certificate was renewed"]);
     assert!(!cluster.run(&["doctor", "--timeout", "60s"]).out.contains("[E0185]"));
     assert!(cluster.run_via("n1", &["members"]).one_error(4).contains("`quorate login`"));

@@ -96,7 +96,7 @@ fn api_tokens_are_listed_and_revoked(cluster: &Cluster) {
     assert!(second.err.contains("curl -H 'Authorization: Bearer TOKEN'"), "{}", second.err);
     let row = json!({
         "id": id, "kind": "api_token", "name": "red/web", "role": "append", "state": "active",
-        "expires": created["expires"], "by": "admin", "reused": false,
+        "expires": created["expires"], "by": "admin", "reused": false, "locked_out": false,
     });
     assert_eq!(json_of(cluster, "access list")["credentials"][0], row);
 

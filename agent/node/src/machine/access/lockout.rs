@@ -2,6 +2,7 @@
 
 use super::rows::Credential;
 use super::table::AccessTable;
+use quorate_protocol::access::CredentialInfo;
 use std::collections::BTreeSet;
 
 impl AccessTable {
@@ -11,10 +12,17 @@ impl AccessTable {
     }
 
     /// Returns whether `credential` is the current key of a client whose `ca.pem` cannot verify the agents.
-    pub(crate) fn is_locked_out(&self, credential: &Credential, now_secs: i64) -> bool {
+    fn is_locked_out(&self, credential: &Credential, now_secs: i64) -> bool {
         let Some(key) = credential.key().filter(|_| !credential.owner.is_agent()) else { return false };
         let is_current = key.successor.is_none() && credential.expires >= now_secs;
         is_current && Some(key.generation) < self.oldest_linked_generation()
+    }
+
+    /// Returns how `credential` is listed.
+    pub(crate) fn info_of(&self, credential: &Credential, now_secs: i64) -> CredentialInfo {
+        let mut info = credential.info(now_secs);
+        info.is_locked_out = self.is_locked_out(credential, now_secs);
+        info
     }
 
     /// Returns the sorted names of the clients that have a locked-out key. It reads all credentials.

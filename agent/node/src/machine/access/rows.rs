@@ -116,6 +116,7 @@ impl Credential {
             by: self.by.clone(),
             is_reused: self.key().is_some_and(|key| key.is_reused),
             generation: self.key().map(|key| key.generation),
+            is_locked_out: false,
         }
         .build()
     }
@@ -152,6 +153,7 @@ impl Revocation {
             by: self.by.clone(),
             is_reused: false,
             generation: None,
+            is_locked_out: false,
         }
         .build()
     }
@@ -201,6 +203,7 @@ impl Row {
                     by: by.clone(),
                     is_reused: false,
                     generation: None,
+                    is_locked_out: false,
                 }
                 .build(),
             ),

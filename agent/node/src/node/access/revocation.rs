@@ -128,7 +128,7 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
             made: made_by(table, target)
                 .into_iter()
                 .filter(|it| it.expires >= now)
-                .map(|it| it.info(now))
+                .map(|it| table.info_of(it, now))
                 .take(LISTED_MAX)
                 .collect(),
         }

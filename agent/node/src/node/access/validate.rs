@@ -50,7 +50,10 @@ fn list(group: &Group<'_>, after: Option<&RowKey>) -> ListPage {
             continue;
         }
         bytes += ROW_BYTES;
-        page.credentials.extend(row.info(now));
+        page.credentials.extend(match &row {
+            Row::Credential(it) => Some(group.state.access.info_of(it, now)),
+            other => other.info(now),
+        });
         if let Row::Grant { grant, .. } = &row {
             bytes += grant.prefix.len();
             page.grants.push(grant.clone());
@@ -72,6 +75,7 @@ pub(super) fn authority(group: &Group<'_>) -> Option<AuthorityInfo> {
             certificate: open.certificate.clone(),
             holders: holders.into_iter().collect(),
             departed_holders: group.departed_holders(group.host, table).into_iter().collect(),
+            oldest_generation: table.oldest_linked_generation(),
             is_linked: !open.link.is_empty(),
             awaits_second_copy: group.leading.signing_key.awaits_second_copy(&group.group(group.host).0),
         }

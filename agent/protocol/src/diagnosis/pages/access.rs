@@ -6,7 +6,8 @@ pub(in crate::diagnosis) const HolderDeparted: Page = Page {
     meaning: "An agent that received the cluster's signing key is no longer a member. Its disk may still contain the key, and that key can sign a certificate for any name and role.",
     detection: "The access table lists a holder of the current signing key whose node has left, was removed, or was replaced by a new disk, or that is not running and that the autopilot has taken out of the Raft group.",
     steps: &[
-        "Run `quorate ca rotate`. It interrupts nothing: issued certificates stay valid, and are renewed automatically.",
+        "Run `quorate ca rotate`. Issued certificates stay valid, and are renewed automatically.",
+        "Give HTTP and Kafka clients the new ca.pem, which `quorate ca show` prints. Each ca.pem stops working at the fifth rotation.",
         "Create new join tokens if you need any, because a rotation voids them.",
     ],
     avoid: "Do not hand on or discard the disk of a former voter before the rotation, unless it is wiped.",
@@ -59,7 +60,7 @@ pub(in crate::diagnosis) const SigningKeyMissing: Page = Page {
     detection: "The leader does not have the key of the current authority. A leader fetches the key from another voter within seconds, so a lasting report means that no running voter has it.",
     steps: &[
         "Start the agents that `quorate ca show` lists, or copy ca.key from one of their disks into the data directory of a voter. The agent's user must be able to read it. No restart is needed.",
-        "If no copy is left, start all agents, remove the voters that are gone, and run `quorate ca rotate` before the certificates expire. Running agents continue. Every client must log in again with a new token.",
+        "If no copy is left, start all agents, remove the voters that are gone, and run `quorate ca rotate` before the certificates expire. Running agents continue. HTTP and Kafka clients need the new ca.pem. Every client must log in again with a new token.",
     ],
     avoid: "Do not start an agent with --init and an empty data directory: that creates another cluster.",
 };

@@ -42,7 +42,7 @@ pub(in crate::diagnosis) const CertificateEndsSoon: Page = Page {
     meaning: "The certificate of an agent, or of the authority that issued it, expires within 30 days, or within a third of its lifetime if that is shorter. Everything still works. When the certificate expires, the other agents refuse the agent. Certificates that were issued together expire together.",
     detection: "The agent compares the end of its certificate with its clock.",
     steps: &[
-        "In a cluster that was created with --init, it is the authority that expires: run `quorate ca rotate`, and skip the other steps.",
+        "In a cluster that was created with --init, it is the authority that expires: run `quorate ca rotate`, give HTTP and Kafka clients the new ca.pem, and skip the other steps.",
         "With certificate files, run `quorate certs renew NAME --out PKI` on the machine that keeps the authority. It makes a new certificate and a new key for the same name.",
         "Copy the files in `PKI/NAME` over the old ones on the agent's machine, and send SIGHUP to the agent (`systemctl reload quorate`). No restart is needed.",
         "If the authority itself expires, run `quorate certs renew --authority --out PKI`. Copy `PKI/ca.pem` over `ca.pem` on all machines, and send SIGHUP. Certificates that it issued stay valid.",
@@ -93,6 +93,7 @@ pub(in crate::diagnosis) const OtherAuthority: Page = Page {
         "Run `quorate status` on both machines, to see which side has the records.",
         "If a machine lost its disk and was started with --init again, it has created a second cluster. Save any records that it has received. Then, only on the machine that lost its disk: stop the agent, move its data directory away, and start it without --init, with --join and a token of the original cluster.",
         "If the two clusters are unrelated, remove the address of the other one from --join.",
+        "A client that has missed five rotations of the cluster's own authority fails in the same way. `quorate access list` marks it as locked_out. It needs `quorate login` with a new token.",
         "With an outside authority, compare `quorate certs inspect DIR/ca.pem` on both machines, and issue a certificate from the right one. Replace ca.pem, cert.pem and key.pem together, and send SIGHUP to the agent.",
     ],
     avoid: "Do not change a data directory on the side that has the records. Do not copy only ca.pem: the agent would then trust the others, but they would not trust it.",

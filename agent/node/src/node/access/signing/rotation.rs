@@ -15,7 +15,7 @@ use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::signing_io::{KeyMessage, Secret, Signer, SigningKey};
-use quorate_protocol::access::CredentialId;
+use quorate_protocol::access::{CredentialId, outdated_generation};
 use quorate_raft::{Mono, Now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -158,7 +158,12 @@ impl Rotation {
             Cause::Expiry => (own_name, "because it expires within two years".into()),
         };
         let loss = if authority.link.is_empty() { "; its key is lost, so all clients must log in again" } else { "" };
-        let why = format!("rotating the certificate authority to generation {}, {reason}{loss}", authority.generation);
+        let mut why =
+            format!("rotating the certificate authority to generation {}, {reason}{loss}", authority.generation);
+        if let Some(outdated) = outdated_generation(authority.generation, !authority.link.is_empty()) {
+            why +=
+                &format!("; HTTP and Kafka clients with a ca.pem of generation {outdated} or older need the new one");
+        }
         let command = AccessCommand::Rotate { authority: authority.clone(), holders: recipients.clone() };
         let change = change(group, by, command);
         *is_proposed = check(group, &change) == Ok(true);
