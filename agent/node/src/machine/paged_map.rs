@@ -4,6 +4,8 @@
 //! both, and a write copies only what it changes. The persistent trees of other crates delete a range item by item,
 //! which would block the event loop for longer than an election timeout at a million keys.
 
+mod summaries;
+
 use std::ops::Range;
 use std::sync::Arc;
 

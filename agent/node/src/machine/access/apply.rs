@@ -48,7 +48,8 @@ impl AccessTable {
     /// a new node proves one of them.
     fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
         let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
-        let ids = self.ids(|it| it.owner.is_agent() && it.owner.name == name && it.key().is_some_and(is_unbound));
+        let keys = self.agent_keys().filter(|it| it.owner.name == name && it.key().is_some_and(is_unbound));
+        let ids: Vec<_> = keys.map(|it| it.id).collect();
         for id in &ids {
             self.update_key(id, |key| key.node = Some(node));
         }
@@ -60,7 +61,7 @@ impl AccessTable {
     /// Records that `node` has left or was removed. Its keys stay valid until the leader retires it, because its votes
     /// may be needed to commit the configuration without it.
     pub(super) fn apply_departure(&mut self, time: Wall, node: u64) {
-        let has_keys = self.credentials().any(|it| it.key().is_some_and(|key| key.node == Some(node)));
+        let has_keys = self.agent_keys().any(|it| it.key().is_some_and(|key| key.node == Some(node)));
         if has_keys && self.head_mut().departed.insert(node) {
             self.raise_version(time);
         }
@@ -74,7 +75,7 @@ impl AccessTable {
     fn after(&self, change: &AccessChange, level: u32) -> Result<Option<Self>, Rejection> {
         let mut next = self.clone();
         next.execute(change, level)?;
-        if next == *self {
+        if !next.has_changed_since(self) {
             return Ok(None);
         }
         // The whole of an imported table is within the limits, although the sum of some of its parts may not be.
@@ -252,7 +253,7 @@ impl AccessTable {
 
     /// Repeats the issue of a listed key, whose owner has not received a usable certificate.
     fn reissue(&mut self, proof: &CredentialId, id: &CredentialId, generation: u32, now: i64) -> Result<(), Rejection> {
-        let listed = self.credential_mut(id).ok_or(Rejection::Unknown)?;
+        let mut listed = self.credential(id).ok_or(Rejection::Unknown)?.clone();
         let key = listed.key_mut().filter(|key| key.origin == Some(*proof)).ok_or(Rejection::Duplicate)?;
         if key.successor.is_some() {
             return Err(Rejection::AlreadyRenewed);
@@ -261,6 +262,7 @@ impl AccessTable {
         // The row must outlive every certificate for its key, so that revoking the name covers them.
         let expires = later(now, key.cert_ttl_secs);
         (listed.created, listed.expires) = (listed.created.min(now), listed.expires.max(expires));
+        self.add(listed);
         Ok(())
     }
 
@@ -286,23 +288,6 @@ impl AccessTable {
         Ok(())
     }
 
-    /// Removes the expired credentials that exceed `kept_max`, earliest expiry first.
-    fn remove_expired(&mut self, now: i64, kept_max: usize) {
-        let expired = self.credentials().filter(|it| self.has_expired(it, now));
-        let mut expired: Vec<_> = expired.map(|it| (it.expires, it.id)).collect();
-        let excess = expired.len().saturating_sub(kept_max);
-        if excess > 0 {
-            expired.select_nth_unstable(excess - 1);
-            expired[..excess].iter().for_each(|(_, id)| self.remove(&RowKey::Credential(*id)));
-        }
-    }
-
-    /// Returns the number of rows that count against [`ROWS_MAX`] at the time `now`. A renewal does not raise it.
-    pub fn row_count(&self, now: i64) -> usize {
-        let is_counted = |it: &&Credential| it.successor().is_none() && !self.has_expired(it, now);
-        self.grant_count() + self.credentials().filter(is_counted).count()
-    }
-
     pub(super) fn ids(&self, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
         self.credentials().filter(|it| selects(it)).map(|it| it.id).collect()
     }
@@ -312,8 +297,10 @@ impl AccessTable {
     }
 
     fn update_key(&mut self, id: &CredentialId, change: impl FnOnce(&mut IssuedKey)) {
-        if let Some(key) = self.credential_mut(id).and_then(Credential::key_mut) {
+        let Some(mut credential) = self.credential(id).cloned() else { return };
+        if let Some(key) = credential.key_mut() {
             change(key);
+            self.add(credential);
         }
     }
 }

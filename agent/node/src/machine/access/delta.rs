@@ -1,12 +1,14 @@
 //! The encodings of the access table: the difference between two versions, and the checkpoint section.
 
-use super::rows::{Head, Row};
+use super::rows::{Credential, Head, Revocation, Row};
 use super::table::AccessTable;
+use crate::machine::paged_map::{self, PagedMap};
 use crate::machine::traits::{ApplyContext, Machine};
-use quorate_protocol::access::RowKey;
+use quorate_protocol::access::{Grant, RowKey};
 use quorate_protocol::codec::{self, Malformed};
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The changes from one version of the table to another. Those from the empty table are the whole table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,23 +23,47 @@ pub struct Delta {
 #[doc(hidden)]
 impl Delta {
     pub fn between(old: &AccessTable, new: &AccessTable) -> Self {
-        let (mut removed, mut rows) = (Vec::new(), Vec::new());
-        let mut old_rows = old.rows().peekable();
-        for row in new.rows() {
-            if old_rows.next_if_eq(&row).is_some() {
-                continue;
-            }
-            let key = row.key();
-            while let Some(gone) = old_rows.next_if(|old| old.key() < key) {
-                removed.push(gone.key());
-            }
-            if old_rows.next_if(|old| old.key() == key).as_ref() != Some(&row) {
-                rows.push(row);
+        let mut delta = Self::compare(old, new);
+        delta.removed.retain(|_| !quorate_raft::mutant!(RemovedRowsNotSent));
+        delta
+    }
+
+    /// Compares only the pages of rows that the tables do not share.
+    fn compare(old: &AccessTable, new: &AccessTable) -> Self {
+        let mut delta = Self { base: old.version(), head: new.head().clone(), removed: Vec::new(), rows: Vec::new() };
+        for (old, new) in old.grants.differences(&new.grants) {
+            delta.add_grants(old.map_or(&[], |all| all.as_slice()), new.map_or(&[], |all| all.as_slice()));
+        }
+        delta.add_rows(&old.credentials, &new.credentials, |it| Row::Credential(Credential::clone(it)));
+        delta.add_rows(&old.revocations, &new.revocations, |it| Row::Revocation(Revocation::clone(it)));
+        delta.add_rows(&old.bans, &new.bans, |it| it.row());
+        delta
+    }
+
+    fn add_rows<T: paged_map::Item + PartialEq>(&mut self, old: &PagedMap<T>, new: &PagedMap<T>, row: fn(&T) -> Row) {
+        for versions in old.differences(new) {
+            match versions {
+                (_, Some(new)) => self.rows.push(row(new)),
+                (old, None) => self.removed.extend(old.map(|it| row(it).key())),
             }
         }
-        removed.extend(old_rows.map(|gone| gone.key()));
-        removed.retain(|_| !quorate_raft::mutant!(RemovedRowsNotSent));
-        Self { base: old.version(), head: new.head().clone(), removed, rows }
+    }
+
+    /// Adds the differences between two lists of one team's grants.
+    fn add_grants(&mut self, old: &[Arc<(Grant, String)>], new: &[Arc<(Grant, String)>]) {
+        let mut old = old.iter().peekable();
+        for row in new {
+            if old.next_if_eq(&row).is_some() {
+                continue;
+            }
+            while let Some(gone) = old.next_if(|it| it.0 < row.0) {
+                self.removed.push(RowKey::Grant(gone.0.clone()));
+            }
+            if old.next_if(|it| it.0 == row.0) != Some(row) {
+                self.rows.push(Row::Grant { grant: row.0.clone(), by: row.1.clone() });
+            }
+        }
+        self.removed.extend(old.map(|gone| RowKey::Grant(gone.0.clone())));
     }
 
     /// Returns the new table, or `None` if the changes apply to another version than that of `table`.
@@ -73,6 +99,12 @@ impl Delta {
 }
 
 impl AccessTable {
+    /// Returns `self != old`, without reading the rows that the two share.
+    pub(super) fn has_changed_since(&self, old: &Self) -> bool {
+        let Delta { head, removed, rows, .. } = Delta::compare(old, self);
+        head != *old.head() || !removed.is_empty() || !rows.is_empty()
+    }
+
     /// Returns whether only the keys and join tokens of agents have changed since `old`, and none was removed. Agents
     /// accept each other by their certificates, so they can learn of that late.
     pub(crate) fn only_enrols_agents_since(&self, old: &Self) -> bool {
@@ -83,12 +115,21 @@ impl AccessTable {
 
     /// Encodes the whole table as MessagePack with field names.
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode_named(&Delta::between(&Self::default(), self))
+        self.encode_changes_since(&Self::default())
+    }
+
+    pub fn encode_changes_since(&self, old: &Self) -> Vec<u8> {
+        codec::encode_named(&Delta::between(old, self))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        Self::default().with_changes(bytes)
+    }
+
+    /// Returns the table after the changes that [`encode_changes_since`](Self::encode_changes_since) has encoded.
+    pub fn with_changes(&self, bytes: &[u8]) -> Result<Self, Malformed> {
         let delta: Delta = codec::decode(bytes, "access table")?;
-        delta.apply_to(&Self::default()).ok_or(Malformed("access table"))
+        delta.apply_to(self).ok_or(Malformed("access table"))
     }
 }
 

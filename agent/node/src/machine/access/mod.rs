@@ -6,6 +6,8 @@
 mod apply;
 mod delta;
 mod handover;
+mod items;
+mod limits;
 mod lockout;
 mod revoke;
 mod rows;

@@ -3,9 +3,7 @@
 use super::rows::{Credential, Detail, Revocation, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::Rejection;
-use quorate_protocol::access::{
-    CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, REVOCATIONS_MAX, RevokeTarget, RowKey,
-};
+use quorate_protocol::access::{CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, RevokeTarget, RowKey};
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,25 +118,5 @@ impl AccessTable {
         let (kind, owner, expires, by) = (it.kind(), it.owner.clone(), it.expires, by.into());
         self.remove(&RowKey::Credential(id));
         self.insert(Row::Revocation(Revocation { id, kind, owner, expires, by, creator, closes: None, chain: None }));
-    }
-
-    /// Returns the number of revocations and bans that count against [`REVOCATIONS_MAX`] at the time `now`.
-    pub fn revocation_count(&self, now: i64) -> usize {
-        self.ban_count() + self.revocations().filter(|it| it.expires >= now).count()
-    }
-
-    /// Removes as many revocations of expired credentials as the limit requires, oldest first.
-    pub(super) fn limit_revocations(&mut self, now: i64) -> Result<(), Rejection> {
-        let excess = (self.revocations().count() + self.ban_count()).saturating_sub(REVOCATIONS_MAX);
-        if excess == 0 {
-            return Ok(());
-        }
-        let mut expired: Vec<_> =
-            self.revocations().filter(|it| it.expires < now).map(|it| (it.expires, it.id)).collect();
-        expired.sort_unstable();
-        for (_, id) in expired.get(..excess).ok_or(Rejection::TooManyRevocations)? {
-            self.remove(&RowKey::Revocation(*id));
-        }
-        Ok(())
     }
 }

@@ -1,26 +1,28 @@
 //! The storage of the access table, and its queries.
 
+use super::items::{Ban, Expiries, SharedRow, TeamGrants};
 use super::rows::{Credential, Head, Revocation, Row};
 use crate::machine::access_command::Authority;
+use crate::machine::paged_map::PagedMap;
 use crate::machine::teams::team_of;
 use quorate_protocol::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The grants of one team in ascending order, each with the name that made it.
-type TeamGrants = Vec<Arc<(Grant, String)>>;
 
 /// Who may connect, and what teams may do. Clones share the content.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessTable {
     head: Arc<Head>,
-    /// No list is empty.
-    grants: Arc<BTreeMap<String, Arc<TeamGrants>>>,
-    credentials: Arc<BTreeMap<CredentialId, Arc<Credential>>>,
-    revocations: Arc<BTreeMap<CredentialId, Arc<Revocation>>>,
-    /// The banned names, each with the name that banned it.
-    bans: Arc<BTreeMap<String, String>>,
+    // Only `insert` and `remove` change the following fields, so that the indexes match the rows.
+    pub(super) grants: PagedMap<Arc<TeamGrants>>,
+    pub(super) credentials: PagedMap<Arc<Credential>>,
+    pub(super) revocations: PagedMap<Arc<Revocation>>,
+    pub(super) bans: PagedMap<Arc<Ban>>,
+    /// The credentials that are keys of agents. Whether they have expired also depends on their successors.
+    pub(super) agent_keys: PagedMap<Arc<Credential>>,
+    /// All other credentials.
+    pub(super) credential_expiries: Expiries,
+    pub(super) revocation_expiries: Expiries,
 }
 
 impl AccessTable {
@@ -40,39 +42,39 @@ impl AccessTable {
 
     /// Returns a key or token that is not revoked. It may have expired.
     pub fn credential(&self, id: &CredentialId) -> Option<&Credential> {
-        self.credentials.get(id).map(AsRef::as_ref)
+        self.credentials.get(&id.0).map(AsRef::as_ref)
     }
 
     pub fn credentials(&self) -> impl Iterator<Item = &Credential> {
-        self.credentials.values().map(AsRef::as_ref)
+        self.credentials.iter().map(AsRef::as_ref)
+    }
+
+    /// Iterates over the credentials that are keys of agents.
+    pub fn agent_keys(&self) -> impl Iterator<Item = &Credential> {
+        self.agent_keys.iter().map(AsRef::as_ref)
     }
 
     /// Returns the credentials whose ids start with `short`.
     pub fn credentials_with(&self, short: [u8; 8]) -> impl Iterator<Item = &Credential> {
-        let first = CredentialId(std::array::from_fn(|at| short.get(at).copied().unwrap_or(0)));
-        self.credentials.range(first..).map(|(_, it)| it.as_ref()).take_while(move |it| it.id.short() == short)
+        self.credentials.list(short.to_vec(), None).map(AsRef::as_ref)
     }
 
     pub fn revocation(&self, id: &CredentialId) -> Option<&Revocation> {
-        self.revocations.get(id).map(AsRef::as_ref)
+        self.revocations.get(&id.0).map(AsRef::as_ref)
     }
 
     pub(crate) fn revocations(&self) -> impl Iterator<Item = &Revocation> {
-        self.revocations.values().map(AsRef::as_ref)
+        self.revocations.iter().map(AsRef::as_ref)
     }
 
     /// Returns the row that bans `name`, if there is one.
     pub(crate) fn ban(&self, name: &str) -> Option<Row> {
-        self.bans.get_key_value(name).map(|(name, by)| Row::Ban { name: name.clone(), by: by.clone() })
-    }
-
-    pub(super) fn ban_count(&self) -> usize {
-        self.bans.len()
+        self.bans.get(name.as_bytes()).map(|it| it.row())
     }
 
     /// Returns whether a certificate with this key and name (`NAME` or `TEAM/NAME`) must be refused.
     pub fn is_revoked(&self, key: &CredentialId, name: &str) -> bool {
-        self.revocations.contains_key(key) || self.bans.contains_key(name)
+        self.revocation(key).is_some() || self.bans.get(name.as_bytes()).is_some()
     }
 
     /// Returns whether the cluster issued `key` to `owner`. Under a closed authority, only such certificates count.
@@ -104,7 +106,7 @@ impl AccessTable {
 
     /// Returns whether an agent with this name has a listed key.
     pub(crate) fn has_agent_key(&self, name: &str) -> bool {
-        self.credentials().any(|it| it.is_agent_key() && it.owner.name == name)
+        self.agent_keys().any(|it| it.owner.name == name)
     }
 
     /// Returns the percentage of each shared table that one team can fill.
@@ -114,18 +116,20 @@ impl AccessTable {
 
     /// Iterates over the teams that have a credential or a grant, with repetitions.
     pub(crate) fn teams(&self) -> impl Iterator<Item = &str> {
-        self.credentials().filter_map(|it| team_of(&it.owner.name)).chain(self.grants.keys().map(String::as_str))
+        self.credentials()
+            .filter_map(|it| team_of(&it.owner.name))
+            .chain(self.grants.iter().map(|all| all[0].0.team.as_str()))
     }
 
     /// Iterates over the grants that `team` has received.
     pub(crate) fn grants_to(&self, team: &str) -> impl Iterator<Item = &Grant> + use<'_> {
-        self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
+        self.grants.get(team.as_bytes()).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
     }
 
     /// Returns whether the agent `name` has a listed key, has registered as `node`, and has not departed.
     pub(crate) fn is_listed_agent(&self, node: u64, name: &str) -> bool {
         let is_its_key = |it: &Credential| it.owner.name == name && it.key().is_some_and(|key| key.node == Some(node));
-        !self.head.departed.contains(&node) && self.credentials().any(is_its_key)
+        !self.head.departed.contains(&node) && self.agent_keys().any(is_its_key)
     }
 
     /// Returns the links that accompany a certificate of the open authority, newest first.
@@ -136,11 +140,7 @@ impl AccessTable {
     }
 
     pub(crate) fn has_grant(&self, grant: &Grant) -> bool {
-        self.grants.get(&grant.team).is_some_and(|all| search(all, grant).is_ok())
-    }
-
-    pub(super) fn grant_count(&self) -> usize {
-        self.grants.values().map(|all| all.len()).sum()
+        self.grants.get(grant.team.as_bytes()).is_some_and(|all| search(all, grant).is_ok())
     }
 
     /// Returns whether `team` has `right` to `name`, as its owner or by a grant. `store` is empty except for keys.
@@ -150,14 +150,14 @@ impl AccessTable {
         if name.strip_prefix(team.as_bytes()).is_some_and(|rest| rest.starts_with(b"/")) {
             return true;
         }
-        let Some(grants) = self.grants.get(team) else { return false };
+        let Some(grants) = self.grants.get(team.as_bytes()) else { return false };
         covers(grants, (resource, store, Right::Write), name)
             || right == Right::Read && covers(grants, (resource, store, Right::Read), name)
     }
 
     /// Iterates over the grants of `team` in ascending order.
     pub fn grants_of(&self, team: &str) -> impl Iterator<Item = &Grant> {
-        self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
+        self.grants.get(team.as_bytes()).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
     }
 
     /// Iterates over the prefixes that are granted to `team` with either right, and that start with `prefix`.
@@ -167,7 +167,7 @@ impl AccessTable {
         (resource, store): (Resource, &'a str),
         prefix: &'a str,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
-        let grants = self.grants.get(team).map_or(&[][..], |all| all.as_slice());
+        let grants = self.grants.get(team.as_bytes()).map_or(&[][..], |all| all.as_slice());
         [Right::Read, Right::Write].into_iter().flat_map(move |right| {
             let scope = (resource, store, right);
             let first = grants.partition_point(|it| order(&it.0) < (scope, prefix.as_bytes()));
@@ -185,18 +185,22 @@ impl AccessTable {
 
     /// Iterates over the rows whose keys are greater than `after`, in that order.
     pub(crate) fn rows_after(&self, after: Option<&RowKey>) -> impl Iterator<Item = Row> {
-        let grants = self.grants.values().flat_map(|all| all.iter()).skip_while(move |it| match after {
+        let grants = self.grants.iter().flat_map(|all| all.iter()).skip_while(move |it| match after {
             Some(RowKey::Grant(last)) => it.0 <= *last,
             other => other.is_some(),
         });
-        let credentials = self.credentials().skip_while(move |it| after >= Some(&RowKey::Credential(it.id)));
-        let revocations = self.revocations().skip_while(move |it| after >= Some(&RowKey::Revocation(it.id)));
-        let bans = self.bans.iter().skip_while(move |it| matches!(after, Some(RowKey::Ban(last)) if it.0 <= last));
+        let highest_id = || Some(vec![u8::MAX; size_of::<CredentialId>()]);
+        let (credential, revocation, ban) = match after {
+            None | Some(RowKey::Grant(_)) => (None, None, None),
+            Some(RowKey::Credential(id)) => (Some(id.0.to_vec()), None, None),
+            Some(RowKey::Revocation(id)) => (highest_id(), Some(id.0.to_vec()), None),
+            Some(RowKey::Ban(name)) => (highest_id(), highest_id(), Some(name.clone().into_bytes())),
+        };
         grants
             .map(|it| Row::Grant { grant: it.0.clone(), by: it.1.clone() })
-            .chain(credentials.cloned().map(Row::Credential))
-            .chain(revocations.cloned().map(Row::Revocation))
-            .chain(bans.map(|(name, by)| Row::Ban { name: name.clone(), by: by.clone() }))
+            .chain(self.credentials.list(Vec::new(), credential).map(|it| Row::Credential(Credential::clone(it))))
+            .chain(self.revocations.list(Vec::new(), revocation).map(|it| Row::Revocation(Revocation::clone(it))))
+            .chain(self.bans.list(Vec::new(), ban).map(|it| it.row()))
     }
 
     pub fn head_mut(&mut self) -> &mut Head {
@@ -205,40 +209,54 @@ impl AccessTable {
 
     /// Inserts a row, or replaces the one with its key.
     pub fn insert(&mut self, row: Row) {
+        self.remove(&row.key());
         match row {
             Row::Grant { grant, by } => {
-                let all = Arc::make_mut(Arc::make_mut(&mut self.grants).entry(grant.team.clone()).or_default());
-                match search(all, &grant) {
-                    Ok(at) => all[at] = Arc::new((grant, by)),
-                    Err(at) => all.insert(at, Arc::new((grant, by))),
-                }
+                let mut all = self.grants.remove(grant.team.as_bytes()).unwrap_or_default();
+                let (Ok(at) | Err(at)) = search(&all, &grant);
+                Arc::make_mut(&mut all).insert(at, Arc::new((grant, by)));
+                self.grants.insert(all);
             }
-            Row::Credential(it) => drop(Arc::make_mut(&mut self.credentials).insert(it.id, Arc::new(it))),
-            Row::Revocation(it) => drop(Arc::make_mut(&mut self.revocations).insert(it.id, Arc::new(it))),
-            Row::Ban { name, by } => drop(Arc::make_mut(&mut self.bans).insert(name, by)),
+            Row::Credential(it) => {
+                let it = Arc::new(it);
+                if it.is_agent_key() {
+                    self.agent_keys.insert(Arc::clone(&it));
+                } else {
+                    self.credential_expiries.insert(it.expires, it.id, it.counted_rows());
+                }
+                self.credentials.insert(it);
+            }
+            Row::Revocation(it) => {
+                self.revocation_expiries.insert(it.expires, it.id, it.counted_rows());
+                self.revocations.insert(Arc::new(it));
+            }
+            Row::Ban { name, by } => self.bans.insert(Arc::new(Ban { name, by })),
         }
     }
 
     pub fn remove(&mut self, key: &RowKey) {
         match key {
             RowKey::Grant(grant) => {
-                let teams = Arc::make_mut(&mut self.grants);
-                let Some(all) = teams.get_mut(&grant.team) else { return };
-                if let Ok(at) = search(all, grant) {
-                    Arc::make_mut(all).remove(at);
-                }
-                if all.is_empty() {
-                    teams.remove(&grant.team);
+                let team = grant.team.as_bytes();
+                let Some(all) = self.grants.get(team) else { return };
+                let Ok(at) = search(all, grant) else { return };
+                if all.len() == 1 {
+                    self.grants.remove(team);
+                } else {
+                    self.grants.update(team, |all| Arc::make_mut(all).remove(at));
                 }
             }
-            RowKey::Credential(id) => drop(Arc::make_mut(&mut self.credentials).remove(id)),
-            RowKey::Revocation(id) => drop(Arc::make_mut(&mut self.revocations).remove(id)),
-            RowKey::Ban(name) => drop(Arc::make_mut(&mut self.bans).remove(name.as_str())),
+            RowKey::Credential(id) => {
+                let Some(it) = self.credentials.remove(&id.0) else { return };
+                self.agent_keys.remove(&id.0);
+                self.credential_expiries.remove(it.expires, id);
+            }
+            RowKey::Revocation(id) => {
+                let Some(it) = self.revocations.remove(&id.0) else { return };
+                self.revocation_expiries.remove(it.expires, id);
+            }
+            RowKey::Ban(name) => drop(self.bans.remove(name.as_bytes())),
         }
-    }
-
-    pub(super) fn credential_mut(&mut self, id: &CredentialId) -> Option<&mut Credential> {
-        Arc::make_mut(&mut self.credentials).get_mut(id).map(Arc::make_mut)
     }
 }
 

@@ -1,15 +1,17 @@
 //! Tests of the access table.
 
-use super::{AccessTable, Credential, Delta, Detail, Row};
+use super::apply::new_key;
+use super::{AccessTable, Credential, Delta, Detail, IssuedKey, Revocation, Row};
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::traits::Machine;
 use proptest::prelude::*;
 use quorate_protocol::access::{
-    AccessRequest, CredentialId, DnsNameChange, Grant, JoinTerms, LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS, NewToken, Owner,
-    OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
+    AccessRequest, CredentialId, CredentialKind, DnsNameChange, Grant, JoinTerms, LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS,
+    NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
 };
 use quorate_protocol::codec;
 use quorate_raft::Wall;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TTL: i64 = 1_000;
@@ -277,6 +279,85 @@ fn full_table_refuses_new_rows_but_renews_keys() {
     assert_eq!(run(&mut table, 0, revoke("first")), Ok(true));
     (1..REVOCATIONS_MAX).for_each(|number| table.insert(Row::Ban { name: number.to_string(), by: "a".into() }));
     assert_eq!(run(&mut table, 0, revoke("x")), Err(Rejection::TooManyRevocations));
+}
+
+#[test]
+fn full_table_evicts_the_revocation_that_expired_first() {
+    let mut table = AccessTable::default();
+    assert_eq!(run(&mut table, 0, revoke("first")), Ok(true));
+    (4..REVOCATIONS_MAX).for_each(|number| table.insert(Row::Ban { name: number.to_string(), by: "a".into() }));
+    (1..).zip([0, -1, -2]).for_each(|(number, expires)| table.insert(arbitrary_row(0, number, expires, None)));
+    assert_eq!((run(&mut table, 0, revoke("x")), revoked(&table)), (Ok(true), vec![1, 2]));
+    assert_eq!((run(&mut table, 0, revoke("y")), revoked(&table)), (Ok(true), vec![1]));
+    assert_eq!(run(&mut table, 0, revoke("z")), Err(Rejection::TooManyRevocations));
+}
+
+/// Returns a revocation, a ban, a grant, an agent's key or a client's key, for a `kind` from 0.
+fn arbitrary_row(kind: u8, number: u8, expires: i64, successor: Option<u8>) -> Row {
+    let by = expires.to_string();
+    let owner = Owner::new("a", if kind == 3 { OwnerRole::Agent } else { OwnerRole::Read });
+    let detail = Detail::Key(IssuedKey { successor: successor.map(id), ..new_key(1, 10, None) });
+    let id = id(number);
+    match kind {
+        0 => {
+            let kind = CredentialKind::Key;
+            Row::Revocation(Revocation { id, kind, owner, expires, by, creator: None, closes: None, chain: None })
+        }
+        1 => Row::Ban { name: number.to_string(), by },
+        2 => Row::Grant {
+            grant: Grant::new(format!("t{}", number / 3), Right::Read, Resource::Lock, number.to_string()),
+            by,
+        },
+        _ => Row::Credential(Credential { id, owner, by, created: 0, expires, detail }),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Released agents scan the table, and must get the same counts and evict the same rows.
+    #[test]
+    fn indexes_and_deltas_agree_with_scans(
+        steps in prop::collection::vec((0..8u8, 0..6u8, 0..40u8, -4..4i64, prop::option::of(0..40u8)), 0..300),
+        now in -4..5i64,
+        kept_max in 0..12usize,
+    ) {
+        let mut table = AccessTable::default();
+        table.raise_version(Wall(1));
+        let mut earlier = table.clone();
+        let mut model = BTreeMap::new();
+        for (action, kind, number, expires, successor) in steps {
+            let row = arbitrary_row(kind, number, expires, successor);
+            let key = row.key();
+            match action {
+                0 => earlier = table.clone(),
+                1 | 2 => {
+                    table.remove(&key);
+                    model.remove(&key);
+                }
+                _ => {
+                    table.insert(row.clone());
+                    model.insert(key.clone(), row);
+                }
+            }
+            prop_assert!(table.rows_after(Some(&key)).eq(model.values().filter(|it| it.key() > key).cloned()));
+            prop_assert_eq!(table.has_changed_since(&earlier), !table.rows().eq(earlier.rows()));
+            prop_assert_eq!(Delta::between(&earlier, &table).apply_to(&earlier), Some(table.clone()));
+
+            let grants = model.keys().filter(|it| matches!(it, RowKey::Grant(_))).count();
+            let counted = table.credentials().filter(|it| it.successor().is_none() && !table.has_expired(it, now));
+            prop_assert_eq!(table.row_count(now), grants + counted.count());
+            let revoked = table.revocations().filter(|it| it.expires >= now);
+            prop_assert_eq!(table.revocation_count(now), table.bans.len() + revoked.count());
+
+            let mut expired: Vec<_> = table.credentials().filter(|it| table.has_expired(it, now)).collect();
+            expired.sort_by_key(|it| (it.expires, it.id));
+            expired.truncate(expired.len().saturating_sub(kept_max));
+            let mut evicted = table.clone();
+            evicted.remove_expired(now, kept_max);
+            prop_assert!(evicted.credentials().eq(table.credentials().filter(|it| !expired.contains(it))));
+        }
+    }
 }
 
 proptest! {

@@ -105,7 +105,7 @@ impl Context {
     /// Returns the names of the agents that received the signing key of `table`, and have departed or were replaced.
     pub(crate) fn departed_holders(&self, host: &Host, table: &AccessTable) -> BTreeSet<String> {
         let (head, (voters, learners)) = (table.head(), self.group(host));
-        let listed: BTreeSet<u64> = table.credentials().filter_map(|it| it.key()?.node).collect();
+        let listed: BTreeSet<u64> = table.agent_keys().filter_map(|it| it.key()?.node).collect();
         // The autopilot revokes nothing when it replaces a dead voter, because that agent may return.
         let is_replaced = |node: &u64| {
             let is_running = *node == host.me.get() || host.members.is_alive(*node);

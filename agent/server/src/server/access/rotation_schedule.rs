@@ -57,7 +57,7 @@ impl RotationSchedule {
 fn agents_ahead(table: &AccessTable, name: &str, generation: u32) -> u32 {
     let comes_later = |name: &str| !table.head().holders.values().any(|holder| holder == name);
     let mut has_renewed = BTreeMap::<(bool, &str), bool>::new();
-    for row in table.credentials().filter(|row| row.is_agent_key()) {
+    for row in table.agent_keys() {
         let position = (comes_later(&row.owner.name), row.owner.name.as_str());
         *has_renewed.entry(position).or_default() |= row.key().is_some_and(|key| key.generation == generation);
     }

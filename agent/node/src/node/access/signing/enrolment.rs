@@ -223,7 +223,7 @@ fn check_name_is_free(group: &Group<'_>, name: &str, time: i64) -> Result<(), Fa
     let (host, table, hold) = (group.host, &group.state.access, group.host.options.name_hold);
     let is_connected = name == host.options.name || host.peers.up().any(|peer| peer.name == name);
     let owner = Owner::new(name, OwnerRole::Agent);
-    let keys = table.credentials().filter(|it| it.owner == owner).filter_map(|it| Some((it.created, it.key()?.node)));
+    let keys = table.agent_keys().filter(|it| it.owner == owner).filter_map(|it| Some((it.created, it.key()?.node)));
     let silences = keys.filter_map(|(created, node)| match node.and_then(NodeId::new) {
         Some(node) if table.head().departed.contains(&node.get()) => None,
         Some(node) if group.is_alive(node.get()) => Some(Duration::ZERO),
