@@ -4,6 +4,9 @@ use super::signing_io::SigningKey;
 use crate::machine::access::AccessTable;
 use serde::{Deserialize, Serialize};
 
+/// The feature level from which agents append changes to the file of the access table.
+pub(super) const LEVEL_APPENDED_CHANGES: u32 = 12;
+
 /// A copy of the access table, with the id of the log that it comes from.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub enum AccessOutput {
     Save(AccessCopy),
     /// Reads the file of the signing keys, before any later write. The result is [`AccessInput::SigningKeysRead`].
     ReadSigningKeys,
+    /// Like [`Save`](Self::Save), but may append the changes to the file, which agents below feature level 12 cannot read.
+    SaveChanges(AccessCopy),
 }
 
 /// The result of an [`AccessOutput`].
@@ -62,6 +67,9 @@ pub enum AccessMessage {
         is_empty: bool,
         /// Whether the log has the feature level of teams. An agent without the log cannot infer that from an empty table.
         has_teams: bool,
+        /// Whether the log has the feature level of [`AccessOutput::SaveChanges`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        may_append: bool,
     },
     /// A part of an encoded delta, from the leader. The response is a [`Report`](Self::Report).
     Chunk {

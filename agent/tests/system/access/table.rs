@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use quorate::access::{Grant, Resource, RevokeTarget, Right};
+use quorate_server::server::offline::access::stored_table;
 use std::fs;
 
 #[test]
@@ -42,5 +43,8 @@ fn large_table_reaches_agents_that_were_down_or_lost_their_copy() {
     wait_until("all agents confirm", || {
         cluster.block_on(client.revoke(&target)).ok().filter(|it| it.confirmed.len() == 3)
     });
-    assert_eq!(fs::read(file).unwrap(), fs::read(cluster.data(&leader).join("access")).unwrap());
+    assert_eq!(stored_table(&cluster.data(&absent)).unwrap(), stored_table(&cluster.data(&leader)).unwrap());
+    let [own, leaders] = [file, cluster.data(&leader).join("access")].map(|path| fs::read(path).unwrap());
+    assert_eq!((own[8], leaders[8]), (2, 2), "the version to which changes are appended");
+    assert_eq!(own[24..40], leaders[24..40], "the id of the log");
 }

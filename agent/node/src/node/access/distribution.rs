@@ -5,7 +5,7 @@
 //! chunks, one at a time. In a large cluster, the changes that joining agents cause are sent in batches.
 
 use crate::machine::access::{AccessTable, Delta};
-use crate::node::access_io::AccessMessage;
+use crate::node::access_io::{AccessMessage, LEVEL_APPENDED_CHANGES};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
@@ -26,7 +26,7 @@ const PEER_CHUNK_BYTES_MAX: usize = 8 << 10;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest wait for any response. It is long enough for a chunk on a slow link.
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
-/// The interval between batches. Each makes every agent rewrite its file.
+/// The interval between batches. Each makes every agent write to its file.
 const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the leader knows about the copy of one agent.
@@ -69,6 +69,8 @@ pub(super) struct Distribution {
     batch_at: Mono,
     /// Whether the log had the feature level of teams at the last tick.
     has_teams: bool,
+    /// Whether it had the level at which agents append to their files.
+    may_append: bool,
 }
 
 impl Distribution {
@@ -84,6 +86,10 @@ impl Distribution {
         if !self.has_teams && cx.state.registry.level() >= LEVEL_ACCESS {
             // This probes all agents again.
             (self.has_teams, self.recipients) = (true, BTreeMap::new());
+        }
+        if !self.may_append && cx.state.registry.level() >= LEVEL_APPENDED_CHANGES {
+            self.may_append = true;
+            self.recipients.clear();
         }
         let current = cx.state.access.version();
         let mut may_wait = host.members.is_sparse() && awaited <= self.due && now < self.batch_at;
@@ -127,7 +133,12 @@ impl Distribution {
             _ if recipient.probe_at <= now => {
                 (recipient.phase, recipient.probe_at) = (Phase::Unknown, now.after(recipient.timeout));
                 recipient.timeout = (2 * recipient.timeout).min(TIMEOUT_MAX);
-                let probe = AccessMessage::Probe { log_id, is_empty: current == 0, has_teams: self.has_teams };
+                let probe = AccessMessage::Probe {
+                    log_id,
+                    is_empty: current == 0,
+                    has_teams: self.has_teams,
+                    may_append: self.may_append,
+                };
                 cx.send(node, Class::Peer, PeerMessage::Access(Box::new(probe)));
             }
             _ => {}

@@ -1,7 +1,7 @@
 //! This agent's copy of the access table: the newest version from its file, its own log or the leader.
 
 use crate::machine::access::{AccessTable, Delta};
-use crate::node::access_io::{AccessCopy, AccessFile, AccessMessage, AccessOutput};
+use crate::node::access_io::{AccessCopy, AccessFile, AccessMessage, AccessOutput, LEVEL_APPENDED_CHANGES};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
@@ -39,6 +39,8 @@ pub(super) struct LocalCopy {
     partial: Vec<u8>,
     /// Whether [`AccessOutput::EnableTeams`] was emitted.
     has_teams: bool,
+    /// Whether the leader's last probe allowed [`AccessOutput::SaveChanges`]. An agent without the log has no other source.
+    may_append: bool,
     /// Whether [`AccessOutput::CaughtUp`] was emitted.
     has_caught_up: bool,
     /// The time since which a leader has been connected.
@@ -132,7 +134,9 @@ impl LocalCopy {
         let needs_file = copy.table.version() > 0 || self.has_file || host.shards.catalog.is_enabled();
         if needs_file && self.saving.is_none() && self.retry_at.is_none_or(|at| at <= now) {
             (self.saving, self.has_file) = (Some(stamp(copy)), true);
-            cx.emit(Output::Access(AccessOutput::Save(copy.clone())));
+            let may_append = self.may_append || cx.state.registry.level() >= LEVEL_APPENDED_CHANGES;
+            let save = if may_append { AccessOutput::SaveChanges } else { AccessOutput::Save };
+            cx.emit(Output::Access(save(copy.clone())));
         }
     }
 
@@ -160,6 +164,9 @@ impl LocalCopy {
         }
         if matches!(message, AccessMessage::Probe { has_teams: true, .. }) {
             self.enable_teams(cx);
+        }
+        if let AccessMessage::Probe { may_append, .. } = message {
+            self.may_append = may_append;
         }
         let table = match message {
             AccessMessage::Chunk { offset, total, bytes, .. } => self.receive(offset as usize, total as usize, &bytes),

@@ -13,17 +13,18 @@ pub(super) mod signing_key;
 use super::data_dir::access_file;
 use super::disk::Disk;
 use quorate_node::machine::access::AccessTable;
-use quorate_node::node::{AccessInput, AccessOutput, Input, SigningInput, SigningKey};
+use quorate_node::node::{AccessCopy, AccessInput, AccessOutput, Input, SigningInput, SigningKey};
 use quorate_transport::Endpoint;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{mpsc, watch};
 
 /// Executes the node's outputs about the access table.
 #[derive(Debug)]
 pub(super) struct Access {
     data: PathBuf,
+    file: Arc<Mutex<access_file::Writer>>,
     endpoint: Endpoint,
     /// `None` while the agent has no valid copy.
     table: watch::Sender<Option<AccessTable>>,
@@ -36,6 +37,7 @@ impl Access {
     pub(super) fn new(data: PathBuf, endpoint: Endpoint, table: Option<AccessTable>) -> Self {
         Self {
             data,
+            file: Arc::default(),
             endpoint,
             table: watch::Sender::new(table),
             has_teams: Arc::default(),
@@ -80,13 +82,16 @@ impl Access {
                 let read = move || Input::Access(AccessInput::SigningKeysRead(signer::read(&data)));
                 disk.run_in_order(move || drop(inputs.send(read())));
             }
-            AccessOutput::Save(copy) => {
-                let (data, inputs) = (self.data.clone(), inputs.clone());
-                disk.run_in_order(move || {
-                    let result = access_file::write(&data, &copy).map_err(|error| error.to_string());
-                    let _ = inputs.send(Input::Access(AccessInput::Saved(result)));
-                });
-            }
+            AccessOutput::Save(copy) => self.save(copy, false, disk, inputs),
+            AccessOutput::SaveChanges(copy) => self.save(copy, true, disk, inputs),
         }
+    }
+
+    fn save(&self, copy: AccessCopy, may_append: bool, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
+        let (data, file, inputs) = (self.data.clone(), Arc::clone(&self.file), inputs.clone());
+        disk.run_in_order(move || {
+            let result = file.lock().unwrap_or_else(PoisonError::into_inner).save(&data, copy, may_append);
+            let _ = inputs.send(Input::Access(AccessInput::Saved(result.map_err(|error| error.to_string()))));
+        });
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct SoleVoter<'a> {
 }
 
 /// Returns the table in the data directory `data`, if it has a valid copy.
-pub(super) fn stored_table(data: &Path) -> Option<AccessTable> {
+pub fn stored_table(data: &Path) -> Option<AccessTable> {
     if let AccessFile::Valid(copy) = access_file::read(data) { Some(copy.table) } else { None }
 }
 
