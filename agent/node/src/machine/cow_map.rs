@@ -7,7 +7,7 @@ use super::teams::Prefixes;
 use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -99,11 +99,6 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     /// Iterates over all entries, in an order that depends only on the keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.buckets.iter().flat_map(|bucket| bucket.iter())
-    }
-
-    /// Iterates over the values whose keys are in `keys`, with one search in each bucket.
-    pub(super) fn range(&self, keys: RangeInclusive<K>) -> impl Iterator<Item = &V> {
-        self.buckets.iter().flat_map(move |bucket| bucket.range(keys.clone())).map(|(_, value)| value)
     }
 }
 

@@ -204,7 +204,15 @@ impl<T: Item> PagedMap<T> {
 
     /// Returns the number of items whose keys start with `prefix`, in time proportional to their pages.
     pub(super) fn count_prefix(&self, prefix: &[u8]) -> usize {
-        let Range { start, end } = self.range_of(prefix);
+        self.count(self.range_of(prefix))
+    }
+
+    /// Returns the number of items from the key `first` up to and including `last`, which must not be lower.
+    pub(super) fn count_between(&self, first: &[u8], last: &[u8]) -> usize {
+        self.count(self.partition(|key| key < first)..self.partition(|key| key <= last))
+    }
+
+    fn count(&self, Range { start, end }: Range<Position>) -> usize {
         self.pages[start.page..end.page].iter().map(|page| page.items.len()).sum::<usize>() + end.item - start.item
     }
 

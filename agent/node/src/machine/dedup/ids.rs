@@ -45,7 +45,7 @@ pub fn hash_of(who: &str, id: &str) -> u128 {
 
 const CLIENT_BITS: u32 = 32;
 
-fn client_of(id: u128) -> u32 {
+pub(super) fn client_of(id: u128) -> u32 {
     (id >> (128 - CLIENT_BITS)) as u32
 }
 

@@ -6,6 +6,7 @@
 mod append_position;
 mod epoch;
 mod ids;
+mod last_used;
 mod producers;
 
 pub(crate) use super::entry_content::LEVEL_DEDUP;

@@ -11,7 +11,7 @@ use super::super::cow_map::CowMap;
 use super::super::sections;
 use super::append_position::AppendPosition;
 use super::epoch::Epoch;
-use super::ids::client_range;
+use super::last_used::{Among, LastUsed};
 use quorate_protocol::api::LEVEL_FENCING;
 use quorate_protocol::api::progress::{ProducerState, Progress, StoredProgress};
 use quorate_protocol::append_options::OpenProducerResponse;
@@ -95,6 +95,7 @@ impl Producer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
     all: CowMap<u128, Producer>,
+    last_used: LastUsed,
     /// The most recently issued fencing token.
     newest_token: u64,
     /// The id of each producer that stores an epoch, by the epoch's series.
@@ -127,15 +128,30 @@ impl Producers {
         self.all.get(&id)
     }
 
-    /// Iterates over the producers of the client or team that `id` belongs to.
-    pub(crate) fn of_client(&self, id: u128) -> impl Iterator<Item = &Producer> {
-        self.all.range(client_range(id))
+    /// Returns the number of producers of the client or team that `id` belongs to, including expired ones.
+    pub(crate) fn stored_for(&self, id: u128) -> usize {
+        self.last_used.count_since(Among::ClientOf(id), 0)
     }
 
-    /// Returns whether another producer can be opened without evicting one too early. `now_s` is the current time, on a
-    /// clock that advances only while the log has a leader.
-    pub(crate) fn has_capacity(&self, memory: DedupRetention, now_s: u32) -> bool {
-        self.len() < memory.producers as usize || self.expired(memory, now_s).is_some()
+    /// Returns the number of producers that cannot be evicted when the lease clock is at `now_s`.
+    pub(crate) fn unexpired(&self, memory: DedupRetention, now_s: u32) -> usize {
+        self.unexpired_among(Among::All, memory, now_s)
+    }
+
+    /// Like [`unexpired`](Self::unexpired), for the client or team that `id` belongs to.
+    pub(crate) fn unexpired_for(&self, id: u128, memory: DedupRetention, now_s: u32) -> usize {
+        self.unexpired_among(Among::ClientOf(id), memory, now_s)
+    }
+
+    fn unexpired_among(&self, among: Among, memory: DedupRetention, now_s: u32) -> usize {
+        let Some(idle_max_s) = memory.producer_s.checked_sub(1) else { return 0 };
+        self.last_used.count_since(among, now_s.saturating_sub(idle_max_s))
+    }
+
+    /// Returns how many producers can be opened without evicting one too early, when the lease clock is at `now_s`.
+    pub(crate) fn free_slots(&self, memory: DedupRetention, now_s: u32) -> usize {
+        // The table does not shrink when its limit is lowered.
+        self.len().max(memory.producers as usize) - self.unexpired(memory, now_s)
     }
 
     /// Returns the least recently used producer, if it has been idle long enough to be evicted.
@@ -154,7 +170,9 @@ impl Producers {
     }
 
     fn evict(&mut self, id: u128) {
-        if let Some(epoch) = self.all.remove(&id).and_then(|evicted| evicted.extension.epoch) {
+        let Some(evicted) = self.all.remove(&id) else { return };
+        self.last_used.remove(id, evicted.used_s);
+        if let Some(epoch) = evicted.extension.epoch {
             self.newest_epochs.remove(&epoch.series);
         }
     }
@@ -192,7 +210,7 @@ impl Producers {
     }
 
     fn least_recently_used(&self) -> Option<&Producer> {
-        self.iter().min_by_key(|producer| (producer.used_s, producer.id))
+        self.get(self.last_used.oldest()?)
     }
 
     /// Opens a producer with a new fencing token, which locks out the previous owner.
@@ -210,11 +228,18 @@ impl Producers {
     }
 
     fn put(&mut self, producer: Producer) {
-        if self.get(producer.id).is_none()
+        let used_before = self.get(producer.id).map(|before| before.used_s);
+        if used_before.is_none()
             && self.len() >= PRODUCERS_MAX
             && let Some(id) = self.least_recently_used().map(|oldest| oldest.id)
         {
             self.evict(id);
+        }
+        if used_before != Some(producer.used_s) {
+            if let Some(used_s) = used_before {
+                self.last_used.remove(producer.id, used_s);
+            }
+            self.last_used.insert(producer.id, producer.used_s);
         }
         self.all.set::<u128>(producer.id, producer);
     }
@@ -311,6 +336,7 @@ impl sections::ExtraSection<0x800F> for Producers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
     const POSITION: AppendPosition = AppendPosition { first: 7, count: 2, term: 1, time: 0, lamport: 0 };
 
@@ -363,15 +389,54 @@ mod tests {
     fn full_table_evicts_lru_producer_only_after_one_day() {
         let mut all = Producers::default();
         for id in 0..PRODUCERS_MAX as u32 {
-            assert!(all.has_capacity(DedupRetention::default(), 0));
+            if id % 1024 == 1023 {
+                assert_eq!(all.free_slots(DedupRetention::default(), 0), PRODUCERS_MAX - id as usize);
+            }
             all.open(id.into(), 1, 1, id);
         }
-        assert!(
-            !all.has_capacity(DedupRetention::default(), 86_399) && all.has_capacity(DedupRetention::default(), 86_400)
-        );
+        assert_eq!([86_399, 86_400].map(|now_s| all.free_slots(DedupRetention::default(), now_s)), [0, 1]);
         all.appended((0, 1, 0), POSITION, None, u32::MAX, LEVEL_FENCING).unwrap();
         all.open(PRODUCERS_MAX as u128, 1, 1, 0);
         assert_eq!(all.len(), PRODUCERS_MAX);
         assert!(all.get(0).is_some() && all.get(1).is_none());
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        /// Released agents scan the table, and all members must evict the same producer.
+        #[test]
+        fn index_agrees_with_a_scan_of_the_table(
+            steps in prop::collection::vec((0..8u32, 0..3u128, 0..30u128, 0..4u32), 0..200)
+        ) {
+            let mut all = Producers::default();
+            let mut memory = DedupRetention::default();
+            for (n, (step, client, name, jitter)) in (1..).zip(steps) {
+                let id = (client * 0x7fff_ffff) << 96 | (name * 77);
+                let now_s = 250 + n / 8 + jitter;
+                let rows: Vec<Producer> = all.iter().copied().collect();
+                let oldest = rows.iter().min_by_key(|producer| (producer.used_s, producer.id));
+                let expired = oldest.filter(|oldest| oldest.is_expired(memory, now_s)).map(|oldest| oldest.id);
+                prop_assert_eq!((all.least_recently_used(), all.expired(memory, now_s)), (oldest, expired));
+                let has_capacity = rows.len() < memory.producers as usize || expired.is_some();
+                prop_assert_eq!(all.free_slots(memory, now_s) > 0, has_capacity);
+                let unexpired = || rows.iter().filter(|producer| !producer.is_expired(memory, now_s));
+                let is_own = |producer: &&Producer| producer.id >> 96 == id >> 96;
+                prop_assert_eq!(all.unexpired(memory, now_s), unexpired().count());
+                prop_assert_eq!(all.unexpired_for(id, memory, now_s), unexpired().filter(is_own).count());
+                prop_assert_eq!(all.stored_for(id), rows.iter().filter(is_own).count());
+                match step {
+                    0 => (memory.producers, memory.producer_s) = (1 + name as u32, 3 * jitter),
+                    1 => all.appended((id, all.newest_token + 1, 0), POSITION, None, now_s, LEVEL_FENCING).unwrap(),
+                    _ => {
+                        all.evict_if_full(id, memory, now_s);
+                        all.open(id, n.into(), 0, now_s);
+                    }
+                }
+            }
+            let mut loaded = Producers { newest_token: all.newest_token, ..Producers::default() };
+            all.iter().for_each(|producer| loaded.load(*producer).unwrap());
+            prop_assert!(loaded == all);
+        }
     }
 }

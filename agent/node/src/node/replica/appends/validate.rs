@@ -171,7 +171,7 @@ impl AppendValidator {
             DedupSource::Producer { id, .. } => {
                 let (all, memory) = (&dedup.producers, dedup.memory);
                 let table = TableVersion { added: all.newest_token(), removals: cx.applied.index.0 };
-                let (max, count) = (share.limit(memory.producers.into()) as i64, || all.of_client(id).count() as u64);
+                let (max, count) = (share.limit(memory.producers.into()) as i64, || all.stored_for(id) as u64);
                 if all.get(id).is_none_or(|producer| !producer.is_expired(memory, now_s))
                     || self.team_producers.is_at_most((share, Scope::Own), table, max, count)
                 {

@@ -40,9 +40,9 @@ pub(super) enum Object {
     Offset(u128),
     Consumer(u128),
     Producer(u128),
-    /// Represents every new producer while the producer table is nearly full. All new producers then count as one
-    /// object, so a batch registers at most one of them.
-    ProducerSlot,
+    /// One of the slots that new producers share while their table is nearly full. They are applied after known
+    /// producers, so that they evict none that the same batch opens.
+    ProducerSlot(u128),
     Hold(String),
     /// The whole table of stream policies, which counts as one object because its size is limited.
     StreamPolicies,
@@ -125,7 +125,7 @@ impl Batch {
     pub(in crate::node::replica) fn changes_owners(&self) -> bool {
         self.commands
             .keys()
-            .any(|object| matches!(object, Object::Consumer(_) | Object::Producer(_) | Object::ProducerSlot))
+            .any(|object| matches!(object, Object::Consumer(_) | Object::Producer(_) | Object::ProducerSlot(_)))
     }
 
     /// Returns the names of the users' state machines that this batch may create or drop.

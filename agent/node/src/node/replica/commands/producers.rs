@@ -13,6 +13,10 @@ use quorate_protocol::limits::check_id;
 use std::cmp::Ordering;
 use std::time::Duration;
 
+/// A batch registers one new producer for this many free slots. The others are a margin, because an expired producer
+/// occupies its slot again if it appends or is opened before the batch is applied.
+const FREE_SLOTS_PER_OPENING: usize = 16;
+
 pub(super) fn precheck(opening: &OpenProducerRequest) -> Result<(), Failure> {
     check_id("producer name", &opening.name)
         .map_err(|error| not_applied(Code::Invalid, error.to_string(), "use a shorter or simpler name"))
@@ -34,9 +38,10 @@ pub(super) fn validate(
         }
         Some(_) => Object::Producer(id),
         None if producers.len() + REQUESTS_MAX <= limits.producers as usize => Object::Producer(id),
-        // The producer table is nearly full, so a whole batch of new producers might exceed its limit. Register them
-        // one at a time.
-        None if validator.has_producer_slot() => Object::ProducerSlot,
+        // The producer table is nearly full, so a whole batch of new producers might exceed its limit.
+        None if validator.free_producer_slots() > 0 => {
+            Object::ProducerSlot(id % validator.free_producer_slots().div_ceil(FREE_SLOTS_PER_OPENING) as u128)
+        }
         None => {
             let lifetime = quorate_protocol::duration::written(Duration::from_secs(limits.producer_s.into()));
             return Verdict::Refused(not_applied(

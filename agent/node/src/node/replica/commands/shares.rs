@@ -59,7 +59,7 @@ impl CommandShares {
         if all.get(id).is_some_and(|producer| !producer.is_expired(memory, now_s)) {
             return Ok(());
         }
-        let count = || all.of_client(id).filter(|producer| !producer.is_expired(memory, now_s)).count() as u64;
+        let count = || all.unexpired_for(id, memory, now_s) as u64;
         self.admit((share, Table::Producers, Scope::Own), (all.len() as u64, memory.producers.into()), count)
     }
 

@@ -13,7 +13,7 @@ pub(super) struct Validator<'a> {
     pub(super) host: &'a Host,
     pub(super) cx: &'a Context,
     pub(super) now: Now,
-    has_producer_slot: OnceCell<bool>,
+    free_producer_slots: OnceCell<usize>,
     state_view: OnceCell<StateView<'a>>,
     pub(super) shares: RefCell<CommandShares>,
 }
@@ -24,7 +24,7 @@ impl<'a> Validator<'a> {
             host,
             cx,
             now,
-            has_producer_slot: OnceCell::new(),
+            free_producer_slots: OnceCell::new(),
             state_view: OnceCell::new(),
             shares: RefCell::default(),
         }
@@ -41,10 +41,9 @@ impl<'a> Validator<'a> {
         consumer.until_us > self.cx.overdue_us()
     }
 
-    /// Returns whether another producer can be registered. The result is cached, because computing it scans the
-    /// producer table when that table is full.
-    pub(super) fn has_producer_slot(&self) -> bool {
+    /// Returns how many more producers can be registered.
+    pub(super) fn free_producer_slots(&self) -> usize {
         let (dedup, now_s) = (&self.cx.state.once, (self.cx.lease_clock.us() / 1_000_000) as u32);
-        *self.has_producer_slot.get_or_init(|| dedup.producers.has_capacity(dedup.memory, now_s))
+        *self.free_producer_slots.get_or_init(|| dedup.producers.free_slots(dedup.memory, now_s))
     }
 }
