@@ -27,6 +27,21 @@ impl Hidden {
 
     /// Like [`of`](Self::of), with a reading of the lease clock that may be newer than the one in `state`.
     pub(crate) fn at(state: &State, now: Wall, lease_clock_us: u64) -> Self {
+        Self::from_policies(state, now, lease_clock_us, state.keep.streams().iter())
+    }
+
+    /// Like [`of`](Self::of), for `streams` only.
+    pub(super) fn of_streams(state: &State, now: Wall, streams: &[&str]) -> Self {
+        let policies = streams.iter().filter_map(|stream| state.keep.streams().get_key_value(*stream));
+        Self::from_policies(state, now, state.keep.running_us(), policies)
+    }
+
+    fn from_policies<'a>(
+        state: &State,
+        now: Wall,
+        lease_clock_us: u64,
+        streams: impl Iterator<Item = (&'a String, &'a Policy)>,
+    ) -> Self {
         // The filter stays in use while more records arrive, and says nothing about their age.
         let newest = |stream| match state.log.stream(stream).map(|stream| stream.time) {
             None => i64::MIN,
@@ -40,7 +55,6 @@ impl Hidden {
             number: records.map_or(0, |records| state.log.next_in(stream).saturating_sub(records)),
             since: age_us.map_or(i64::MIN, |age| since(stream, age)),
         };
-        let streams = state.keep.streams().iter();
         Self(streams.map(|(stream, policy)| (stream.as_str().into(), visible(stream.as_str(), policy))).collect())
     }
 

@@ -4,11 +4,13 @@
 
 mod checkpoint;
 mod growth;
+mod multiset;
 #[cfg(test)]
 mod tests;
 
 use super::command::{CommandContext, CommandMachine, StateView};
 use growth::Growth;
+use multiset::Multiset;
 use quorate_protocol::api::MACHINE_BODY_BYTES_MAX;
 use quorate_protocol::api::pins::{
     COMMANDS, Divergence, EVENTS, MACHINES_MAX, MachineInfo, MachineStart, PINS_MAX, PinCommand, PinError, PinInfo,
@@ -34,8 +36,9 @@ const CLIENT_CHARS_MAX: usize = 128;
 pub struct Pins {
     machines: Arc<BTreeMap<String, Row>>,
     named: Arc<BTreeMap<String, u64>>,
-    /// The lowest offset in both tables, cached because the leader needs it on every tick.
-    lowest: Option<u64>,
+    /// The offsets of both tables, and the sizes of the newest snapshots. The leader needs them on every tick.
+    offsets: Multiset,
+    snapshot_sizes: Multiset,
     /// Maintained only while there is a machine.
     growth: Growth,
 }
@@ -88,7 +91,7 @@ impl Pins {
 
     /// Lowers `first`, a proposed first offset of the log, to the lowest pin.
     pub(crate) fn clamp(&self, first: u64) -> u64 {
-        self.lowest.map_or(first, |lowest| first.min(lowest))
+        self.offsets.min().map_or(first, |lowest| first.min(lowest))
     }
 
     pub(crate) fn has(&self, owner: PinOwner<'_>) -> bool {
@@ -114,8 +117,7 @@ impl Pins {
     /// Returns the disk space to reserve for new snapshots: enough for one of each machine, because all pins must move
     /// before any space is freed, and for the largest one to double.
     pub(crate) fn snapshot_reserve(&self) -> u64 {
-        let sizes = || self.machines.values().filter_map(|row| Some(row.snapshot?.bytes));
-        sizes().fold(sizes().max().unwrap_or(0), u64::saturating_add)
+        self.snapshot_sizes.saturating_sum().saturating_add(self.snapshot_sizes.max().unwrap_or(0))
     }
 
     /// Iterates over the machines whose names sort after `after`. The empty string selects all.
@@ -163,8 +165,22 @@ impl Pins {
         .build()
     }
 
-    fn update_lowest(&mut self) {
-        self.lowest = self.lowest().map(|(offset, _)| offset);
+    /// Stores the row of a machine, or with `None` removes it.
+    fn set_machine(&mut self, name: &str, row: Option<Row>) {
+        let machines = Arc::make_mut(&mut self.machines);
+        let old = machines.remove(name);
+        let pin = |row: &Option<Row>| Some(row.as_ref()?.pin);
+        let size = |row: &Option<Row>| Some(row.as_ref()?.snapshot?.bytes);
+        self.offsets.replace(pin(&old), pin(&row));
+        self.snapshot_sizes.replace(size(&old), size(&row));
+        machines.extend(row.map(|row| (name.into(), row)));
+    }
+
+    /// Stores a named pin, or with `None` removes it.
+    fn set_named(&mut self, name: String, offset: Option<u64>) {
+        let named = Arc::make_mut(&mut self.named);
+        self.offsets.replace(named.remove(&name), offset);
+        named.extend(offset.map(|offset| (name, offset)));
     }
 
     /// Returns the row of a new machine, or the reason why it cannot be created.
@@ -196,8 +212,9 @@ impl Pins {
     }
 
     fn change(&mut self, name: &str, change: impl FnOnce(&mut Row)) {
-        if let Some(row) = Arc::make_mut(&mut self.machines).get_mut(name) {
-            change(row);
+        if let Some(mut row) = self.machines.get(name).cloned() {
+            change(&mut row);
+            self.set_machine(name, Some(row));
         }
     }
 
@@ -235,7 +252,6 @@ impl Pins {
             self.change(name, |row| {
                 (row.pin, row.snapshot, row.is_snapshot_requested) = (snapshot.resume, Some(snapshot), false);
             });
-            self.update_lowest();
         }
     }
 }
@@ -327,7 +343,7 @@ impl CommandMachine for Pins {
                 if !self.has_machines() {
                     self.growth = Growth::starting_at(next);
                 }
-                Arc::make_mut(&mut self.machines).insert(name.clone(), row);
+                self.set_machine(&name, Some(row));
                 Some(name)
             }
             PinCommand::Report { name, offset, detail, .. } => {
@@ -357,22 +373,21 @@ impl CommandMachine for Pins {
                 Some(name)
             }
             PinCommand::Drop { name, .. } => {
-                Arc::make_mut(&mut self.machines).remove(&name);
+                self.set_machine(&name, None);
                 if !self.has_machines() {
                     self.growth = Growth::default();
                 }
                 None
             }
             PinCommand::Pin { name, offset } => {
-                Arc::make_mut(&mut self.named).insert(name, offset);
+                self.set_named(name, Some(offset));
                 None
             }
             PinCommand::Unpin { name } => {
-                Arc::make_mut(&mut self.named).remove(&name);
+                self.set_named(name, None);
                 None
             }
         };
-        self.update_lowest();
         Ok(machine.and_then(|name| self.machine(state, &name)))
     }
 

@@ -93,6 +93,8 @@ pub struct RetentionState {
     holds: BTreeMap<String, Hold>,
     /// The per-stream retention policies.
     streams: Arc<BTreeMap<String, Policy>>,
+    /// How many of those have an age limit.
+    streams_with_age: usize,
     pub(crate) timeline: Timeline,
     pub(crate) deletions: Deletions,
     /// The position of the last applied entry.
@@ -250,7 +252,16 @@ impl RetentionState {
     }
 
     fn has_stream_age(&self) -> bool {
-        self.streams.values().any(|policy| policy.age_us.is_some())
+        self.streams_with_age > 0
+    }
+
+    fn set_stream_policy(&mut self, StreamRetention { stream, policy }: StreamRetention) {
+        let streams = Arc::make_mut(&mut self.streams);
+        self.streams_with_age -= usize::from(streams.remove(&stream).is_some_and(|old| old.age_us.is_some()));
+        if !policy.is_off() && streams.len() < STREAM_POLICIES_MAX {
+            streams.insert(stream, policy);
+            self.streams_with_age += usize::from(policy.age_us.is_some());
+        }
     }
 
     /// Returns the cutoff of the age limit according to the wall clock, without rate limiting.
@@ -445,13 +456,8 @@ impl RetentionState {
                 }
                 InternalCommand::Hold(_) => {}
                 InternalCommand::Release(name) => drop(self.holds.remove(&name)),
-                InternalCommand::Stream(StreamRetention { stream, policy }) => {
-                    let streams = Arc::make_mut(&mut self.streams);
-                    if policy.is_off() {
-                        streams.remove(&stream);
-                    } else if streams.len() < STREAM_POLICIES_MAX || streams.contains_key(&stream) {
-                        streams.insert(stream, policy);
-                    }
+                InternalCommand::Stream(retention) => {
+                    self.set_stream_policy(retention);
                     self.clock = self.clock.filter(|_| self.has_stream_age());
                 }
                 InternalCommand::Expire(before) if before > self.last.next_offset => {
@@ -546,9 +552,7 @@ impl Machine for RetentionState {
                 Arc::make_mut(&mut self.trim_points).push_back(trim_point);
             }
             Item::Hold(hold) if self.holds.len() < HOLDS_MAX => drop(self.holds.insert(hold.name.clone(), hold)),
-            Item::Stream(keep) if self.streams.len() < STREAM_POLICIES_MAX => {
-                Arc::make_mut(&mut self.streams).insert(keep.stream, keep.policy);
-            }
+            Item::Stream(keep) if self.streams.len() < STREAM_POLICIES_MAX => self.set_stream_policy(keep),
             Item::Hold(_) | Item::Stream(_) => return None,
         }
         Some(())

@@ -36,7 +36,7 @@ impl StreamsQuery {
             Some(_) if limit == 1 && prefix > after && is_listed(prefix) => vec![prefix],
             _ => state.log.streams.sorted(prefix, after, &is_listed).take(limit).collect(),
         };
-        let hidden = Hidden::of(state, *now);
+        let hidden = Hidden::of_streams(state, *now, &names);
         let info = |(name, stream): (&str, &Stream)| {
             fields::StreamInfo {
                 name: name.into(),

@@ -14,7 +14,6 @@ use quorate_protocol::api::pins::{Divergence, MACHINES_MAX, PINS_MAX, check_mach
 use quorate_protocol::codec;
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 const VERSION: u8 = 1;
 
@@ -56,21 +55,20 @@ fn save<E>(pins: &Pins, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<
 
 /// Loads one item. Returns `None`, and changes nothing, if the item is invalid.
 fn load(pins: &mut Pins, item: &[u8]) -> Option<()> {
-    let offset = match codec::decode(item.strip_prefix(&[VERSION])?, "pin").ok()? {
+    match codec::decode(item.strip_prefix(&[VERSION])?, "pin").ok()? {
         Item::Machine(name, row) => {
             let is_new = pins.machines.len() < MACHINES_MAX && !pins.machines.contains_key(&name);
             let details = row.divergence.iter().map(|it| &it.detail).chain(row.stopped.iter().map(|it| &it.detail));
             let is_bounded = details.map(String::len).max() <= Some(Divergence::DETAIL_BYTES_MAX);
             (is_new && is_bounded && check_machine_name(&name).is_ok()).then_some(())?;
-            Arc::make_mut(&mut pins.machines).entry(name).or_insert(*row).pin
+            pins.set_machine(&name, Some(*row));
         }
         Item::Pin(name, offset) => {
             let is_new = pins.named.len() < PINS_MAX && !pins.named.contains_key(&name);
             (is_new && check_pin_name(&name).is_ok()).then_some(())?;
-            *Arc::make_mut(&mut pins.named).entry(name).or_insert(offset)
+            pins.set_named(name, Some(offset));
         }
         Item::Growth(growth) => return (pins.has_machines() && growth.is_valid()).then(|| pins.growth = growth),
-    };
-    pins.lowest = Some(pins.clamp(offset));
+    }
     Some(())
 }

@@ -186,8 +186,8 @@ fn full_tables_refuse_more_and_their_responses_fit_the_limits() {
     let (snapshot, divergence) = (Some(snapshot), Some(fields::Divergence { offset: most, client, detail }.build()));
     let row = Row { id: most, pin: most, accepted_before: most, snapshot, divergence, ..Row::default() };
     let name = |n: usize| format!("{n:0118}");
-    log.0.pins.machines = Arc::new((0..MACHINES_MAX).map(|n| (name(n), row.clone())).collect());
-    log.0.pins.named = Arc::new((0..PINS_MAX).map(|n| (name(n), most)).collect());
+    (0..MACHINES_MAX).for_each(|n| log.0.pins.set_machine(&name(n), Some(row.clone())));
+    (0..PINS_MAX).for_each(|n| log.0.pins.set_named(name(n), Some(most)));
     assert_eq!(log.create("more", MachineStart::End), Err(PinError::Full));
     assert_eq!(log.run(PinCommand::Pin { name: "more".into(), offset: 0 }), Err(PinError::Full));
     assert_eq!(log.run(PinCommand::Pin { name: name(1), offset: 0 }), Ok(None));
@@ -284,7 +284,7 @@ fn fuzzed_items_commands_and_headers_are_decoded_or_rejected() {
         log.append("m/commands", None);
         let pins = &log.0.pins;
         assert_eq!(pins.machines(&log.0.view(Wall(0), 0), "").count(), pins.machines.len());
-        assert_eq!((pins.lowest, items(pins).is_empty()), (pins.lowest().map(|(offset, _)| offset), false));
+        assert_eq!((pins.offsets.min(), items(pins).is_empty()), (pins.lowest().map(|(offset, _)| offset), false));
     });
 }
 
