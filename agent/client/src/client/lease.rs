@@ -1,7 +1,12 @@
 //! The timing of the leases of locks and consumers, on a clock that keeps running while the machine is suspended.
 
 use super::retries::{ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_MIN};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The interval between two renewals is divided into at least this many slots, so that not all clients renew at once.
+const SLOTS_MIN: u128 = 5;
+/// The longest slot. Longer ones would save few entries, and cause larger bursts.
+const SLOT_MAX: Duration = Duration::from_millis(500);
 
 /// The time that a confirmed renewal covers. The cluster starts counting later, so the client always stops first.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +23,21 @@ impl LeasePeriod {
 
     pub(super) fn renew_at(self) -> Duration {
         self.sent + self.duration / 4
+    }
+
+    /// Returns the start of the slot of the wall clock that contains [`renew_at`](Self::renew_at). Renewals that are sent
+    /// together share a log entry. A wrong wall clock costs only that saving.
+    pub(super) fn aligned_renew_at(self) -> Duration {
+        let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.aligned_to(wall.saturating_sub(now()))
+    }
+
+    /// `wall_offset` is how far the wall clock is ahead of [`now`].
+    fn aligned_to(self, wall_offset: Duration) -> Duration {
+        let interval_ns = (self.renew_at() - self.sent).as_nanos();
+        let slot_ns = interval_ns / interval_ns.div_ceil(SLOT_MAX.as_nanos()).max(SLOTS_MIN);
+        let early_ns = (self.renew_at() + wall_offset).as_nanos() % slot_ns.max(1);
+        self.renew_at() - Duration::from_nanos(early_ns as u64)
     }
 
     /// Returns until when the holder relies on the lease. The rest allows for clock drift and for stopping the work.
@@ -55,5 +75,28 @@ pub(super) fn now() -> Duration {
 pub(super) async fn sleep_until(time: Duration) {
     while let Some(left) = time.checked_sub(now()).filter(|left| !left.is_zero()) {
         tokio::time::sleep(left.min(Duration::from_millis(100))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn aligned_renewals_share_moments_and_are_neither_later_nor_more_frequent() {
+        for duration in [1, 8, 10, 12, 3600].map(Duration::from_secs) {
+            let mut moments = BTreeSet::new();
+            for client in 0..100 {
+                let wall_offset = Duration::from_micros(7_919) * client;
+                let sent = Duration::from_secs(100) + Duration::from_millis(2) * client - wall_offset;
+                let first = LeasePeriod { sent, duration }.aligned_to(wall_offset);
+                assert!((sent + duration / 5..=sent + duration / 4).contains(&first));
+                let second = LeasePeriod { sent: first + Duration::from_millis(3), duration }.aligned_to(wall_offset);
+                assert_eq!(second - first, duration / 4);
+                moments.insert(first + wall_offset);
+            }
+            assert!(moments.len() <= 4, "{moments:?}");
+        }
     }
 }

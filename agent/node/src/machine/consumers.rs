@@ -4,7 +4,7 @@ use super::commit_fences::{CommitFences, FENCES_MAX};
 use super::cow_map::CowMap;
 use super::dedup::hash_of;
 use super::entry_content::{self, EntryContent};
-use super::internal_command::{Committed, InternalCommand};
+use super::internal_command::{Committed, InternalCommand, Renewal};
 use super::log::LogMachine;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
@@ -288,6 +288,13 @@ impl Consumers {
         }
     }
 
+    /// Applies a renewal as a commit of the current offset.
+    fn renew_by_token(&mut self, Renewal { id_bits, token }: Renewal, lease_clock_us: u64) {
+        let Some(owned) = self.all.ending_with(id_bits).find(|consumer| consumer.token == token) else { return };
+        let consumer_commit = ConsumerCommit { id: owned.id, token, position: owned.position, number: owned.number };
+        self.renew(Committed { consumer_commit, releases: false }, lease_clock_us);
+    }
+
     /// Advances the consumer's offset if `token` is the owner's. The offset never moves backwards. Returns whether the
     /// token is the owner's.
     fn commit(&mut self, ConsumerCommit { id, token, position, number }: ConsumerCommit) -> bool {
@@ -342,6 +349,9 @@ impl Machine for Consumers {
                     match request {
                         InternalCommand::Consume(command) => {
                             self.command(command, entry.header().time.0, lease_clock_us)
+                        }
+                        InternalCommand::Renewals(all) => {
+                            all.into_iter().for_each(|one| self.renew_by_token(one, lease_clock_us))
                         }
                         InternalCommand::Commits(all) => {
                             all.into_iter().for_each(|one| self.renew(one, lease_clock_us))

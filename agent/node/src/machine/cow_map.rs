@@ -102,6 +102,15 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     }
 }
 
+impl<V> CowMap<u128, V> {
+    /// Iterates over the values whose keys have these lowest bits. They are all in one bucket.
+    pub(super) fn ending_with(&self, bits: u16) -> impl Iterator<Item = &V> {
+        const { assert!((1_usize << u16::BITS).is_multiple_of(BUCKETS)) };
+        let bucket = &self.buckets[bucket_index(&u128::from(bits))];
+        bucket.iter().filter(move |(key, _)| **key as u16 == bits).map(|(_, value)| value)
+    }
+}
+
 impl<V> CowMap<Box<str>, V> {
     /// Merges the buckets' keys that start with `prefix`, sort after `after` and pass `filter`, in ascending order.
     pub(super) fn sorted(

@@ -20,6 +20,13 @@
 //! 16 u64  token, 24 u64 position, 32 u64 sequence number in its stream
 //! 40 u8   1 if the owner releases its lease
 //! ```
+//!
+//! A command of kind 13 carries the commits that only renew a lease. Each is:
+//!
+//! ```text
+//! 0  u16  lowest bits of the hash of the consumer's name
+//! 2  u64  token
+//! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_protocol::append_options::OpenProducerRequest;
@@ -53,7 +60,10 @@ const MACHINE: u16 = 10;
 const CLOCK_REPORT: u16 = 11;
 /// The command kind `DELETION_REPORT` requires feature level 11.
 const DELETION_REPORT: u16 = 12;
+/// The command kind `RENEWALS` requires feature level 12.
+const RENEWALS: u16 = 13;
 const COMMIT_BYTES: usize = 41;
+const RENEWAL_BYTES: usize = 10;
 
 /// A replicated command that changes internal state instead of appending user records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +99,9 @@ pub enum InternalCommand {
     /// Records which streams have lost records to trims.
     #[doc(hidden)]
     DeletionReport(DeletionReport),
+    /// Renews the leases of many consumers.
+    #[doc(hidden)]
+    Renewals(Vec<Renewal>),
 }
 
 /// A step of the voters' clocks, or a change in the accuracy of timestamps.
@@ -152,6 +165,34 @@ fn decode_commits(body: &[u8]) -> Option<Vec<Committed>> {
     body.len().is_multiple_of(COMMIT_BYTES).then(|| body.chunks_exact(COMMIT_BYTES).map(one).collect())
 }
 
+/// A renewal of a consumer's lease. No two consumers have the same token, and a part of the id narrows the search.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Renewal {
+    pub(super) id_bits: u16,
+    pub(super) token: u64,
+}
+
+impl Renewal {
+    pub(crate) fn of(commit: ConsumerCommit) -> Self {
+        Self { id_bits: commit.id as u16, token: commit.token }
+    }
+}
+
+fn encode_renewals(renewals: &[Renewal]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(renewals.len() * RENEWAL_BYTES);
+    for renewal in renewals {
+        out.put_u16_le(renewal.id_bits);
+        out.put_u64_le(renewal.token);
+    }
+    out
+}
+
+fn decode_renewals(body: &[u8]) -> Option<Vec<Renewal>> {
+    let one = |mut bytes: &[u8]| Renewal { id_bits: bytes.get_u16_le(), token: bytes.get_u64_le() };
+    body.len().is_multiple_of(RENEWAL_BYTES).then(|| body.chunks_exact(RENEWAL_BYTES).map(one).collect())
+}
+
 /// The retention policy of one stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamRetention {
@@ -194,6 +235,7 @@ pub fn encode(lease_clock_us: u64, requests: &[InternalCommand]) -> Bytes {
             InternalCommand::Consume(order) => (CONSUME, codec::encode_named(order)),
             InternalCommand::Stream(retention) => (STREAM, codec::encode_named(retention)),
             InternalCommand::Commits(commits) => (COMMITS, encode_commits(commits)),
+            InternalCommand::Renewals(renewals) => (RENEWALS, encode_renewals(renewals)),
             InternalCommand::Remember(memory) => (REMEMBER, codec::encode_named(memory)),
             InternalCommand::Expire(before) => (EXPIRE, codec::encode_named(before)),
             InternalCommand::Clock(time) => (CLOCK, codec::encode_named(time)),
@@ -248,6 +290,7 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<InternalCommand>), String>
             CONSUME => InternalCommand::Consume(codec::decode(body, "order of a consumer").map_err(|e| e.to_string())?),
             STREAM => InternalCommand::Stream(codec::decode(body, "policy of a stream").map_err(|e| e.to_string())?),
             COMMITS => InternalCommand::Commits(decode_commits(body).ok_or_else(broken)?),
+            RENEWALS => InternalCommand::Renewals(decode_renewals(body).ok_or_else(broken)?),
             REMEMBER => InternalCommand::Remember(codec::decode(body, "setting").map_err(|e| e.to_string())?),
             EXPIRE => InternalCommand::Expire(codec::decode(body, "first offset").map_err(|e| e.to_string())?),
             CLOCK => InternalCommand::Clock(codec::decode(body, "time").map_err(|e| e.to_string())?),
@@ -281,6 +324,7 @@ mod tests {
             InternalCommand::Release("other".into()),
             InternalCommand::Open(opening),
             InternalCommand::Commits(vec![commit(true), commit(false)]),
+            InternalCommand::Renewals(vec![Renewal { id_bits: 1, token: u64::MAX }; 2]),
             InternalCommand::Remember(DedupRetention::default()),
             InternalCommand::Expire(7),
             InternalCommand::Clock(-7),

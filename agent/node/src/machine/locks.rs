@@ -142,6 +142,20 @@ impl Locks {
         self.table.get(&key_of(&command.lock)).is_some_and(|lock| lock.position_for(command) == Some(0))
     }
 
+    /// If `command` renews a lease for its own time to live, returns the remaining and the whole time of that lease in
+    /// microseconds, for the leader of `term`.
+    pub(crate) fn renewed_by(&self, command: &LockCommand, term: Term, lease_clock_us: u64) -> Option<(u64, u64)> {
+        let ttl_ms = match command.action {
+            LockAction::Renew => None,
+            LockAction::RenewHeld { ttl_ms, .. } => ttl_ms,
+            _ => return None,
+        };
+        let lock = self.table.get(&key_of(&command.lock))?;
+        let lease = lock.leases.get(lock.position_for(command)?)?;
+        let left_us = lease.deadline_us.saturating_sub(self.clock.at(term, lease_clock_us).us);
+        ttl_ms.is_none_or(|ttl_ms| ttl_ms == lease.ttl_us / 1000).then_some((left_us, lease.ttl_us))
+    }
+
     /// Ends all leases, but keeps the newest fencing token. Used after a restore from a backup.
     #[doc(hidden)]
     pub fn release_all(&mut self) {

@@ -476,6 +476,7 @@ impl RetentionState {
                 InternalCommand::Open(_)
                 | InternalCommand::Consume(_)
                 | InternalCommand::Commits(_)
+                | InternalCommand::Renewals(_)
                 | InternalCommand::Remember(_)
                 | InternalCommand::Machine(_) => {}
             }

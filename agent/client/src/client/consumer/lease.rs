@@ -265,7 +265,7 @@ impl Renewer {
         loop {
             let DesiredState { done, awaited, seek, release } = self.desired_rx.borrow_and_update().clone();
             let LeaseStatus { token, seek: confirmed, committed, period, .. } = *self.status_tx.borrow();
-            let (releases, now, renew_at) = (release.is_some(), lease::now(), period.renew_at());
+            let (releases, now, renew_at) = (release.is_some(), lease::now(), period.aligned_renew_at());
             let due_at = match done.position > committed {
                 true if awaited > committed => now,
                 true => commit_at.min(renew_at),

@@ -70,7 +70,7 @@ impl Contender {
     async fn hold(&mut self, token: u64, state: &watch::Sender<Holding>) -> Option<String> {
         let mut was_refused = false;
         loop {
-            lease::sleep_until(self.period.renew_at()).await;
+            lease::sleep_until(self.period.aligned_renew_at()).await;
             let valid_until = self.period.valid_until();
             let left = valid_until.checked_sub(lease::now())?;
             match self.renew(token, left).await {

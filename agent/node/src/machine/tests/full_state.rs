@@ -140,7 +140,7 @@ impl FullLog {
         self.push(EntryKind::Normal, 1, &batch);
     }
 
-    fn push(&mut self, kind: EntryKind, count: u32, payload: &[u8]) {
+    pub(crate) fn push(&mut self, kind: EntryKind, count: u32, payload: &[u8]) {
         let index = self.entries.len() as u64 + 1;
         let fields = EntryFields {
             seed: 1,

@@ -235,7 +235,8 @@ impl Replica {
     pub(super) fn tick_commands(&mut self, host: &Host, now: Now) {
         let Some(batch) = self.commands.tick(host, &mut self.cx, now) else { return };
         let (changes_owners, changed_machines) = (batch.changes_owners(), batch.changed_machines());
-        let payload = internal_command::encode(self.cx.lease_clock.us(), &batch.to_commands());
+        let commands = commands::renewals::shorten(&self.cx.state, batch.to_commands());
+        let payload = internal_command::encode(self.cx.lease_clock.us(), &commands);
         let ticket = self.cx.token();
         // If Raft rejects the entry, its commands stay queued for the next tick.
         if let Some(header) = self.log.propose(host, &mut self.cx, now, ticket, (EntryKind::Normal, payload, 0)) {

@@ -108,6 +108,22 @@ fn one_batch_of_registrations_cannot_exceed_the_producer_limit() {
 }
 
 #[test]
+fn new_producers_share_entries_when_they_replace_expired_ones() {
+    let (mut w, leader) = cluster();
+    let open = |w: &mut World, names: std::ops::Range<u64>| {
+        let requests: Vec<_> = names.map(|n| w.send_request(None, leader, open_producer(n), 5 * SECOND)).collect();
+        requests.into_iter().for_each(|request| drop(w.wait_for_response(request).unwrap()));
+    };
+    open(&mut w, 0..400);
+    // This request makes the table full, and its producers expire after a second.
+    w.request(leader, OperationKind::Program(Step::LimitProducers)).unwrap();
+    w.run_to(w.at + 3 * SECOND);
+    let before = w.checker.committed_len();
+    open(&mut w, 400..450);
+    assert!(w.checker.committed_len() - before <= 10);
+}
+
+#[test]
 fn continuous_producer_registrations_do_not_starve_consumers() {
     let (mut w, leader) = cluster();
     let consumer = w.acquire(leader, Name::Consumer(1));

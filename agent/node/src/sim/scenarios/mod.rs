@@ -42,6 +42,7 @@ mod producers;
 mod record_ages;
 mod record_expiry;
 mod rejoin;
+mod renewals;
 mod retention;
 mod services;
 mod slow_disks;

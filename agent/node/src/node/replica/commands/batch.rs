@@ -100,8 +100,8 @@ impl Batch {
     /// Reserves space for one more command of `bytes` bytes, and returns whether it fits.
     fn reserve(&mut self, bytes: impl FnOnce() -> usize) -> bool {
         let count = self.commands.len() + self.machine_commands.len();
-        // Leave room for one more internal command, which will carry all the consumers' offset commits.
-        if count + 1 >= REQUESTS_MAX {
+        // Leave room for two more internal commands, which will carry the consumers' offset commits and renewals.
+        if count + 2 >= REQUESTS_MAX {
             return false;
         }
         let total = self.bytes + bytes();
@@ -191,10 +191,13 @@ mod tests {
     fn consumer_commits_are_merged_and_accepted_even_by_full_batch() {
         let mut batch = Batch::default();
         let added = (0..2 * REQUESTS_MAX).filter(|n| batch.add(CommandId(0), release(&n.to_string()))).count();
-        assert_eq!(added, REQUESTS_MAX - 1);
+        assert_eq!(added, REQUESTS_MAX - 2);
         assert!(batch.add(CommandId(1), Write::Commit(commit(9, false))));
         assert!(batch.add(CommandId(2), Write::Commit(commit(7, true))));
         let commands = batch.to_commands();
-        assert_eq!((commands.len(), &commands[0]), (REQUESTS_MAX, &InternalCommand::Commits(vec![commit(9, true)])));
+        assert_eq!(
+            (commands.len(), &commands[0]),
+            (REQUESTS_MAX - 1, &InternalCommand::Commits(vec![commit(9, true)]))
+        );
     }
 }

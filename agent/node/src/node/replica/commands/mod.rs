@@ -18,6 +18,7 @@ mod leases;
 mod machines;
 mod producers;
 pub(super) mod queries;
+pub(super) mod renewals;
 mod request;
 mod retention;
 mod shares;
@@ -40,6 +41,7 @@ use batch::{CommandId, Write};
 use quorate_primitives::TokenBucket;
 use quorate_protocol::api::{Code, Failure, PARTIAL_TRIM, RetentionRequest, WorkerRequest, WriteEffect};
 use quorate_raft::{LogIndex, Mono, Now, Position};
+use renewals::Gathering;
 use request::Queue;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -85,6 +87,8 @@ struct Pending {
     request: Request,
     requester: Requester,
     deadline: Mono,
+    /// Until when the command waits for other [renewals].
+    not_before: Mono,
     /// The lease clock when the command arrived, less the [slack of a renewal](consumers::renewal_slack_us).
     arrived_us: u64,
     confirmation: Confirmation,
@@ -127,6 +131,7 @@ pub(crate) struct Commands {
     marker: Option<(CommandId, RetentionChange)>,
     consumers_not_before: Mono,
     commit_rate: CommitRate,
+    gathering: Gathering,
     /// The lease clock when this term's last batch was applied. Counted from its proposal, the next entry of the clock
     /// would always be due on slow disks, and every command would wait behind one.
     clock_written_us: Option<u64>,
@@ -167,9 +172,12 @@ impl Commands {
             let slack_us = consumers::renewal_slack_us(cx, request, deadline.since(now.mono), self.commit_time);
             arrived_us = arrived_us.saturating_sub(slack_us);
         }
-        let pending = Pending { request, requester, deadline, arrived_us, confirmation, entry: None, waits_at };
+        let not_before = self.gathering.admit(cx, &request, now.mono, deadline, self.commit_time);
+        let pending =
+            Pending { request, requester, deadline, not_before, arrived_us, confirmation, entry: None, waits_at };
         self.pending.insert(id, pending);
         match queue {
+            _ if now.mono < not_before => cx.timers.wake(Timer::Commands, not_before),
             Queue::Queries => {
                 self.confirm(cx, now, id);
                 cx.timers.wake(Timer::Commands, deadline);
@@ -226,7 +234,7 @@ impl Commands {
                 // A trim or policy change that no pending hold blocks goes into a checkpoint marker entry. That entry
                 // does not wait for the batch in flight, because full disks may accept the batch only after a trim.
                 Step::Write(Write::Marker(change)) => self.marker = self.marker.or(Some((id, change))),
-                Step::Write(_) if self.in_flight.is_some() => {}
+                Step::Write(_) if self.in_flight.is_some() || now.mono < pending.not_before => {}
                 Step::Write(write) if commits_are_due && pending.request.advances_consumer(cx) => {
                     has_commits |= batch.add(id, write);
                 }
@@ -273,7 +281,8 @@ impl Commands {
             // Only the deadline needs a timer, because applying the batch triggers the next tick anyway.
             return Some(deadline);
         }
-        let due = [self.consumers_not_before, self.commit_rate.next_at()].into_iter().filter(|due| *due > now).min();
+        let due = [self.consumers_not_before, self.commit_rate.next_at(), self.gathering.until];
+        let due = due.into_iter().filter(|due| *due > now).min();
         Some(deadline.min(due.unwrap_or(now.after(CONSUMER_INTERVAL))))
     }
 
