@@ -20,6 +20,7 @@ mod samples;
 mod settings;
 
 mod access;
+mod ageing;
 mod gossip;
 mod heal;
 mod keys;
@@ -38,10 +39,11 @@ use std::process::{Command, exit};
 type Benchmark = fn(&[String]);
 
 /// The longest ones come first, because `.ci/benchmarks` runs several at a time in this order.
-const BENCHMARKS: [(&str, Benchmark); 11] = [
+const BENCHMARKS: [(&str, Benchmark); 12] = [
     ("scale", scale::run),
     ("heal", heal::run),
     ("gossip", gossip::run),
+    ("ageing", ageing::run),
     ("leader", leader::run),
     ("keys", keys::run),
     ("machines", machines::run),
