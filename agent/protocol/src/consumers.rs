@@ -21,6 +21,8 @@ pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const LEVEL_LEASES: u32 = 10;
 /// The feature level that introduced [`FencedCommit`].
 const LEVEL_FENCED_COMMITS: u32 = 11;
+/// The feature level of the agents that serve [`ConsumerRequest::ListUpTo`].
+const LEVEL_SHORT_PAGES: u32 = 12;
 
 /// Validates the duration of a lease.
 #[doc(hidden)]
@@ -155,6 +157,9 @@ pub enum ConsumerRequest {
     /// or an owner, and with `NotFound` if the epoch has ended.
     #[doc(hidden)]
     FencedCommit(FencedCommit),
+    /// Like [`List`](Self::List), for at most `limit` consumers. An older agent or leader answers `Refused`.
+    #[doc(hidden)]
+    ListUpTo { from: String, limit: usize },
 }
 
 impl ConsumerRequest {
@@ -191,6 +196,7 @@ impl ConsumerRequest {
         match self {
             Self::Fence { .. } | Self::FencedCommit(_) => LEVEL_FENCED_COMMITS,
             Self::OpenWithLease { .. } => LEVEL_LEASES,
+            Self::ListUpTo { .. } => LEVEL_SHORT_PAGES,
             _ => 4,
         }
     }
@@ -199,7 +205,7 @@ impl ConsumerRequest {
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
-            Self::List { .. } => None,
+            Self::List { .. } | Self::ListUpTo { .. } => None,
             Self::Commit { commit, .. } => Some(&commit.consumer),
             Self::Open { name, .. }
             | Self::OpenWithLease { name, .. }

@@ -84,8 +84,9 @@ impl CommitFences {
     fn evict(&mut self) {
         let unused = self.0.iter().filter(|(_, fence)| !fence.has_commit);
         let mut unused: Vec<_> = unused.map(|(id, fence)| (fence.epoch, *id)).collect();
-        unused.sort_unstable();
-        unused[..unused.len() / 2].iter().for_each(|(_, id)| self.remove(*id));
+        let half = unused.len() / 2;
+        let (older, ..) = unused.select_nth_unstable(half);
+        older.iter().for_each(|(_, id)| self.remove(*id));
     }
 
     /// Records `commit` if its fence admits it, and returns whether it does.

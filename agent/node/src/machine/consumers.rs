@@ -6,6 +6,7 @@ use super::dedup::hash_of;
 use super::entry_content::{self, EntryContent};
 use super::internal_command::{Committed, InternalCommand, Renewal};
 use super::log::LogMachine;
+use super::paged_map::{self, NEVER, PagedMap};
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::api::CONSUMERS_PAGE_MAX;
@@ -15,6 +16,7 @@ use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The maximum number of consumers.
 pub const CONSUMERS_MAX: usize = 16_384;
@@ -72,10 +74,32 @@ impl Consumer {
     }
 }
 
+/// An entry of the index that orders the consumers by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct IndexedName {
+    name: Arc<str>,
+    id: u128,
+}
+
+impl paged_map::Item for IndexedName {
+    fn key(&self) -> &[u8] {
+        self.name.as_bytes()
+    }
+
+    fn weight(&self) -> u64 {
+        0
+    }
+
+    fn deadline(&self) -> u64 {
+        NEVER
+    }
+}
+
 /// The state machine that tracks the offset and the owner of each consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Consumers {
     all: CowMap<u128, Consumer>,
+    names: PagedMap<IndexedName>,
     /// The most recently issued fencing token.
     newest_token: u64,
     /// The number of consumers whose most recent owner is in each team.
@@ -106,14 +130,23 @@ impl Consumers {
     }
 
     fn put(&mut self, consumer: Consumer) {
-        self.remove(consumer.id);
+        let before = self.all.get(&consumer.id);
+        if let Some(before) = before {
+            self.teams.remove(&before.owner);
+        }
+        if !consumer.name.is_empty() && before.is_none_or(|before| before.name.is_empty()) {
+            self.names.insert(IndexedName { name: Arc::from(&*consumer.name), id: consumer.id });
+        }
         self.teams.add(&consumer.owner);
         self.all.set::<u128>(consumer.id, consumer);
     }
 
-    fn remove(&mut self, id: u128) {
+    /// Deletes a consumer and its fence.
+    pub(super) fn remove(&mut self, id: u128) {
+        self.fences.remove(id);
         if let Some(removed) = self.all.remove(&id) {
             self.teams.remove(&removed.owner);
+            self.names.remove(removed.name.as_bytes());
         }
     }
 
@@ -134,6 +167,12 @@ impl Consumers {
     /// Returns the consumers whose names are known.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Consumer> {
         self.all.iter().map(|(_, consumer)| consumer).filter(|consumer| !consumer.name.is_empty())
+    }
+
+    /// Returns the consumers in the order of their names, from the name `from` on.
+    pub(crate) fn starting_at(&self, from: &str) -> impl Iterator<Item = &Consumer> {
+        let later = self.names.list(Vec::new(), Some(from.into()));
+        self.names.get(from.as_bytes()).into_iter().chain(later).filter_map(|indexed| self.get(indexed.id))
     }
 
     /// Returns the id and the duration in microseconds of each lease that does not have the default one.
@@ -246,16 +285,13 @@ impl Consumers {
                     }
                 }
             }
-            ConsumerRequest::Drop { name } => {
-                self.remove(id_of(&name));
-                self.fences.remove(id_of(&name));
-            }
+            ConsumerRequest::Drop { name } => self.remove(id_of(&name)),
             ConsumerRequest::Fence { name, token, .. } => {
                 let epoch = self.new_token(time);
                 self.fences.raise(id_of(&name), token, epoch);
             }
             ConsumerRequest::FencedCommit(commit) => self.commit_fenced(commit, time),
-            ConsumerRequest::List { .. } => {}
+            ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. } => {}
             // The leader refuses any other request, and does not propose it.
             _ => {}
         }
@@ -332,10 +368,9 @@ impl Consumers {
 
     /// Returns a page of the consumers that a Kafka commit has marked: the names with `prefix` that follow `after`.
     pub(crate) fn group_offsets(&self, prefix: &str, after: &str) -> Vec<String> {
-        let matching = self.iter().filter(|it| it.name.starts_with(prefix) && *it.name > *after);
-        let mut names: Vec<_> = matching.filter(|it| self.fences.get(it.id).has_commit).map(|it| &*it.name).collect();
-        names.sort_unstable();
-        names.into_iter().take(CONSUMERS_PAGE_MAX).map(str::to_owned).collect()
+        let matching = self.names.list(prefix.into(), Some(after.into()));
+        let marked = matching.filter(|it| self.fences.get(it.id).has_commit);
+        marked.take(CONSUMERS_PAGE_MAX).map(|it| it.name.to_string()).collect()
     }
 }
 
@@ -554,6 +589,23 @@ mod tests {
             fence(all, &n.to_string(), 1);
         }
         assert_eq!(["a", "0", "30000"].map(|name| all.fences.get(id_of(name)).token), [1, 0, 1]);
+        let is_evicted = |n: &usize| all.fences.get(id_of(&n.to_string())).token == 0;
+        assert!((0..FENCES_MAX).filter(is_evicted).eq(0..FENCES_MAX / 2 - 1), "released agents evict exactly these");
+    }
+
+    #[test]
+    fn index_lists_the_named_consumers_in_order() {
+        let mut all = Consumers::default();
+        for name in ["c", "unnamed"] {
+            all.recorded(ConsumerCommit { id: id_of(name), token: 1, position: 0, number: 0 });
+        }
+        for (claim, name) in (1..).zip(["d", "b", "a", "c", "b"]) {
+            all.command(open(name, claim), 0, 0);
+        }
+        all.command(ConsumerRequest::Drop { name: "d".into() }, 0, 0);
+        let listed = |from| all.starting_at(from).map(|it| &*it.name).collect::<String>();
+        assert_eq!(["", "b", "b\0", "d"].map(listed), ["abc", "bc", "c", ""]);
+        assert_eq!(all.names.len(), 3);
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl Client {
         loop {
             let last = all.last().map_or(after, |last| &last.name);
             let from = if last.is_empty() { String::new() } else { format!("{last}\0") };
-            let page = self.consumer_request(ConsumerRequest::List { from }).await?;
+            let page = self.consumer_page(from, limit - all.len()).await?;
             let is_last = page.len() < CONSUMERS_PAGE_MAX;
             all.extend(page);
             if is_last || all.len() >= limit {
@@ -79,12 +79,23 @@ impl Client {
         }
     }
 
+    /// Returns one page of consumers, starting at the name `from`. Older agents ignore `limit`.
+    async fn consumer_page(&self, from: String, limit: usize) -> Result<Vec<ConsumerInfo>, ClientError> {
+        if limit < CONSUMERS_PAGE_MAX {
+            match self.consumer_request(ConsumerRequest::ListUpTo { from: from.clone(), limit }).await {
+                Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => {}
+                page => return page,
+            }
+        }
+        self.consumer_request(ConsumerRequest::List { from }).await
+    }
+
     /// Returns the state of the consumer `name`, or `None` if it does not exist.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn consumer_info(&self, name: &str) -> Result<Option<ConsumerInfo>, ClientError> {
-        let page = self.consumer_request(ConsumerRequest::List { from: name.into() }).await?;
+        let page = self.consumer_page(name.into(), 1).await?;
         Ok(page.into_iter().next().filter(|consumer| consumer.name == name))
     }
 

@@ -16,7 +16,7 @@ impl Client {
     /// timed out because another owner did not release the consumer. This function does not retry such a request.
     #[doc(hidden)]
     pub async fn consumer_request(&self, request: ConsumerRequest) -> Result<Vec<ConsumerInfo>, ClientError> {
-        let is_read = matches!(request, ConsumerRequest::List { .. });
+        let is_read = matches!(request, ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. });
         let mut retries =
             Retries::repeatable(is_read, Instant::now() + self.timeout).with_attempt_timeout(ATTEMPT_TIMEOUT);
         if request.lease().is_some() {

@@ -56,7 +56,7 @@ impl RequestClass {
         match leader_request {
             LeaderRequest::Barrier
             | LeaderRequest::Keep(RetentionRequest::Show)
-            | LeaderRequest::Consume(ConsumerRequest::List { .. }) => Self::Read,
+            | LeaderRequest::Consume(ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. }) => Self::Read,
             LeaderRequest::Machine(request) if request.is_query => Self::Read,
             LeaderRequest::Access(call) if call.is_query() => Self::Read,
             LeaderRequest::Keys(request) if request.is_read() => Self::Read,

@@ -24,7 +24,7 @@ use quorate_protocol::api::{
     RequestKind, RetentionRequest, StreamsRequest, WorkerRequest,
 };
 use quorate_protocol::codec::{self, Malformed};
-use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::consumers::{CONSUMERS_PAGE_MAX, FencedCommit};
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::fields;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol, LockQuery};
@@ -164,9 +164,10 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 }
             },
             RequestKind::Streams(request) => (Role::Read, Target::Streams(request)),
-            RequestKind::Consume { ask: ask @ ConsumerRequest::List { .. }, .. } => {
-                (Role::Read, Target::Consumers(ask))
-            }
+            RequestKind::Consume {
+                ask: ask @ (ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. }),
+                ..
+            } => (Role::Read, Target::Consumers(ask)),
             RequestKind::Consume { ask, .. } => (Role::Append, Target::Consumers(ask)),
             RequestKind::Open { .. } | RequestKind::Producers { .. } => (Role::Append, Target::OwnNames),
             RequestKind::Machine { request, .. } if needs_admin(request) => (Role::Admin, Target::AllData),
@@ -282,9 +283,11 @@ fn check_options(rights: &Rights, options: &AppendOptions) -> Result<Verdict, Fa
 }
 
 fn check_consumer(rights: &Rights, request: &ConsumerRequest) -> Result<Verdict, Failure> {
+    let list = |from: &str, limit| filtered(rights, List::Consumers { from: from.into(), limit });
     #[deny(clippy::wildcard_enum_match_arm)]
     match request {
-        ConsumerRequest::List { from } => Ok(filtered(rights, List::Consumers { from: from.clone() })),
+        ConsumerRequest::List { from } => Ok(list(from, CONSUMERS_PAGE_MAX)),
+        ConsumerRequest::ListUpTo { from, limit } => Ok(list(from, CONSUMERS_PAGE_MAX.min(*limit))),
         ConsumerRequest::Open { name, stream, .. } | ConsumerRequest::OpenWithLease { name, stream, .. } => {
             let verdict = change_consumer(rights, name, None)?;
             stream.iter().try_for_each(|stream| require(rights, Right::Read, Namespace::Streams, stream))?;

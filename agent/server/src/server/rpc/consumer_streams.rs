@@ -9,6 +9,10 @@ use quorate_protocol::api::{Effect, Failure};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The number of consumers that an owner's first commit looks up. A client that reconnects with thousands of consumers
+/// could not renew them in time with one request for each.
+const PREFETCHED_CONSUMERS: usize = 32;
+
 /// What a consumer reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ConsumerSource {
@@ -37,7 +41,8 @@ impl ConsumerStreams {
         if let Some(stream) = token.and_then(|token| self.0.get(&token)) {
             return Ok(ConsumerSource::Stream(stream.clone()));
         }
-        let page = consumers_from(context, name.into(), timeout).await;
+        let limit = if token.is_some() { PREFETCHED_CONSUMERS } else { 1 };
+        let page = consumers_from(context, name.into(), limit, timeout).await;
         let page = page.map_err(|failure| Failure { effect: Effect::NotApplied, ..failure })?;
         let source = match page.first().filter(|consumer| consumer.name == name) {
             Some(consumer) => consumer.stream.clone().map_or(ConsumerSource::AllRecords, ConsumerSource::Stream),

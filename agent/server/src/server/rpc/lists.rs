@@ -28,6 +28,7 @@ pub(super) enum List {
     Streams(StreamsRequest),
     Consumers {
         from: String,
+        limit: usize,
     },
     /// The workers that own consumers.
     Workers,
@@ -68,7 +69,7 @@ impl Lister {
     pub(super) async fn page(&self, list: List) -> Result<Response, Failure> {
         match list {
             List::Streams(request) => self.call(RequestKind::Streams(request)).await,
-            List::Consumers { from } => self.consumers(from, CONSUMERS_PAGE_MAX).await.map(Response::Consumers),
+            List::Consumers { from, limit } => self.consumers(from, limit).await.map(Response::Consumers),
             List::Workers => self.workers().await,
             List::Keys(list) => self.keys(list).await.map(|response| machine_response(codec::encode(&response))),
             List::Locks { store, prefix, after } => self.locks(&store, &prefix, after.as_deref()).await,
@@ -99,8 +100,9 @@ impl Lister {
             && let Some(prefix) = prefixes.iter().find(|prefix| extends_to(prefix, &from))
         {
             let timeout = self.deadline.saturating_duration_since(Instant::now());
-            let page = consumers_from(&self.context, from.max(prefix.clone()), timeout).await?;
-            let next = page.get(CONSUMERS_PAGE_MAX - 1).map(|last| format!("{}\0", last.name));
+            let page_len = limit.min(CONSUMERS_PAGE_MAX);
+            let page = consumers_from(&self.context, from.max(prefix.clone()), page_len, timeout).await?;
+            let next = page.last().filter(|_| page.len() >= page_len).map(|last| format!("{}\0", last.name));
             all.extend(page.into_iter().filter_map(|consumer| self.visible(consumer)));
             let Some(next) = next else { break };
             from = next;
@@ -228,14 +230,19 @@ impl Lister {
     }
 }
 
-/// Returns one unfiltered page of consumers, starting at the name `from`.
+/// Returns one unfiltered page of consumers, starting at the name `from`. An older leader ignores `limit`.
 pub(super) async fn consumers_from(
     context: &Context,
     from: String,
+    limit: usize,
     timeout: std::time::Duration,
 ) -> Result<Vec<ConsumerInfo>, Failure> {
-    let request = RequestKind::Consume { ask: ConsumerRequest::List { from }, timeout_ms: 0 };
-    match context.call(request, timeout, None).await? {
+    let call = |ask| context.call(RequestKind::Consume { ask, timeout_ms: 0 }, timeout, None);
+    let response = match call(ConsumerRequest::ListUpTo { from: from.clone(), limit }).await {
+        Err(Failure { code: Code::Refused, .. }) => call(ConsumerRequest::List { from }).await,
+        response => response,
+    };
+    match response? {
         Response::Consumers(page) => Ok(page),
         _ => Err(unexpected_response()),
     }

@@ -80,7 +80,10 @@ fn response_reserve_bytes(what: &Request) -> usize {
             | RequestKind::Access { .. }
             | RequestKind::Workers { request: WorkerRequest::Owners, .. },
         ) => LARGE_RESPONSE_BYTES,
-        Request::Ask(RequestKind::Consume { ask: ConsumerRequest::List { .. }, .. }) => LARGE_RESPONSE_BYTES,
+        Request::Ask(RequestKind::Consume {
+            ask: ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. },
+            ..
+        }) => LARGE_RESPONSE_BYTES,
         // A producer's state takes at most 50 bytes in a response.
         Request::Ask(RequestKind::Producers { lookup, .. }) => {
             REQUEST_BYTES + 64 * lookup.names.len().min(LOOKUP_NAMES_MAX)

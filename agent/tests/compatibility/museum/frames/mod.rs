@@ -111,8 +111,8 @@ const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 /// Enum variants that need feature level 11.
 const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
 /// Enum variants that no release knows. They need feature level 12.
-const LEVEL_12: [&str; 6] =
-    ["CarryDated", "Clock", "Completeness", "MemberListing", "RecordAbsences", "ServiceListing"];
+const LEVEL_12: [&str; 7] =
+    ["CarryDated", "Clock", "Completeness", "ListUpTo", "MemberListing", "RecordAbsences", "ServiceListing"];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {

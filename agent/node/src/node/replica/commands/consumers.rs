@@ -23,10 +23,9 @@ pub(super) fn precheck(
     validator: &Validator<'_>,
     request: &ConsumerRequest,
 ) -> Result<Option<Vec<ConsumerInfo>>, Failure> {
-    if let ConsumerRequest::List { from } = request {
-        return Ok(Some(page(validator, from)));
-    }
     let stream = match request {
+        ConsumerRequest::List { from } => return Ok(Some(page(validator, from, CONSUMERS_PAGE_MAX))),
+        ConsumerRequest::ListUpTo { from, limit } => return Ok(Some(page(validator, from, *limit))),
         ConsumerRequest::Open { stream, .. }
         | ConsumerRequest::OpenWithLease { stream, .. }
         | ConsumerRequest::Fence { stream, .. }
@@ -124,14 +123,8 @@ fn with_stream_number(cx: &Context, id: u128, mut request: ConsumerRequest) -> C
 }
 
 /// Returns one page of consumers, sorted by name and starting at `from`.
-fn page(validator: &Validator<'_>, from: &str) -> Vec<ConsumerInfo> {
+fn page(validator: &Validator<'_>, from: &str, limit: usize) -> Vec<ConsumerInfo> {
     let cx = validator.cx;
-    let mut matching: Vec<&Consumer> = cx.state.consumers.iter().filter(|consumer| *consumer.name >= *from).collect();
-    if matching.len() > CONSUMERS_PAGE_MAX {
-        matching.select_nth_unstable_by_key(CONSUMERS_PAGE_MAX, |consumer| &consumer.name);
-        matching.truncate(CONSUMERS_PAGE_MAX);
-    }
-    matching.sort_unstable_by_key(|consumer| &consumer.name);
     let retention = &cx.state.keep;
     let by_policy = retention.passed(validator.state_view().now, cx.lease_clock.us(), 10).unwrap_or(0);
     let describe = |consumer: &Consumer| {
@@ -139,7 +132,7 @@ fn page(validator: &Validator<'_>, from: &str) -> Vec<ConsumerInfo> {
         let holds_bytes = if holds { retention.bytes_between(consumer.position, by_policy) } else { 0 };
         fields::ConsumerInfo { holds_bytes, ..info(validator, consumer).into() }.build()
     };
-    matching.into_iter().map(describe).collect()
+    cx.state.consumers.starting_at(from).take(limit.min(CONSUMERS_PAGE_MAX)).map(describe).collect()
 }
 
 fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
@@ -193,7 +186,7 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
     #[deny(clippy::wildcard_enum_match_arm)]
     match request {
         // Not reached: a `List` request is answered before it is queued.
-        ConsumerRequest::List { .. } => Verdict::Done(Vec::new()),
+        ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. } => Verdict::Done(Vec::new()),
         ConsumerRequest::Open { name, stream, begin, claim, takes_over, .. }
         | ConsumerRequest::OpenWithLease { name, stream, begin, claim, takes_over, .. } => match all.named(name) {
             Some(consumer) if stream.is_some() && stream.as_deref() != consumer.stream.as_deref() => {

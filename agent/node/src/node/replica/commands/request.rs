@@ -136,7 +136,9 @@ impl Request {
         let require_level = |level| validator.cx.needs_level(validator.host, level);
         match self {
             Self::Consumer(request) => {
-                require_level(request.level())?;
+                // A list writes nothing, so it does not wait for the log to reach the level of the agents.
+                let is_list = matches!(request, ConsumerRequest::ListUpTo { .. });
+                require_level(if is_list { LEVEL_DEDUP } else { request.level() })?;
                 Ok(consumers::precheck(validator, request)?.map(LeaderResponse::Consumers))
             }
             Self::OpenProducer(opening) => {

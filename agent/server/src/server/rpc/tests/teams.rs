@@ -44,7 +44,7 @@ fn stub_node_with_consumers(context: &mut Context) -> mpsc::UnboundedReceiver<Re
         while let Some(batch) = batches.recv().await {
             for request in batch.requests {
                 let response = match request.operation {
-                    RequestBody::Ask(RequestKind::Consume { ask: ConsumerRequest::List { from }, .. }) => {
+                    RequestBody::Ask(RequestKind::Consume { ask: ConsumerRequest::ListUpTo { from, .. }, .. }) => {
                         let stream = Some(from.strip_prefix(READER_OF).unwrap_or("red/x").to_owned());
                         Response::Consumers(vec![
                             fields::ConsumerInfo { name: from, stream, token: 1, ..Default::default() }.build(),
