@@ -534,6 +534,8 @@ mutants! {
     SeekKeepsCommitFence,
     /// A trim does not record the last offset that it deletes from a stream.
     TrimForgetsLastDeleted,
+    /// An idle consumer is dropped although it was used after the client had listed it.
+    IdleDropUnchecked,
 }
 
 #[cfg(feature = "mutants")]

@@ -175,6 +175,11 @@ impl<T> PerShard<T> {
         self.done.iter().map(|(shard, value)| (shard.shard_number(), value))
     }
 
+    /// Returns the results of all shards, or none if any has failed.
+    pub fn complete_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.done.iter_mut().filter(|_| self.failed.is_empty()).map(|(_, value)| value)
+    }
+
     pub fn into_parts(self) -> (Vec<(Client, T)>, Failures) {
         (self.done, self.failed)
     }

@@ -38,3 +38,8 @@ pub fn native(name: &str) -> Cow<'_, str> {
 pub fn created_key(stream: &str) -> String {
     format!("quorate/topics/{stream}")
 }
+
+/// Returns the key in [`STORE`] that has the members of `group`.
+pub fn members_key(group: &str) -> String {
+    format!("quorate/groups/{group}")
+}

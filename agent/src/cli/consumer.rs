@@ -2,22 +2,23 @@
 
 use super::consume::{consumer_error, parse_start, usage_error};
 use super::find;
+use super::idle_consumers::idle_cell;
 use super::output::{CliError, Exit, Ui, bytes, records};
 use super::shards::{PerShard, Shards, number_list, of_shard};
 use super::table::{cell, table};
 use super::target::{Logs, Target};
-use super::{Global, confirm, left_out, worker_groups};
+use super::{Global, confirm, idle_consumers, left_out, worker_groups};
 use clap::{Args, Subcommand};
 use quorate_client::client::{Client, ClientError, Code, ConsumerInfo};
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::limits::{check_id, printable};
 use quorate_protocol::offsets::LogPosition;
 use quorate_server::json::consumer::{
-    ConsumerObject, ConsumersObject, ShardConsumerObject, describe, describe_in_shard,
+    ConsumerObject, ConsumersObject, ShardConsumerObject, add_idle_times, describe, describe_in_shard,
 };
 use std::time::Duration;
 
-const HEADER: [&str; 7] = ["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS"];
+const HEADER: [&str; 8] = ["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS", "IDLE"];
 
 /// Arguments of `quorate consumer`.
 #[derive(Debug, Args)]
@@ -30,7 +31,7 @@ pub(crate) struct ConsumerArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConsumerCommand {
-    /// List all consumers with their offsets and lag, and the worker groups of all topics
+    /// List all consumers with their offsets, lag and idle time, and the worker groups of all topics
     List,
     /// Show one consumer
     Show {
@@ -65,11 +66,17 @@ enum ConsumerCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Delete a stopped consumer
+    /// Delete a stopped consumer, or all that have been idle for some time
     Drop {
         /// The consumer name
-        #[arg(value_name = "NAME")]
-        name: String,
+        #[arg(value_name = "NAME", required_unless_present = "idle", conflicts_with_all = ["idle", "dry_run"])]
+        name: Option<String>,
+        /// Delete the consumers and Kafka groups that have been idle this long, such as 30d, in the main log and all topics
+        #[arg(long, value_name = "DURATION", value_parser = quorate_protocol::duration::parse)]
+        idle: Option<Duration>,
+        /// With --idle: show what would be deleted, and delete nothing
+        #[arg(long)]
+        dry_run: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -78,6 +85,9 @@ enum ConsumerCommand {
 
 /// Runs a `quorate consumer` subcommand.
 pub(crate) async fn run(global: &Global, args: &ConsumerArgs, ui: &Ui) -> Result<(), CliError> {
+    if let ConsumerCommand::Drop { idle: Some(idle), dry_run, yes, .. } = args.command {
+        return idle_consumers::Cleanup { idle, dry_run, yes }.run(global, &args.target, ui).await;
+    }
     let command = async |logs| match logs {
         Logs::One(client) if matches!(args.command, ConsumerCommand::List) && args.target.is_default() => {
             execute(&client, &args.command, ui).await?;
@@ -113,7 +123,8 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
             skip(client, name, *count, *yes, ui).await?;
             get_moved(client, name).await?
         }
-        ConsumerCommand::Drop { name, yes } => {
+        ConsumerCommand::Drop { name, yes, .. } => {
+            let name = name.as_deref().unwrap_or_default();
             let position = get_consumer(client, name).await?.position;
             confirm::proceed(
                 &format!(
@@ -128,7 +139,9 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
             return if ui.is_json() { show(Vec::new(), ui) } else { Ok(()) };
         }
     };
-    show(describe(client, consumers).await, ui)
+    let mut consumers = describe(client, consumers).await;
+    add_idle_times(client, consumers.iter_mut().collect()).await;
+    show(consumers, ui)
 }
 
 /// Runs `command` on a topic. A command about one consumer concerns the shards in which that consumer exists.
@@ -158,7 +171,8 @@ async fn execute_on_shards(shards: &Shards, command: &ConsumerCommand, ui: &Ui) 
             skip(shards.require_one("skipping records")?, name, *count, *yes, ui).await?;
             shards.each(async |shard| get_moved(shard, name).await).await
         }
-        ConsumerCommand::Drop { name, yes } => {
+        ConsumerCommand::Drop { name, yes, .. } => {
+            let name = name.as_deref().unwrap_or_default();
             let found = find_in_shards(shards, name).await?;
             confirm(&found, "deletes", name, *yes)?;
             let delete = async |shard: &Client, _| {
@@ -175,13 +189,16 @@ async fn execute_on_shards(shards: &Shards, command: &ConsumerCommand, ui: &Ui) 
             dropped
         }
     };
-    let consumers = consumers.then(async |shard, consumers| Ok(describe_in_shard(shard, consumers).await)).await;
-    let header = std::array::from_fn(|column| HEADER.get(column).copied().unwrap_or("WORKER"));
-    let cells = |row: &&ShardConsumerObject| {
-        let [name, stream, position, lag, age, owner, holds] = cells(&row.consumer);
-        [name, stream, position, lag, age, owner, holds, cell(row.worker.as_deref())]
-    };
+    let mut consumers = consumers.then(async |shard, consumers| Ok(describe_in_shard(shard, consumers).await)).await;
+    add_idle_times(&shards.clients()[0], consumers.complete_mut().flatten().map(|row| &mut row.consumer).collect())
+        .await;
+    let header = with_worker(HEADER, "WORKER");
+    let cells = |row: &&ShardConsumerObject| with_worker(cells(&row.consumer), cell(row.worker.as_deref()));
     consumers.print(("consumers", &consumers.rows_by(|row| &row.consumer.name)), header, cells, ui)
+}
+
+fn with_worker<T>([name, stream, position, lag, age, owner, holds, idle]: [T; 8], worker: T) -> [T; 9] {
+    [name, stream, position, lag, age, owner, holds, worker, idle]
 }
 
 async fn find_in_shards(shards: &Shards, name: &str) -> Result<PerShard<ConsumerInfo>, CliError> {
@@ -254,7 +271,7 @@ fn show(consumers: Vec<ConsumerObject>, ui: &Ui) -> Result<(), CliError> {
     ui.line(&table(HEADER, consumers.iter().map(cells)))
 }
 
-fn cells(consumer: &ConsumerObject) -> [String; 7] {
+fn cells(consumer: &ConsumerObject) -> [String; 8] {
     [
         printable(&consumer.name),
         cell(consumer.stream.as_deref().map(printable)),
@@ -263,5 +280,6 @@ fn cells(consumer: &ConsumerObject) -> [String; 7] {
         cell(consumer.age_s.map(|age| quorate_protocol::duration::written(Duration::from_secs(age)))),
         cell(consumer.owner.as_deref().map(printable)),
         cell(consumer.holds_back.then(|| bytes(consumer.holds_bytes))),
+        idle_cell(consumer.idle_s),
     ]
 }

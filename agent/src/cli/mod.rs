@@ -22,6 +22,7 @@ mod facts;
 mod forget;
 mod generate;
 mod help;
+mod idle_consumers;
 mod inherited;
 #[cfg(unix)]
 mod init;
@@ -91,7 +92,8 @@ const AFTER_HELP: &str = "Without --addr a command asks an agent that you run on
 
 Most flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT. These have none: \
 --yes, --topic, --shard, --resume, --key-separator, --verify and --all of backup, --key of export, --type, --header and \
---correlation of tail, the flags of service, token, ca, revoke and grant, and those of kv and lock except --store.
+--correlation of tail, the flags of service, token, ca, revoke, grant and consumer drop, and those of kv and lock \
+except --store.
 
 Exit codes:
    0 ok                     5 conflict                      10 refused for safety
@@ -480,6 +482,7 @@ mod tests {
                 if ["topic", "shard", "key-separator", "resume"].contains(&long)
                     || [("export", "key"), ("backup", "all"), ("console", "port")].contains(&(command.get_name(), long))
                     || ["revoke", "grant", "names"].contains(&command.get_name())
+                    || command.get_name() == "drop" && ["idle", "dry-run"].contains(&long)
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)
                     || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)
                 {

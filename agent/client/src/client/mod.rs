@@ -66,7 +66,7 @@ pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
 pub use append::resumable::{InputWriter, Resumed};
 pub use class::Class;
-pub use consumer::{Consume, Consumer};
+pub use consumer::{Consume, Consumer, ConsumerLogs, IdleConsumer};
 pub use entries::EntryTail;
 pub use error::{ClientError, StartError};
 pub use events::{Monitor, Query, Replies, ServiceWatch, Watch};

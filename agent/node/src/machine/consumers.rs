@@ -7,9 +7,11 @@ use super::entry_content::{self, EntryContent};
 use super::internal_command::{Committed, InternalCommand, Renewal};
 use super::log::LogMachine;
 use super::paged_map::{self, NEVER, PagedMap};
+use super::sections;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::api::CONSUMERS_PAGE_MAX;
+use quorate_protocol::api::idle::LEVEL_IDLE;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::{Commit, ConsumerRequest, FencedCommit, LEASE_DEFAULT};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
@@ -53,9 +55,17 @@ pub(crate) struct Consumer {
     /// The duration of the lease in microseconds, unless it is the default. It is stored in the section of `additions`.
     #[serde(skip)]
     chosen_lease_us: Option<u64>,
+    /// The lease clock at the last use that `until_us` does not show, or zero. It has a checkpoint section of its own.
+    #[serde(skip)]
+    used_us: u64,
 }
 
 impl Consumer {
+    /// Returns the lease clock from which the consumer is unused. It is in the future while there is an owner.
+    pub(super) fn used_until_us(&self) -> u64 {
+        self.used_us.max(self.until_us)
+    }
+
     pub(crate) fn lease_us(&self) -> u64 {
         self.chosen_lease_us.unwrap_or(LEASE_US)
     }
@@ -106,6 +116,8 @@ pub struct Consumers {
     teams: TeamCounts,
     /// They have a checkpoint section of their own.
     pub(crate) fences: CommitFences,
+    /// The lease clock from which uses are recorded: that of the first command after the upgrade or a restore.
+    pub(crate) measured_since_us: Option<u64>,
 }
 
 /// Returns the key for a consumer name. All clients share one namespace.
@@ -180,6 +192,11 @@ impl Consumers {
         self.all.iter().filter_map(|(id, consumer)| Some((*id, consumer.chosen_lease_us?)))
     }
 
+    fn uses(&self) -> impl Iterator<Item = (Option<u128>, u64)> {
+        let used = self.all.iter().filter(|(_, consumer)| consumer.used_us > 0);
+        used.map(|(id, consumer)| (Some(*id), consumer.used_us)).chain(self.measured_since_us.map(|us| (None, us)))
+    }
+
     /// Loads one of the [`chosen_leases`](Self::chosen_leases). Returns `None` if there is no such consumer.
     pub(super) fn load_lease(&mut self, id: u128, lease_us: u64) -> Option<()> {
         self.all.get_mut(&id).map(|consumer| consumer.chosen_lease_us = Some(lease_us))
@@ -201,6 +218,8 @@ impl Consumers {
     #[doc(hidden)]
     pub fn invalidate_tokens(&mut self) {
         self.fences.invalidate_tokens();
+        // The backup lacks the later uses.
+        self.measured_since_us = None;
         for (id, consumer) in self.all.clone().iter() {
             let unowned = Consumer { token: 0, claim: 0, until_us: 0, chosen_lease_us: None, ..consumer.clone() };
             self.all.set::<u128>(*id, unowned);
@@ -252,6 +271,7 @@ impl Consumers {
                             holds_back,
                             owner,
                             chosen_lease_us,
+                            used_us: 0,
                         }
                     }
                 };
@@ -273,6 +293,7 @@ impl Consumers {
                     (consumer.token, consumer.claim) = (token, 0);
                     (consumer.position, consumer.number) = (position, number);
                 }
+                self.record_use(id_of(&name), lease_clock_us);
             }
             ConsumerRequest::Move { name, token, claim, position, number } => {
                 let id = id_of(&name);
@@ -290,14 +311,23 @@ impl Consumers {
                 let epoch = self.new_token(time);
                 self.fences.raise(id_of(&name), token, epoch);
             }
-            ConsumerRequest::FencedCommit(commit) => self.commit_fenced(commit, time),
+            ConsumerRequest::FencedCommit(commit) => self.commit_fenced(commit, time, lease_clock_us),
             ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. } => {}
             // The leader refuses any other request, and does not propose it.
             _ => {}
         }
     }
 
-    fn commit_fenced(&mut self, commit: FencedCommit, time: i64) {
+    /// Records a use, unless the log may have agents that do not: all must reach the same state.
+    fn record_use(&mut self, id: u128, lease_clock_us: u64) {
+        if self.measured_since_us.is_some()
+            && let Some(consumer) = self.all.get_mut(&id)
+        {
+            consumer.used_us = consumer.used_us.max(lease_clock_us);
+        }
+    }
+
+    fn commit_fenced(&mut self, commit: FencedCommit, time: i64, lease_clock_us: u64) {
         let id = id_of(&commit.name);
         if self.get(id).is_none() && self.len() >= CONSUMERS_MAX || !self.fences.pass(id, &commit) {
             return;
@@ -313,6 +343,7 @@ impl Consumers {
         // As in a seek, an owner whose lease has expired loses its token.
         let token = self.new_token(time);
         self.put(Consumer { position, number, token, claim: 0, until_us: 0, ..before });
+        self.record_use(id, lease_clock_us);
     }
 
     /// Applies an offset commit. A commit from the owner also renews or releases the lease.
@@ -321,6 +352,9 @@ impl Consumers {
             && let Some(consumer) = self.all.get_mut(&consumer_commit.id)
         {
             consumer.until_us = if releases { 0 } else { lease_clock_us + consumer.lease_us() };
+            if releases {
+                self.record_use(consumer_commit.id, lease_clock_us);
+            }
         }
     }
 
@@ -380,6 +414,9 @@ impl Machine for Consumers {
     fn apply(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
         match entry_content::of(at, entry, record::has_consumer_commits)? {
             EntryContent::Commands(lease_clock_us, requests) => {
+                if at.level >= LEVEL_IDLE {
+                    self.measured_since_us.get_or_insert(lease_clock_us);
+                }
                 for request in requests {
                     match request {
                         InternalCommand::Consume(command) => {
@@ -395,10 +432,14 @@ impl Machine for Consumers {
                     }
                 }
             }
-            EntryContent::DedupHeaders(marks) => marks
-                .into_iter()
-                .filter_map(|(_, mark)| mark.commit)
-                .for_each(|consumer_commit| self.recorded(consumer_commit)),
+            EntryContent::DedupHeaders(marks) => {
+                for (_, mark) in marks {
+                    let Some(consumer_commit) = mark.commit else { continue };
+                    self.recorded(consumer_commit);
+                    // The header has whole seconds, and an idle time must not be too long.
+                    self.record_use(consumer_commit.id, (u64::from(mark.lease_clock_s) + 1) * 1_000_000);
+                }
+            }
         }
         Ok(())
     }
@@ -424,6 +465,25 @@ impl Machine for Consumers {
                 }
                 self.put(*consumer);
             }
+        }
+        Some(())
+    }
+}
+
+/// An item is a MessagePack pair: a consumer's id and its last use, or nil and the start of the measurement.
+impl sections::ExtraSection<0x8015> for Consumers {
+    fn items(&self) -> usize {
+        self.uses().count()
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.uses().try_for_each(|item| sink(&codec::encode(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        match codec::decode::<(Option<u128>, u64)>(item, "use of a consumer").ok()? {
+            (Some(id), used_us) => self.all.get_mut(&id)?.used_us = used_us,
+            (None, since_us) => self.measured_since_us = Some(since_us),
         }
         Some(())
     }
@@ -606,6 +666,21 @@ mod tests {
         let listed = |from| all.starting_at(from).map(|it| &*it.name).collect::<String>();
         assert_eq!(["", "b", "b\0", "d"].map(listed), ["abc", "bc", "c", ""]);
         assert_eq!(all.names.len(), 3);
+    }
+
+    #[test]
+    fn uses_are_saved_only_once_they_are_measured() {
+        for (measured_since_us, items) in [(None, 0), (Some(1), 2)] {
+            let mut all = Consumers { measured_since_us, ..Consumers::default() };
+            all.command(open("a", 1), 100, 2);
+            all.command(commit(100, 9, true), 101, 7);
+            assert_eq!(all.uses().count(), items);
+            let mut loaded = Consumers::default();
+            all.save(&mut |item| loaded.load(item).ok_or(())).unwrap();
+            sections::ExtraSection::save(&all, &mut |item| sections::ExtraSection::load(&mut loaded, item).ok_or(()))
+                .unwrap();
+            assert_eq!(loaded, all);
+        }
     }
 
     #[test]

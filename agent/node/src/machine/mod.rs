@@ -23,7 +23,9 @@ pub mod dedup;
 mod entry_content;
 #[cfg(test)]
 pub(crate) mod example;
+mod group_use;
 pub mod hidden;
+pub(crate) mod idle;
 pub mod internal_command;
 pub mod keys;
 pub mod locks;
@@ -48,6 +50,7 @@ use command::{CommandContext, CommandHandler, StateView, handler};
 use consumers::Consumers;
 use dedup::DedupState;
 use entry_content::EntryContent;
+use group_use::GroupUse;
 use internal_command::InternalCommand;
 use keys::Keys;
 use locks::Locks;
@@ -86,6 +89,9 @@ pub struct State {
     /// The Kafka broker ids of agents.
     #[doc(hidden)]
     pub brokers: BrokerIds,
+    /// The last use of each Kafka group. Only the main log has any.
+    #[doc(hidden)]
+    pub group_use: GroupUse,
     /// An example state machine, used only in tests.
     #[cfg(test)]
     pub example: example::Tally,
@@ -113,6 +119,8 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8011, ExtraSection, keep.deletions),
     section!(0x8013, Machine, brokers),
     section!(0x8014, ExtraSection, registry.absences),
+    section!(0x8015, ExtraSection, consumers), // their last use
+    section!(0x8016, Machine, group_use),
     section!(0x80FF, ExtraSection, registry), // see `unlisted_level.rs`
     section!(0x8100, ExtraSection, registry),
     #[cfg(test)]
@@ -124,6 +132,8 @@ const COMMAND_HANDLERS: &[CommandHandler<State>] = &[
     handler!(locks: Locks),
     handler!(pins: Pins),
     handler!(brokers: BrokerIds),
+    handler!(group_use: GroupUse),
+    idle::HANDLER,
     #[cfg(test)]
     handler!(example: example::Tally),
 ];
@@ -219,6 +229,7 @@ impl State {
             catalog,
             access,
             brokers,
+            group_use,
             #[cfg(test)]
             example,
         } = self;
@@ -233,6 +244,7 @@ impl State {
         catalog.apply(at, entry)?;
         access.apply(at, entry)?;
         brokers.apply(at, entry)?;
+        group_use.apply(at, entry)?;
         #[cfg(test)]
         example.apply(at, entry)?;
         Ok(())

@@ -150,6 +150,7 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::KeyRefusalNotCommitted => {
             Harness::Tales("keys::delayed_first_attempt_is_not_applied_after_its_retry_was_refused")
         }
+        Mutant::IdleDropUnchecked => Harness::Tales("idle_consumers::drop_keeps"),
         Mutant::OldTokenAccepted => Harness::Tales("consumers::tests::only_owner_can_commit_and_offset_only_advances"),
         Mutant::CheckpointWithoutIds => {
             Harness::Tales("idempotency::idempotent_retry_is_deduplicated_after_restart_from_checkpoint")

@@ -7,10 +7,11 @@ use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::dedup::LEVEL_DEDUP;
 use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::registry::{Command, Registration};
-use crate::machine::{ApplyContext, Machine, State};
+use crate::machine::{ApplyContext, Machine, State, idle};
 use crate::node::Bootstrap;
+use quorate_protocol::api::idle::{GroupUseProtocol, IdleProtocol};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
-use quorate_protocol::api::{CommandProtocol, LEVEL_FENCING};
+use quorate_protocol::api::{CommandProtocol, LEVEL_FENCING, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
 use quorate_raft::wal::{Entry, EntryKind};
@@ -106,6 +107,8 @@ impl ReplayState {
         replay_commands(&mut state.brokers, view, at, entry)?;
         #[cfg(test)]
         replay_commands(&mut state.example, view, at, entry)?;
+        state.group_use.apply(at, entry)?;
+        replay_uses_and_drops(state, entry)?;
         Ok(())
     }
 
@@ -165,6 +168,27 @@ fn replay_commands<M: CommandMachine>(
         let context = CommandContext { client: &client, term, time, lease_clock_us };
         // A refused command changes nothing.
         let _ = machine.execute(&StateView { lease_clock_us, ..view }, &context, command);
+    }
+    Ok(())
+}
+
+/// Executes the uses of groups and the drops of idle consumers. They depend on each other, so their order matters.
+fn replay_uses_and_drops(state: &mut State, entry: &Entry) -> Result<(), String> {
+    let header = entry.header();
+    if header.kind != EntryKind::Normal || header.count > 0 {
+        return Ok(());
+    }
+    let (lease_clock_us, commands) = internal_command::decode(&entry.payload())?;
+    for command in commands {
+        let InternalCommand::Machine(command) = command else { continue };
+        let at = CommandContext { client: &command.client, term: header.term, time: header.time, lease_clock_us };
+        if command.machine == IdleProtocol::ID {
+            idle::drop_idle(state, &at, codec::decode(&command.body, "command").map_err(|e| e.to_string())?);
+        } else if command.machine == GroupUseProtocol::ID {
+            let view = StateView::new(&state.log, &state.keep, header.time, lease_clock_us);
+            let report = codec::decode(&command.body, "command").map_err(|e| e.to_string())?;
+            let Ok(()) = state.group_use.execute(&view, &at, report);
+        }
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ mod conflict;
 pub mod deletions;
 pub(crate) mod failure;
 pub mod group_offsets;
+pub mod idle;
 mod level;
 pub mod log_id;
 mod machine;

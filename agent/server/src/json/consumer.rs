@@ -4,8 +4,8 @@ use super::time::now;
 use quorate_client::client::{Client, ConsumerInfo, Start};
 use serde::Serialize;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use tokio::time::{Instant, timeout_at};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum number of consumers for which a listing shows the age of the oldest unprocessed record. The number is
 /// limited because finding each age requires a read from the log. The consumers with the lowest offsets have priority.
@@ -54,6 +54,9 @@ pub struct ConsumerObject {
     pub holds_back: bool,
     /// The bytes that retention would delete without this consumer.
     pub holds_bytes: u64,
+    /// The seconds without an owner, a Kafka member or a commit in any shard, or null if that was not read.
+    #[cfg_attr(test, schema(required))]
+    pub idle_s: Option<u64>,
 }
 
 /// Adds the age of each consumer's oldest unprocessed record. An age that cannot be read in time is left unknown.
@@ -64,6 +67,7 @@ pub async fn describe(client: &Client, consumers: Vec<ConsumerInfo>) -> Vec<Cons
         position,
         lag,
         age_s: lag.filter(|lag| *lag == 0),
+        idle_s: owner.is_some().then_some(0),
         owner,
         holds_back,
         holds_bytes,
@@ -79,6 +83,20 @@ pub async fn describe(client: &Client, consumers: Vec<ConsumerInfo>) -> Vec<Cons
         consumer.age_s = next.ok().map(|next| next.map_or(0, |item| age_s(item.time)));
     }
     all
+}
+
+/// Returns the idle seconds of the consumers `names` in the main log or topic of `log`. The result is empty if a log does
+/// not answer in time, or lacks the feature level.
+pub async fn idle_seconds(log: &Client, names: BTreeSet<String>) -> BTreeMap<String, u64> {
+    let times = timeout(log.timeout() / 2, Box::pin(log.consumer_idle_times(names))).await;
+    times.into_iter().flatten().flatten().map(|(name, idle)| (name, idle.as_secs())).collect()
+}
+
+/// Adds the idle times to the consumers of the main log or topic of `log`.
+pub async fn add_idle_times(log: &Client, mut consumers: Vec<&mut ConsumerObject>) {
+    consumers.retain(|consumer| consumer.idle_s.is_none());
+    let times = idle_seconds(log, consumers.iter().map(|consumer| consumer.name.clone()).collect()).await;
+    consumers.into_iter().for_each(|consumer| consumer.idle_s = times.get(&consumer.name).copied());
 }
 
 /// Adds the ages, and the workers that own the consumers. A worker that the leader does not report is left unknown.

@@ -345,6 +345,7 @@ fn commands_work(cluster: &Cluster, red: &Member<'_>) {
         ("status", "n1"),
         (&*format!("view sqlite --url {database} --name v --stream red/c --until-end"), ""),
         ("consumer show red/view/v", "red/c"),
+        ("consumer drop --idle 1ms", "red/group"),
     ]
     .map(|(command, expected)| (command.to_owned(), expected));
     for (command, expected) in commands {
@@ -414,7 +415,8 @@ fn consumers_end_with_their_grants(cluster: &Cluster, red: &Member<'_>, client: 
 }
 
 fn revoked_consumer_closes_without_retrying(cluster: &Cluster, red: &Member<'_>, client: &Client) {
-    let consumer = cluster.block_on(async { client.consumer("red/copy").open().await }).unwrap();
+    let consume = client.consumer("red/copy").stream("red/a").begin(Start::First);
+    let consumer = cluster.block_on(consume.open()).unwrap();
     cluster.run_via("n1", &["revoke", "red/app", "--yes"]).ok();
     wait_until("the agent knows", || (red.run("n1", &["members"]).code == 4).then_some(()));
     let closed = cluster.block_on(consumer.close());

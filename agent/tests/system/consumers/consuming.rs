@@ -38,13 +38,15 @@ fn consume_resumes_at_committed_position() {
     assert!(failed.err.contains("error: the command failed for the record at offset 6"), "{}", failed.err);
     let mut listed = cluster.run_via("n1", &["consumer", "list", "--format", "json"]).json();
     assert!(listed["consumers"][0]["age_s"].take().as_u64() >= Some(6), "the pauses alone took so long");
+    assert!(listed["consumers"][0]["idle_s"].take().is_u64());
     let expected = serde_json::json!([{
-        "name": "work", "stream": "s", "position": 6, "lag": 4, "age_s": null, "owner": null, "holds_back": false, "holds_bytes": 0
+        "name": "work", "stream": "s", "position": 6, "lag": 4, "age_s": null, "owner": null, "holds_back": false, "holds_bytes": 0,
+        "idle_s": null
     }]);
     assert_eq!(listed["consumers"], expected);
     let shown = cluster.run_via("n1", &["consumer", "show", "work"]);
-    let words: Vec<&str> = shown.ok().split_whitespace().take(11).collect();
-    assert_eq!(words.join(" "), "NAME STREAM POSITION LAG AGE OWNER HOLDS work s 6 4");
+    let words: Vec<&str> = shown.ok().split_whitespace().take(12).collect();
+    assert_eq!(words.join(" "), "NAME STREAM POSITION LAG AGE OWNER HOLDS IDLE work s 6 4");
     append_lines(&cluster, "other", 5);
     cluster.run_via("n1", &["consumer", "seek", "work", "-2"]).ok();
     let fails_once = format!("mkdir {} 2>/dev/null && exit 1; wc -l", cluster.path("tried").display());

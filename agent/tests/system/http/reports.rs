@@ -7,7 +7,7 @@ use quorate::client::Client;
 use serde_json::{Value, json};
 
 /// The fields that change by themselves, between two requests.
-const VOLATILE: [&str; 5] = ["age_s", "rtt_ms", "free", "append", "scrub"];
+const VOLATILE: [&str; 6] = ["age_s", "idle_s", "rtt_ms", "free", "append", "scrub"];
 
 fn admin(cluster: &OwnCluster, agent: &str) -> Api {
     Api::at(cluster, agent, &api::token(cluster, "ops", &["--role", "admin"]))

@@ -11,6 +11,7 @@ mod delivery;
 mod failures;
 mod group_admin;
 mod groups;
+mod idle;
 mod keys;
 mod limits;
 mod metrics;

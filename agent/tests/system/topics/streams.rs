@@ -46,6 +46,8 @@ fn commands_on_the_main_log_mention_the_topics_that_they_leave_out() {
     run("consume mailer --topic orders -o start --until-end").ok();
     ["append x --shard 1", "append y --shard 2"].iter().for_each(|line| drop(run(line).ok().to_owned()));
     let words = |line: &str| run(line).ok().split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(words("consumer list").ends_with("GROUP TOPIC LAG SHARDS OWNED mailer orders 2 2 0"));
+    let listed = words("consumer list");
+    let (listed, _idle) = listed.rsplit_once(' ').unwrap();
+    assert!(listed.ends_with("GROUP TOPIC LAG SHARDS OWNED IDLE mailer orders 2 2 0"));
     assert!(!run("consumer list --format json").ok().contains("mailer"));
 }

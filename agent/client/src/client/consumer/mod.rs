@@ -1,11 +1,13 @@
 //! Opens, lists and moves consumers: named readers whose position is stored in the log.
 
 mod handle;
+mod idle;
 mod lease;
 mod reader;
 mod request;
 
 pub use handle::Consumer;
+pub use idle::{ConsumerLogs, IdleConsumer};
 pub(super) use lease::runtime_ended;
 
 use super::error::ClientError;

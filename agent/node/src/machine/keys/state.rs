@@ -127,6 +127,14 @@ impl Keys {
         self.entries.due(clock_us).map(|entry| (entry.store(), entry.version()))
     }
 
+    /// Ends a key's time to live, if it has one. The leader then deletes the key with a record, which watches see.
+    pub(crate) fn end_ttl(&mut self, store: &str, key: &str) {
+        let version = self.get(&qualified(store, key)).filter(|version| version.deadline_us.is_some());
+        if let Some(expired) = version.and_then(|it| KeyEntry::new(store, Version { deadline_us: Some(1), ..it })) {
+            self.entries.insert(expired);
+        }
+    }
+
     /// Looks up the write `seq` of `session`, which was first sent after the log index `sent_after` was applied.
     pub(crate) fn look_up(&self, session: u64, seq: u64, sent_after: u64) -> Lookup<'_> {
         self.sessions.look_up(session, seq, sent_after)

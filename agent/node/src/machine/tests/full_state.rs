@@ -13,6 +13,7 @@ use crate::machine::settings::Settings;
 use bytes::BytesMut;
 use quorate_protocol::access::{Grant, Resource, Right};
 use quorate_protocol::api::brokers::BrokerIdProtocol;
+use quorate_protocol::api::idle::GroupUseProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::api::{CommandProtocol, ConsumerRequest, OpenProducerRequest, Policy};
@@ -47,6 +48,7 @@ impl FullLog {
         log.submit::<PinProtocol>(&PinCommand::Pin { name: "pin".into(), offset: 2 });
         log.submit::<BrokerIdProtocol>(&vec!["n1".into(), "n2".into()]);
         log.submit::<TallyProtocol>(&7);
+        log.submit::<GroupUseProtocol>(&("group".into(), true));
         log
     }
 

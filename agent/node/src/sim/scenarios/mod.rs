@@ -26,6 +26,7 @@ mod forwarding;
 mod full_disks;
 mod health_status;
 mod idempotency;
+mod idle_consumers;
 mod keys;
 mod large_clusters;
 mod leadership_transfer;

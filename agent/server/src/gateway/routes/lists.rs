@@ -127,7 +127,13 @@ async fn streams(call: Call<(StreamsParams, TargetParams, PageParams)>) -> Resul
 ))]
 async fn consumers(call: Call<(TargetParams, PageParams)>) -> Result<Json<ConsumersPage>, Problem> {
     let (target, page) = &call.params;
-    let Page { rows, failed, more } = read_page(&call, &Consumers, target, page).await?;
+    let Page { mut rows, failed, more } = read_page(&call, &Consumers, target, page).await?;
+    // An idle time needs all shards, and one that has just failed would only delay the response.
+    if failed.as_ref().is_none_or(Vec::is_empty)
+        && let Some(log) = call.logs(target).await?.clients().first()
+    {
+        consumer::add_idle_times(log, rows.iter_mut().map(|row| &mut row.consumer).collect()).await;
+    }
     Ok(Json(ConsumersPage { v: 1, consumers: rows, failed, more }))
 }
 

@@ -17,6 +17,7 @@ use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::brokers::BrokerIdProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
+use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{
@@ -203,9 +204,11 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
 }
 
 fn needs_admin(request: &MachineRequest) -> bool {
-    // Only agents send these two, for their Kafka ports.
-    let is_of_broker =
-        matches!((request.machine, request.is_query), (BrokerIdProtocol::ID, false) | (StreamPolicyProtocol::ID, true));
+    // Only agents send these, for their Kafka ports.
+    let is_of_broker = matches!(
+        (request.machine, request.is_query),
+        (BrokerIdProtocol::ID | GroupUseProtocol::ID, false) | (StreamPolicyProtocol::ID, true)
+    );
     is_of_broker || request.overrides_owner
 }
 
@@ -299,9 +302,7 @@ fn check_consumer(rights: &Rights, request: &ConsumerRequest) -> Result<Verdict,
         // The leader checks that the consumer reads this stream, which saves a lookup for each commit.
         ConsumerRequest::Fence { name, stream, .. }
         | ConsumerRequest::FencedCommit(FencedCommit { name, stream, .. }) => {
-            require(rights, Right::Write, Namespace::Consumers, name)?;
-            let stream = stream.as_ref().ok_or_else(|| reads_all_records(rights, name))?;
-            require(rights, Right::Read, Namespace::Streams, stream).map(|()| Verdict::Allowed)
+            require_consumer_of(rights, name, stream.as_deref()).map(|()| Verdict::Allowed)
         }
         _ => Err(unlisted_variant()),
     }
@@ -412,6 +413,12 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
         (LevelProtocol::ID | AllowanceProtocol::ID, true) => return Ok(Verdict::Report),
         (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
         (GroupOffsetProtocol::ID, true) => (Right::Read, Namespace::Consumers, decode::<(String, String)>(body)?.0),
+        (IdleProtocol::ID, true) => {
+            let (IdleQuery::Consumers(names) | IdleQuery::Groups(names)) = decode(body)?;
+            names.iter().try_for_each(|name| require(rights, Right::Read, Namespace::Consumers, name))?;
+            return Ok(Verdict::Allowed);
+        }
+        (IdleProtocol::ID, false) => return check_drop_idle(rights, &decode(body)?).map(|()| Verdict::Allowed),
         (PinProtocol::ID, false) => match decode::<PinCommand>(body)? {
             PinCommand::Create { name, .. }
             | PinCommand::Report { name, .. }
@@ -431,6 +438,19 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
         _ => return Err(closed_to_teams(rights.team(), Role::Append)),
     };
     require(rights, right, namespace, &name).map(|()| Verdict::Allowed)
+}
+
+fn check_drop_idle(rights: &Rights, command: &DropIdle) -> Result<(), Failure> {
+    for Candidate { name, stream, .. } in &command.consumers {
+        require_consumer_of(rights, name, stream.as_deref())?;
+    }
+    command.groups.iter().try_for_each(|group| require(rights, Right::Write, Namespace::Consumers, group))
+}
+
+/// Requires the rights to change the consumer `name`, provided that it reads `stream`.
+fn require_consumer_of(rights: &Rights, name: &str, stream: Option<&str>) -> Result<(), Failure> {
+    require(rights, Right::Write, Namespace::Consumers, name)?;
+    require(rights, Right::Read, Namespace::Streams, stream.ok_or_else(|| reads_all_records(rights, name))?)
 }
 
 fn filtered(rights: &Rights, list: List) -> Verdict {

@@ -3,6 +3,7 @@
 use crate::machine::internal_command::{self, Committed, InternalCommand, MachineCommand, REQUESTS_MAX};
 use crate::node::replica::log::RetentionChange;
 use quorate_protocol::api::Protocol;
+use quorate_protocol::api::idle::IdleProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
 use quorate_protocol::codec;
 use std::collections::BTreeMap;
@@ -116,16 +117,16 @@ impl Batch {
         &self.machine_commands
     }
 
-    /// Whether this batch may give a consumer a new owner.
+    /// Whether this batch may give a consumer a new owner, or drop it.
     pub(super) fn changes_consumers(&self) -> bool {
         self.commands.keys().any(|object| matches!(object, Object::Consumer(_)))
+            || self.machine_commands.iter().any(|command| command.machine == IdleProtocol::ID)
     }
 
     /// Whether this batch may give a producer or a consumer a new owner.
     pub(in crate::node::replica) fn changes_owners(&self) -> bool {
-        self.commands
-            .keys()
-            .any(|object| matches!(object, Object::Consumer(_) | Object::Producer(_) | Object::ProducerSlot(_)))
+        self.changes_consumers()
+            || self.commands.keys().any(|object| matches!(object, Object::Producer(_) | Object::ProducerSlot(_)))
     }
 
     /// Returns the names of the users' state machines that this batch may create or drop.

@@ -1,6 +1,7 @@
 //! The commands that the leader writes on its own: expiries of locks, and entries that only record the lease clock.
 
 use super::batch::Write;
+use crate::machine::idle;
 use crate::machine::internal_command::MachineCommand;
 use crate::node::context::Context;
 use quorate_protocol::api::Protocol;
@@ -15,6 +16,9 @@ const CLOCK_INTERVAL_KEYS_US: u64 = 30_000_000;
 /// Within those bounds, the interval is this fraction of the leader's time in office. Leases therefore expire even if
 /// every term is short.
 const CLOCK_INTERVAL_DIVISOR: u64 = 8;
+/// The bounds for idle times, which are counted in days. They cost a quiet log 24 small entries a day.
+const IDLE_INTERVAL_MIN_US: u64 = 10_000_000;
+const IDLE_INTERVAL_MAX_US: u64 = 3_600_000_000;
 
 /// Iterates over the commands that end expired leases of locks.
 pub(super) fn expiries(cx: &Context) -> impl Iterator<Item = Write> {
@@ -31,7 +35,14 @@ pub(super) fn is_clock_due(cx: &Context, written_us: Option<u64>) -> bool {
     let interval_max_us = if has_locks { CLOCK_INTERVAL_LOCKS_US } else { CLOCK_INTERVAL_KEYS_US };
     let interval_us = (cx.led_for_us() / CLOCK_INTERVAL_DIVISOR).clamp(CLOCK_INTERVAL_MIN_US, interval_max_us);
     let is_due = written_us.is_none_or(|written_us| cx.lease_clock.us() >= written_us + interval_us);
-    is_due && (has_locks || cx.state.keys.has_deadlines())
+    is_due && (has_locks || cx.state.keys.has_deadlines()) || is_due_for_idle_times(cx)
+}
+
+/// Returns whether the measurement of idle times must begin, or a restart would lose too much of them.
+fn is_due_for_idle_times(cx: &Context) -> bool {
+    let interval_us = (cx.led_for_us() / CLOCK_INTERVAL_DIVISOR).clamp(IDLE_INTERVAL_MIN_US, IDLE_INTERVAL_MAX_US);
+    let is_due = cx.lease_clock.us().saturating_sub(cx.state.lease_clock_us()) >= interval_us;
+    idle::is_measured(&cx.state) && (is_due || cx.state.consumers.measured_since_us.is_none())
 }
 
 /// Returns the lock that `command` may take from its holder.

@@ -3,9 +3,9 @@
 use super::batch::Write;
 use super::machines::{check_size, respond, undecodable, unknown_machine};
 use super::validator::Validator;
-use crate::machine::State;
 use crate::machine::command::StateView;
 use crate::machine::registry::LEVEL_BASE;
+use crate::machine::{State, idle};
 use crate::node::host::Host;
 use crate::node::replica::shares::Share;
 use crate::node::replica::verdict::Verdict;
@@ -13,6 +13,7 @@ use quorate_protocol::api::ages::AgeProtocol;
 use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
+use quorate_protocol::api::idle::IdleProtocol;
 use quorate_protocol::api::pins::PinProtocol;
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
@@ -38,6 +39,7 @@ const QUERIES: &[&dyn EncodedQuery] = &[
         Some(at.state.keep.streams().get(&stream).copied().unwrap_or_default())
     }),
     &Query::<GroupOffsetProtocol>::new(|at, (prefix, after)| Some(at.state.consumers.group_offsets(&prefix, &after))),
+    &Query::<IdleProtocol>::new(|at, query| Some(idle::query(at.state, at.view.lease_clock_us, &query))),
     &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
         let share = Share::of_member(at.host, at.client);
         Some(share.map(|share| share.allowances(at.state, kind, &store)))

@@ -4,6 +4,7 @@
 
 use super::membership::{CONSUMER, Membership};
 use super::store::{self, GroupKey, STORE};
+use super::use_reports::{Use, UseReports};
 use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::broker_ids::IdCache;
 use crate::gateway::kafka::brokers::Brokers;
@@ -273,7 +274,9 @@ impl Coordinator {
     /// so the saves keep their order.
     async fn maintain(&self, name: &str, token: u64, mut key: GroupKey, changed: &Notify) {
         let mut is_resigning = self.is_resigning.subscribe();
-        while self.save(name, token, &mut key).await
+        let mut reports = UseReports::new();
+        while self.report_use(name, token, &mut reports).await
+            && self.save(name, token, &mut key).await
             && let Some(deadline) = self.expire(name, token)
         {
             tokio::select! {
@@ -282,6 +285,17 @@ impl Coordinator {
                 _ = is_resigning.changed() => {}
             }
         }
+    }
+
+    /// Reports the use of a group if that is due. Returns `false` if this agent no longer coordinates it.
+    async fn report_use(&self, name: &str, token: u64, reports: &mut UseReports) -> bool {
+        let current = match with_token(&mut self.groups(), name, token) {
+            Some(group) if group.membership.is_empty() => Use::Commits(group.commits),
+            Some(_) => Use::Members,
+            None => return false,
+        };
+        reports.send_if_due(&self.client, name, current).await;
+        true
     }
 
     async fn release(&self, name: &str, token: u64) {

@@ -8,6 +8,7 @@
 //! | `membership`, `member`, `activity` | the rebalance protocol |
 //! | `offsets` | committed offsets |
 //! | `store` | the members, for the next coordinator |
+//! | `use_reports` | when the group was last used |
 
 mod activity;
 pub(super) mod admin;
@@ -17,6 +18,7 @@ mod member;
 mod membership;
 mod offsets;
 mod store;
+mod use_reports;
 
 use super::backend::Privilege;
 use super::codec::request::{Join, Sender};

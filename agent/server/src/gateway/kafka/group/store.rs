@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quorate_client::client::{Class, Client, ClientError, Code, Lock};
 pub(super) use quorate_protocol::kafka_names::STORE;
+use quorate_protocol::kafka_names::members_key;
 use quorate_protocol::kv::{Compare, binary};
 use quorate_protocol::limits::shown;
 use quorate_protocol::{codec, log};
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-const KEY_PREFIX: &str = "quorate/groups/";
 /// The version of [`Value`]. An optional field needs no new one.
 const VERSION: u32 = 1;
 /// How long members are stored without a coordinator. A coordinator writes them again after half of it.
@@ -92,7 +92,7 @@ pub(super) struct GroupKey {
 
 impl GroupKey {
     pub(super) async fn load(client: Client, lock: &Lock) -> Result<(Self, Stored), ClientError> {
-        let key = format!("{KEY_PREFIX}{}", lock.name());
+        let key = members_key(lock.name());
         let found = client.kv(STORE).get(&key).await?;
         let stored = match &found {
             Some(found) => decode(&found.value, &client.log_id().await?),
@@ -149,7 +149,7 @@ impl GroupKey {
 }
 
 pub(super) async fn has_members(client: &Client, group: &str) -> Result<bool, ClientError> {
-    let Some(found) = client.kv(STORE).get(&format!("{KEY_PREFIX}{group}")).await? else { return Ok(false) };
+    let Some(found) = client.kv(STORE).get(&members_key(group)).await? else { return Ok(false) };
     Ok(matches!(decode(&found.value, &client.log_id().await?), Stored::Known(it) if !it.members.is_empty()))
 }
 

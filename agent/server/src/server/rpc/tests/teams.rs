@@ -4,6 +4,7 @@
 use super::*;
 use quorate_node::machine::access::{AccessTable, Row};
 use quorate_protocol::api::deletions::DeletionProtocol;
+use quorate_protocol::api::idle::{Candidate, DropIdle, IdleProtocol, IdleQuery};
 use quorate_protocol::api::pins::{MachineStart, PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{AppendOptions, Commit, Expect};
 use quorate_protocol::consumers::FencedCommit;
@@ -108,11 +109,17 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
     // A watch of a shorter prefix would be allowed for the keys within it that the team may read.
     let watch = Box::new(fields::RecordFilter { key_prefix: Some(format!("{name}-")), ..Default::default() }.build());
     let consume = |ask| Request::Ask(RequestKind::Consume { ask, timeout_ms });
+    let drop_idle = |consumers, groups| {
+        machine(MachineRequest::command::<IdleProtocol>(&DropIdle { idle_us: 1, consumers, groups }))
+    };
+    let idle_queries = [IdleQuery::Consumers, IdleQuery::Groups]
+        .map(|query| machine(MachineRequest::query::<IdleProtocol>(&query(vec!["red/x".into(), text()]))));
     let fenced = |name: &str, stream: &str| {
         let (name, stream) = (name.to_owned(), Some(stream.to_owned()));
         let commit = FencedCommit { name: name.clone(), stream: stream.clone(), ..FencedCommit::default() };
+        let candidate = Candidate { name: name.clone(), stream: stream.clone(), epoch: None };
         let fence = ConsumerRequest::Fence { name, stream, token: 1, who: String::new() };
-        vec![consume(fence), consume(ConsumerRequest::FencedCommit(commit))]
+        vec![consume(fence), consume(ConsumerRequest::FencedCommit(commit)), drop_idle(vec![candidate], vec![])]
     };
     let pin_commands = [
         PinCommand::Create { name: text(), id: 1, start: MachineStart::End, event_bytes_max: 1 },
@@ -131,7 +138,7 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
         LockQuery::AwaitChange { lock: lock(), token: None },
     ];
     let compares = [Compare::revision(name, 1), Compare::value(name, "v"), Compare::absent(name)];
-    let rows: [(Rule, Vec<Request>); 13] = [
+    let rows: [(Rule, Vec<Request>); 15] = [
         (
             (Role::Append, Right::Write, Stream),
             [
@@ -164,6 +171,8 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
         ((Role::Append, Right::Write, Consumer), consumer_requests(name)),
         ((Role::Append, Right::Write, Consumer), fenced(name, "red/x")),
         ((Role::Append, Right::Read, Stream), fenced("red/x", name)),
+        ((Role::Append, Right::Write, Consumer), vec![drop_idle(vec![], vec![text()])]),
+        ((Role::Read, Right::Read, Consumer), idle_queries.into()),
         (
             (Role::Append, Right::Write, Consumer),
             vec![

@@ -1,0 +1,223 @@
+//! Combines the idle times that a consumer has in all shards, and drops idle consumers in batches.
+
+use super::lease::runtime_ended;
+use crate::client::error::ClientError;
+use crate::client::retries::Retries;
+use crate::client::{Class, Client};
+use quorate_protocol::api::deletions::DeletionProtocol;
+use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, Usage};
+use quorate_protocol::api::{Code, MACHINE_BODY_BYTES_MAX, WriteEffect};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// An upper bound for the encoded size of one consumer in a request or response, without its name and stream.
+const ITEM_BYTES: usize = 64;
+
+impl Client {
+    /// Returns how long each of the consumers `names` has had no owner, no commit and no member of a Kafka group, in
+    /// any shard of this client's topic. Names that do not exist are left out. Needs feature level 12.
+    ///
+    /// Only time during which the log had a leader counts, and none before the upgrade to that level or a restore.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn consumer_idle_times(
+        &self,
+        names: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<BTreeMap<String, Duration>, ClientError> {
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        let usages = ConsumerLogs::of(self)?.survey(&names).await?;
+        Ok(usages.into_iter().map(|(name, it)| (name, Duration::from_micros(it.combined.idle_us))).collect())
+    }
+
+    /// Records that the Kafka group `group` is in use.
+    #[doc(hidden)]
+    pub async fn report_group_use(&self, group: &str, has_members: bool) -> Result<(), ClientError> {
+        let mut retries = Retries::idempotent(Instant::now() + self.timeout);
+        self.submit::<GroupUseProtocol>(&(group.into(), has_members), &mut retries).await.map(drop)
+    }
+
+    async fn submit_drop(self, command: DropIdle) -> Result<Vec<String>, ClientError> {
+        let mut retries = Retries::idempotent(Instant::now() + self.timeout);
+        let result = self.submit::<IdleProtocol>(&command, &mut retries).await;
+        let Ok(kept) = result.map_err(|error| error.after(retries.effect))?;
+        Ok(kept)
+    }
+}
+
+/// A consumer that has been idle in all its logs.
+#[derive(Clone, Debug)]
+pub struct IdleConsumer {
+    /// The consumer's name.
+    pub name: String,
+    /// The stream that it reads. `None` means all records.
+    pub stream: Option<String>,
+    /// The shortest idle time in any log.
+    pub idle: Duration,
+    /// Whether it is dropped only by name.
+    pub is_protected: bool,
+}
+
+/// The use of a consumer in all its logs.
+struct Surveyed {
+    combined: Usage,
+    /// The epochs of its fences, by shard.
+    epochs: BTreeMap<u32, u64>,
+}
+
+impl Surveyed {
+    fn add(&mut self, shard: u32, usage: Usage) {
+        self.combined.idle_us = self.combined.idle_us.min(usage.idle_us);
+        self.combined.is_protected |= usage.is_protected;
+        self.epochs.extend(usage.epoch.map(|epoch| (shard, epoch)));
+    }
+}
+
+/// The logs in which one name means one consumer: the main log, or all shards of a topic.
+#[derive(Debug)]
+pub struct ConsumerLogs {
+    logs: Vec<Client>,
+    /// For a topic, the main log, which knows the Kafka groups.
+    main: Option<Client>,
+}
+
+impl ConsumerLogs {
+    /// Returns the logs that include that of `client`.
+    pub fn of(client: &Client) -> Result<Self, ClientError> {
+        let Some(route) = client.shared.route() else { return Ok(Self { logs: vec![client.clone()], main: None }) };
+        let main = client.main_log();
+        Ok(Self { logs: main.listed_topic((*route.routes.topic()).clone())?.shards().to_vec(), main: Some(main) })
+    }
+
+    /// Runs `request` for all logs concurrently, and returns the results with their shards.
+    async fn each<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send + 'static>(
+        &self,
+        request: impl Fn(Client) -> F,
+    ) -> Result<Vec<(u32, T)>, ClientError> {
+        let mut tasks = JoinSet::new();
+        for log in &self.logs {
+            let shard = log.shard_number();
+            let response = request(log.clone());
+            tasks.spawn(async move { Ok((shard, response.await?)) });
+        }
+        let mut results = Vec::new();
+        while let Some(result) = tasks.join_next().await {
+            results.push(result.map_err(|_| runtime_ended())?);
+        }
+        results.into_iter().collect()
+    }
+
+    /// Reads the use of those of `names` that exist.
+    async fn survey(&self, names: &[String]) -> Result<BTreeMap<String, Surveyed>, ClientError> {
+        let mut all = BTreeMap::new();
+        for names in batches(names, String::len) {
+            let request = |log: Client| {
+                let query = IdleQuery::Consumers(names.to_vec());
+                async move { log.query_machine::<IdleProtocol>(&query).await }
+            };
+            for (shard, usages) in self.each(request).await? {
+                for (name, usage) in names.iter().zip(usages) {
+                    let Some(usage) = usage else { continue };
+                    let first = Surveyed { combined: usage, epochs: BTreeMap::new() };
+                    all.entry(name.clone()).or_insert(first).add(shard, usage);
+                }
+            }
+            let Some(main) = &self.main else { continue };
+            let groups = main.query_machine::<IdleProtocol>(&IdleQuery::Groups(names.to_vec())).await?;
+            for (name, usage) in names.iter().zip(groups) {
+                if let Some((surveyed, usage)) = all.get_mut(name).zip(usage) {
+                    surveyed.add(0, usage);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns the consumers that have been idle for at least `idle`. A team gets only those of its own that it may drop.
+    pub async fn find_idle(&self, idle: Duration) -> Result<Vec<IdleConsumer>, ClientError> {
+        let list = |log: Client| async move {
+            // A deposed leader would list its consumers too, but cannot pass a barrier.
+            log.barrier().await?;
+            log.consumers().await
+        };
+        let listed = self.each(list).await?.into_iter().flat_map(|(_, consumers)| consumers);
+        let mut streams: BTreeMap<_, _> = listed.map(|consumer| (consumer.name, consumer.stream)).collect();
+        if let Some(team) = self.logs[0].team() {
+            let prefix = format!("{team}/");
+            streams.retain(|name, _| name.starts_with(&prefix));
+            let readable = self.readable(streams.values().flatten().cloned().collect()).await?;
+            streams.retain(|_, stream| stream.as_ref().is_some_and(|stream| readable.contains(stream)));
+        }
+        let names = Vec::from_iter(streams.keys().cloned());
+        let all = self.survey(&names).await?.into_iter().map(|(name, Surveyed { combined, .. })| IdleConsumer {
+            stream: streams.remove(&name).flatten(),
+            name,
+            idle: Duration::from_micros(combined.idle_us),
+            is_protected: combined.is_protected,
+        });
+        Ok(all.filter(|consumer| !consumer.idle.is_zero() && consumer.idle >= idle).collect())
+    }
+
+    /// Returns those of `streams` that the client may read. It finds out with a small query that needs this right.
+    async fn readable(&self, streams: BTreeSet<String>) -> Result<BTreeSet<String>, ClientError> {
+        let mut readable = BTreeSet::new();
+        for stream in streams {
+            match self.logs[0].query_machine::<DeletionProtocol>(&stream).await {
+                Ok(_) => _ = readable.insert(stream),
+                Err(error) if error.class() == Class::Code(Code::NotAuthorised) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(readable)
+    }
+
+    /// Drops those of `consumers` that are still idle for `idle`. Calls `report` with each, and whether it is gone.
+    pub async fn drop_idle(
+        &self,
+        consumers: &[IdleConsumer],
+        idle: Duration,
+        mut report: impl FnMut(&IdleConsumer, bool),
+    ) -> Result<(), ClientError> {
+        for batch in batches(consumers, |it| it.name.len() + it.stream.as_ref().map_or(0, String::len)) {
+            let kept = self.drop_batch(batch, idle.as_micros() as u64).await?;
+            batch.iter().for_each(|consumer| report(consumer, !kept.contains(&consumer.name)));
+        }
+        Ok(())
+    }
+
+    /// Returns the names that were kept in any log.
+    async fn drop_batch(&self, batch: &[IdleConsumer], idle_us: u64) -> Result<BTreeSet<String>, ClientError> {
+        // Each leader checks only its own log, and the operator may have taken long to confirm.
+        let mut names = Vec::from_iter(batch.iter().map(|consumer| consumer.name.clone()));
+        let surveyed = self.survey(&names).await?;
+        let used = surveyed.iter().filter(|(_, it)| !it.combined.is_droppable(idle_us));
+        let mut kept: BTreeSet<String> = used.map(|(name, _)| name.clone()).collect();
+        let mut effect = WriteEffect::NotApplied;
+        if let Some(main) = self.main.clone() {
+            // The keys go first, because a repeated command could not find them without the consumers.
+            names.retain(|name| !kept.contains(name));
+            kept.extend(main.submit_drop(DropIdle { idle_us, consumers: Vec::new(), groups: names }).await?);
+            effect = WriteEffect::Unknown;
+        }
+        let request = |log: Client| {
+            let candidate = |IdleConsumer { name, stream, .. }: &IdleConsumer| Candidate {
+                name: name.clone(),
+                stream: stream.clone(),
+                epoch: surveyed.get(name).and_then(|it| it.epochs.get(&log.shard_number())).copied(),
+            };
+            let consumers = batch.iter().filter(|it| !kept.contains(&it.name)).map(candidate).collect();
+            log.submit_drop(DropIdle { idle_us, consumers, groups: Vec::new() })
+        };
+        let results = self.each(request).await.map_err(|error| error.after(effect))?;
+        kept.extend(results.into_iter().flat_map(|(_, kept)| kept));
+        Ok(kept)
+    }
+}
+
+/// Splits `items` so that each part fits into a request. `bytes` returns the length of an item's names.
+fn batches<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> std::slice::Chunks<'_, T> {
+    let item_bytes = ITEM_BYTES + items.iter().map(bytes).max().unwrap_or(0);
+    items.chunks((MACHINE_BODY_BYTES_MAX / item_bytes).max(1))
+}
