@@ -8,7 +8,7 @@ use super::command::{CommandContext, CommandMachine, StateView};
 use super::internal_command;
 use super::keys::qualified;
 use super::paged_map::{Item, NEVER, PagedMap};
-use super::teams::TeamCounts;
+use super::teams::{TeamCounts, lease_owner};
 use super::traits::{ApplyContext, Machine};
 use bytes::Bytes;
 use quorate_protocol::codec;
@@ -193,7 +193,7 @@ impl Locks {
 
     fn enqueue(&mut self, name: &LockName, token: u64, lease: Lease) {
         let key = key_of(name);
-        self.teams.add(&lease.client);
+        self.teams.add(lease_owner(name, &lease.client));
         if self.table.get(&key).is_none() {
             let lock = Lock { key: key[..].into(), name: Arc::new(name.clone()), token, leases: Arc::default() };
             self.table.insert(lock);
@@ -218,7 +218,7 @@ impl Locks {
     fn end(&mut self, at: &CommandContext<'_>, key: &[u8], lease: u64, condition: impl Fn(&Lease) -> bool) {
         let Some(lock) = self.table.get(key) else { return };
         let Some(position) = lock.position(lease).filter(|position| condition(&lock.leases[*position])) else { return };
-        self.teams.remove(&lock.leases[position].client);
+        self.teams.remove(lease_owner(&lock.name, &lock.leases[position].client));
         if lock.leases.len() == 1 {
             self.table.remove(key);
             return;

@@ -10,6 +10,7 @@ pub mod brokers;
 mod conflict;
 pub mod deletions;
 pub(crate) mod failure;
+pub mod group_admission;
 pub mod group_offsets;
 pub mod idle;
 mod level;

@@ -16,6 +16,9 @@ const CATCH_UPS_MAX: usize = 4;
 const SEARCHES_MAX: usize = 16;
 /// All identities together get as much as this many.
 const IDENTITIES: usize = 4;
+/// The bytes of one kind that all identities together may have in memory.
+#[cfg(feature = "kafka")]
+pub(super) const TOTAL_BYTES_MAX: usize = IDENTITIES * BYTES_MAX;
 
 /// The quotas of all identities.
 #[derive(Debug)]

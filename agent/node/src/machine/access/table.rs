@@ -110,7 +110,8 @@ impl AccessTable {
     }
 
     /// Returns the percentage of each shared table that one team can fill.
-    pub(crate) fn team_share_percent(&self) -> u8 {
+    #[doc(hidden)]
+    pub fn team_share_percent(&self) -> u8 {
         self.head.team_share_percent.unwrap_or(TEAM_SHARE_PERCENT_DEFAULT)
     }
 

@@ -19,6 +19,9 @@ pub(crate) trait KafkaBackend: Backend {
     /// Fails unless `caller` has `privilege`.
     fn authorize(&self, caller: &Caller, privilege: Privilege<'_>) -> Result<(), Failure>;
 
+    /// Returns the percentage of each bounded table that one team may fill.
+    fn team_share_percent(&self) -> u8;
+
     /// Returns the client through which callers without a token create topics, if there are such callers.
     fn anonymous_admin(&self) -> Option<Client>;
 }

@@ -9,6 +9,8 @@ use crate::server::rpc::caller::Caller as RpcCaller;
 use crate::server::rpc::local;
 use quorate_certs::{Identity, Principal, Role};
 use quorate_client::client::Client;
+use quorate_node::machine::access::AccessTable;
+use quorate_protocol::access::TEAM_SHARE_PERCENT_DEFAULT;
 use quorate_protocol::api::{Code, Effect, Failure};
 use std::io;
 use std::sync::Arc;
@@ -52,6 +54,10 @@ impl KafkaBackend for AgentBackend {
             hint: String::new(),
         })?;
         local::authorize(&RpcCaller::new(principal, None, 0), &self.context, privilege)
+    }
+
+    fn team_share_percent(&self) -> u8 {
+        self.context.access.borrow().as_ref().map_or(TEAM_SHARE_PERCENT_DEFAULT, AccessTable::team_share_percent)
     }
 
     fn anonymous_admin(&self) -> Option<Client> {

@@ -1,6 +1,7 @@
 //! Validates the commands of consumers: opening, committing, seeking and dropping.
 
 use super::batch::{Object, Write};
+use super::shares::DROP_CONSUMERS;
 use super::validator::Validator;
 use crate::machine::commit_fences::{Admission, Fence};
 use crate::machine::consumers::{CONSUMERS_MAX, Consumer, id_of};
@@ -175,7 +176,7 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
     };
     let full = || {
         let what = format!("the log already has the maximum of {CONSUMERS_MAX} consumers");
-        Verdict::Refused(not_applied(Code::Refused, what, "drop consumers that are no longer needed"))
+        Verdict::Refused(not_applied(Code::Refused, what, DROP_CONSUMERS))
     };
     let deposed = |name: &str| {
         let what = format!("a later coordinator has fenced the consumer {}", printable(name));
@@ -253,6 +254,8 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
         }
         ConsumerRequest::Fence { name, token, .. } => match fence(name) {
             stored if stored.token > *token => deposed(name),
+            // A group raises its fence before it reads, so it learns in time that its commits would be refused.
+            _ if !all.has_offset(name) && all.len() >= CONSUMERS_MAX => full(),
             Fence { token: stored, epoch: Some(epoch), .. } if stored == *token => {
                 let consumer = all.named(name).map(|consumer| info(validator, consumer));
                 Verdict::IfLeading(Ok(RaisedFence { epoch, consumer }.into_wire()))

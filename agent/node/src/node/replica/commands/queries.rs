@@ -7,11 +7,12 @@ use crate::machine::command::StateView;
 use crate::machine::registry::LEVEL_BASE;
 use crate::machine::{State, idle};
 use crate::node::host::Host;
-use crate::node::replica::shares::Share;
+use crate::node::replica::shares::{Share, kafka_groups};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::ages::AgeProtocol;
 use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
+use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
 use quorate_protocol::api::idle::IdleProtocol;
 use quorate_protocol::api::pins::PinProtocol;
@@ -34,6 +35,8 @@ const QUERIES: &[&dyn EncodedQuery] = &[
     // It needs only the frames that came with locks.
     .needing(Levels { leader: LEVEL_KEYS, log: LEVEL_KEYS }),
     &Query::<LevelProtocol>::new(|at, ()| Some(at.state.registry.level())).at_any_level(),
+    &Query::<GroupAdmissionProtocol>::new(|at, group| Some(kafka_groups::refusal(at.host, at.state, &group)))
+        .at_any_level(),
     &Query::<DeletionProtocol>::new(|at, stream| Some(at.state.keep.deletions.deleted_end(at.view, &stream))),
     &Query::<StreamPolicyProtocol>::new(|at, stream| {
         Some(at.state.keep.streams().get(&stream).copied().unwrap_or_default())

@@ -1,6 +1,7 @@
 //! The kinds of request that the leader's command queue serves, and the dispatch of each to its validation rules.
 
 use super::batch::Write;
+use super::shares::CommandShares;
 use super::validator::Validator;
 use super::{consumers, machines, producers, queries, retention};
 use crate::node::context::Context;
@@ -161,6 +162,13 @@ impl Request {
         is_proposed: bool,
         arrived_us: u64,
     ) -> Verdict<LeaderResponse, Write> {
+        // This also applies to a fence that is raised already, and needs no write.
+        if let Self::Consumer(ConsumerRequest::Fence { name, who, .. }) = self
+            && let Some(share) = Share::of(validator.host, who)
+            && let Err(obstacle) = CommandShares::fence(&validator.cx.state, &share, name)
+        {
+            return obstacle.into();
+        }
         let verdict = self.validate_for_any_client(validator, is_proposed, arrived_us);
         let (Verdict::Write(_), Some(share)) = (&verdict, Share::of(validator.host, self.client())) else {
             return verdict;

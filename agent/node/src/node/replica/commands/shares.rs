@@ -15,6 +15,10 @@ use quorate_protocol::kv::LOCK_LEASES_MAX;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockProtocol};
 use std::collections::BTreeMap;
 
+/// The remedy for a full table of consumers, and for a full share of it.
+pub(super) const DROP_CONSUMERS: &str =
+    "drop consumers that are no longer needed with `quorate consumer drop --idle DURATION`";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Table {
     Consumers,
@@ -45,6 +49,11 @@ impl CommandShares {
         }
         let sizes = (all.len() as u64, CONSUMERS_MAX as u64);
         self.admit((share, Table::Consumers, Scope::Own), sizes, || all.teams().get(share.team))
+    }
+
+    /// Admits a fence if the commit that follows it would be admitted. The fence itself adds no consumer.
+    pub(super) fn fence(state: &State, share: &Share<'_>, name: &str) -> Result<(), Obstacle> {
+        if state.consumers.named(name).is_some() { Ok(()) } else { Self::default().open_consumer(state, share, name) }
     }
 
     /// Admits the opening of a producer. One that may be evicted does not count, so opening it again adds a row.
@@ -128,7 +137,7 @@ impl CommandShares {
             return Err(Obstacle::Wait);
         }
         let (code, rows, remedy) = match table {
-            Table::Consumers => (Code::Refused, "consumers", "drop consumers that are no longer needed"),
+            Table::Consumers => (Code::Refused, "consumers", DROP_CONSUMERS),
             Table::Producers => (Code::Busy, "producers", "use one name for each program, not one for each run"),
             Table::Leases => (Code::Refused, "holders and waiters of locks", "release locks"),
             Table::Machines => (Code::Refused, "machines", "drop machines that are no longer needed"),

@@ -5,11 +5,11 @@ use crate::machine::keys::{Version, result_bytes};
 use crate::machine::teams::Prefixes;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
+use crate::node::replica::shares::kafka_groups::{self, EXISTING_GROUP_BYTES};
 use crate::node::replica::shares::{
     CountCache, RetainedIds, Scope, Share, TableVersion, no_streams_left, streams_max_for,
 };
 use crate::node::replica::verdict::Obstacle;
-use quorate_protocol::access::Resource;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::kv::request::Write;
 use quorate_protocol::limits::{STREAMS_MAX, shown};
@@ -71,18 +71,28 @@ impl KeyShares {
         plan: &Plan<'s>,
     ) -> Result<Option<Charge<'w>>, Obstacle> {
         let share = Share::of(host, &write.client);
+        let group = kafka_groups::saved_by(plan.store, write);
         // The entries in flight cannot create half of all streams.
-        if share.is_none() && state.cx.state.log.streams() < STREAMS_MAX / 2 {
+        if share.is_none() && group.is_none() && state.cx.state.log.streams() < STREAMS_MAX / 2 {
             return Ok(None);
         }
         let creates_stream = self.check_streams(share.as_ref(), state, plan)?;
         let mut charge = Charge { creates_stream, ..Charge::default() };
+        let is_small_update = |change: &Change<'s>| {
+            change.value.len() <= EXISTING_GROUP_BYTES && state.get(plan.store, change.key).is_some()
+        };
         if let Some(share) = share {
             self.check_id(&share, state, plan).map_err(Obstacle::Refused)?;
             let growth = self.check_bytes(&share, state, plan).map_err(Obstacle::Refused)?;
             let result_bytes = self.charge_session(&share, state, write, plan).map_err(Obstacle::Refused)?;
             let team = &write.client[..share.team.len()];
             charge = Charge { team: Some((team, growth)), result: Some((write.session, result_bytes)), ..charge };
+        } else if let Some(group) = group
+            && let Some(share) = Share::of(host, group)
+            && !plan.changes.iter().any(is_small_update)
+        {
+            let growth = self.check_bytes(&share, state, plan).map_err(Obstacle::Refused)?;
+            charge.team = Some((&group[..share.team.len()], growth));
         }
         Ok(Some(charge))
     }
@@ -168,16 +178,17 @@ impl KeyShares {
         for (key, Change { kind, value, .. }) in last_changes {
             let new = (*kind == Kind::Put).then_some(Version { key, value, revision: 0, deadline_us: None });
             let weight = |version: Option<Version<'_>>| version.map_or(0, |version| version.weight() as i64);
-            growth[share.scope_of(key) as usize] += weight(new) - weight(state.get(plan.store, key));
+            growth[share.scope_of_key(plan.store, key) as usize] += weight(new) - weight(state.get(plan.store, key));
         }
         let keys = &state.cx.state.keys;
         for scope in [Scope::Own, Scope::Granted].into_iter().filter(|scope| growth[*scope as usize] > 0) {
             let unapplied = state.team_growth(share.team, scope as usize) + growth[scope as usize];
             let max = share.limit(keys.bytes_max()) as i64 - unapplied;
             let table = TableVersion { added: keys.bytes_written(), removals: state.cx.applied.index.0 };
-            let count = || keys.bytes_under(|store| share.prefixes(scope, Resource::Key, store));
+            let count = || share.key_bytes(keys, scope);
             if keys.bytes() as i64 > max && !self.bytes.is_at_most((share, scope), table, max, count) {
-                return Err(share.used_up(Code::Refused, scope, (keys.bytes_max(), "bytes of keys"), "delete keys"));
+                let remedy = "delete keys or unused Kafka groups";
+                return Err(share.used_up(Code::Refused, scope, (keys.bytes_max(), "bytes of keys"), remedy));
             }
         }
         Ok(growth)

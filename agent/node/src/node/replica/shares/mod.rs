@@ -8,6 +8,7 @@
 //! | `share` | the size of a share, the names that count towards it, and the error |
 //! | `count_cache` | avoids counting the names of a large table again |
 //! | `ids` | counts a team's idempotency keys that must still be retained |
+//! | `kafka_groups` | admits a team's new Kafka groups, and attributes their keys to it |
 //! | `stream_warning` | detects that a log or a team is running out of stream names |
 //! | `streams` | the streams that are reserved for the product |
 //!
@@ -15,6 +16,7 @@
 
 mod count_cache;
 mod ids;
+pub(super) mod kafka_groups;
 mod share;
 mod stream_warning;
 mod streams;

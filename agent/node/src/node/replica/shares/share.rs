@@ -1,11 +1,12 @@
 //! A team's share of the bounded tables: its size, the names that count towards it, and the error when it is used up.
 
-use crate::machine::teams::{Prefixes, team_of};
-use crate::machine::{State, access::AccessTable};
+use crate::machine::teams::{Prefixes, share_of, team_of};
+use crate::machine::{State, access::AccessTable, keys::Keys};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use quorate_protocol::access::{LEVEL_ACCESS, Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
 use quorate_protocol::api::{Code, Failure, allowances::Allowance};
+use quorate_protocol::kafka_names::{self, members_key};
 use quorate_protocol::limits::STREAMS_MAX;
 
 /// Raises the feature level that a request needs if `client` is a team's member. Lower levels hash its ids and
@@ -18,7 +19,7 @@ pub(crate) fn level_for(client: &str, level: u32) -> u32 {
 /// their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
-    /// The names that start with `TEAM/`.
+    /// The names that start with `TEAM/`, and the keys of the team's Kafka groups.
     Own,
     /// The names under all other prefixes that the team may write. They have a share of their own, so that another
     /// writer of such a prefix cannot use up the team's own share.
@@ -58,7 +59,7 @@ impl<'a> Share<'a> {
 
     /// Returns how much of a table of this capacity the team may fill. It can always have one row.
     pub(crate) fn limit(&self, capacity: u64) -> u64 {
-        (capacity.saturating_mul(self.percent.into()) / 100).max(1)
+        share_of(capacity, self.percent)
     }
 
     /// Returns the scope of a name that the team may write.
@@ -77,12 +78,33 @@ impl<'a> Share<'a> {
         grants.map(|grant| grant.prefix.clone()).filter(|prefix| self.scope_of(prefix) == Scope::Granted).collect()
     }
 
+    /// Returns the scope of a key that is written by the team, or for it.
+    pub(crate) fn scope_of_key(&self, store: &str, key: &str) -> Scope {
+        if store == kafka_names::STORE && key.starts_with(&self.group_keys()) { Scope::Own } else { self.scope_of(key) }
+    }
+
+    /// Returns the size of the keys in a scope.
+    pub(crate) fn key_bytes(&self, keys: &Keys, scope: Scope) -> u64 {
+        keys.bytes_under(|store| {
+            let prefixes = self.prefixes(scope, Resource::Key, store);
+            if scope == Scope::Own && store == kafka_names::STORE {
+                return prefixes.as_slice().iter().cloned().chain([self.group_keys()]).collect();
+            }
+            prefixes
+        })
+    }
+
+    /// Returns the prefix of the keys of the team's Kafka groups.
+    fn group_keys(&self) -> String {
+        members_key(&format!("{}/", self.team))
+    }
+
     /// Returns what the team may still write in each scope.
     pub(crate) fn allowances(&self, state: &State, kind: Resource, store: &str) -> [Allowance; 2] {
         [Scope::Own, Scope::Granted].map(|scope| {
             let prefixes = |store: &str| self.prefixes(scope, kind, store);
             let free = match kind == Resource::Key {
-                true => self.limit(state.keys.bytes_max()) as i64 - state.keys.bytes_under(prefixes) as i64,
+                true => self.limit(state.keys.bytes_max()) as i64 - self.key_bytes(&state.keys, scope) as i64,
                 false => self.limit(STREAMS_MAX as u64) as i64 - state.log.count_streams(&prefixes(store)) as i64,
             };
             Allowance { prefixes: prefixes(store).as_slice().into(), free }

@@ -35,7 +35,7 @@ pub(crate) async fn describe(coordinator: &Arc<Coordinator>, caller: &Caller, mu
     for name in names {
         let result = async {
             let group = Group::readable(coordinator, caller, &name)?;
-            if let Some(description) = group.while_led(coordinator.describe(&group.name)).await? {
+            if let Some(description) = group.while_led(coordinator.describe(&group.name, &caller.name)).await? {
                 return Ok(description);
             }
             let known = searched.get_or_init(|| with_offsets(caller)).await.as_ref().map_err(Error::clone)?;

@@ -13,6 +13,10 @@ use std::sync::Arc;
 /// Values by topic and partition.
 type Table<T> = BTreeMap<String, BTreeMap<i32, T>>;
 
+fn values<T>(topics: &ByTopic<T>) -> impl Iterator<Item = &T> {
+    topics.iter().flat_map(|(_, all)| all).map(|(_, value)| value)
+}
+
 impl Group<'_> {
     /// Serves consecutive commits of one member. Only the last offset of each partition is written.
     pub(in crate::gateway::kafka) async fn commit(
@@ -40,8 +44,14 @@ impl Group<'_> {
         let prepared = self.while_coordinating(order.token, serve_partitions(offsets, prepare)).await?;
         // The group may have rebalanced meanwhile, and the partitions' new owners may have read their offsets.
         check()?;
+        // The group is marked before the write, because its client may disconnect meanwhile.
+        let mark = |value| self.with_members(|members, _| Ok(members.set_may_have_offsets(value)));
+        let is_first = values(&prepared).any(Result::is_ok) && mark(true)?;
         let stored = serve_partitions(prepared, |_, _, commit| async move { commit?.store(self.caller).await }).await;
         self.check_token(order.token)?;
+        if is_first && values(&stored).all(|result| result.as_ref().is_err_and(offsets::is_refusal)) {
+            mark(false)?;
+        }
         Ok(stored.into_iter().map(|(topic, all)| (topic, BTreeMap::from_iter(all))).collect())
     }
 

@@ -3,6 +3,7 @@
 //! When the lock ends, the members find the next coordinator, which continues with what this one has stored.
 
 use super::membership::{CONSUMER, Membership};
+use super::shares::{Charge, Priority, Shared};
 use super::store::{self, GroupKey, STORE};
 use super::use_reports::{Use, UseReports};
 use crate::gateway::kafka::backend::KafkaBackend;
@@ -12,7 +13,10 @@ use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList, ListedGro
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
-use quorate_client::client::{Client, ClientError, Kv, Lock, Member, new_nonce};
+use crate::gateway::quota::TOTAL_BYTES_MAX;
+use quorate_client::client::{Class, Client, ClientError, Code, Kv, Lock, Member, new_nonce};
+use quorate_node::machine::teams::team_of;
+use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::{BTreeSet, HashMap};
@@ -68,6 +72,8 @@ pub(crate) struct Coordinator {
     groups: Mutex<HashMap<String, Group>>,
     /// Has a permit for each group that is not coordinated. A group holds one until its lock is released.
     capacity: Arc<Semaphore>,
+    group_shares: Shared,
+    pub(super) memory_shares: Shared,
     is_resigning: watch::Sender<bool>,
 }
 
@@ -82,6 +88,8 @@ impl Coordinator {
             backend,
             groups: Mutex::default(),
             capacity: Arc::new(Semaphore::new(GROUPS_MAX as usize)),
+            group_shares: Shared::new(GROUPS_MAX as usize, "Kafka groups"),
+            memory_shares: Shared::new(TOTAL_BYTES_MAX, "bytes for the members of Kafka groups"),
             is_resigning: watch::Sender::new(false),
         }
     }
@@ -109,18 +117,49 @@ impl Coordinator {
     }
 
     /// Takes the lock of the group `name` if it is free, unless this agent is leaving or has its maximum of groups.
-    pub(super) async fn claim(self: &Arc<Self>, name: &str) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// `NOT_COORDINATOR` means that the team of `caller` has its share of this agent's groups.
+    pub(super) async fn claim(self: &Arc<Self>, name: &str, caller: &str) -> Result<(), Error> {
         if !self.groups().contains_key(name)
             && !self.is_leaving()
             && self.locks.holder(name).await.map_err(unavailable)?.is_none()
+            && self.capacity.available_permits() > 0
+            && let charge = Box::pin(self.admit(name, caller)).await?
             && let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned()
             && let Some(lock) = self.try_lock(name).await.map_err(unavailable)?
         {
             let client = self.client.with_timeout(WRITE_TIMEOUT);
             let (key, stored) = Box::pin(GroupKey::load(client, &lock)).await.map_err(unavailable)?;
-            self.begin(name, lock, key, Membership::restore(Instant::now(), stored), permit);
+            self.begin(name, lock, key, Membership::restore(Instant::now(), stored), (permit, charge));
         }
         Ok(())
+    }
+
+    /// Checks the shares of the team of `caller` before anything is written for the group `name`.
+    async fn admit(&self, name: &str, caller: &str) -> Result<Charge, Error> {
+        let mut refusal = None;
+        if team_of(caller).is_some() {
+            refusal = match self.client.query_machine::<GroupAdmissionProtocol>(&name.into()).await {
+                // An older leader does not count groups.
+                Err(error) if error.class() == Class::Code(Code::Refused) => None,
+                result => result.map_err(unavailable)?,
+            };
+        }
+        let charge = |priority| self.group_shares.charge(caller, 1, self.backend.team_share_percent(), priority);
+        if refusal.is_none()
+            && let Ok(charge) = charge(Priority::New)
+        {
+            return Ok(charge);
+        }
+        let priority = store::priority(&self.client, name).await.map_err(unavailable)?;
+        if let Some(why) = refusal.filter(|_| priority == Priority::New) {
+            return Err(Error::new(
+                ErrorCode::PolicyViolation,
+                format!("the new group {} is refused: {why}", shown(name)),
+            ));
+        }
+        charge(priority).map_err(|why| Error::new(ErrorCode::NotCoordinator, why))
     }
 
     /// Takes the lock `name` if it is free.
@@ -129,13 +168,13 @@ impl Coordinator {
         builder.ttl_max(LOCK_TTL_MAX).value(self.agent.clone()).try_acquire().await
     }
 
-    /// Returns the broker that coordinates the group `name`, or that should.
-    pub(super) async fn find(&self, name: &str) -> Result<Broker, Error> {
+    /// Returns the broker that coordinates the group `name`, or that should. `declined` is why this agent does not.
+    pub(super) async fn find(&self, name: &str, declined: Option<&str>) -> Result<Broker, Error> {
         let holder = self.locks.holder(name).await.map_err(unavailable)?;
         let members = self.client.members().await.map_err(unavailable)?;
         // The caller only reads, this agent takes no more groups, or the lock has ended since `claim`. After an error,
         // clients would ask this agent again, so it names a broker that can claim the group.
-        let Some(holder) = holder else { return self.choose_broker(members).await };
+        let Some(holder) = holder else { return self.choose_broker(members, declined).await };
         let brokers = self.brokers(&members).await;
         let agent = str::from_utf8(&holder.value).ok();
         // A lock with this agent's name may be that of an earlier process.
@@ -144,14 +183,14 @@ impl Coordinator {
     }
 
     /// Returns a random broker that is not drained. This agent counts as drained if it takes no more groups.
-    async fn choose_broker(&self, mut members: Vec<Member>) -> Result<Broker, Error> {
-        if self.is_leaving() || self.capacity.available_permits() == 0 {
+    async fn choose_broker(&self, mut members: Vec<Member>, declined: Option<&str>) -> Result<Broker, Error> {
+        if declined.is_some() || self.is_leaving() || self.capacity.available_permits() == 0 {
             members.iter_mut().filter(|member| member.name == self.agent).for_each(|own| own.draining = true);
         }
         let brokers = self.brokers(&members).await;
         brokers.choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
             let why = format!("no broker can coordinate the group: one that is not drained takes {GROUPS_MAX}");
-            Error::new(ErrorCode::CoordinatorNotAvailable, why)
+            Error::new(ErrorCode::CoordinatorNotAvailable, declined.unwrap_or(&why))
         })
     }
 
@@ -183,13 +222,17 @@ impl Coordinator {
     }
 
     /// Describes the group `name` if it has had members. An empty group needs no coordinator for that.
-    pub(super) async fn describe(self: &Arc<Self>, name: &str) -> Result<Option<GroupDescription>, Error> {
+    pub(super) async fn describe(
+        self: &Arc<Self>,
+        name: &str,
+        caller: &str,
+    ) -> Result<Option<GroupDescription>, Error> {
         if self.locks.holder(name).await.map_err(unavailable)?.is_none() {
             if !store::has_members(&self.client, name).await.map_err(unavailable)? {
                 return Ok(None);
             }
             // Stored members expire only at a coordinator.
-            self.claim(name).await?;
+            self.claim(name, caller).await?;
         }
         self.confirm(name).await?;
         self.with_members(name, |members, _| Ok(members.describe()))
@@ -254,7 +297,7 @@ impl Coordinator {
         lock: Lock,
         key: GroupKey,
         membership: Membership,
-        permit: OwnedSemaphorePermit,
+        permit: (OwnedSemaphorePermit, Charge),
     ) {
         let token = lock.token();
         let changed = Arc::new(Notify::new());

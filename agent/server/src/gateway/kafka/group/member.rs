@@ -1,6 +1,7 @@
 //! One member of a consumer group: its session, and the requests that it waits for.
 
 use super::activity::{Activity, ActivityGuard};
+use super::shares::Charge;
 use super::store::StoredMember;
 use crate::gateway::kafka::codec::admin::MemberDescription;
 use crate::gateway::kafka::codec::request::Join;
@@ -14,6 +15,9 @@ use tokio::time::Instant;
 
 /// The response to a request that may have to wait. Dropping the sender means that the agent no longer coordinates.
 pub(super) type Awaited<T> = oneshot::Receiver<Result<T, Error>>;
+
+/// The memory of a subscription or of assignments, within the caller's quota and its team's share.
+pub(super) type Memory = (Permit, Charge);
 
 /// A request that may be waiting for its response.
 pub(super) struct Waiter<T>(Option<oneshot::Sender<Result<T, Error>>>);
@@ -55,12 +59,12 @@ pub(super) struct Member {
     /// Its commits, until [`renew_during_commits`](Self::renew_during_commits) has seen them end.
     commits: Option<Activity>,
     /// A restored member has none, and is bounded by the limit on keys.
-    _subscription_memory: Option<Permit>,
+    _subscription_memory: Option<Memory>,
 }
 
 impl Member {
     /// Returns a member that has just sent `request`.
-    pub(super) fn joined(now: Instant, owner: &str, request: Join, memory: Permit) -> Self {
+    pub(super) fn joined(now: Instant, owner: &str, request: Join, memory: Memory) -> Self {
         Self { has_appeared: true, _subscription_memory: Some(memory), ..Self::new(now, owner.into(), request) }
     }
 

@@ -11,13 +11,12 @@
 //! assignments, so the coordinator reads neither subscriptions nor assignments.
 
 use super::activity::{Activity, ActivityGuard};
-use super::member::{Awaited, Member, milliseconds};
+use super::member::{Awaited, Member, Memory, milliseconds};
 use super::store::{Snapshot, Stored};
 use crate::gateway::kafka::codec::admin::GroupDescription;
 use crate::gateway::kafka::codec::request::{Join, Sender};
 use crate::gateway::kafka::codec::response::{Generation, JoinedMember};
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -87,7 +86,7 @@ pub(super) struct Membership {
     leader: String,
     members: BTreeMap<String, Member>,
     issued: BTreeMap<String, IssuedId>,
-    assignments_memory: Option<Permit>,
+    assignments_memory: Option<Memory>,
     grace: Option<Grace>,
     /// An empty group is stored only if it may have offsets. Its next coordinator then needs no grace period.
     may_have_offsets: bool,
@@ -153,6 +152,10 @@ impl Membership {
         self.members.is_empty()
     }
 
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.members.contains_key(id)
+    }
+
     /// Describes the group if it has had members. As on Kafka, only a stable one shows its assignor and assignments.
     pub(super) fn describe(&self) -> Option<GroupDescription> {
         let protocol_type = match self.members.values().next() {
@@ -198,7 +201,7 @@ impl Membership {
         owner: &str,
         id: &str,
         request: Join,
-        memory: Permit,
+        memory: Memory,
     ) -> Result<Awaited<Generation>, Error> {
         self.check_not_deleting()?;
         if !SESSION_TIMEOUTS_MS.contains(&request.session_timeout_ms) {
@@ -271,7 +274,7 @@ impl Membership {
         owner: &str,
         sender: &Sender,
         assignments: Vec<(String, Bytes)>,
-        memory: Permit,
+        memory: Memory,
     ) -> Result<Awaited<Bytes>, Error> {
         self.heartbeat(now, owner, sender)?;
         let phase = self.phase;
@@ -288,7 +291,7 @@ impl Membership {
         Ok(synced)
     }
 
-    fn assign(&mut self, assignments: Vec<(String, Bytes)>, memory: Permit) {
+    fn assign(&mut self, assignments: Vec<(String, Bytes)>, memory: Memory) {
         for (id, assignment) in assignments {
             if let Some(member) = self.members.get_mut(&id) {
                 member.assignment = assignment;
@@ -317,16 +320,20 @@ impl Membership {
         self.check_not_deleting()?;
         // Tools, and consumers that choose their own partitions, commit without a generation.
         if sender.generation < 0 && self.is_empty() {
-            self.is_unsaved |= !self.may_have_offsets;
-            self.may_have_offsets = true;
             return Ok(None);
         }
         self.renew(now, owner, sender)?;
         if self.phase.awaits_assignments() {
             return Err(ErrorCode::RebalanceInProgress.into());
         }
-        self.may_have_offsets = true;
         Ok(Some(self.member(owner, &sender.member, None)?.begin_commit()))
+    }
+
+    /// Records whether the group may have offsets, and returns whether that has changed.
+    pub(super) fn set_may_have_offsets(&mut self, value: bool) -> bool {
+        let has_changed = std::mem::replace(&mut self.may_have_offsets, value) != value;
+        self.is_unsaved |= has_changed && self.is_empty();
+        has_changed
     }
 
     pub(super) fn leave(&mut self, now: Instant, owner: &str, id: &str) -> Result<(), Error> {

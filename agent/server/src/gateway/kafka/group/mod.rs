@@ -7,6 +7,7 @@
 //! | `coordinator` | which agent coordinates a group |
 //! | `membership`, `member`, `activity` | the rebalance protocol |
 //! | `offsets` | committed offsets |
+//! | `shares` | each team's share of the coordinator |
 //! | `store` | the members, for the next coordinator |
 //! | `use_reports` | when the group was last used |
 
@@ -17,6 +18,7 @@ pub(super) mod coordinator;
 mod member;
 mod membership;
 mod offsets;
+mod shares;
 mod store;
 mod use_reports;
 
@@ -26,13 +28,13 @@ use super::codec::response::{Broker, Response};
 use super::error::{Error, ErrorCode};
 use super::partition::scoped;
 use crate::gateway::caller::Caller;
-use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use coordinator::Coordinator;
-use member::Awaited;
+use member::{Awaited, Memory};
 use membership::{ID_BYTES, Membership};
 use quorate_client::client::{ClientError, new_nonce};
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
+use shares::Priority;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -89,7 +91,7 @@ impl<'a> Group<'a> {
     /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
     /// to another one, without asking it.
     pub(super) async fn claimed(self) -> Result<Self, Error> {
-        self.while_led(self.coordinator.claim(&self.name)).await.map(|()| self)
+        self.while_led(self.coordinator.claim(&self.name, &self.caller.name)).await.map(|()| self)
     }
 
     /// Runs `lookup`, which may need the group's lock, while the main log has a leader.
@@ -103,11 +105,15 @@ impl<'a> Group<'a> {
     }
 
     /// Reserves the memory of a request whose `bytes` the group keeps.
-    fn reserve(&self, bytes: usize) -> Result<Permit, Error> {
-        self.caller.quota.groups.try_acquire(2 * bytes + MEMBER_BYTES).ok_or_else(|| {
-            let why = format!("the subscriptions and assignments of {} exceed its memory quota", self.caller.name);
-            Error::new(ErrorCode::CoordinatorLoadInProgress, why)
-        })
+    fn reserve(&self, bytes: usize, priority: Priority) -> Result<Memory, Error> {
+        let Self { coordinator, caller, .. } = self;
+        let bytes = 2 * bytes + MEMBER_BYTES;
+        let refused = |why| Error::new(ErrorCode::CoordinatorLoadInProgress, why);
+        let permit = caller.quota.groups.try_acquire(bytes).ok_or_else(|| {
+            refused(format!("the subscriptions and assignments of {} exceed its memory quota", caller.name))
+        })?;
+        let percent = coordinator.backend.team_share_percent();
+        Ok((permit, coordinator.memory_shares.charge(&caller.name, bytes, percent, priority).map_err(refused)?))
     }
 
     /// Returns the group's coordinator. For a caller that can only read, it takes no lock.
@@ -116,11 +122,15 @@ impl<'a> Group<'a> {
         caller: &'a Caller,
         name: &str,
     ) -> Result<Broker, Error> {
-        let group = match Self::authorized(coordinator, caller, name) {
-            Ok(group) => group.claimed().await?,
-            Err(_) => Self::readable(coordinator, caller, name)?,
+        let Ok(group) = Self::authorized(coordinator, caller, name) else {
+            let group = Self::readable(coordinator, caller, name)?;
+            return group.while_led(coordinator.find(&group.name, None)).await;
         };
-        group.while_led(coordinator.find(&group.name)).await
+        let declined = match group.while_led(coordinator.claim(&group.name, &caller.name)).await {
+            Err(error) if error.code != ErrorCode::NotCoordinator => return Err(error),
+            claimed => claimed.err(),
+        };
+        group.while_led(coordinator.find(&group.name, declined.as_ref().and_then(Error::message))).await
     }
 
     /// Serves a JoinGroup request of `bytes` bytes.
@@ -130,7 +140,8 @@ impl<'a> Group<'a> {
             if id.is_empty() {
                 id = new_member_id()?;
             }
-            let memory = group.reserve(bytes)?;
+            let is_member = group.with_members(|members, _| Ok(members.contains(&id)))?;
+            let memory = group.reserve(bytes, if is_member { Priority::Existing } else { Priority::New })?;
             group.with_members(|members, now| members.join(now, &group.caller.name, &id, request.clone(), memory))
         });
         let result = answer(awaited).await;
@@ -145,7 +156,7 @@ impl<'a> Group<'a> {
         assignments: Vec<(String, Bytes)>,
         bytes: usize,
     ) -> Result<Bytes, Error> {
-        let memory = self.reserve(bytes)?;
+        let memory = self.reserve(bytes, Priority::Existing)?;
         let synced =
             self.with_members(|members, now| members.sync(now, &self.caller.name, sender, assignments, memory));
         answer(synced).await

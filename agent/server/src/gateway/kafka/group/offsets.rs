@@ -19,10 +19,25 @@ use std::collections::BTreeMap;
 
 /// The maximum number of streams whose offsets are returned for a request that names none.
 const STREAMS_MAX: usize = 1000;
+/// The error of a commit for which the log has no capacity.
+const COMMIT_REFUSED: ErrorCode = ErrorCode::UnknownServerError;
 
 /// Converts an error. Clients retry `COORDINATOR_LOAD_IN_PROGRESS` without leaving their group.
 pub(super) fn failed(error: ClientError) -> Error {
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::CoordinatorLoadInProgress)
+}
+
+/// Converts the error of a fence or a commit. Clients do not retry if the table of consumers is full, or their share of it.
+fn write_failed(error: ClientError, full: ErrorCode) -> Error {
+    match error.class() {
+        Class::Code(Code::Refused | Code::Invalid) => Error::new(full, error),
+        _ => failed(error),
+    }
+}
+
+/// Returns whether a commit with this error was certainly not stored.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    matches!(error.code, COMMIT_REFUSED | ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopic)
 }
 
 async fn find_partition(caller: &Caller, topic: &str, index: i32) -> Result<Partition, Error> {
@@ -53,7 +68,7 @@ pub(super) async fn is_fencing(caller: &Caller, log: &Client) -> Result<bool, Er
 }
 
 /// Returns each committed offset, or -1 if there certainly is none. With a coordinator's `token`, no earlier
-/// coordinator can change them afterwards.
+/// coordinator can change them afterwards, and the request fails if a log has no capacity for a missing offset.
 ///
 /// The first error ends the whole request, because clients retry no error of a single partition.
 pub(super) async fn fetch(
@@ -88,9 +103,9 @@ async fn fetch_one(caller: &Caller, group: &str, topic: &str, index: i32, token:
     let Partition { log, stream, .. } = partition;
     let consumer = match token {
         Some(token) if is_fencing(caller, &log).await? => {
-            while_led(caller, &log, log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token))
-                .await?
-                .consumer
+            let log = log.with_timeout(WRITE_TIMEOUT);
+            let fenced = caller.leaders.while_led(log.shard_number(), log.fence_consumer(&name, stream, token)).await;
+            fenced.map_err(failed)?.map_err(|error| write_failed(error, ErrorCode::PolicyViolation))?.consumer
         }
         _ => {
             // A deposed leader would list its consumers too, but cannot pass a barrier.
@@ -156,7 +171,8 @@ pub(super) async fn prepare(
     let epoch =
         async { if is_fenced { Ok(log.fence_consumer(&name, stream.clone(), token).await?.epoch) } else { Ok(0) } };
     let both = async { tokio::try_join!(epoch, next_sequence_number(&partition, position)) };
-    let (epoch, number) = while_led(caller, &log, both).await?;
+    let both = caller.leaders.while_led(log.shard_number(), both).await.map_err(failed)?;
+    let (epoch, number) = both.map_err(|error| write_failed(error, COMMIT_REFUSED))?;
     let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new() };
     Ok(Prepared { log, commit, is_fenced })
 }
@@ -173,11 +189,9 @@ impl Prepared {
             tokio::spawn(move_consumer(log, commit)).await.map_err(|_| ErrorCode::NotCoordinator)?
         };
         stored.map_err(|error| match error.class() {
-            // The table of consumers, or the team's share of it, is full.
-            Class::Code(Code::Refused | Code::Invalid) => Error::new(ErrorCode::UnknownServerError, error),
             // After a retriable error, the client would repeat the commit and undo the seek that has refused it.
             Class::Code(Code::NotFound) if is_fenced => Error::new(ErrorCode::RebalanceInProgress, error),
-            _ => failed(error),
+            _ => write_failed(error, COMMIT_REFUSED),
         })
     }
 }

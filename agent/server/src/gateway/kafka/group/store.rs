@@ -1,7 +1,9 @@
-//! Stores a group's members for its next coordinator, in the key `quorate/groups/GROUP`, which no team owns.
+//! Stores a group's members for its next coordinator, in the key `quorate/groups/GROUP`. No team can write the key,
+//! but it counts towards the share of the group's team.
 //!
 //! The value is a [`Value`] as MessagePack with field names. Any other value means that the members are unknown.
 
+use super::shares::Priority;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quorate_client::client::{Class, Client, ClientError, Code, Lock};
@@ -151,6 +153,18 @@ impl GroupKey {
 pub(super) async fn has_members(client: &Client, group: &str) -> Result<bool, ClientError> {
     let Some(found) = client.kv(STORE).get(&members_key(group)).await? else { return Ok(false) };
     Ok(matches!(decode(&found.value, &client.log_id().await?), Stored::Known(it) if !it.members.is_empty()))
+}
+
+/// Returns how far `group` may exceed its team's shares, according to what is stored of it.
+pub(super) async fn priority(client: &Client, group: &str) -> Result<Priority, ClientError> {
+    Ok(match client.kv(STORE).get(&members_key(group)).await? {
+        Some(found) => match decode(&found.value, &client.log_id().await?) {
+            Stored::Known(group) if !group.members.is_empty() => Priority::Running,
+            _ => Priority::Existing,
+        },
+        None if has_offsets(client, group).await? => Priority::Existing,
+        None => Priority::New,
+    })
 }
 
 /// Returns whether `group` has an offset in the main log, or in a shard that can answer.

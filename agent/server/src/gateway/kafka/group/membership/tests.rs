@@ -1,6 +1,7 @@
 //! Tests of the rebalance protocol, in virtual time.
 
 use super::*;
+use crate::gateway::kafka::group::shares::{Priority, Shared};
 use crate::gateway::kafka::group::store::{decode, encode};
 use crate::gateway::quota::{Quota, Quotas};
 use proptest::prelude::*;
@@ -52,8 +53,13 @@ impl Group {
         group
     }
 
+    fn memory(&self) -> Memory {
+        let charge = Shared::new(1, "bytes").charge(OWNER, 1, 100, Priority::New).unwrap();
+        (self.quota.groups.try_acquire(1).unwrap(), charge)
+    }
+
     fn join_with(&mut self, id: &str, request: Join) -> Result<Awaited<Generation>, Error> {
-        self.members.join(self.now, OWNER, id, request, self.quota.groups.try_acquire(1).unwrap())
+        self.members.join(self.now, OWNER, id, request, self.memory())
     }
 
     fn join(&mut self, id: &str) -> Awaited<Generation> {
@@ -94,7 +100,7 @@ impl Group {
 
     fn sync_without_saving(&mut self, id: &str) -> Result<Awaited<Bytes>, Error> {
         let assignments = self.members.members.keys().map(|id| (id.clone(), format!("to {id}").into())).collect();
-        self.members.sync(self.now, OWNER, &self.sender(id), assignments, self.quota.groups.try_acquire(1).unwrap())
+        self.members.sync(self.now, OWNER, &self.sender(id), assignments, self.memory())
     }
 
     fn heartbeat(&mut self, id: &str) -> Option<ErrorCode> {
@@ -161,7 +167,7 @@ fn member_id_is_bound_to_its_caller() {
         Some(ErrorCode::MemberIdRequired)
     );
     for id in ["a", "c"] {
-        let memory = group.quota.groups.try_acquire(1).unwrap();
+        let memory = group.memory();
         assert_eq!(code(group.members.join(now, "other", id, request(id, &["range"]), memory)), unknown);
     }
     assert_eq!(group.heartbeat("a"), None);
@@ -257,6 +263,8 @@ fn empty_group_is_stored_only_if_it_has_offsets() {
     group.save();
     assert!(group.key.is_none());
     group.members.begin_commit(group.now, OWNER, &Sender { generation: -1, ..group.sender("") }).unwrap();
+    assert!(!group.members.is_unsaved(), "the commit may still be refused");
+    assert!(group.members.set_may_have_offsets(true));
     assert!(group.members.is_unsaved());
     group.save();
     group.change_coordinator();
