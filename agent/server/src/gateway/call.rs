@@ -9,7 +9,7 @@ use super::query::{DurationParam, Query};
 use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, Uri};
 use futures_util::future::BoxFuture;
 use quorate_certs::Role;
 use quorate_client::client::{Client, Deduplicated, Member, TIMEOUT_DEFAULT, new_nonce};
@@ -46,6 +46,21 @@ pub(super) struct CommonParams {
     timeout: Option<DurationParam>,
 }
 
+impl CommonParams {
+    fn timeout(self) -> Result<Duration, Problem> {
+        let timeout = self.timeout.map_or(TIMEOUT_DEFAULT, |timeout| timeout.0);
+        if !TIMEOUTS.contains(&timeout) {
+            return Err(Problem::usage("timeout is out of range", "use 100ms to 60s"));
+        }
+        Ok(timeout)
+    }
+}
+
+/// Returns the timeout of the request for `uri`.
+pub(super) fn timeout_of(uri: &Uri) -> Result<Duration, Problem> {
+    Query::parse(uri.query().unwrap_or_default())?.take::<CommonParams>()?.timeout()
+}
+
 /// The header `Idempotency-Key`, for the descriptions of routes.
 #[cfg(test)]
 #[derive(utoipa::IntoParams)]
@@ -77,12 +92,9 @@ impl<P: DeserializeOwned, S: Sync> FromRequestParts<S> for Call<P> {
         let unchecked = || Problem::new(ProblemCode::Error, "the route checks no token", "report this as a bug");
         let Scope { caller, backend, stop } = parts.extensions.remove().ok_or_else(unchecked)?;
         let mut query = Query::parse(parts.uri.query().unwrap_or_default())?;
-        let (params, CommonParams { timeout }) = query.take()?;
+        let (params, common): (P, CommonParams) = query.take()?;
         query.finish()?;
-        let timeout = timeout.map_or(TIMEOUT_DEFAULT, |timeout| timeout.0);
-        if !TIMEOUTS.contains(&timeout) {
-            return Err(Problem::usage("timeout is out of range", "use 100ms to 60s"));
-        }
+        let timeout = common.timeout()?;
         let (client, headers) = (caller.client.with_timeout(timeout), std::mem::take(&mut parts.headers));
         Ok(Self { client, params, caller, headers, stop, backend, body_read: parts.extensions.remove() })
     }

@@ -68,6 +68,7 @@ pub fn router(backend: Arc<dyn Backend>, origins: &[String], stop: watch::Receiv
     let document = async || ([(header::CONTENT_TYPE, response::JSON)], openapi::DOCUMENT);
     let router = routes::all()
         .router
+        .route_layer(middleware::from_fn(reserved::count_response))
         .route_layer(middleware::from_fn(refuse_unexpected_json))
         .route_layer(middleware::from_fn_with_state(gate, auth::serve_authenticated))
         .route("/v1/openapi.json", get(document))

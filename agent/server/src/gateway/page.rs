@@ -5,9 +5,11 @@ use super::problem::{Problem, ProblemCode};
 use super::query::DurationParam;
 use super::quota::{Permit, Quota};
 use super::reader::Reader;
+use super::reserved::Counted;
 use super::response::JSON;
 use super::selection::{Located, Selection};
 use crate::json::record::{RecordObject, Values};
+use axum::Extension;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -133,7 +135,7 @@ impl Page<'_> {
             at_end = self.records == 0 || is_complete(&cursor);
         }
         self.json.bytes.extend(format!("],\"cursor\":\"{cursor}\",\"at_end\":{at_end}}}\n").bytes());
-        Ok(([(header::CONTENT_TYPE, JSON)], Bytes::from_owner(self.json)).into_response())
+        Ok(([(header::CONTENT_TYPE, JSON)], Extension(Counted), Bytes::from_owner(self.json)).into_response())
     }
 
     /// Adds the records before `ends`, and returns whether it has reached them.

@@ -8,6 +8,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The bytes of request bodies that one identity may have in memory, and likewise of pages: four of the largest body.
 const BYTES_MAX: usize = 32 << 20;
+/// A response up to this size is not counted, because it fits into the buffers of its connection.
+pub(super) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// The number of pages and event streams that one identity may read at a time.
 const READERS_MAX: usize = 256;
 /// The number of one identity's event streams that read old records at a time. Each holds a few log entries in memory.
@@ -23,14 +25,25 @@ pub(super) const TOTAL_BYTES_MAX: usize = IDENTITIES * BYTES_MAX;
 /// The quotas of all identities.
 #[derive(Debug)]
 pub struct Quotas {
-    totals: [Arc<Semaphore>; 8],
+    totals: [Arc<Semaphore>; 10],
     by_name: Mutex<HashMap<String, Weak<Quota>>>,
 }
 
 impl Default for Quotas {
     fn default() -> Self {
-        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX, BYTES_MAX, BYTES_MAX, BYTES_MAX]
-            .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
+        let totals = [
+            BYTES_MAX,
+            BYTES_MAX,
+            READERS_MAX,
+            CATCH_UPS_MAX,
+            SEARCHES_MAX,
+            BYTES_MAX,
+            BYTES_MAX,
+            BYTES_MAX,
+            BYTES_MAX,
+            BYTES_MAX,
+        ]
+        .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
         Self { totals, by_name: Mutex::default() }
     }
 }
@@ -54,6 +67,9 @@ impl Quotas {
                 groups: pool(6, BYTES_MAX),
                 #[cfg(feature = "kafka")]
                 read_ahead: pool(7, BYTES_MAX),
+                #[cfg(feature = "kafka")]
+                commits: pool(8, BYTES_MAX),
+                results: pool(9, BYTES_MAX),
             };
             let quota = Arc::new(quota);
             by_name.insert(name.into(), Arc::downgrade(&quota));
@@ -66,7 +82,10 @@ impl Quotas {
 #[derive(Debug)]
 pub struct Quota {
     pub(super) bodies: Pool,
+    /// The large responses to reads.
     pub(super) pages: Pool,
+    /// The large responses to requests that change something, and so cannot be served again.
+    pub(super) results: Pool,
     readers: Pool,
     pub(super) catch_ups: Pool,
     pub(super) searches: Pool,
@@ -79,6 +98,9 @@ pub struct Quota {
     /// The records that wait for the next fetch of a Kafka consumer.
     #[cfg(feature = "kafka")]
     pub(super) read_ahead: Pool,
+    /// Kafka's commits and heartbeats, which must not wait for requests whose responses are not read.
+    #[cfg(feature = "kafka")]
+    pub(super) commits: Pool,
 }
 
 impl Quota {
@@ -105,14 +127,19 @@ pub(super) struct Pool {
 /// A part of a pool. Dropping it returns that part.
 #[derive(Debug)]
 pub(super) struct Permit {
-    _held: [OwnedSemaphorePermit; 2],
+    held: [OwnedSemaphorePermit; 2],
 }
 
-#[cfg(feature = "kafka")]
 impl Permit {
+    /// Returns whether this suffices for a response of `bytes`. A whole quota suffices for any response.
+    pub(super) fn covers(&self, bytes: usize) -> bool {
+        self.held[0].num_permits() >= units(bytes.saturating_sub(UNCOUNTED_BYTES_MAX)) as usize
+    }
+
     /// Returns what exceeds `amount` to the pool.
+    #[cfg(feature = "kafka")]
     pub(super) fn shrink_to(&mut self, amount: usize) {
-        for held in &mut self._held {
+        for held in &mut self.held {
             drop(held.split(held.num_permits().saturating_sub(amount)));
         }
     }
@@ -121,7 +148,12 @@ impl Permit {
 impl Pool {
     pub(super) fn try_acquire(&self, amount: usize) -> Option<Permit> {
         let take = |from: &Arc<Semaphore>| Arc::clone(from).try_acquire_many_owned(units(amount)).ok();
-        Some(Permit { _held: [take(&self.own)?, take(&self.total)?] })
+        Some(Permit { held: [take(&self.own)?, take(&self.total)?] })
+    }
+
+    /// Reserves a response of `bytes` without waiting. `awaited` was acquired for an earlier version of it.
+    pub(super) fn try_cover(&self, bytes: usize, awaited: Option<Permit>) -> Option<Permit> {
+        awaited.filter(|permit| permit.covers(bytes)).or_else(|| self.try_acquire(bytes))
     }
 
     /// Waits up to `timeout` until `bytes` are available.
@@ -139,7 +171,7 @@ impl Pool {
     pub(super) async fn wait_for(&self, amount: usize) -> Permit {
         let take = |from: &Arc<Semaphore>| Arc::clone(from).acquire_many_owned(units(amount));
         match (take(&self.own).await, take(&self.total).await) {
-            (Ok(own), Ok(total)) => Permit { _held: [own, total] },
+            (Ok(own), Ok(total)) => Permit { held: [own, total] },
             // The semaphores are never closed.
             _ => std::future::pending().await,
         }
@@ -152,4 +184,19 @@ impl Pool {
 
 fn units(amount: usize) -> u32 {
     amount.min(BYTES_MAX) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_response_may_exceed_the_quota() {
+        let quota = Quotas::default().of("app");
+        let outgrown = quota.pages.try_acquire(1 << 20);
+        let huge = quota.pages.try_cover(2 * BYTES_MAX, outgrown).unwrap();
+        assert!(huge.covers(2 * BYTES_MAX));
+        assert!(quota.pages.try_cover(1 << 20, None).is_none());
+        assert!(quota.results.try_acquire(1 << 20).is_some());
+    }
 }

@@ -228,6 +228,32 @@ fn http2_client_without_a_token_cannot_pile_up_responses() {
 }
 
 #[test]
+fn large_list_waits_until_unread_responses_release_their_memory() {
+    const VALUE_BYTES: usize = 512 << 10;
+    let mut cluster = Cluster::new();
+    let (addr, ca) = start_with_tls(&mut cluster);
+    let (token, client) = (api_token(&cluster, "n1"), cluster.client("n1"));
+    let put = async || client.kv("default").put("large", vec![0; VALUE_BYTES]).await;
+    wait_until("the key is written", || cluster.block_on(put()).ok());
+    let records = Vec::from_iter((0..100).map(|n| Record { stream: format!("{n:0128}"), ..Record::of("") }));
+    cluster.block_on(async {
+        client.append(&records).await.unwrap();
+        let mut sender = connect_http2(addr, &ca, 0).await;
+        let mut send = |path| sender.send_request(get(path, Some(&token)));
+        let mut unread = Vec::new();
+        for _ in 0..(32 << 20) / VALUE_BYTES {
+            unread.push(send("/v1/kv?key=large").await.unwrap());
+        }
+        let waiting = send("/v1/streams?timeout=60s");
+        // On a busy machine, the list itself may miss so short a timeout.
+        assert_ne!(send("/v1/streams?timeout=500ms").await.unwrap().status(), 200);
+        assert_eq!(send("/v1/streams?limit=1").await.unwrap().status(), 200);
+        drop(unread);
+        assert_eq!(waiting.await.unwrap().status(), 200);
+    });
+}
+
+#[test]
 fn stopping_agent_completes_responses_and_outlasts_no_client() {
     let mut cluster = Cluster::new();
     let (addr, token) = start(&mut cluster, &[]);

@@ -4,11 +4,11 @@
 use super::batch::{Batch, Codec, XERIAL_HEADER, put_field, put_unsigned, put_varint};
 use super::connection::{Connection, encoded, frame, outcome};
 use super::fixture::{cluster_of, kafka_addr, log_in, stored_values, token};
-use super::requests::{self, values};
+use super::requests::{self, Member, values};
 use crate::harness::cluster::Cluster;
 use bytes::BufMut;
 use kafka_protocol::ResponseError::{CorruptMessage, InvalidRecord, MessageTooLarge};
-use kafka_protocol::messages::ApiKey;
+use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest};
 use std::thread;
 
 /// The most memory that the agent may ever have resident.
@@ -202,6 +202,34 @@ fn oversized_and_highly_compressed_input_stays_under_a_memory_cap() {
         assert_eq!(requests::fetched(&kafka.call(&request), TARGET.0).unwrap().records.len(), 1);
     }
     assert_healthy("consumers that pause behind large batches");
+}
+
+#[test]
+fn unread_descriptions_stay_under_a_memory_cap_and_delay_no_member() {
+    const SUBSCRIPTION_BYTES: usize = 6 << 20;
+    let cluster = cluster_of(1);
+    let token = token(&cluster, "app", "append");
+    let mut kafka = log_in(&cluster, "n1", &token);
+    requests::retry("the group has a coordinator", || kafka.coordinator("g")).unwrap();
+    let mut join = kafka.with_member_id(requests::join("g", ""));
+    join.protocols[0].metadata = vec![0; SUBSCRIPTION_BYTES].into();
+    let member = Member::joined("g", &kafka.call(&join));
+    let mut sync = member.sync(&[(&member, "")]);
+    sync.assignments[0].assignment = vec![0; 64 << 10].into();
+    outcome(kafka.call(&sync).error_code).unwrap();
+
+    let describe = DescribeGroupsRequest::default().with_groups(vec![requests::text("g")]);
+    let mut monitors: Vec<_> = (0..60).map(|_| log_in(&cluster, "n1", &token)).collect();
+    let pending: Vec<_> = monitors.iter_mut().map(|monitor| monitor.send(&describe)).collect();
+    kafka.heartbeat(&member).unwrap();
+    requests::retry("the member commits", || kafka.commit(&member, TARGET, 0)).unwrap();
+    assert_eq!(kafka.call(&member.sync(&[])).assignment.len(), 64 << 10);
+    at_once(monitors.into_iter().zip(pending), |mut monitor, pending| {
+        assert_eq!(monitor.receive(pending).groups[0].members[0].member_metadata.len(), SUBSCRIPTION_BYTES);
+    });
+    let peak = peak_mib(&cluster);
+    println!("figure: the peak memory after unread descriptions is {peak} MiB");
+    assert!(peak <= PEAK_MIB_MAX, "the peak memory is {peak} MiB");
 }
 
 /// Opens all connections, and then runs `send` for each of them in a thread of its own.

@@ -20,6 +20,7 @@ mod producers;
 mod reads;
 mod records;
 mod settings;
+mod shares;
 mod topics;
 mod unsupported;
 mod versions;

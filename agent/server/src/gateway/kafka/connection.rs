@@ -7,16 +7,17 @@ use super::codec::request::{Head, Request, key};
 use super::codec::response::Response;
 use super::commit_run::CommitRun;
 use super::fetch::Followers;
-use super::frame::{Close, read_body, read_head, write};
+use super::frame::{Close, read_body, read_head, write, write_frame};
 use super::pauses::Backlog;
 use super::port::Port;
 use super::produce::Lanes;
 use super::redirect::Redirect;
+use super::reserved;
 use super::sasl::{self, Authentication};
 use super::session::Session;
 use crate::gateway::caller::Caller;
 use crate::gateway::listener::{Accepted, Handshake, Socket};
-use crate::gateway::quota::Permit;
+use crate::gateway::quota::{Permit, UNCOUNTED_BYTES_MAX};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -40,7 +41,7 @@ const DECODED_COMMIT_FACTOR: usize = 8;
 /// A request that waits for its turn to be answered.
 enum Job {
     Waiting(Head, Box<Request>, Option<Permit>),
-    Appending { head: Head, response: JoinHandle<Response>, is_awaited: bool },
+    Appending { head: Head, response: JoinHandle<(Response, Option<Permit>)>, is_awaited: bool },
     Commits(Arc<CommitRun>),
     Close(Close),
 }
@@ -130,8 +131,12 @@ impl Connection<'_> {
                 None => read_head(from).await?,
             };
             let (awaited, mut permit) = (idle_since..Instant::now(), None);
+            let pool = match head.key {
+                key::OFFSET_COMMIT | key::HEARTBEAT => &caller.quota.commits,
+                _ => &caller.quota.bodies,
+            };
             if head.body_bytes > FREE_REQUEST_BYTES || head.key == key::PRODUCE {
-                permit = Some(caller.quota.bodies.wait_for(memory_of(head, head.body_bytes / 16)).await);
+                permit = Some(pool.wait_for(memory_of(head, head.body_bytes / 16)).await);
             }
             let (request, elements) = read_body(from, head).await?;
             permit.iter_mut().for_each(|permit| permit.shrink_to(memory_of(head, elements)));
@@ -140,8 +145,7 @@ impl Connection<'_> {
             let job = match request {
                 Request::OffsetCommit { group, sender, offsets } => {
                     // A run takes one slot of the pipeline, so even its small requests need quota.
-                    let permit =
-                        permit.or_else(|| caller.quota.bodies.try_acquire(head.body_bytes * DECODED_COMMIT_FACTOR));
+                    let permit = permit.or_else(|| pool.try_acquire(head.body_bytes * DECODED_COMMIT_FACTOR));
                     last_run = open_run.filter(|_| permit.is_some());
                     let mut commit = (offsets, (head, permit));
                     if let Some(run) = &last_run {
@@ -156,8 +160,10 @@ impl Connection<'_> {
                     let response = tokio::spawn(async move {
                         let response = Response::Produce(appended.await);
                         port.observe(peer, head, &response);
-                        drop(permit);
-                        response
+                        // The results for many partitions stay reserved while they wait for their turn.
+                        let result_bytes = memory_of_lists(elements);
+                        permit.iter_mut().for_each(|permit| permit.shrink_to(result_bytes));
+                        (response, permit.filter(|_| result_bytes > UNCOUNTED_BYTES_MAX))
                     });
                     Job::Appending { head, response, is_awaited }
                 }
@@ -192,22 +198,23 @@ impl Connection<'_> {
                         write(to, head, response).await?;
                     }
                 }
-                Job::Waiting(head, request, _request_memory) => {
-                    let served = Box::pin(session.serve(*request, head.body_bytes)).await;
-                    let (response, _response_memory) =
-                        served.map_err(|error| Close::Because("a request has failed", format!(": {error}")))?;
-                    self.port.observe(self.peer, head, &response);
-                    redirect.observe(&response);
-                    write(to, head, response).await?;
+                Job::Waiting(head, request, memory) => {
+                    let observe = |response: &Response| {
+                        self.port.observe(self.peer, head, response);
+                        redirect.observe(response);
+                    };
+                    let reserved = Box::pin(reserved::serve(session, head, *request, memory, observe)).await?;
+                    write_frame(to, &reserved.frame).await?;
                 }
                 Job::Appending { head, response, is_awaited } => {
-                    match response.await.inspect(|response| redirect.observe(response)).map_err(|_| Close::Quietly)? {
-                        response if is_awaited => write(to, head, response).await?,
+                    let (response, memory) = response.await.map_err(|_| Close::Quietly)?;
+                    redirect.observe(&response);
+                    if is_awaited {
+                        let reserved = reserved::result(&session.caller.quota, head, response, memory).await?;
+                        write_frame(to, &reserved.frame).await?;
+                    } else if !response.errors().is_empty() {
                         // As in Kafka, this is the only sign of a failure that a producer with `acks=0` gets.
-                        response if !response.errors().is_empty() => {
-                            return Err(Close::because("a batch with acks=0 has failed"));
-                        }
-                        _ => {}
+                        return Err(Close::because("a batch with acks=0 has failed"));
                     }
                 }
             }
@@ -218,5 +225,9 @@ impl Connection<'_> {
 /// Estimates the memory for serving a request. Each of the `elements` of its lists becomes a value or a future, of which
 /// only some exist at a time.
 fn memory_of(head: Head, elements: usize) -> usize {
-    head.body_bytes + (elements << 10).min(1 << 20)
+    head.body_bytes + memory_of_lists(elements)
+}
+
+fn memory_of_lists(elements: usize) -> usize {
+    (elements << 10).min(1 << 20)
 }

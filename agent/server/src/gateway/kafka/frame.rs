@@ -68,6 +68,10 @@ pub(super) async fn read_body(from: &mut (impl AsyncRead + Unpin), head: Head) -
 pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), head: Head, response: Response) -> Result<(), Close> {
     let frame = response.encode(head);
     drop(response);
-    to.write_all(&frame).await?;
+    write_frame(to, &frame).await
+}
+
+pub(super) async fn write_frame(to: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> Result<(), Close> {
+    to.write_all(frame).await?;
     Ok(to.flush().await?)
 }

@@ -6,6 +6,7 @@
 //! | `backend` | what the port needs from the agent |
 //! | `codec`, `error` | the wire format |
 //! | `connection`, `frame`, `sasl`, `redirect`, `session`, `port` | connections, their authentication and their requests |
+//! | `reserved` | the memory of large responses |
 //! | `partition`, `record`, `brokers`, `broker_ids` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `create_topics` | describing and creating topics |
 //! | `admin` | the other requests of administration tools |
@@ -34,6 +35,7 @@ mod port;
 mod produce;
 mod record;
 mod redirect;
+mod reserved;
 mod sasl;
 mod sequence;
 mod session;

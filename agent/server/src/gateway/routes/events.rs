@@ -84,7 +84,10 @@ async fn forward(mut watch: Watch, filter: &Filter, mut remaining: u64, mut sink
     while remaining > 0 {
         match timeout_at(sent_at + POSITION_INTERVAL, watch.next()).await {
             Ok(Some(Ok(event))) if matches!(event, Event::Missed { .. }) || filter.wants(&event) => {
-                sink.event(None, None, &EventObject::new(Some(now()), &event));
+                let object = EventObject::new(Some(now()), &event);
+                while !sink.try_event(None, &object) {
+                    sink.flush().await?;
+                }
                 remaining -= 1;
             }
             Ok(Some(Ok(_))) => continue,

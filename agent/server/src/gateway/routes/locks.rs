@@ -4,14 +4,13 @@ use super::store::StoreParams;
 use crate::gateway::call::Call;
 #[cfg(test)]
 use crate::gateway::call::IdempotencyHeader;
+use crate::gateway::preconditions;
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::query::DurationParam;
-use crate::gateway::response::{JSON, Json};
+use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
-use crate::gateway::{preconditions, reserved};
 use crate::json::locks::LocksObject;
 use crate::json::record::Values;
-use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::{Acquire, LockFailure};
 use quorate_protocol::limits::shown;
@@ -175,15 +174,11 @@ async fn release(call: Call<(NameParams, FenceParams, StoreParams)>) -> Result<J
 ))]
 async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem> {
     let (ListParams { prefix, after, limit, values }, store) = &call.params;
-    let (kv, prefix) = (&store.open(&call.client)?, prefix.as_deref().unwrap_or_default());
+    let (kv, prefix) = (store.open(&call.client)?, prefix.as_deref().unwrap_or_default());
     let limit = limit.map_or(PAGE_LOCKS_MAX, |limit| limit.get().min(PAGE_LOCKS_MAX)) as usize;
-    let read = || async move {
-        let (locks, more) = kv.locks_page(prefix, after.clone(), limit).await.map_err(Problem::of_read)?;
-        let page = LocksPageObject { locks: LocksObject::new(&locks, values.unwrap_or_default()), more };
-        Ok(((), reserved::json(&page)?))
-    };
-    let ((), body) = reserved::read(&call, read).await?;
-    Ok(([(header::CONTENT_TYPE, JSON)], body).into_response())
+    let (locks, more) = kv.locks_page(prefix, after.clone(), limit).await.map_err(Problem::of_read)?;
+    let page = LocksPageObject { locks: LocksObject::new(&locks, values.unwrap_or_default()), more };
+    Ok(Json(page).into_response())
 }
 
 fn problem_of(failure: LockFailure, name: &str) -> Problem {

@@ -37,6 +37,14 @@ pub(in crate::server) struct Backlog {
     shard_requests: Pool,
     /// The usage of `shard_requests` by each client, for each shard's seed.
     shares: Arc<Mutex<Shares>>,
+    /// The renewals, heartbeats and commits, which must not wait for unread responses.
+    renewals: Pool,
+    /// The bytes by which responses exceed what their requests have reserved.
+    excess: Pool,
+    /// The snapshots that are being sent.
+    states: Pool,
+    /// The frames of the tails that read ahead.
+    read_ahead: Pool,
     tails: Pool,
     relays: Pool,
     first_tail: Arc<OnceLock<Instant>>,
@@ -48,6 +56,10 @@ impl Default for Backlog {
             requests: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             shard_requests: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             shares: Arc::default(),
+            renewals: Pool::new(TOTAL_BYTES_MAX / 4, CLIENT_BYTES_MAX / 4),
+            excess: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
+            states: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
+            read_ahead: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             tails: Pool::new(TAILS_MAX, CLIENT_TAILS_MAX),
             relays: Pool::new(RELAYS_MAX, CLIENT_RELAYS_MAX),
             first_tail: Arc::default(),
@@ -58,14 +70,31 @@ impl Default for Backlog {
 impl Backlog {
     /// Returns a request quota for one RPC stream of the client `principal`.
     pub(super) fn quota(&self, principal: &Principal) -> Quota {
-        self.requests.quota(principal)
+        self.pipeline_quota(&self.requests, principal)
+    }
+
+    fn pipeline_quota(&self, pool: &Pool, principal: &Principal) -> Quota {
+        let mut quota = pool.quota(principal);
+        quota.renewals = Some(Box::new(self.renewals.quota(principal)));
+        quota.excess = Some(Box::new(self.excess.quota(principal)));
+        quota
+    }
+
+    /// Returns a quota for sending one snapshot to the client `principal`.
+    pub(super) fn state_quota(&self, principal: &Principal) -> Quota {
+        self.states.quota(principal)
+    }
+
+    /// Returns a quota for the frames of one tail of the client `principal`.
+    pub(super) fn read_ahead_quota(&self, principal: &Principal) -> Quota {
+        self.read_ahead.quota(principal)
     }
 
     /// Returns a request quota for one RPC stream of the client `principal` that is bound to the shard `seed`.
     pub(super) fn shard_quota(&self, principal: &Principal, seed: u64) -> Quota {
         let mut shares = lock(&self.shares);
         shares.retain(|_, share| Arc::strong_count(share) > 1);
-        let mut quota = self.shard_requests.quota(principal);
+        let mut quota = self.pipeline_quota(&self.shard_requests, principal);
         quota.share = Some(Arc::clone(shares.entry((principal.clone(), seed)).or_default()));
         quota
     }
@@ -127,6 +156,8 @@ impl Pool {
             total: self.total.clone(),
             held: AtomicUsize::new(0),
             share: None,
+            renewals: None,
+            excess: None,
         }
     }
 }
@@ -140,6 +171,10 @@ pub(in crate::server) struct Quota {
     held: AtomicUsize,
     /// Set if the stream is bound to a shard.
     share: Option<Arc<Share>>,
+    /// A pipeline's quota for renewals. [`release`](Self::release) returns its permits first.
+    pub(super) renewals: Option<Box<Self>>,
+    /// A pipeline's quota for responses that exceed their reservations.
+    pub(super) excess: Option<Box<Self>>,
 }
 
 impl Quota {
@@ -188,6 +223,11 @@ impl Quota {
         }
     }
 
+    /// Acquires `amount` permits if they are available. The whole per-client limit suffices for any amount.
+    pub(super) fn try_reserve(&self, amount: usize) -> bool {
+        self.try_acquire(amount.min(self.client_max) as u32)
+    }
+
     fn try_acquire(&self, amount: u32) -> bool {
         let (Ok(per_client), Ok(total)) =
             (self.per_client.try_acquire_many(amount), self.total.try_acquire_many(amount))
@@ -201,7 +241,13 @@ impl Quota {
     }
 
     /// Releases `amount` permits, or all held permits if there are fewer.
-    pub(in crate::server) fn release(&self, amount: usize) {
+    pub(in crate::server) fn release(&self, mut amount: usize) {
+        if let Some(renewals) = &self.renewals
+            && let held @ 1.. = renewals.held.load(Ordering::Relaxed).min(amount)
+        {
+            renewals.release(held);
+            amount -= held;
+        }
         let less = |held: usize| Some(held - held.min(amount));
         let held = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).unwrap_or_default();
         let amount = held.min(amount);

@@ -3,6 +3,7 @@
 //! This module never inspects a request.
 
 use super::backlog::{Backlog, Quota};
+use super::excess;
 use super::key_feed::KeyFeed;
 use super::peers::Peers;
 use super::shard_table::{LocalShard, Opening, ShardTable};
@@ -155,6 +156,8 @@ pub(in crate::server) struct Reply {
     pub(in crate::server) response: Response,
     /// The request's size in bytes for the limit on in-flight requests.
     pub(in crate::server) cost: usize,
+    /// The bytes that are reserved for the response in addition to `cost`.
+    pub(super) excess: usize,
     /// Whether this is the final response to the request.
     pub(super) is_last: bool,
 }
@@ -190,6 +193,12 @@ impl Replies {
         quota.acquire_unless_stalled(cost).await
     }
 
+    /// Reserves `cost` bytes for renewals if that is possible at once.
+    pub(super) fn reserve_renewals(&self, cost: usize) -> bool {
+        let quota = self.quota.as_ref().and_then(|quota| quota.renewals.as_ref());
+        !self.is_closed() && quota.is_some_and(|quota| quota.try_reserve(cost))
+    }
+
     /// Returns whether the receiver of the responses is gone.
     pub(super) fn is_closed(&self) -> bool {
         self.out.is_closed()
@@ -197,12 +206,14 @@ impl Replies {
 
     /// Sends an intermediate response. The final response follows later.
     pub(in crate::server) fn send_part(&self, id: u64, response: Response) {
-        let _ = self.out.send(Reply { id, response, cost: 0, is_last: false });
+        let _ = self.out.send(Reply { id, response, cost: 0, excess: 0, is_last: false });
     }
 
     /// Sends the final response to a request. It is discarded if the client has disconnected.
-    pub(in crate::server) fn send(&self, id: u64, cost: usize, response: Response) {
-        let _ = self.out.send(Reply { id, response, cost, is_last: true });
+    pub(in crate::server) fn send(&self, id: u64, cost: usize, mut response: Response) {
+        let quota = self.quota.as_ref().and_then(|quota| quota.excess.as_ref());
+        let excess = quota.map_or(0, |quota| excess::reserve(quota, &mut response, cost));
+        let _ = self.out.send(Reply { id, response, cost, excess, is_last: true });
     }
 }
 

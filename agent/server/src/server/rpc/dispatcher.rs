@@ -135,11 +135,17 @@ async fn serve_requests(
     let id = first.id;
     drop(first);
     match request {
-        Exclusive::Tail(tail_request) => tail::serve(id, tail_request, rights, send, context).await,
+        Exclusive::Tail(tail_request) => {
+            let quota = context.backlog.read_ahead_quota(&client.principal);
+            tail::serve(id, tail_request, rights, &quota, send, context).await;
+        }
         Exclusive::Watch { kinds } => watch::serve(id, kinds, send, context).await,
         Exclusive::Services(request) => services::serve(id, request, send, context).await,
         Exclusive::ChangeServices(request) => services::change(id, request, send, context).await,
-        Exclusive::SavedState => saved_state::serve(id, send, context).await,
+        Exclusive::SavedState => {
+            let quota = context.backlog.state_quota(&client.principal);
+            saved_state::serve(id, &quota, send, context).await;
+        }
         Exclusive::Monitor { level } => monitor::serve(id, &level, send, context).await,
     }
 }

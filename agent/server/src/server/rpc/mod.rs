@@ -15,6 +15,7 @@ pub(super) mod context;
 mod deferred;
 pub mod diagnostics;
 pub(super) mod dispatcher;
+mod excess;
 mod hold;
 pub(super) mod key_feed;
 mod lists;

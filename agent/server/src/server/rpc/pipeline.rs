@@ -1,7 +1,7 @@
 //! Serves a stream of pipelined requests: passes them to the node in batches, and writes the responses as they complete.
 
 use super::authorize::{Verdict, authorize};
-use super::backlog::Quota;
+use super::backlog::{CLIENT_BYTES_MAX, Quota};
 use super::caller::Caller;
 use super::context::{BatchedRequest, Context, Replies, Reply, RequestBatch, stopped};
 use super::deferred::Deferred;
@@ -9,7 +9,7 @@ use super::node_request::{check_pipelined, timeout_of, to_node_request};
 use super::permissions::{Permissions, PermissionsWatch};
 use super::shard_table::Opening;
 use super::sink::{RESPONSE_SEND_TIMEOUT, ResponseSink, finish_stream, refuse};
-use super::source::{DecodedRequest, RequestSource};
+use super::source::{DecodedRequest, RequestSource, is_renewal};
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
@@ -22,6 +22,8 @@ const IN_FLIGHT_MAX: usize = 8192;
 const REFUSALS_MAX: usize = 256;
 /// Maximum number of requests passed to the node in one batch.
 const REQUEST_BATCH_MAX: u32 = 64;
+/// A batch ends at this cost, because one reservation counts for at most the client's limit.
+const BATCH_BYTES_MAX: usize = CLIENT_BYTES_MAX / 4;
 /// Maximum number of responses written before the stream is flushed.
 const RESPONSE_BATCH_MAX: usize = 256;
 
@@ -46,6 +48,7 @@ pub(super) async fn serve_pipelined(
     while let Some(read) = request {
         let (mut requests, mut refused, mut decode_failure) = (Vec::new(), Vec::new(), None);
         let mut read = Some(read);
+        let mut has_only_renewals = true;
         let (mut taken, mut cost, mut waiting) = (0, 0, Vec::new());
         let (permissions, is_busy) = (permissions.current(), deferred.as_ref().is_some_and(Deferred::is_busy));
         // Collect the requests that are already buffered, and pass them to the node as one batch.
@@ -54,6 +57,7 @@ pub(super) async fn serve_pipelined(
                 Ok(DecodedRequest { id, cost: request_cost, body: what }) => {
                     taken += 1;
                     cost += request_cost;
+                    has_only_renewals &= is_renewal(&what);
                     let timeout = timeout_of(&what);
                     match is_ready(client, permissions, &what, is_busy || !waiting.is_empty()) {
                         Ok(true) => match to_node_request(client, what) {
@@ -71,14 +75,15 @@ pub(super) async fn serve_pipelined(
                     break;
                 }
             }
-            read = if taken < REQUEST_BATCH_MAX { recv.ready() } else { None };
+            read = if taken < REQUEST_BATCH_MAX && cost < BATCH_BYTES_MAX { recv.ready() } else { None };
         }
+        let is_reserved = has_only_renewals && replies.reserve_renewals(cost);
         // Backpressure: stop reading from the client until the limit on in-flight request bytes allows this batch.
         match &context.shard {
-            None if replies.reserve(cost).await => {}
+            None if is_reserved || replies.reserve(cost).await => {}
             None => break,
             Some(_) if replies.is_closed() => break,
-            Some(_) if replies.reserve_unless_stalled(cost).await => taken = 0,
+            Some(_) if is_reserved || replies.reserve_unless_stalled(cost).await => taken = 0,
             // A stream that is not read blocks the other streams of its connection, so a stalled shard refuses instead.
             Some(shard) => {
                 let ids =
@@ -149,7 +154,9 @@ pub(super) async fn write_responses(
             break;
         }
         let (mut completed, mut released_bytes) = (0, 0);
-        for Reply { id, response, cost, is_last } in ready.drain(..) {
+        let mut released_excess = 0;
+        for Reply { id, response, cost, excess, is_last } in ready.drain(..) {
+            released_excess += excess;
             released_bytes += cost;
             completed += usize::from(is_last && (shard.is_none() || cost == 0));
             if send.queue(id, response).is_err() {
@@ -163,6 +170,9 @@ pub(super) async fn write_responses(
         }
         in_flight.add_permits(completed);
         quota.release(released_bytes);
+        if let Some(quota) = quota.excess.as_ref().filter(|_| released_excess > 0) {
+            quota.release(released_excess);
+        }
     }
     // The node answers all requests of a replica that it closes, so this error concerns only those that were not read.
     match shard.and_then(|shard| shard.close_reason().cloned()) {

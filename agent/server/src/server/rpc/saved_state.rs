@@ -1,6 +1,7 @@
 //! Serves the agent's currently applied state, in checkpoint format, for backups.
 
-use super::context::Context;
+use super::backlog::Quota;
+use super::context::{Context, stopped};
 use super::sink::{ResponseSink, finish_stream};
 use quorate_node::checkpoint::{self, Checkpoint};
 use quorate_protocol::api::RequestKind;
@@ -26,10 +27,21 @@ pub(in crate::server) fn encoded(mut saved: Checkpoint) -> Response {
     Response::State { len: written.bytes, bytes: bytes.into() }
 }
 
-/// Streams the encoded state to one client in chunks.
-pub(super) async fn serve(id: u64, mut send: impl ResponseSink, context: Context) {
+/// Streams the encoded state to one client in chunks. If `quota` is used up, drops the state while it waits, and then
+/// encodes it again.
+pub(super) async fn serve(id: u64, quota: &Quota, mut send: impl ResponseSink, mut context: Context) {
     send.in_background();
-    let response = context.request(RequestKind::SavedState, ENCODE_TIMEOUT).await;
+    let mut response = context.request(RequestKind::SavedState, ENCODE_TIMEOUT).await;
+    if let Some(Response::State { len, .. }) = response
+        && !quota.try_reserve(len as usize)
+    {
+        drop(response);
+        response = tokio::select! {
+            _ = quota.acquire(len as usize) => context.request(RequestKind::SavedState, ENCODE_TIMEOUT).await,
+            () = stopped(&mut context.stop) => None,
+            () = send.closed() => return,
+        };
+    }
     // A slow client must not keep the files of a deleted shard open.
     drop(context);
     match response {

@@ -9,6 +9,7 @@ use quorate_protocol::events::Notification;
 use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::services::{Offer, Service, ServiceRequest, own_port};
 use quorate_protocol::wire::rpc::Response;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
@@ -32,20 +33,39 @@ pub(super) struct ListRequest {
     pub(super) with_completeness: bool,
 }
 
+/// One version of the services that a client has asked for. It shares the node's list, so a slow client holds no copy.
+#[derive(Clone)]
+struct Selected {
+    all: Arc<[Service]>,
+    range: Range<usize>,
+    completeness: Completeness,
+}
+
+impl Selected {
+    fn items(&self) -> &[Service] {
+        &self.all[self.range.clone()]
+    }
+}
+
 /// Yields each version of the services with one name, or of all services.
 struct Follower {
     listed: ServiceListReceiver,
     completeness: watch::Receiver<Completeness>,
     name: Option<String>,
-    last: Option<Listing<Service>>,
+    last: Option<Selected>,
 }
 
 impl Follower {
-    /// Waits until the services or their completeness have changed. Returns `None` if the agent has exited.
-    async fn next(&mut self) -> Option<Listing<Service>> {
+    /// Waits until the services have changed or, `with_completeness`, that has. Returns `None` if the agent has exited.
+    async fn next(&mut self, with_completeness: bool) -> Option<Selected> {
         loop {
-            if let Some(current) = self.current().filter(|current| Some(current) != self.last.as_ref()) {
-                return Some(self.last.insert(current).clone());
+            if let Some(current) = self.current() {
+                let differs = |last: Selected| {
+                    last.items() != current.items() || with_completeness && last.completeness != current.completeness
+                };
+                if self.last.replace(current.clone()).is_none_or(differs) {
+                    return Some(current);
+                }
             }
             tokio::select! {
                 biased;
@@ -55,7 +75,7 @@ impl Follower {
         }
     }
 
-    fn current(&mut self) -> Option<Listing<Service>> {
+    fn current(&mut self) -> Option<Selected> {
         // The node publishes a list before it calls it complete, so the completeness must be read first.
         let mut completeness = *self.completeness.borrow_and_update();
         let has_exited = self.completeness.has_changed().is_err();
@@ -63,19 +83,12 @@ impl Follower {
             completeness = Completeness::Stale;
         }
         let all = self.listed.borrow_and_update().clone()?;
-        let is_match = |service: &&Service| self.name.as_ref().is_none_or(|name| service.name == *name);
-        Some(Listing::new(all.iter().filter(is_match).cloned().collect(), completeness))
-    }
-
-    /// Like [`next`](Self::next), but skips the changes that affect only the completeness.
-    async fn next_items(&mut self) -> Option<Listing<Service>> {
-        let before = self.last.as_ref().map(|last| last.items.clone());
-        loop {
-            let listing = self.next().await?;
-            if Some(&listing.items) != before.as_ref() {
-                return Some(listing);
-            }
-        }
+        // The list is sorted by name.
+        let range = match &self.name {
+            Some(name) => all.partition_point(|it| it.name < *name)..all.partition_point(|it| it.name <= *name),
+            None => 0..all.len(),
+        };
+        Some(Selected { all, range, completeness })
     }
 }
 
@@ -86,9 +99,8 @@ pub(super) async fn serve(id: u64, request: ListRequest, mut send: impl Response
     let mut follower = Follower { listed, completeness, name, last: None };
     let mut stop = context.stop.clone();
     loop {
-        let next = async { if with_completeness { follower.next().await } else { follower.next_items().await } };
         let next = tokio::select! {
-            next = next => next,
+            next = follower.next(with_completeness) => next,
             () = stopped(&mut stop) => None,
             () = send.closed() => return,
         };
@@ -97,7 +109,7 @@ pub(super) async fn serve(id: u64, request: ListRequest, mut send: impl Response
         if with_completeness && send.send(id, completeness).await.is_err() {
             return;
         }
-        if send_list(id, &listing.items, &mut send).await.is_err() {
+        if send_list(id, listing.items(), &mut send).await.is_err() {
             return;
         }
         if !follow {
@@ -200,8 +212,8 @@ impl ServiceLists {
 
     fn poll_listing(&mut self, context: &mut task::Context<'_>) -> Poll<Option<Listing<Service>>> {
         self.listings.poll(context, |mut follower| async move {
-            let next = follower.next().await;
-            (follower, next)
+            let next = follower.next(true).await;
+            (follower, next.map(|next| Listing::new(next.items().to_vec(), next.completeness)))
         })
     }
 }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quorate_protocol::api::progress::LOOKUP_NAMES_MAX;
-use quorate_protocol::api::{Code, ConsumerRequest, Failure, RequestKind, WorkerRequest, not_applied};
+use quorate_protocol::api::{Code, ConsumerRequest, Failure, Protocol, RequestKind, WorkerRequest, not_applied};
 use quorate_protocol::codec::Malformed;
+use quorate_protocol::kv::locks::LockProtocol;
 use quorate_protocol::kv::request::RESPONSE_BYTES_MAX;
 use quorate_protocol::wire::rpc::Request;
 
@@ -62,6 +63,21 @@ pub(super) fn decode(frame: Bytes) -> Result<DecodedRequest, Failure> {
 
 pub(super) fn malformed(error: Malformed) -> Failure {
     not_applied(Code::Invalid, error.to_string(), "upgrade the older program; `quorate --version` shows the version")
+}
+
+/// Returns whether `request` is a commit, a heartbeat or a command for a lock. Delaying it could end a lease.
+pub(super) fn is_renewal(request: &Request) -> bool {
+    match request {
+        Request::Ask(RequestKind::Consume { ask, .. }) => {
+            matches!(
+                ask,
+                ConsumerRequest::Commit { .. } | ConsumerRequest::Fence { .. } | ConsumerRequest::FencedCommit(_)
+            )
+        }
+        Request::Ask(RequestKind::Workers { request, .. }) => matches!(request, WorkerRequest::Heartbeat { .. }),
+        Request::Ask(RequestKind::Machine { request, .. }) => request.machine == LockProtocol::ID && !request.is_query,
+        _ => false,
+    }
 }
 
 /// Returns the bytes to reserve for a request's bookkeeping and its response, within the limit on in-flight requests.

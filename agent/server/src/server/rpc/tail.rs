@@ -7,6 +7,7 @@
 //! receive every entry that contains a match. Entries are sent whole, so they may include hidden records. A team receives
 //! only individual records that it may read.
 
+use super::backlog::Quota;
 use super::caller::Caller;
 use super::context::{Context, stopped};
 use super::key_feed::Subscription;
@@ -95,6 +96,7 @@ pub(super) async fn serve(
     id: u64,
     mut tail: TailRequest,
     rights: Option<Rights>,
+    read_ahead: &Quota,
     mut send: impl ResponseSink,
     mut context: Context,
 ) {
@@ -117,7 +119,7 @@ pub(super) async fn serve(
         biased;
         () = stopped(&mut stop) => Err(context.stop_reason()),
         failure = grant_removed => Err(failure),
-        result = run(id, tail, feed.as_deref(), &mut send, &mut context) => result,
+        result = run(id, tail, feed.as_deref(), read_ahead, &mut send, &mut context) => result,
         () = drained(&mut published) => Err(read_failed(Code::Unavailable, "this agent is drained", "ask another agent")),
     };
     // A client that does not read must not keep the files of a deleted shard open.
@@ -172,6 +174,7 @@ async fn run(
     id: u64,
     tail: TailRequest,
     feed: Option<&Subscription>,
+    read_ahead: &Quota,
     send: &mut impl ResponseSink,
     context: &mut Context,
 ) -> Result<(), Failure> {
@@ -259,12 +262,22 @@ async fn run(
             (next, search) = (published.first, new_search(context));
             continue;
         }
+        // A client whose unread frames have used up its quota gets one frame at a time.
+        if let Some(Response::Entries { entries: bytes, .. } | Response::Found { records: bytes, .. }) = &pending_frame
+            && !read_ahead.try_reserve(2 * bytes.len())
+        {
+            if send_pending(id, send, &mut pending_frame).await.is_err() {
+                return Ok(());
+            }
+            continue;
+        }
         let committed = published.readable;
         if let Some(rights) = &rights {
             search.restrict_to(rights.borrow().clone());
         }
         let step = step(context, search, next..until, published, cached);
         let (sent, read) = tokio::join!(send_pending(id, send, &mut pending_frame), step);
+        read_ahead.release(usize::MAX);
         if sent.is_err() {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! Tests that send requests to a running agent's RPC dispatcher through in-memory channels, without a client
 //! connection.
 
+mod memory;
 mod teams;
 
 use super::caller::Caller;

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use std::collections::BTreeMap;
 
 /// Something that has settings.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Resource {
     pub(crate) kind: i8,
     pub(crate) name: String,

@@ -5,13 +5,11 @@ use crate::gateway::cursor::Cursor;
 use crate::gateway::preconditions::ETag;
 use crate::gateway::problem::Problem;
 use crate::gateway::query::ReadParam;
-use crate::gateway::reserved;
-use crate::gateway::response::JSON;
+use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::{StoreParams, bind};
 use crate::json::keys::KeyObject;
 use crate::json::record::Values;
-use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::ListBuilder;
 use serde::{Deserialize, Serialize};
@@ -86,18 +84,14 @@ async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem
     let kv = store.open(&client)?.with_read_level(read.unwrap_or_default().0);
     let request = after.iter().fold(kv.list_builder(prefix.clone().unwrap_or_default()), ListBuilder::after);
     let request = request.limit(limit.map_or(LIMIT_DEFAULT, NonZeroU32::get));
-    let request = &if values.is_some() { request } else { request.keys_only() };
-    let read = || async move {
-        let page = request.clone().page().await.map_err(Problem::of_read)?;
-        let keys = page.keys.iter().map(|entry| TaggedKeyObject {
-            key: KeyObject::listed(entry, values),
-            etag: ETag { log, revision: entry.revision },
-        });
-        let (revision, next_revision, more) = (page.next_revision.checked_sub(1), page.next_revision, page.more);
-        let cursor = Cursor::at(log, next_revision).to_string();
-        let object = KeyPageObject { v: 1, keys: keys.collect(), revision, next_revision, more, cursor };
-        Ok(((), reserved::json(&object)?))
-    };
-    let ((), body) = reserved::read(&call, read).await?;
-    Ok(([(header::CONTENT_TYPE, JSON)], body).into_response())
+    let request = if values.is_some() { request } else { request.keys_only() };
+    let page = request.page().await.map_err(Problem::of_read)?;
+    let keys = page.keys.iter().map(|entry| TaggedKeyObject {
+        key: KeyObject::listed(entry, values),
+        etag: ETag { log, revision: entry.revision },
+    });
+    let (revision, next_revision, more) = (page.next_revision.checked_sub(1), page.next_revision, page.more);
+    let cursor = Cursor::at(log, next_revision).to_string();
+    let object = KeyPageObject { v: 1, keys: keys.collect(), revision, next_revision, more, cursor };
+    Ok(Json(object).into_response())
 }

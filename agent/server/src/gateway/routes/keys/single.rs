@@ -12,7 +12,6 @@ use crate::gateway::problem::Problem;
 #[cfg(test)]
 use crate::gateway::problem::ProblemObject;
 use crate::gateway::query::{DurationParam, ReadParam};
-use crate::gateway::reserved;
 use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::{StoreParams, bind};
@@ -20,7 +19,6 @@ use crate::json::keys::{DeletedObject, WrittenObject};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use quorate_certs::Role;
 use quorate_client::client::{ClientError, Deduplicated};
 use quorate_protocol::kv::{Compare, Deleted, VALUE_BYTES_MAX, check_key};
@@ -121,17 +119,13 @@ async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response
     let (KeyParams { key }, store, GetParams { read }) = &call.params;
     check_key(key)?;
     let (log, client) = bind(&call).await?;
-    let conditions = &Preconditions::of_read(&call, log)?;
-    let kv = &store.open(&client)?.with_read_level(read.unwrap_or_default().0);
-    let read = || async move {
-        let Some(entry) = kv.get(key).await.map_err(Problem::of_read)? else {
-            let what = format!("the store {} has no key {}", kv.store(), shown(key));
-            return Err(Problem::not_found(what, "GET /v1/kv/list shows its keys"));
-        };
-        let is_wanted = conditions.hold(Some(entry.revision));
-        Ok((ETag { log, revision: entry.revision }, if is_wanted { entry.value } else { Bytes::new() }))
+    let conditions = Preconditions::of_read(&call, log)?;
+    let kv = store.open(&client)?.with_read_level(read.unwrap_or_default().0);
+    let Some(entry) = kv.get(key).await.map_err(Problem::of_read)? else {
+        let what = format!("the store {} has no key {}", kv.store(), shown(key));
+        return Err(Problem::not_found(what, "GET /v1/kv/list shows its keys"));
     };
-    let (etag, value) = reserved::read(&call, read).await?;
+    let etag = ETag { log, revision: entry.revision };
     if !conditions.holds_if_match(Some(etag.revision)) {
         return Err(preconditions::failed(key, Some(etag)));
     }
@@ -141,7 +135,7 @@ async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response
     }
     // A browser must never run a value as a page of this origin, where it could read the console's token.
     let inert = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_SECURITY_POLICY, "sandbox")];
-    Ok((tagged, inert, value).into_response())
+    Ok((tagged, inert, entry.value).into_response())
 }
 
 /// Writes a key.
