@@ -21,7 +21,7 @@ pub fn for_shard(text: &str, shard: u32) -> String {
     {
         let mut words = arguments.split(' ');
         let needs_flag = words.next().is_some_and(|command| LOG_COMMANDS.contains(&command))
-            && !words.any(|word| ["--shard", "--topic", "--all"].contains(&word));
+            && !words.any(|word| ["--shard", "--topic", "--all", "--idle"].contains(&word));
         let flag = if needs_flag { format!(" --shard {shard}") } else { String::new() };
         let (options, operands) = arguments.split_at(arguments.find(" -- ").unwrap_or(arguments.len()));
         result.extend([before, OPENING, options, &flag, operands, "`"]);
@@ -42,6 +42,7 @@ mod tests {
         assert_eq!(for_shard(hint, 7), expected);
         assert_eq!(for_shard(expected, 8), expected, "a command that selects a log is left as it is");
         assert_eq!(for_shard(hint, 0), hint);
+        assert_eq!(for_shard("`quorate consumer drop --idle 7d`", 7), "`quorate consumer drop --idle 7d`");
         assert_eq!(for_shard("`quorate tail", 7), "`quorate tail");
     }
 }

@@ -8,6 +8,7 @@
 pub mod access;
 pub mod api;
 pub mod append_options;
+pub mod capacity;
 pub mod cluster_size;
 pub mod codec;
 pub mod consumers;

@@ -3,6 +3,7 @@
 //! A record's key selects its shard, so the records of one key are ordered.
 
 use crate::api::failure::{Code, Effect, Failure};
+use crate::capacity::TableUsage;
 use crate::has_fields::with_fields;
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ pub const LEVEL_TOPICS: u32 = 8;
 pub const TOPIC_SHARDS_MAX: u32 = 128;
 /// The maximum number of shards in a cluster.
 pub const CLUSTER_SHARDS_MAX: u32 = 512;
+/// The maximum number of deleted shards that still have a replica. They pile up only while a holder is down.
+pub const TOMBSTONES_MAX: usize = 1_024;
 /// The maximum number of agents that hold replicas of shards.
 pub const HOLDERS_MAX: usize = 64;
 /// The default for the number of replicas that one agent holds at most.
@@ -272,15 +275,29 @@ pub struct TopicResponse {
     /// For a list of all topics, what those agents report about the logs of shards, and the notices of the main log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reported: Vec<LogProblem>,
-    /// The notices whose codes released clients do not know. In `reported`, they would count them as problems.
+    /// The notices whose codes clients before 0.1.3 do not know. In `reported`, they would count them as problems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<LogProblem>,
+    /// The notices about credentials. Clients of 0.1.3 would count them as problems in `notices`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub access_notices: Vec<LogProblem>,
+    /// For a list of all topics, the tables and shares that are nearly full.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nearly_full: Vec<TableUsage>,
     /// For a list of all topics, the acknowledged appends to the open replicas of each of those agents, by its name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub appends: Vec<(String, u64)>,
     /// Whether the responding agent has left or was removed, and so learns nothing about the shards of others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
+}
+
+impl TopicResponse {
+    /// Removes what names other teams or their credentials.
+    pub fn restrict_to_team(&mut self, team: &str) {
+        self.access_notices.clear();
+        self.nearly_full.retain(|usage| usage.team.as_deref().is_none_or(|owner| owner == team));
+    }
 }
 
 /// A problem or a notice that an agent reports about a log.

@@ -117,7 +117,8 @@ fn verdict(diagnosis: &Diagnosis) -> Result<(), CliError> {
     if diagnosis.is_healthy() {
         return Ok(());
     }
-    let codes: Vec<String> = diagnosis.findings.iter().map(|finding| finding.cause.code()).collect();
+    let mut codes: Vec<String> = diagnosis.findings.iter().map(|finding| finding.cause.code()).collect();
+    codes.dedup();
     let exit = match () {
         () if diagnosis.has(Cause::DamageLost) => Exit::Corrupt,
         () if diagnosis.no_leader => Exit::NoQuorum,

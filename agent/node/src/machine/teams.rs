@@ -30,6 +30,11 @@ impl TeamCounts {
         self.0.get(team).copied().unwrap_or(0)
     }
 
+    /// Iterates over the teams that have a row.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|team| &**team)
+    }
+
     /// Counts a new row of `client`.
     pub(crate) fn add(&mut self, client: &str) {
         if let Some(team) = team_of(client) {

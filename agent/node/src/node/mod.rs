@@ -117,6 +117,7 @@ pub struct Node {
     planner: Planner,
     broadcast: Broadcaster,
     contact: ContactWatch,
+    notices: report::ClusterNotices,
     shards: Shards,
     access: Access,
     publisher: Publisher,
@@ -159,6 +160,7 @@ impl Node {
             autopilot: Autopilot::default(),
             planner: Planner::default(),
             contact: ContactWatch::default(),
+            notices: report::ClusterNotices::default(),
             publisher: Publisher::new(replica.cx.raft.committed()),
             access: Access::restore(&host, &replica.cx, access),
             pending_input_at: None,
@@ -425,6 +427,7 @@ impl Node {
         self.broadcast.tick(&self.host, &mut self.replica.cx, now);
         self.process_pending(now);
         self.update_completeness(now);
+        self.notices.tick(&mut self.host, &self.replica.cx, self.broadcast.facts(), self.broadcast.services(), now);
     }
 
     /// Decides again whether the lists of members and services are complete, and publishes a change.

@@ -257,6 +257,7 @@ impl Node {
                 let mut overview =
                     report::overview(self.parts(now), self.replica.tolerance(), self.broadcast.services());
                 overview.shards = self.shards.metrics(&self.host, now);
+                overview.tables = self.host.shards.tables().chain(self.shards.tables()).cloned().collect();
                 self.replica.cx.emit(Output::Answer { request: id, result: Ok(Reply::Overview(Box::new(overview))) });
             }
             // The server handles these requests on a dedicated stream, so they should never reach the node. Reject such

@@ -2,6 +2,7 @@
 //! have been enabled, which requires feature level 8.
 
 use crate::machine::catalog_command::Placement;
+use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +61,9 @@ pub struct ReplicaReport {
     /// The problems of the open replicas, and the notices of the shards that the agent leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) log_problems: Vec<LogProblem>,
+    /// The tables and shares that are nearly full in the shards that the agent leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nearly_full: Vec<TableUsage>,
     /// The acknowledged appends of the agent's clients to its open replicas.
     #[serde(default)]
     pub(crate) appends: u64,

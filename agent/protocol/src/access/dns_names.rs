@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 /// The maximum number of names. It keeps a certificate below 10 KiB, which every handshake sends.
-const NAMES_MAX: usize = 32;
+pub const NAMES_MAX: usize = 32;
 
 /// The names to add and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 use super::measures::{DiskSpace, Histogram};
 use super::members::Member;
 use super::status::Status;
+use crate::capacity::TableUsage;
 use crate::has_fields::with_fields;
 use crate::kv::Usage;
 use crate::services::Service;
@@ -50,6 +51,10 @@ pub struct Overview {
     #[serde(skip)]
     #[doc(hidden)]
     pub lags: Vec<(String, u64)>,
+    /// The use of the bounded tables. It stays in the agent's process too.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub tables: Vec<TableUsage>,
 }
 
 /// An agent's metrics of its replica of one shard.
@@ -146,6 +151,7 @@ impl Overview {
             pins: None,
             shards: Vec::new(),
             lags: Vec::new(),
+            tables: Vec::new(),
         }
     }
 }

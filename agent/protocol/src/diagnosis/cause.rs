@@ -217,6 +217,12 @@ causes! {
     ClusterTooLarge = 189, Warning, "the cluster is larger than the tested size";
     /// A log has used four fifths of its stream names or more, or a team of its share.
     StreamsNearLimit = 186, Warning, "stream names are running out";
+    /// A bounded table, or a team's share of it, is four fifths full or more.
+    TableNearlyFull = 155, Warning, "a table is nearly full";
+    /// An API token expires soon, and its owner has no later one.
+    TokenEndsSoon = 156, Warning, "an API token expires soon";
+    /// A client has not renewed its certificate during the last five rotations of the authority.
+    ClientLockedOut = 157, Warning, "a client is locked out by rotations of the authority";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

@@ -3,7 +3,7 @@
 use crate::units::whole_units;
 
 /// Formats a duration in milliseconds: `850 ms`, `41 s`, `12 min`, `3 h`, `9 days`.
-pub(super) fn format_duration(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     whole_units(ms, [2_000, 120, 120, 48])
 }
 
@@ -36,7 +36,7 @@ pub(super) fn path(path: &str) -> String {
 }
 
 /// Joins names as `a, b and c`. Long lists are truncated.
-pub(super) fn list(names: &[String]) -> String {
+pub fn list(names: &[String]) -> String {
     const NAMED_MAX: usize = 8;
     match names {
         [] => "nobody".into(),

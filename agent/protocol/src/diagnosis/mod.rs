@@ -28,6 +28,7 @@ mod quorum;
 pub mod reported;
 mod restored;
 pub mod shards;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -41,6 +42,7 @@ pub use finding::without_wipe_advice;
 pub use finding::{Diagnosis, Finding};
 #[doc(hidden)]
 pub use formation::cause_of_answered_join;
+pub use humanize::{format_duration, list};
 
 use case::CaseView;
 

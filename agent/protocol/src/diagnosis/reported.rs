@@ -8,12 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 5] = [
+pub const NOTICES: [Cause; 8] = [
     Cause::ConsumerLostRecords,
     Cause::PinBlocksRetention,
     Cause::ReplicaDiverged,
     Cause::ReplicaStopped,
     Cause::StreamsNearLimit,
+    Cause::TableNearlyFull,
+    Cause::TokenEndsSoon,
+    Cause::ClientLockedOut,
 ];
 /// How long the owner of a pin that blocks retention is given to move it. A replica starts a snapshot within about four
 /// seconds.
@@ -29,8 +32,7 @@ pub(super) fn findings<'a>(
     topics: impl Iterator<Item = &'a TopicInfo>,
     problems: impl Iterator<Item = &'a LogProblem>,
 ) -> Vec<Finding> {
-    let shards = topics.flat_map(|topic| topic.shards.iter().map(|shard| (shard.shard, Some(&*topic.name))));
-    let topic_of: BTreeMap<u32, Option<&str>> = shards.chain([(0, None)]).collect();
+    let topic_of = topics_by_shard(topics);
     let mut groups: BTreeMap<_, Vec<&LogProblem>> = BTreeMap::new();
     for problem in problems {
         if let Some(topic) = topic_of.get(&problem.shard) {
@@ -39,6 +41,18 @@ pub(super) fn findings<'a>(
     }
     groups.values_mut().for_each(|problems| problems.sort_by_key(|problem| problem.shard));
     groups.into_iter().map(|((topic, cause), problems)| finding(topic, cause, &problems)).collect()
+}
+
+/// Maps the number of each shard to its topic, and 0 to `None`.
+pub(super) fn topics_by_shard<'a>(topics: impl Iterator<Item = &'a TopicInfo>) -> BTreeMap<u32, Option<&'a str>> {
+    let shards = topics.flat_map(|topic| topic.shards.iter().map(|shard| (shard.shard, Some(&*topic.name))));
+    shards.chain([(0, None)]).collect()
+}
+
+/// Describes a notice about credentials, whose text names them.
+pub(super) fn of_access(notice: &LogProblem) -> Finding {
+    let cause = cause_of(notice.code.as_deref());
+    with_steps(Finding::new(cause, "access", cause.title()).evidence(&notice.text))
 }
 
 /// Describes `problems`, of which there is at least one.
@@ -88,6 +102,12 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         }
         Cause::KeysNearLimit => finding.next("raise the limit with `quorate kv limit`, or delete keys, which removes them on all agents"),
         Cause::StreamsNearLimit => finding.next("see which names are used: `quorate stream list`; give short-lived entities a key in a shared stream"),
+        Cause::TokenEndsSoon => finding
+            .next("give the application a new token: `quorate token create api NAME --role ROLE`")
+            .next("or, if it is no longer used: `quorate revoke --id ID`, with the id from `quorate token list`"),
+        Cause::ClientLockedOut => finding
+            .next("revoke the key that `quorate access list` marks: `quorate revoke --id ID`")
+            .next("if the client is still needed, let it log in again: `quorate token create client NAME --role ROLE`"),
         Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
         Cause::ReplicaDiverged => {
             finding.next("see the difference and the way out: `quorate machine show NAME`")

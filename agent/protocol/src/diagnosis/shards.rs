@@ -6,8 +6,9 @@
 
 use super::humanize::{count, first_few, format_duration, list};
 use super::reported::{self, NOTICES, cause_of};
-use super::{Cause, Diagnosis, Finding, order};
+use super::{Cause, Diagnosis, Finding, order, tables};
 use crate::api::{Member, Status};
+use crate::capacity::TableUsage;
 use crate::diagnostics::Problem;
 use crate::topics::{LogProblem, ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicResponse, TopicState};
 use std::collections::BTreeSet;
@@ -23,6 +24,10 @@ pub struct ShardCase {
     pub problems: Vec<ReplicaProblem>,
     /// What agents report about the logs of shards, and the notices of the main log.
     pub reported: Vec<LogProblem>,
+    /// The notices about credentials.
+    pub access_notices: Vec<LogProblem>,
+    /// The tables and shares that are nearly full, in all logs.
+    pub nearly_full: Vec<TableUsage>,
     /// The acknowledged appends to the shards of each agent, by its name.
     pub appends: Vec<(String, u64)>,
     /// Whether the source is a removed agent, to which all shards of other agents seem to have no leader.
@@ -45,8 +50,10 @@ pub struct DamagedReplica {
 }
 
 impl From<TopicResponse> for ShardCase {
-    fn from(TopicResponse { topics, problems, reported, notices, appends, is_removed, .. }: TopicResponse) -> Self {
-        Self { topics, problems, reported: [reported, notices].concat(), appends, is_removed, ..Self::default() }
+    fn from(listed: TopicResponse) -> Self {
+        let TopicResponse { topics, problems, access_notices, nearly_full, appends, is_removed, .. } = listed;
+        let reported = [listed.reported, listed.notices].concat();
+        Self { topics, problems, reported, access_notices, nearly_full, appends, is_removed, ..Self::default() }
     }
 }
 
@@ -63,8 +70,20 @@ impl ShardCase {
 
     /// Returns the notices of the shard `only`, or else of all logs.
     pub fn notices(&self, only: Option<u32>) -> Vec<Finding> {
-        let selected = self.reported.iter().filter(|problem| only.is_none_or(|shard| shard == problem.shard));
-        reported::findings(self.live_topics(), selected.filter(|problem| is_notice(problem)))
+        let is_selected = |shard: u32| only.is_none_or(|only| only == shard);
+        let of_logs = self.reported.iter().filter(|problem| is_selected(problem.shard) && is_notice(problem));
+        let nearly_full = self.nearly_full.iter().filter(|usage| is_selected(usage.shard));
+        let mut notices = reported::findings(self.live_topics(), of_logs);
+        notices.extend(tables::findings(self.live_topics(), nearly_full));
+        notices.extend(self.access_notices.iter().filter(|_| is_selected(0)).map(reported::of_access));
+        notices
+    }
+
+    /// Adds the tables that another agent has found nearly full. Its figures replace those of the same table or share.
+    pub fn add_nearly_full(&mut self, found: Vec<TableUsage>) {
+        let is_same = |a: &TableUsage, b: &TableUsage| (a.shard, &a.table, &a.team) == (b.shard, &b.table, &b.team);
+        self.nearly_full.retain(|known| !found.iter().any(|usage| is_same(known, usage)));
+        self.nearly_full.extend(found);
     }
 
     /// Replaces the notices of `shard` that have one of `causes` with `found`, the result of a closer examination.

@@ -91,16 +91,22 @@ impl Examination {
         !self.picture.others.is_empty() || self.picture.own.members.is_empty()
     }
 
-    /// Names the consumers, machines and pins that have a problem in any log, which only its leader knows. Returns the
-    /// number of streams whose consumers could not be checked within `consumers_timeout`.
+    /// Names the consumers, machines, pins and tables that have a problem in any log, which only its leader knows.
+    /// Returns the number of streams whose consumers could not be checked within `consumers_timeout`.
     pub async fn check_logs(&mut self, client: &Client, consumers_timeout: Duration, pins_deadline: Instant) -> usize {
         let check = move |log: Client| check_log(log, consumers_timeout, pins_deadline);
         let (no_shards, has_leader) = (ShardCase::default(), self.picture.own.raft.leader.is_some());
         let deadline = pins_deadline.max(Instant::now() + consumers_timeout);
-        let (main, shards) = tokio::join!(
+        let (tables, main, shards) = tokio::join!(
+            async {
+                if has_leader { shard_health::fetch_leader_tables(client, consumers_timeout).await } else { Vec::new() }
+            },
             async { if has_leader { Some((0, check(client.clone()).await)) } else { None } },
             shard_health::each(client, self.shards.as_ref().unwrap_or(&no_shards), deadline, check),
         );
+        if let Ok(case) = &mut self.shards {
+            case.add_nearly_full(tables);
+        }
         let mut unchecked = 0;
         for (shard, Checked { mut problems, examined, unchecked_streams }) in main.into_iter().chain(shards) {
             unchecked += unchecked_streams;

@@ -2,6 +2,7 @@
 
 use super::counts::thousands;
 use quorate_client::client::{Client, ClientError};
+use quorate_protocol::capacity::{Table, TableUsage};
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::topics::{ShardInfo, TopicFilter, TopicState};
 use serde::Serialize;
@@ -23,6 +24,16 @@ pub async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, Clie
         shards.count_agents(&members);
     }
     Ok(shards)
+}
+
+/// Asks the leader which tables of the main log and of the cluster are nearly full. An agent without a log knows only
+/// some of them, and only the leader knows the capacity for shard replicas. Returns nothing if it does not respond.
+pub(super) async fn fetch_leader_tables(client: &Client, timeout: Duration) -> Vec<TableUsage> {
+    let client = client.with_timeout(timeout);
+    let Ok(Ok(listed)) = tokio::time::timeout(timeout, client.list_topics(TopicFilter::All, true)).await else {
+        return Vec::new();
+    };
+    listed.nearly_full.into_iter().filter(|usage| usage.shard == 0 && usage.table != Table::SERVICES.name).collect()
 }
 
 /// Runs `step` concurrently on each shard that has a leader, and returns the results by shard number. The steps that have

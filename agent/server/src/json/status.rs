@@ -7,8 +7,8 @@ use super::shard_health::{self, ShardCounts};
 use quorate_client::client::{Client, ClientError, Status};
 use quorate_protocol::api::pins::LEVEL_PINS;
 use quorate_protocol::api::{DiskHealth, Holder, Latency, QueueLoad, ReadLevel, RetentionRequest, ScrubState};
-use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::shards::ShardCase;
+use quorate_protocol::diagnosis::{Cause, Finding};
 use quorate_protocol::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
 use serde::Serialize;
 use std::time::Duration;
@@ -46,14 +46,22 @@ impl Gathered {
         let shard = Some(client.shard_number()).filter(|number| *number > 0);
         // For one shard, the list adds only notices, which are not worth a long wait.
         let all_shards = shard_health::fetch(client, if shard.is_some() { LEADER_TIMEOUT } else { shards_timeout });
-        let (held_by, keys, pins, shards) = tokio::join!(
+        let leader_tables = async {
+            let follows = shard.is_none() && status.leader.as_ref().is_some_and(|leader| *leader != status.name);
+            if follows { shard_health::fetch_leader_tables(client, LEADER_TIMEOUT).await } else { Vec::new() }
+        };
+        let (held_by, keys, pins, mut shards, leader_tables) = tokio::join!(
             held_by(client, &status),
             key_usage(client, &status, level),
             all_pins(client, &status, level),
             all_shards,
+            leader_tables,
         );
+        if let Ok(shards) = &mut shards {
+            shards.add_nearly_full(leader_tables);
+        }
         let notices = shards.iter().flat_map(|shards| shards.notices(shard));
-        let notices = notices.map(|notice| Notice { code: notice.cause.code(), text: notice.title }).collect();
+        let notices = notices.map(Notice::from).collect();
         let shards = if shard.is_some() { Ok(ShardCase::default()) } else { shards };
         if let Ok(shards) = &shards {
             shards.add_problems(&mut status);
@@ -116,7 +124,7 @@ pub struct Report<'a> {
     notices: &'a [Notice],
 }
 
-/// A problem of a consumer, a pin or a state machine. It does not make the cluster unhealthy.
+/// A problem of a consumer, a pin, a state machine, a table or a credential. It does not make the cluster unhealthy.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[doc(hidden)]
@@ -124,6 +132,17 @@ pub struct Notice {
     /// The code for `quorate explain`.
     pub code: String,
     pub text: String,
+}
+
+impl From<Finding> for Notice {
+    fn from(finding: Finding) -> Self {
+        // One code covers all tables, so `quorate explain` cannot name the remedy.
+        let text = match finding.next.first() {
+            Some(remedy) if finding.cause == Cause::TableNearlyFull => format!("{}; {remedy}", finding.title),
+            _ => finding.title,
+        };
+        Self { code: finding.cause.code(), text }
+    }
 }
 
 /// A consumer, backup or member that keeps retention from deleting old records.

@@ -115,6 +115,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
           description: "An agent without room takes no more entries. Free some space, or move its data to a larger disk."
+      - alert: QuorateTableNearlyFull
+        expr: max by (job, namespace, cluster, table, topic, team) ((quorate_table_used > 0) / quorate_table_limit) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The table {{ $labels.table }} of {{ $labels.job }} is {{ $value | humanizePercentage }} full"
+          description: "At the limit, requests that need a new row are refused. `quorate doctor` names the remedy."
       - alert: QuorateKeysNearLimit
         expr: max by (job, namespace, cluster) ((quorate_kv_bytes > 0) / quorate_kv_limit_bytes) >= 0.9
         for: 5m
@@ -202,6 +209,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           description: "Renew it with `quorate certs renew`, and send the agent SIGHUP. If the agent renews it by itself, its log says why that fails."
+      - alert: QuorateApiTokenEnds
+        expr: min by (job, namespace, cluster, name) (quorate_api_token_not_after_seconds) - time()
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The API token {{ $labels.name }} of {{ $labels.job }} expires in {{ $value | humanizeDuration }}"
+          description: "Create a token with the same name and role with `quorate token create api`, and give it to the application."
       - alert: QuorateServiceDown
         expr: max by (job, namespace, cluster, service) (quorate_services{state="healthy"}) == 0
         for: 1m

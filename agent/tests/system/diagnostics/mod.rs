@@ -4,5 +4,6 @@ mod doctor;
 pub(crate) mod doctor_scenarios;
 mod monitoring;
 mod mtu_black_hole;
+mod notices;
 mod reporting;
 mod top;

@@ -5,6 +5,7 @@
 
 mod apply;
 mod delta;
+mod expiring;
 mod handover;
 mod items;
 mod limits;

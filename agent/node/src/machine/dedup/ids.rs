@@ -157,6 +157,14 @@ impl Table {
         self.max as u64
     }
 
+    /// Returns the number of keys that are younger than `window_s` at the lease clock `now_s`.
+    pub(crate) fn retained(&self, now_s: u32, window_s: u32) -> usize {
+        let is_old = |item: &Item| now_s.saturating_sub(item.since_s) >= window_s;
+        let old_pages = self.pages.partition_point(|page| page.last().is_some_and(is_old));
+        let old = old_pages * PAGE + self.pages.get(old_pages).map_or(0, |page| page.partition_point(is_old));
+        self.len.saturating_sub(old.saturating_sub(self.evicted))
+    }
+
     /// Returns the number of keys of the client or team that `id` belongs to, including expired ones.
     pub(crate) fn stored_for(&self, id: u128) -> usize {
         self.counts.get(&client_of(id)).map_or(0, |count| *count as usize)

@@ -2,6 +2,7 @@
 
 use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
+use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::topics::LogProblem;
 use std::collections::BTreeMap;
 
@@ -18,9 +19,20 @@ pub(crate) struct ShardDirectory {
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
     /// The notices of the main log, which clients receive along with those of the shards.
     pub(crate) main_notices: Vec<LogProblem>,
+    /// The use of the main log's tables, if this agent has that log.
+    pub(crate) main_tables: Vec<TableUsage>,
+    /// The use of the tables of which the cluster or the agent has only one. Written by `report`.
+    pub(crate) cluster_tables: Vec<TableUsage>,
+    /// The notices about credentials. Written by `report`.
+    pub(crate) access_notices: Vec<LogProblem>,
 }
 
 impl ShardDirectory {
+    /// Iterates over the use of all tables except those of shards.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &TableUsage> {
+        self.cluster_tables.iter().chain(&self.main_tables)
+    }
+
     pub(crate) fn content(&self) -> &Content {
         self.catalog.content()
     }

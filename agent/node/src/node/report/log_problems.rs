@@ -9,8 +9,9 @@ use crate::machine::log::LogMachine;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::replica::Replica;
-use crate::node::replica::shares::StreamWarning;
+use crate::node::replica::shares::{StreamWarning, TableMeter};
 use quorate_protocol::api::LEVEL_FENCING;
+use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::reported::PIN_GRACE;
 use quorate_protocol::hints::for_shard;
@@ -27,6 +28,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct LogProblems {
     /// At most one problem for each cause. The recipient of a report fills in the agent's name.
     pub(crate) found: Vec<LogProblem>,
+    /// The use of the log's tables. Empty unless this agent reports the log's notices.
+    pub(crate) tables: Vec<TableUsage>,
+    meter: TableMeter,
     due: Mono,
     /// The lowest pin that blocks retention, and the time since which it has had that offset.
     blocking_pin: Option<(u64, Mono)>,
@@ -51,6 +55,10 @@ impl LogProblems {
                 let warning = self.streams.check(host, &cx.state.log, replica.appends().team_streams());
                 found.extend(warning.map(|text| (Some(Cause::StreamsNearLimit), text)));
             }
+            self.tables = self.meter.measure(host, cx, replica.appends().team_streams());
+        } else {
+            self.tables.clear();
+            self.meter = TableMeter::default();
         }
         found.sort_by_key(|(cause, _)| *cause);
         found.dedup_by_key(|(cause, _)| *cause);

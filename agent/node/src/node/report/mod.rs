@@ -3,6 +3,8 @@
 //! This module makes no decisions.
 
 mod addresses;
+mod cluster_notices;
+mod cluster_tables;
 mod diagnostics;
 mod keys;
 mod lags;
@@ -19,6 +21,7 @@ mod silence;
 mod status;
 mod topics;
 
+pub(crate) use cluster_notices::ClusterNotices;
 pub(crate) use diagnostics::diagnostics;
 pub(crate) use lags::largest_lags;
 pub(crate) use log_problems::LogProblems;

@@ -139,6 +139,10 @@ fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
         response.reported.extend(reported.map(|problem| LogProblem { agent: agent.clone(), ..problem.clone() }));
         response.appends.extend((report.appends > 0).then_some((agent, report.appends)));
     }
+    response.access_notices.clone_from(&host.shards.access_notices);
+    let of_shards = host.shards.reports.values().flat_map(|report| &report.nearly_full);
+    let nearly_full = host.shards.tables().filter(|usage| usage.is_nearly_full()).chain(of_shards);
+    response.nearly_full = nearly_full.take(PROBLEMS_MAX).cloned().collect();
     let code = Some(Cause::StreamsNearLimit.code());
     (response.notices, response.reported) = response.reported.drain(..).partition(|it| it.code == code);
 }

@@ -39,6 +39,7 @@ use leaderless::Leaderless;
 use offers::Offers;
 use open_shard::{Closing, OpenShard};
 use quorate_protocol::api::{Code, RequestKind, ShardMetrics};
+use quorate_protocol::capacity::TableUsage;
 use quorate_raft::{Mono, Now, mutant};
 use replicas::Replicas;
 use reporting::Reporting;
@@ -104,6 +105,11 @@ impl Shards {
         let mut all: Vec<ShardMetrics> = self.replicas.iter().map(|shard| shard.metrics(host, now)).collect();
         all.sort_by_key(|metrics| metrics.shard);
         all
+    }
+
+    /// Iterates over the tables that are in use in the shards that this agent leads.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &TableUsage> {
+        self.replicas.iter().flat_map(|shard| &shard.problems.tables).filter(|usage| usage.used > 0)
     }
 
     /// Returns whether no replica has a pending request or an unfinished leadership transfer.
@@ -303,6 +309,7 @@ impl Shards {
     pub(super) fn tick(&mut self, host: &mut Host, main: &mut Replica, now: Now) {
         if self.main_notices.tick(host, main, now) {
             host.shards.main_notices.clone_from(&self.main_notices.found);
+            host.shards.main_tables.clone_from(&self.main_notices.tables);
         }
         self.leaderless.tick(host, &mut main.cx, &self.replicas, now.mono);
         let is_enabled = main.cx.state.catalog.is_enabled() || host.shards.catalog.is_enabled();
@@ -408,6 +415,7 @@ impl Shards {
             problems: self.folders.problems(me, &self.store),
             offers: Vec::new(),
             log_problems: self.replicas.iter().flat_map(|shard| &shard.problems.found).cloned().collect(),
+            nearly_full: self.tables().filter(|usage| usage.is_nearly_full()).cloned().collect(),
             appends: self.replicas.iter().map(|shard| shard.replica.cx.counts.all(now).appends_acked).sum(),
         };
         self.offers.add_to(&mut report, &self.store);

@@ -89,6 +89,7 @@ pub(super) fn bounded(mut report: ReplicaReport) -> ReplicaReport {
     limit(&mut report.problems, LIST_MAX);
     limit(&mut report.offers, LIST_MAX);
     limit(&mut report.log_problems, LIST_MAX);
+    limit(&mut report.nearly_full, LIST_MAX);
     for led in &mut report.led {
         let lists = [&mut led.voters, &mut led.learners, &mut led.impaired, &mut led.silent, &mut led.placement.target];
         let lagging = led.progress.as_mut().map(|progress| &mut progress.lagging);
@@ -103,6 +104,10 @@ pub(super) fn bounded(mut report: ReplicaReport) -> ReplicaReport {
     for problem in &mut report.log_problems {
         problem.agent = String::new();
         problem.code.iter_mut().chain([&mut problem.text]).for_each(shorten);
+    }
+    report.nearly_full.retain(|usage| usage.shard != 0);
+    for usage in &mut report.nearly_full {
+        usage.team.iter_mut().chain([&mut usage.table]).for_each(shorten);
     }
     report
 }

@@ -85,3 +85,23 @@ pub(in crate::diagnosis) const CertificateNotForTls: Page = Page {
     ],
     avoid: "Do not replace ca.pem and the certificate of an agent in one step: the other agents would refuse it.",
 };
+
+pub(in crate::diagnosis) const TokenEndsSoon: Page = Page {
+    meaning: "An API token is not renewed automatically. When it expires, the HTTP API and the Kafka port refuse the application that uses it.",
+    detection: "The token expires within a third of its lifetime, or within 30 days if that is shorter, and no later token with the same name and role was created in that time.",
+    steps: &[
+        "Create a token with the same name and role, and give it to the application: `quorate token create api NAME --role ROLE`.",
+        "If the token is no longer used, revoke it: `quorate revoke --id ID`, with the id from `quorate token list`.",
+    ],
+    avoid: "Do not revoke the name after you have created the new token: that revokes both.",
+};
+
+pub(in crate::diagnosis) const ClientLockedOut: Page = Page {
+    meaning: "The agents trust the current authority and the four before it. A client that did not renew its certificate during five rotations can neither connect nor renew, although the certificate has not expired.",
+    detection: "The access table lists a client's key whose authority is no longer trusted. `quorate access list` marks it.",
+    steps: &[
+        "Revoke the old key: `quorate revoke --id ID`, with the id from `quorate access list`.",
+        "If the client is still needed, create a token with `quorate token create client NAME --role ROLE`, and run `quorate login` with it.",
+    ],
+    avoid: "Do not only copy the new ca.pem to the client: the agents would still refuse its certificate.",
+};

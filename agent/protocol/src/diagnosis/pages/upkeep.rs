@@ -168,3 +168,13 @@ pub(in crate::diagnosis) const ClusterTooLarge: Page = Page {
     ],
     avoid: "Do not start many more agents at once: each of them needs a handshake with the leader.",
 };
+
+pub(in crate::diagnosis) const TableNearlyFull: Page = Page {
+    meaning: "Every table of the cluster has a limit, such as 16,384 consumers in each log, and a team can fill only its share. At the limit, requests that need a new row are refused. The existing rows continue to work.",
+    detection: "The rows that cannot be evicted take 80% or more of a table, or of a team's share. The metrics quorate_table_used and quorate_table_limit show each table.",
+    steps: &[
+        "Follow the remedy that `quorate doctor` gives for that table.",
+        "If a team needs more than its share, raise the share: `quorate access share`.",
+    ],
+    avoid: "Do not trim the log or restart agents because of this: neither frees a row.",
+};

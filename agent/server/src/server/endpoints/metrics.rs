@@ -5,7 +5,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use quorate_certs::Date;
+use quorate_node::machine::access::AccessTable;
 use quorate_protocol::api::{Counts, Histogram, KeyMetrics, Overview, PinMetrics, RequestKind, ShardMetrics};
+use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::diagnosis::reported::NOTICES;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::listing::Completeness;
@@ -21,6 +24,8 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the list of topics, which an agent of a large cluster may have to request from the leader.
 const TOPICS_TIMEOUT_MS: u32 = 1_000;
+/// The maximum number of API tokens that have a series.
+const TOKENS_MAX: usize = 100;
 /// All member states, so that every state has a series even when its count is zero.
 const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", "unseen"];
 
@@ -65,8 +70,15 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
     shards.count_agents(&overview.members);
     shards.add_problems(&mut overview.status);
     let stopped = Arc::clone(&context.stopped_services.borrow());
+    let expiring_tokens = context.access.borrow().as_ref().map(expiring_tokens).unwrap_or_default();
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Metrics { overview: *overview, shards, stopped, completeness }));
+    registry.register_collector(Box::new(Metrics {
+        overview: *overview,
+        shards,
+        stopped,
+        completeness,
+        expiring_tokens,
+    }));
     #[cfg(feature = "kafka")]
     if let Some(port) = context.kafka.get().and_then(std::sync::Weak::upgrade) {
         registry.register_collector(Box::new(port.metrics()));
@@ -88,6 +100,16 @@ struct Metrics {
     /// Names of the services that were withdrawn because their agents stopped.
     stopped: Arc<[String]>,
     completeness: Completeness,
+    /// The Unix time at which each API token expires that must be replaced soon, by its name.
+    expiring_tokens: BTreeMap<String, i64>,
+}
+
+fn expiring_tokens(table: &AccessTable) -> BTreeMap<String, i64> {
+    let mut by_name = BTreeMap::new();
+    for token in table.expiring_tokens(Date::now().unix()).into_iter().take(TOKENS_MAX) {
+        by_name.entry(token.owner.name.clone()).or_insert(token.expires);
+    }
+    by_name
 }
 
 /// A helper that encodes metrics one after another.
@@ -192,6 +214,18 @@ fn encode_lags(page: &mut Page<'_>, overview: &Overview) -> fmt::Result {
     });
     let help = "Records that a consumer has not processed; reported by each leader, for its 100 largest lags";
     page.gauges("quorate_consumer_lag_records", help, lags)
+}
+
+fn encode_tables(page: &mut Page<'_>, overview: &Overview) -> fmt::Result {
+    let topics: BTreeMap<u32, &str> = overview.shards.iter().map(|shard| (shard.shard, &*shard.topic)).collect();
+    let labels = |usage: &TableUsage| {
+        let table = vec![("table", usage.table.clone()), ("team", usage.team.clone().unwrap_or_default())];
+        [table, shard_labels(topics.get(&usage.shard).unwrap_or(&""), usage.shard)].concat()
+    };
+    let used = overview.tables.iter().map(|usage| (usage.used as f64, labels(usage)));
+    page.gauges("quorate_table_used", "Rows or bytes that cannot be evicted from a table, or a team's share", used)?;
+    let limits = overview.tables.iter().map(|usage| (usage.limit as f64, labels(usage)));
+    page.gauges("quorate_table_limit", "The use at which a table, or a team's share, refuses requests", limits)
 }
 
 fn encode_shards(page: &mut Page<'_>, shards: &[ShardMetrics]) -> fmt::Result {
@@ -342,6 +376,10 @@ impl Collector for Metrics {
         encode_shards(&mut page, &self.overview.shards)?;
         encode_all_logs(&mut page, &self.shards)?;
         encode_lags(&mut page, &self.overview)?;
+        encode_tables(&mut page, &self.overview)?;
+        let tokens = self.expiring_tokens.iter().map(|(name, expires)| (*expires as f64, vec![("name", name.clone())]));
+        let help = "Expiry time of an API token that must be replaced soon, since the Unix epoch; the first 100";
+        page.gauges("quorate_api_token_not_after_seconds", help, tokens)?;
 
         let spaces = || self.overview.shards.iter().map(|shard| &shard.space).chain([&status.space]);
         let known = status.space.free.zip(status.space.total);

@@ -146,6 +146,8 @@ pub(in crate::server) struct Replies {
     quota: Option<Arc<Quota>>,
     /// Set if the responses are for a team. Listing streams scans all of them, so that scan must apply the filter.
     rights: Option<Rights>,
+    /// The team of the client, from which the notices about other teams are withheld.
+    team: Option<Arc<str>>,
 }
 
 /// A response queued for sending to the client.
@@ -167,7 +169,12 @@ impl Replies {
     /// of requests.
     pub(in crate::server) fn new(quota: Option<Arc<Quota>>) -> (Self, mpsc::UnboundedReceiver<Reply>) {
         let (out, responses) = mpsc::unbounded_channel();
-        (Self { out, quota, rights: None }, responses)
+        (Self { out, quota, rights: None, team: None }, responses)
+    }
+
+    /// Sets the team of the client that receives the responses.
+    pub(super) fn for_team(self, team: Option<&str>) -> Self {
+        Self { team: team.map(Into::into), ..self }
     }
 
     /// Returns whether a list of streams may include `stream`.
@@ -211,6 +218,9 @@ impl Replies {
 
     /// Sends the final response to a request. It is discarded if the client has disconnected.
     pub(in crate::server) fn send(&self, id: u64, cost: usize, mut response: Response) {
+        if let (Some(team), Response::Topics(listed)) = (&self.team, &mut response) {
+            listed.restrict_to_team(team);
+        }
         let quota = self.quota.as_ref().and_then(|quota| quota.excess.as_ref());
         let excess = quota.map_or(0, |quota| excess::reserve(quota, &mut response, cost));
         let _ = self.out.send(Reply { id, response, cost, excess, is_last: true });

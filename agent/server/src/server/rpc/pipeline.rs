@@ -40,6 +40,7 @@ pub(super) async fn serve_pipelined(
         None => context.backlog.quota(&client.principal),
     });
     let (replies, responses) = Replies::new(Some(quota.clone()));
+    let replies = replies.for_team(client.team());
     // Limits in-flight requests. This task acquires the permits, and the response writer releases them.
     let in_flight = Arc::new(Semaphore::new(if context.shard.is_some() { REFUSALS_MAX } else { IN_FLIGHT_MAX }));
     let writer = tokio::spawn(write_responses(send, responses, in_flight.clone(), quota, context.shard.clone()));

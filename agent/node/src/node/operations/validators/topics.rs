@@ -12,7 +12,9 @@ use quorate_membership::State;
 use quorate_protocol::api::Code;
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{CLUSTER_SHARDS_MAX, HOLDERS_MAX, TopicFilter, TopicOptions, TopicResponse, TopicState};
+use quorate_protocol::topics::{
+    CLUSTER_SHARDS_MAX, HOLDERS_MAX, TOMBSTONES_MAX, TopicFilter, TopicOptions, TopicResponse, TopicState,
+};
 use quorate_raft::{Mono, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,8 +22,6 @@ use std::time::Duration;
 /// How long a creation waits for connected agents to be registered and to report their capacity, if the topic fits
 /// without them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum number of tombstones. They pile up only while a holder is down.
-const TOMBSTONES_MAX: usize = 1_024;
 /// The maximum number of agents that an error names.
 const NAMED_MAX: usize = 5;
 

@@ -4,7 +4,7 @@ use super::batch::{Object, Write};
 use super::validator::Validator;
 use crate::machine::internal_command::{Hold, InternalCommand, StreamRetention};
 use crate::machine::pins::PinOwner;
-use crate::machine::retention::STREAM_POLICIES_MAX;
+use crate::machine::retention::{HOLDS_MAX, STREAM_POLICIES_MAX};
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::log::{RetentionChange, retention_status};
 use crate::node::replica::verdict::Verdict;
@@ -90,6 +90,11 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
             if *from < retention.first() {
                 let what = format!("offset {from} is trimmed; the first available offset is {}", retention.first());
                 return refused(Code::NotFound, what, "begin there");
+            }
+            let others = retention.holds().filter(|hold| hold.name != *name && hold.until_us > clock_us);
+            if others.count() >= HOLDS_MAX {
+                let what = format!("{HOLDS_MAX} backups hold records of this log, which is the limit");
+                return refused(Code::Refused, what, "wait until one has ended");
             }
             let hold = Hold { name: name.clone(), from: *from, until_us: clock_us.saturating_add(*lasts_us) };
             write(Object::Hold(name.clone()), InternalCommand::Hold(hold))

@@ -2,12 +2,12 @@
 
 use super::draft::{Change, Charge, Effects, Plan, Speculation, UsedId};
 use crate::machine::keys::{Version, result_bytes};
-use crate::machine::teams::Prefixes;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::replica::shares::kafka_groups::{self, EXISTING_GROUP_BYTES};
 use crate::node::replica::shares::{
-    CountCache, RetainedIds, Scope, Share, TableVersion, no_streams_left, streams_max_for,
+    CountCache, OWN_STORE_STREAMS_MAX, RetainedIds, STORE_STREAMS_MAX, Scope, Share, TableVersion, count_store_streams,
+    no_streams_left, streams_max_for,
 };
 use crate::node::replica::verdict::Obstacle;
 use quorate_protocol::api::{Code, Failure};
@@ -17,11 +17,6 @@ use quorate_protocol::record::kv::Kind;
 use quorate_protocol::record::kv_codec::KvRecord;
 use std::collections::BTreeMap;
 
-/// A store has up to two streams, which cannot be attributed to a team by their names. Teams create such stores only
-/// while the log has fewer streams of stores than this. The low limit also keeps it cheap to count a team's keys.
-const STORE_STREAMS_MAX: i64 = 1_024;
-/// The number of streams that a team can still create after that, for stores whose names start with `TEAM/`.
-const OWN_STORE_STREAMS_MAX: i64 = 128;
 /// How long a session counts towards its team's share after its last write, in seconds of the lease clock. Sessions
 /// never expire, so the share limits how fast a team can displace the results that others need for retries.
 const SESSION_WINDOW_S: u32 = 60;
@@ -128,9 +123,7 @@ impl KeyShares {
         if let Some(share) = share.filter(|_| is_new_store && streams_max_for(&stream) < STREAMS_MAX) {
             let table = TableVersion { added: log.streams() as u64, removals: 0 };
             let mut is_below = |scope, max: i64, store: &str| {
-                let streams = |kind| KvRecord { kind, store, ..KvRecord::default() }.stream_name();
-                let prefixes = || [Kind::Put, Kind::Result].map(streams).into_iter().collect::<Prefixes>();
-                self.store_streams.is_at_most((share, scope), table, max - 1, || log.count_streams(&prefixes()))
+                self.store_streams.is_at_most((share, scope), table, max - 1, || count_store_streams(log, store))
             };
             let own = format!("{}/", share.team);
             if !(is_below(Scope::Granted, STORE_STREAMS_MAX, "")

@@ -39,6 +39,13 @@ impl RetainedIds {
         if table.stored_for(id) + in_flight < limit {
             return true;
         }
+        let retained = self.count(table, id, now_s, window_s);
+        retained + in_flight < limit || retained < limit && retained + in_flight_within(hashes) < limit
+    }
+
+    /// Returns the number of unexpired keys in `table` of the team that `id` belongs to.
+    pub(super) fn count(&mut self, table: &IdTable, id: u128, now_s: u32, window_s: u32) -> usize {
+        let hashes = client_range(id);
         let key = (*hashes.start(), table.capacity(), window_s);
         let is_retained = |since_s: &u32, window_s| now_s.saturating_sub(*since_s) < window_s;
         if !self.teams.contains_key(&key) {
@@ -50,8 +57,7 @@ impl RetainedIds {
         while team.since_s.front().is_some_and(|oldest| !is_retained(oldest, window_s)) {
             team.since_s.pop_front();
         }
-        let retained = team.since_s.len();
-        retained + in_flight < limit || retained < limit && retained + in_flight_within(hashes) < limit
+        team.since_s.len()
     }
 }
 
@@ -59,6 +65,17 @@ impl RetainedIds {
 mod tests {
     use super::*;
     use crate::machine::dedup::hash_of;
+
+    #[test]
+    fn only_keys_within_the_window_count_as_retained() {
+        let mut table = IdTable::new(2_500);
+        for inserted in 1..=5_000_u32 {
+            table.insert_for_test(inserted.into(), inserted);
+            for window_s in [0, 1, 1_024, 2_499, 9_999] {
+                assert_eq!(table.retained(inserted, window_s), inserted.min(window_s).min(2_500) as usize);
+            }
+        }
+    }
 
     #[test]
     fn only_unexpired_keys_of_the_team_count_towards_its_share() {

@@ -11,6 +11,7 @@
 //! | `kafka_groups` | admits a team's new Kafka groups, and attributes their keys to it |
 //! | `stream_warning` | detects that a log or a team is running out of stream names |
 //! | `streams` | the streams that are reserved for the product |
+//! | `usage` | measures how full the tables of a log and the shares are |
 //!
 //! `appends`, `keys` and `commands` each have a file `shares.rs` with the checks of their requests.
 
@@ -20,9 +21,13 @@ pub(super) mod kafka_groups;
 mod share;
 mod stream_warning;
 mod streams;
+mod usage;
 
 pub(super) use count_cache::{CountCache, TableVersion};
 pub(super) use ids::RetainedIds;
 pub(super) use share::{Scope, Share, level_for};
 pub(crate) use stream_warning::{STREAMS_WARNING, StreamWarning};
-pub(super) use streams::{no_streams_left, streams_max_for};
+pub(super) use streams::{
+    OWN_STORE_STREAMS_MAX, STORE_STREAMS_MAX, count_store_streams, no_streams_left, streams_max_for,
+};
+pub(crate) use usage::TableMeter;

@@ -38,7 +38,7 @@ impl<'a> Share<'a> {
     /// Returns the share of the team of `client`, or `None` if no share limits that client.
     #[inline]
     pub(crate) fn of(host: &'a Host, client: &'a str) -> Option<Self> {
-        Self::of_member(host, client).filter(|share| share.percent < 100)
+        Self::of_member(host, client).filter(Self::is_limited)
     }
 
     #[inline]
@@ -55,6 +55,10 @@ impl<'a> Share<'a> {
     #[cfg(test)]
     pub(crate) fn without_grants(team: &'a str, percent: u8) -> Self {
         Self { team, percent, table: None }
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.percent < 100
     }
 
     /// Returns how much of a table of this capacity the team may fill. It can always have one row.

@@ -5,11 +5,12 @@ use super::share::{Scope, Share};
 use crate::machine::log::LogMachine;
 use crate::node::host::Host;
 use quorate_protocol::access::Resource;
+use quorate_protocol::capacity::NEARLY_FULL_PERCENT;
 use quorate_protocol::limits::STREAMS_MAX;
 use std::collections::BTreeSet;
 
 /// The number of streams from which a log has a notice. A team's threshold is its share of this number.
-pub(crate) const STREAMS_WARNING: u64 = STREAMS_MAX as u64 / 5 * 4;
+pub(crate) const STREAMS_WARNING: u64 = STREAMS_MAX as u64 / 100 * NEARLY_FULL_PERCENT;
 /// The number of teams that one check examines, because counting a team's streams can take milliseconds.
 const TEAMS_PER_CHECK: usize = 4;
 

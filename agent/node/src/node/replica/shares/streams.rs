@@ -1,15 +1,29 @@
 //! Reserves the last streams of a log for the product, because a stream can never be deleted.
 
+use crate::machine::log::LogMachine;
 use crate::node::failures::not_applied;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::kv::STORE_DEFAULT;
 use quorate_protocol::limits::{STREAMS_MAX, is_reserved_stream, shown};
+use quorate_protocol::record::kv::Kind;
+use quorate_protocol::record::kv_codec::KvRecord;
 
 /// The number of streams that appends cannot create. Stores of keys can use most of them.
 const RESERVED: usize = 1_000;
 /// The number of streams that remain for events, the default store and the limit of keys.
 const RESERVED_FOR_FIXED_NAMES: usize = 16;
+/// A store has up to two streams, which cannot be attributed to a team by their names. Teams create such stores only
+/// while the log has fewer streams of stores than this. The low limit also keeps it cheap to count a team's keys.
+pub(crate) const STORE_STREAMS_MAX: i64 = 1_024;
+/// The number of streams that a team can still create after that, for stores whose names start with `TEAM/`.
+pub(crate) const OWN_STORE_STREAMS_MAX: i64 = 128;
+
+/// Returns the number of streams of the stores whose names start with `prefix`.
+pub(crate) fn count_store_streams(log: &LogMachine, prefix: &str) -> u64 {
+    let streams = |kind| KvRecord { kind, store: prefix, ..KvRecord::default() }.stream_name();
+    log.count_streams(&[Kind::Put, Kind::Result].map(streams).into_iter().collect())
+}
 
 /// Returns the number of streams at which a log refuses to create `stream`.
 pub(crate) fn streams_max_for(stream: &str) -> usize {
