@@ -64,7 +64,10 @@ fn abandon(cluster: &Cluster, log: &Client, prefix: &str, count: usize) {
         };
         async move { drop(log.consumer_request(request).await.unwrap()) }
     };
-    cluster.block_on(async { (0..count).map(open).collect::<JoinSet<_>>().join_all().await });
+    // Each round has its own timeout.
+    for first in (0..count).step_by(1024) {
+        cluster.block_on(async { (first..count).take(1024).map(open).collect::<JoinSet<_>>().join_all().await });
+    }
 }
 
 fn has_key(cluster: &Cluster, group: &str) -> bool {
