@@ -80,6 +80,11 @@ impl Writer {
         let length = content.len() as u64;
         let file = AppendableFile { copy, checksum: crc32c::crc32c(&content), length, length_max: 2 * length };
         files::write(data, ACCESS, &[file.header(), content].concat())?;
+        // Linux caches a large write in units of up to 2 MiB, and each later change would mark a whole unit as dirty.
+        #[cfg(target_os = "linux")]
+        if let Ok(written) = std::fs::File::open(data.join(ACCESS)) {
+            let _ = rustix::fs::fadvise(&written, 0, None, rustix::fs::Advice::DontNeed);
+        }
         self.0 = Some(file);
         Ok(())
     }
