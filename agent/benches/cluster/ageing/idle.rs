@@ -30,10 +30,14 @@ fn paced_names() -> impl Iterator<Item = String> {
 /// Each consumer is a process of the measured program, because the client decides when to renew.
 pub(super) fn consumers() {
     let cluster = agent::start();
-    let consume = |name: String| Program::start(&mut cluster.command(&["consume", &name, "-o", "end"]));
-    let owners: Vec<_> = paced_names().map(consume).collect();
     let client = cluster.client("n1");
     let owned = || cluster.block_on(client.consumers()).unwrap().iter().filter(|it| it.is_owned).count();
+    let mut owners = Vec::new();
+    for name in paced_names() {
+        owners.push(Program::start(&mut cluster.command(&["consume", &name, "-o", "end"])));
+        // On a busy machine, the handshakes of many starting processes would time out.
+        wait_until("the consumer is open", || (owned() == owners.len()).then_some(()));
+    }
     measure(&cluster, "consumers", || owned() == owners.len());
 }
 
