@@ -42,6 +42,8 @@ struct Report {
     protected: Vec<Row>,
     /// The consumers that were used while the command ran.
     kept: Vec<Row>,
+    /// The Kafka groups whose keys are deleted, if all logs are selected. That includes those without an offset.
+    groups: Vec<String>,
 }
 
 impl Cleanup {
@@ -56,12 +58,19 @@ impl Cleanup {
                 Logs::One(main) => vec![(None, main)],
                 Logs::Topic(shards) => vec![(target.topic.clone(), shards.clients()[0].clone())],
             };
-            self.execute(selected, ui).await
+            let main = target.is_default().then(|| selected[0].1.clone());
+            self.execute(selected, main, ui).await
         };
         target.run(global, ui, command).await
     }
 
-    async fn execute(&self, selected: Vec<(Option<String>, Client)>, ui: &Ui) -> Result<(), CliError> {
+    /// With `main`, also deletes the keys of Kafka groups whose offsets are gone, for example with their topic.
+    async fn execute(
+        &self,
+        selected: Vec<(Option<String>, Client)>,
+        main: Option<Client>,
+        ui: &Ui,
+    ) -> Result<(), CliError> {
         let mut report = Report { v: 1, dry_run: self.dry_run, ..Report::default() };
         let mut plans = Vec::new();
         let mut planned = Vec::new();
@@ -76,12 +85,21 @@ impl Cleanup {
                 plans.push(Plan { topic, logs, consumers });
             }
         }
-        if self.dry_run || planned.is_empty() {
-            return self.print(&Report { dropped: planned, ..report }, ui);
+        let groups = match &main {
+            Some(main) => main.idle_groups(self.idle).await.map_err(|error| survey_error(None, error))?,
+            None => Vec::new(),
+        };
+        if self.dry_run || planned.is_empty() && groups.is_empty() {
+            return self.print(&Report { dropped: planned, groups, ..report }, ui);
         }
-        let details: Vec<String> = listing(&planned).lines().map(str::to_owned).collect();
-        let what = format!("this deletes the positions of {}", count(&planned));
+        let mut details: Vec<String> = listing(&planned).lines().map(str::to_owned).collect();
+        details.extend(groups.iter().map(|group| format!("the key of the Kafka group {}", printable(group))));
+        let what = format!("this deletes the positions of {}", count(&planned, &groups));
         confirm::deletion_with_details(&details, &what, self.yes, ui)?;
+        if let Some(main) = main.filter(|_| !groups.is_empty()) {
+            report.groups = main.drop_idle_groups(&groups, self.idle).await.map_err(find::idempotent_error)?;
+            ui.raise_effect(WriteEffect::Applied);
+        }
         for Plan { topic, logs, consumers } in plans {
             let record = |consumer: &IdleConsumer, is_dropped| {
                 ui.raise_effect(WriteEffect::Applied);
@@ -112,7 +130,11 @@ impl Cleanup {
             ui.note(&format!("{} is a view or holds back retention, so it is dropped only by name", printable(name)));
         }
         let verb = if self.dry_run { "would drop" } else { "dropped" };
-        ui.note(&format!("{verb} {} with an idle time of {} or more", count(&report.dropped), written(self.idle)));
+        ui.note(&format!(
+            "{verb} {} with an idle time of {} or more",
+            count(&report.dropped, &report.groups),
+            written(self.idle)
+        ));
         Ok(())
     }
 }
@@ -141,8 +163,13 @@ fn row(topic: Option<&str>, consumer: &IdleConsumer) -> Row {
     Row { name: consumer.name.clone(), topic: topic.map(str::to_owned), idle_s: consumer.idle.as_secs() }
 }
 
-fn count(rows: &[Row]) -> String {
-    format!("{} consumer{}", rows.len(), if rows.len() == 1 { "" } else { "s" })
+fn count(rows: &[Row], groups: &[String]) -> String {
+    let consumers = format!("{} consumer{}", rows.len(), if rows.len() == 1 { "" } else { "s" });
+    match groups.len() {
+        0 => consumers,
+        1 => format!("{consumers} and the key of 1 Kafka group"),
+        groups => format!("{consumers} and the keys of {groups} Kafka groups"),
+    }
 }
 
 fn listing(rows: &[Row]) -> String {

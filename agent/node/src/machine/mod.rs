@@ -46,7 +46,7 @@ pub use traits::{ApplyContext, Machine, Sections};
 use access::AccessTable;
 use brokers::BrokerIds;
 use catalog::Catalog;
-use command::{CommandContext, CommandHandler, StateView, handler};
+use command::{CommandContext, CommandHandler, StateView, Validation, handler};
 use consumers::Consumers;
 use dedup::DedupState;
 use entry_content::EntryContent;
@@ -56,7 +56,9 @@ use keys::Keys;
 use locks::Locks;
 use log::LogMachine;
 use pins::Pins;
-use quorate_protocol::api::LEVEL_FENCING;
+use quorate_protocol::api::idle::{DropIdle, IdleProtocol};
+use quorate_protocol::api::{LEVEL_FENCING, NoError, Protocol};
+use quorate_protocol::codec;
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
@@ -133,10 +135,23 @@ const COMMAND_HANDLERS: &[CommandHandler<State>] = &[
     handler!(pins: Pins),
     handler!(brokers: BrokerIds),
     handler!(group_use: GroupUse),
-    idle::HANDLER,
+    DROP_IDLE,
     #[cfg(test)]
     handler!(example: example::Tally),
 ];
+
+/// Handles [`DropIdle`], which changes several state machines.
+const DROP_IDLE: CommandHandler<State> = CommandHandler {
+    id: IdleProtocol::ID,
+    level: IdleProtocol::LEVEL,
+    validate: |_, _, body| {
+        codec::decode::<DropIdle>(body, "command").map(|_| Validation::Write { is_allowed_on_full_disks: false })
+    },
+    execute: |state, at, body| {
+        let kept = state.drop_idle(at, codec::decode(body, "command")?);
+        Ok(codec::encode_named(&Ok::<_, NoError>(kept)))
+    },
+};
 
 impl State {
     /// Writes the checkpoint sections of all state machines.
@@ -170,6 +185,15 @@ impl State {
         StateView::new(&self.log, &self.keep, now, lease_clock_us)
     }
 
+    pub(crate) fn uses(&self) -> idle::Uses<'_> {
+        idle::Uses { consumers: &self.consumers, group_use: &self.group_use }
+    }
+
+    /// Drops idle consumers and groups, and returns the names that it has kept.
+    pub(crate) fn drop_idle(&mut self, at: &CommandContext<'_>, command: DropIdle) -> Vec<String> {
+        idle::drop_idle(&mut self.consumers, &mut self.keys, &self.group_use, at, command)
+    }
+
     /// Returns the highest reading of the lease clock that an applied entry has carried.
     #[doc(hidden)]
     pub fn lease_clock_us(&self) -> u64 {
@@ -194,8 +218,7 @@ impl State {
             self.keep.deletions.unreported.get_or_insert(first);
         }
         if entry.header().kind == EntryKind::Registry {
-            let command =
-                quorate_protocol::codec::decode(&entry.payload(), "control entry").map_err(|why| why.to_string())?;
+            let command = codec::decode(&entry.payload(), "control entry").map_err(|why| why.to_string())?;
             self.access.apply_registry_command(entry.header().time, at.level, &command);
             let command = if let registry::Command::Catalog(command) = command { Some(command) } else { None };
             self.catalog.apply_registry_entry(&self.registry, entry.header().time, command);

@@ -7,7 +7,7 @@ use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::dedup::LEVEL_DEDUP;
 use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::registry::{Command, Registration};
-use crate::machine::{ApplyContext, Machine, State, idle};
+use crate::machine::{ApplyContext, Machine, State};
 use crate::node::Bootstrap;
 use quorate_protocol::api::idle::{GroupUseProtocol, IdleProtocol};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
@@ -183,7 +183,7 @@ fn replay_uses_and_drops(state: &mut State, entry: &Entry) -> Result<(), String>
         let InternalCommand::Machine(command) = command else { continue };
         let at = CommandContext { client: &command.client, term: header.term, time: header.time, lease_clock_us };
         if command.machine == IdleProtocol::ID {
-            idle::drop_idle(state, &at, codec::decode(&command.body, "command").map_err(|e| e.to_string())?);
+            state.drop_idle(&at, codec::decode(&command.body, "command").map_err(|e| e.to_string())?);
         } else if command.machine == GroupUseProtocol::ID {
             let view = StateView::new(&state.log, &state.keep, header.time, lease_clock_us);
             let report = codec::decode(&command.body, "command").map_err(|e| e.to_string())?;

@@ -66,7 +66,7 @@ pub struct DropIdle {
     pub idle_us: u64,
     /// The consumers of this log.
     pub consumers: Vec<Candidate>,
-    /// The Kafka groups whose offsets are about to be dropped in shards.
+    /// The Kafka groups whose keys to delete.
     pub groups: Vec<String>,
 }
 
@@ -79,6 +79,22 @@ pub struct Candidate {
     pub stream: Option<String>,
     /// Another epoch means that a new coordinator has read the position, perhaps for a member that has just joined.
     pub epoch: Option<u64>,
+}
+
+/// Lists the Kafka groups that have a key in the main log. The key can outlast the group's last offset.
+#[derive(Debug)]
+pub struct StoredGroupProtocol;
+
+impl Protocol for StoredGroupProtocol {
+    const ID: u16 = 14;
+    const LEVEL: u32 = LEVEL_IDLE;
+}
+
+impl QueryProtocol for StoredGroupProtocol {
+    /// The prefix of the names, and the name after which the page starts.
+    type Query = (String, String);
+    /// The names in order, each with its idle time in microseconds. Only the last page is empty.
+    type Response = Vec<(String, u64)>;
 }
 
 /// Records in the main log that a Kafka group is in use. Only its coordinator sends this.

@@ -2,7 +2,7 @@
 
 use super::connection::outcome;
 use super::fixture::{cluster_of, log_in, token};
-use super::requests::retry;
+use super::requests::{Member, retry};
 use crate::harness::cluster::wait_until;
 use crate::topics::fixture::{create_topic, shard_client};
 use quorate::api::Start;
@@ -61,4 +61,19 @@ fn idle_drop_spares_members_owners_and_holders_in_any_shard() {
         cluster.block_on(main.kv("kafka").get("quorate/groups/left")).unwrap().is_none().then_some(())
     });
     assert_eq!(["left", "silent"].map(|group| kafka.all_committed(group).len()), [0, 2]);
+}
+
+#[test]
+fn idle_drop_deletes_the_key_of_a_group_without_offsets() {
+    let cluster = cluster_of(1);
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "app", "append"));
+    let main = cluster.client("n1");
+    let has_key = || cluster.block_on(main.kv("kafka").get("quorate/groups/job")).unwrap().is_some();
+    retry("the offset is committed", || kafka.commit(&Member::outsider("job"), ORDERS, 0)).unwrap();
+    wait_until("the group is stored", || has_key().then_some(()));
+    cluster.block_on(main.drop_consumer("job:orders")).unwrap();
+    let dropped = |idle| cluster.run_via("n1", &["consumer", "drop", "--idle", idle, "--format", "json"]).json();
+    assert_eq!(dropped("1d")["groups"][0], Value::Null);
+    wait_until("the group is dropped", || (dropped("1ms")["groups"][0] == "job").then_some(()));
+    wait_until("its key is deleted", || (!has_key()).then_some(()));
 }

@@ -5,7 +5,9 @@ use crate::client::error::ClientError;
 use crate::client::retries::Retries;
 use crate::client::{Class, Client};
 use quorate_protocol::api::deletions::DeletionProtocol;
-use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, Usage};
+use quorate_protocol::api::idle::{
+    Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, StoredGroupProtocol, Usage,
+};
 use quorate_protocol::api::{Code, MACHINE_BODY_BYTES_MAX, WriteEffect};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,6 +39,34 @@ impl Client {
     pub async fn report_group_use(&self, group: &str, has_members: bool) -> Result<(), ClientError> {
         let mut retries = Retries::idempotent(Instant::now() + self.timeout);
         self.submit::<GroupUseProtocol>(&(group.into(), has_members), &mut retries).await.map(drop)
+    }
+
+    /// Returns the Kafka groups that have a key, and have been idle for at least `idle`. A team gets only its own.
+    #[doc(hidden)]
+    pub async fn idle_groups(&self, idle: Duration) -> Result<Vec<String>, ClientError> {
+        let prefix = self.team().map(|team| format!("{team}/")).unwrap_or_default();
+        let mut query = (prefix, String::new());
+        let mut groups = Vec::new();
+        loop {
+            let page = self.query_machine::<StoredGroupProtocol>(&query).await?;
+            let Some((last, _)) = page.last() else { return Ok(groups) };
+            query.1.clone_from(last);
+            let is_idle = |idle_us: u64| idle_us > 0 && Duration::from_micros(idle_us) >= idle;
+            groups.extend(page.into_iter().filter(|(_, idle_us)| is_idle(*idle_us)).map(|(group, _)| group));
+        }
+    }
+
+    /// Deletes the keys of those of `groups` that are still idle for `idle`, and returns their names.
+    #[doc(hidden)]
+    pub async fn drop_idle_groups(&self, groups: &[String], idle: Duration) -> Result<Vec<String>, ClientError> {
+        let mut dropped = Vec::new();
+        for batch in batches(groups, String::len) {
+            let command = DropIdle { idle_us: idle.as_micros() as u64, consumers: Vec::new(), groups: batch.to_vec() };
+            let effect = if dropped.is_empty() { WriteEffect::NotApplied } else { WriteEffect::Applied };
+            let kept = self.clone().submit_drop(command).await.map_err(|error| error.after(effect))?;
+            dropped.extend(batch.iter().filter(|group| !kept.contains(group)).cloned());
+        }
+        Ok(dropped)
     }
 
     async fn submit_drop(self, command: DropIdle) -> Result<Vec<String>, ClientError> {
@@ -136,6 +166,9 @@ impl ConsumerLogs {
     }
 
     /// Returns the consumers that have been idle for at least `idle`. A team gets only those of its own that it may drop.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     pub async fn find_idle(&self, idle: Duration) -> Result<Vec<IdleConsumer>, ClientError> {
         let list = |log: Client| async move {
             // A deposed leader would list its consumers too, but cannot pass a barrier.
@@ -174,6 +207,9 @@ impl ConsumerLogs {
     }
 
     /// Drops those of `consumers` that are still idle for `idle`. Calls `report` with each, and whether it is gone.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some consumers may be gone without a report. Repeating the call is safe.
     pub async fn drop_idle(
         &self,
         consumers: &[IdleConsumer],

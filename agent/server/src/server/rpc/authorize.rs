@@ -17,7 +17,9 @@ use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::brokers::BrokerIdProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
-use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery};
+use quorate_protocol::api::idle::{
+    Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, StoredGroupProtocol,
+};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{
@@ -412,7 +414,9 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
         },
         (LevelProtocol::ID | AllowanceProtocol::ID, true) => return Ok(Verdict::Report),
         (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
-        (GroupOffsetProtocol::ID, true) => (Right::Read, Namespace::Consumers, decode::<(String, String)>(body)?.0),
+        (GroupOffsetProtocol::ID | StoredGroupProtocol::ID, true) => {
+            (Right::Read, Namespace::Consumers, decode::<(String, String)>(body)?.0)
+        }
         (IdleProtocol::ID, true) => {
             let (IdleQuery::Consumers(names) | IdleQuery::Groups(names)) = decode(body)?;
             names.iter().try_for_each(|name| require(rights, Right::Read, Namespace::Consumers, name))?;

@@ -14,7 +14,7 @@ use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
-use quorate_protocol::api::idle::IdleProtocol;
+use quorate_protocol::api::idle::{IdleProtocol, StoredGroupProtocol};
 use quorate_protocol::api::pins::PinProtocol;
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
@@ -42,7 +42,10 @@ const QUERIES: &[&dyn EncodedQuery] = &[
         Some(at.state.keep.streams().get(&stream).copied().unwrap_or_default())
     }),
     &Query::<GroupOffsetProtocol>::new(|at, (prefix, after)| Some(at.state.consumers.group_offsets(&prefix, &after))),
-    &Query::<IdleProtocol>::new(|at, query| Some(idle::query(at.state, at.view.lease_clock_us, &query))),
+    &Query::<StoredGroupProtocol>::new(|at, (prefix, after)| {
+        Some(idle::stored_groups(at.state.uses(), &at.state.keys, at.view.lease_clock_us, &prefix, &after))
+    }),
+    &Query::<IdleProtocol>::new(|at, query| Some(idle::query(at.state.uses(), at.view.lease_clock_us, &query))),
     &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
         let share = Share::of_member(at.host, at.client);
         Some(share.map(|share| share.allowances(at.state, kind, &store)))
