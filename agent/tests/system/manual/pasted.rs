@@ -136,7 +136,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
             after: "quorate certs verify pki",
         },
     ),
-    ("docs/performance.md", "quorate bench", Pasted { before: SHORT_BENCH_SETUP, after: "" }),
+    ("docs/performance.md", "quorate bench", Pasted { before: SHORT_BENCH_SETUP, after: "true" }),
     (
         "docs/services.md",
         "quorate agent --dev",
@@ -175,7 +175,7 @@ quorate agent --dev --http 127.0.0.1:8080 --service web=:8080/livez &
 until quorate services web; do sleep 0.1; done";
 
 /// Setup that shortens the benchmark. It tolerates exit code 6, because a loaded machine may acknowledge nothing in
-/// that time.
+/// that time. Another command must follow the block, or the script would exit with that code.
 const SHORT_BENCH_SETUP: &str = "
 export QUORATE_DURATION=100ms QUORATE_WARM_UP=0s QUORATE_FLOOR=0s
 set +e; trap '[ $? = 6 ] || exit 1' ERR
