@@ -124,6 +124,9 @@ pub(crate) const WAVES: [&[Row]; 6] = [
             .after(&["topic create sharded --shards 2"]).no_team(ADMIN),
         row("promote n2", "Operate", "role n2").no_team(ADMIN),
         row("ca names --add api.example", "DnsNames", "names").no_team(ADMIN),
+        // It drops the consumers of all earlier rows too. Other rows of this wave and stage delete topics.
+        row("consumer drop --idle 1ms --shard 0 --yes", MACHINE, "consumer abandoned")
+            .after(&["consume ~abandoned -o 10 -n 1 --stream ~default"]).showing("~abandoned").at(AfterReads),
         row("access share 40%", "SetShare", "share").no_team(ADMIN),
     ],
     // A transfer would interrupt other rows. Its state cannot be compared, because the faults change the leader too.
