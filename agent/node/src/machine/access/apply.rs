@@ -1,6 +1,7 @@
 //! Validates and applies the commands of the access table.
 
 use super::delta::Delta;
+use super::index::Field;
 use super::rows::{Credential, Detail, IssuedKey, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
@@ -48,7 +49,7 @@ impl AccessTable {
     /// a new node proves one of them.
     fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
         let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
-        let keys = self.agent_keys().filter(|it| it.owner.name == name && it.key().is_some_and(is_unbound));
+        let keys = self.keys_of_agent(name).filter(|it| it.key().is_some_and(is_unbound));
         let ids: Vec<_> = keys.map(|it| it.id).collect();
         for id in &ids {
             self.update_key(id, |key| key.node = Some(node));
@@ -61,8 +62,7 @@ impl AccessTable {
     /// Records that `node` has left or was removed. Its keys stay valid until the leader retires it, because its votes
     /// may be needed to commit the configuration without it.
     pub(super) fn apply_departure(&mut self, time: Wall, node: u64) {
-        let has_keys = self.agent_keys().any(|it| it.key().is_some_and(|key| key.node == Some(node)));
-        if has_keys && self.head_mut().departed.insert(node) {
+        if self.has_key_of_node(node) && self.head_mut().departed.insert(node) {
             self.raise_version(time);
         }
     }
@@ -121,7 +121,7 @@ impl AccessTable {
             AccessCommand::Revoke { target, .. } => self.revoke(target, by, level)?,
             AccessCommand::Retire { node } => {
                 self.head_mut().departed.remove(node);
-                self.revoke_all(by, |it| it.key().is_some_and(|key| key.node == Some(*node)));
+                self.revoke_all(by, Field::Node(*node), |_| true);
             }
             AccessCommand::Grant(grant) => {
                 grant.check().map_err(Rejection::Invalid)?;
@@ -218,7 +218,7 @@ impl AccessTable {
                     if origin.owner.is_agent() { Owner::new(name, OwnerRole::Agent) } else { origin.owner.clone() };
                 owner.check().map_err(Rejection::Invalid)?;
                 if owner.is_agent() {
-                    self.revoke_all(&origin.by, |it| it.is_agent_key() && it.owner == owner);
+                    self.revoke_all(&origin.by, Field::Owner(&owner.name), Credential::is_agent_key);
                 }
                 let detail =
                     Detail::JoinToken { uses_left: uses_left - u32::from(!mutant!(TokenUseNotCounted)), cert_ttl_secs };

@@ -1,6 +1,7 @@
 //! The changes with which a restore or a recovery carries the access table into a new log.
 
 use super::apply::new_key;
+use super::index::Field;
 use super::rows::{Credential, Detail, IssuedKey};
 use super::table::AccessTable;
 use crate::machine::access_command::Authority;
@@ -31,7 +32,7 @@ impl AccessTable {
     /// Lists a key that the open authority has signed for the agent `name`, and revokes the earlier keys of that name.
     pub fn add_agent_key(&mut self, (node, name): (u64, &str), id: CredentialId, created: i64, expires: i64) {
         let owner = Owner::new(name, OwnerRole::Agent);
-        self.revoke_all(name, |it| it.owner == owner);
+        self.revoke_all(name, Field::Owner(name), |it| it.owner == owner);
         let generation = self.authority().map_or(0, |open| open.generation);
         let key = IssuedKey { node: Some(node), ..new_key(generation, self.head().cert_ttl_secs, None) };
         self.head_mut().departed.remove(&node);

@@ -79,7 +79,7 @@ impl<T: SharedRow> Item for Arc<T> {
 
 /// An index of rows, ordered by expiry and then by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Expiries(PagedMap<Arc<Expiry>>);
+pub(super) struct Expiries(Arc<PagedMap<Arc<Expiry>>>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Expiry {
@@ -106,11 +106,12 @@ fn expiry_key(expires: i64, id: &[u8]) -> Vec<u8> {
 
 impl Expiries {
     pub(super) fn insert(&mut self, expires: i64, id: CredentialId, counted_rows: u64) {
-        self.0.insert(Arc::new(Expiry { sort_key: expiry_key(expires, &id.0), expires, id, counted_rows }));
+        let expiry = Expiry { sort_key: expiry_key(expires, &id.0), expires, id, counted_rows };
+        Arc::make_mut(&mut self.0).insert(Arc::new(expiry));
     }
 
     pub(super) fn remove(&mut self, expires: i64, id: &CredentialId) {
-        self.0.remove(&expiry_key(expires, &id.0));
+        Arc::make_mut(&mut self.0).remove(&expiry_key(expires, &id.0));
     }
 
     /// Iterates over the rows that have expired at the time `now`, earliest first.

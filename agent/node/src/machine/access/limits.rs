@@ -18,18 +18,9 @@ impl AccessTable {
 
     /// Removes the expired credentials that exceed `kept_max`, earliest expiry first.
     pub(super) fn remove_expired(&mut self, now: i64, kept_max: usize) {
-        let indexed = self.credential_expiries.expired_count(now);
-        if indexed + self.agent_keys.len() <= kept_max {
-            return;
-        }
-        let of_agents = self.agent_keys().filter(|it| self.has_expired(it, now));
-        let mut expired: Vec<_> = of_agents.map(|it| (it.expires, it.id)).collect();
-        let excess = (indexed + expired.len()).saturating_sub(kept_max);
-        if excess > 0 {
-            expired.extend(self.credential_expiries.expired(now).take(excess));
-            expired.select_nth_unstable(excess - 1);
-            expired[..excess].iter().for_each(|(_, id)| self.remove(&RowKey::Credential(*id)));
-        }
+        let excess = self.credential_expiries.expired_count(now).saturating_sub(kept_max);
+        let expired: Vec<_> = self.credential_expiries.expired(now).take(excess).collect();
+        expired.into_iter().for_each(|(_, id)| self.remove(&RowKey::Credential(id)));
     }
 
     /// Removes as many revocations of expired credentials as the limit requires, oldest first.

@@ -7,6 +7,7 @@ mod apply;
 mod delta;
 mod expiring;
 mod handover;
+mod index;
 mod items;
 mod limits;
 mod lockout;
@@ -16,6 +17,7 @@ mod table;
 
 pub use super::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 pub use delta::Delta;
+pub(crate) use index::Field;
 pub use rows::{Credential, Detail, IssuedKey, Revocation, Row};
 pub use table::AccessTable;
 

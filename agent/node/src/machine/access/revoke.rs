@@ -1,5 +1,6 @@
 //! Applies revocations to the access table, and finds the keys that belong together through renewals.
 
+use super::index::Field;
 use super::rows::{Credential, Detail, Revocation, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::Rejection;
@@ -15,7 +16,8 @@ impl AccessTable {
         let chain = chain.filter(|_| level >= LEVEL_RENEWAL_CHAINS && !matches!(target, RevokeTarget::Name(_)));
         ids.iter().for_each(|id| self.revoke_one(id, by, None));
         if let RevokeTarget::Name(name) = target {
-            for id in self.ids(|it| it.by == *name && matches!(it.detail, Detail::JoinToken { uses_left: 1.., .. })) {
+            let is_usable = |it: &Credential| matches!(it.detail, Detail::JoinToken { uses_left: 1.., .. });
+            for id in self.ids_by(Field::Creator(name), is_usable) {
                 self.revoke_one(&id, by, Some(name.clone()));
             }
             if self.authority().is_none() && self.ban(name).is_none() {
@@ -60,7 +62,7 @@ impl AccessTable {
     pub(crate) fn covered_by(&self, target: &RevokeTarget, level: u32) -> BTreeSet<CredentialId> {
         #[deny(clippy::wildcard_enum_match_arm)]
         let named = match target {
-            RevokeTarget::Name(name) => return self.ids(|it| it.owner.name == *name).into_iter().collect(),
+            RevokeTarget::Name(name) => return self.credentials_by(Field::Owner(name)).map(|it| it.id).collect(),
             RevokeTarget::Id(short) => self
                 .credentials_with(*short)
                 .map(|it| it.id)
@@ -74,43 +76,55 @@ impl AccessTable {
 
     /// Returns `ids`, and the keys that any of them was renewed from or to. An id without a row counts as a key.
     pub(crate) fn with_renewals(&self, ids: BTreeSet<CredentialId>) -> BTreeSet<CredentialId> {
+        let predecessors = |id| self.credentials_by(Field::Successor(id));
         // The keys that were obtained with one join token do not belong together.
-        let successors: BTreeSet<_> = self.credentials().filter_map(Credential::successor).collect();
         let is_key = |id: &CredentialId| {
             let kind = self.credential(id).map(Credential::kind).or(self.revocation(id).map(|it| it.kind));
-            kind.map_or(ids.contains(id) || successors.contains(id), |kind| kind == CredentialKind::Key)
+            kind.map_or_else(|| ids.contains(id) || predecessors(*id).next().is_some(), |it| it == CredentialKind::Key)
         };
-        let mut links: BTreeMap<CredentialId, Vec<CredentialId>> = BTreeMap::new();
-        for (id, key) in self.credentials().filter_map(|it| Some((it.id, it.key()?))) {
-            for other in key.successor.into_iter().chain(key.origin.filter(is_key)) {
-                links.entry(id).or_default().push(other);
-                links.entry(other).or_default().push(id);
-            }
-        }
-        let (mut found, mut pending) = (BTreeSet::new(), Vec::from_iter(ids));
+        let mut found = BTreeSet::new();
+        let mut pending = Vec::from_iter(ids.iter().copied());
         while let Some(id) = pending.pop() {
-            found.insert(id);
-            pending.extend(links.remove(&id).unwrap_or_default());
+            if !found.insert(id) {
+                continue;
+            }
+            if let Some(key) = self.credential(&id).and_then(Credential::key) {
+                pending.extend(key.successor.into_iter().chain(key.origin.filter(is_key)));
+            }
+            pending.extend(predecessors(id).map(|it| it.id));
+            if is_key(&id) {
+                pending.extend(self.credentials_by(Field::Origin(id)).map(|it| it.id));
+            }
         }
         found
     }
 
+    /// Iterates over the revocations that `target` names, and over the chain of the first, in the order of their ids.
     #[deny(clippy::wildcard_enum_match_arm)]
-    pub(crate) fn revocations_of<'a>(&'a self, target: &'a RevokeTarget) -> impl Iterator<Item = &'a Revocation> {
-        let is_named = move |it: &&Revocation| match target {
-            RevokeTarget::Name(name) => it.owner.name == *name || it.creator.as_ref() == Some(name),
-            RevokeTarget::Id(short) => it.id.short() == *short,
-            RevokeTarget::Key { id, .. } => it.id == *id,
-            _ => false,
+    pub(crate) fn revocations_of(&self, target: &RevokeTarget) -> impl Iterator<Item = &Revocation> {
+        let named: Vec<&Revocation> = match target {
+            RevokeTarget::Name(name) => {
+                self.revocations_by(Field::Owner(name)).chain(self.revocations_by(Field::Creator(name))).collect()
+            }
+            RevokeTarget::Id(short) => self.revocations.list(short.to_vec(), None).map(AsRef::as_ref).collect(),
+            RevokeTarget::Key { id, .. } => self.revocation(id).into_iter().collect(),
+            _ => Vec::new(),
         };
-        let chain = self.revocations().find(is_named).and_then(|it| it.chain);
-        self.revocations().filter(move |it| is_named(it) || chain.is_some() && it.chain == chain)
+        let chain = named.iter().min_by_key(|it| it.id).and_then(|it| it.chain);
+        let chained = chain.into_iter().flat_map(|chain| self.revocations_by(Field::Chain(chain)));
+        let by_id: BTreeMap<_, _> = named.into_iter().chain(chained).map(|it| (it.id, it)).collect();
+        by_id.into_values()
     }
 
-    pub(super) fn revoke_all(&mut self, by: &str, selects: impl Fn(&Credential) -> bool) {
-        for id in self.ids(selects) {
+    /// Revokes the credentials that have `field` and that `selects` accepts.
+    pub(super) fn revoke_all(&mut self, by: &str, field: Field<'_>, selects: impl Fn(&Credential) -> bool) {
+        for id in self.ids_by(field, selects) {
             self.revoke_one(&id, by, None);
         }
+    }
+
+    fn ids_by(&self, field: Field<'_>, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
+        self.credentials_by(field).filter(|it| selects(it)).map(|it| it.id).collect()
     }
 
     fn revoke_one(&mut self, &id: &CredentialId, by: &str, creator: Option<String>) {

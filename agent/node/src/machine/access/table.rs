@@ -1,5 +1,6 @@
 //! The storage of the access table, and its queries.
 
+use super::index::{Field, Index};
 use super::items::{Ban, Expiries, SharedRow, TeamGrants};
 use super::rows::{Credential, Head, Revocation, Row};
 use crate::machine::access_command::Authority;
@@ -18,9 +19,11 @@ pub struct AccessTable {
     pub(super) credentials: PagedMap<Arc<Credential>>,
     pub(super) revocations: PagedMap<Arc<Revocation>>,
     pub(super) bans: PagedMap<Arc<Ban>>,
-    /// The credentials that are keys of agents. Whether they have expired also depends on their successors.
+    credential_index: Index,
+    revocation_index: Index,
+    /// The credentials that are keys of agents.
     pub(super) agent_keys: PagedMap<Arc<Credential>>,
-    /// All other credentials.
+    /// The credentials that [can expire](Self::can_expire).
     pub(super) credential_expiries: Expiries,
     pub(super) revocation_expiries: Expiries,
 }
@@ -59,6 +62,26 @@ impl AccessTable {
         self.credentials.list(short.to_vec(), None).map(AsRef::as_ref)
     }
 
+    /// Iterates over the credentials that have `field`, in the order of their ids.
+    pub(crate) fn credentials_by(&self, field: Field<'_>) -> impl Iterator<Item = &Credential> {
+        self.credential_index.find(&self.credentials, field)
+    }
+
+    /// Iterates over the keys of the agent `name`.
+    pub(crate) fn keys_of_agent(&self, name: &str) -> impl Iterator<Item = &Credential> {
+        self.credentials_by(Field::Owner(name)).filter(|it| it.is_agent_key())
+    }
+
+    /// Returns whether a key of an agent is bound to `node`.
+    pub(crate) fn has_key_of_node(&self, node: u64) -> bool {
+        self.credentials_by(Field::Node(node)).any(Credential::is_agent_key)
+    }
+
+    /// Iterates over the revocations that have `field`, in the order of their ids.
+    pub(crate) fn revocations_by(&self, field: Field<'_>) -> impl Iterator<Item = &Revocation> {
+        self.revocation_index.find(&self.revocations, field)
+    }
+
     pub fn revocation(&self, id: &CredentialId) -> Option<&Revocation> {
         self.revocations.get(&id.0).map(AsRef::as_ref)
     }
@@ -92,11 +115,16 @@ impl AccessTable {
             .is_some_and(|it| it.detail != super::rows::Detail::ApiToken && !self.has_expired(it, now))
     }
 
-    /// Returns whether `credential` is of no more use at the time `now`. An agent can renew with its two newest keys at
-    /// any time. It needs the older one if it never received the certificate for the newer.
+    /// Returns whether `credential` is of no more use at the time `now`.
     pub fn has_expired(&self, credential: &Credential, now: i64) -> bool {
+        credential.expires < now && self.can_expire(credential)
+    }
+
+    /// Returns `false` for the two newest keys of an agent, with which it can renew at any time. It needs the older one
+    /// if it never received the certificate for the newer.
+    fn can_expire(&self, credential: &Credential) -> bool {
         let is_newest = |id| self.credential(&id).is_some_and(|next| next.successor().is_none());
-        credential.expires < now && !(credential.is_agent_key() && credential.successor().is_none_or(is_newest))
+        !(credential.is_agent_key() && credential.successor().is_none_or(is_newest))
     }
 
     /// Returns whether `proof` is the key of an agent, or a join token for agents.
@@ -106,7 +134,7 @@ impl AccessTable {
 
     /// Returns whether an agent with this name has a listed key.
     pub(crate) fn has_agent_key(&self, name: &str) -> bool {
-        self.agent_keys().any(|it| it.owner.name == name)
+        self.keys_of_agent(name).next().is_some()
     }
 
     /// Returns the percentage of each shared table that one team can fill.
@@ -129,8 +157,8 @@ impl AccessTable {
 
     /// Returns whether the agent `name` has a listed key, has registered as `node`, and has not departed.
     pub(crate) fn is_listed_agent(&self, node: u64, name: &str) -> bool {
-        let is_its_key = |it: &Credential| it.owner.name == name && it.key().is_some_and(|key| key.node == Some(node));
-        !self.head.departed.contains(&node) && self.agent_keys().any(is_its_key)
+        let is_its_key = |it: &Credential| it.key().is_some_and(|key| key.node == Some(node));
+        !self.head.departed.contains(&node) && self.keys_of_agent(name).any(is_its_key)
     }
 
     /// Returns the links that accompany a certificate of the open authority, newest first.
@@ -222,13 +250,14 @@ impl AccessTable {
                 let it = Arc::new(it);
                 if it.is_agent_key() {
                     self.agent_keys.insert(Arc::clone(&it));
-                } else {
-                    self.credential_expiries.insert(it.expires, it.id, it.counted_rows());
                 }
-                self.credentials.insert(it);
+                self.credential_index.insert(&*it);
+                self.credentials.insert(Arc::clone(&it));
+                self.update_expiries(it.id);
             }
             Row::Revocation(it) => {
                 self.revocation_expiries.insert(it.expires, it.id, it.counted_rows());
+                self.revocation_index.insert(&it);
                 self.revocations.insert(Arc::new(it));
             }
             Row::Ban { name, by } => self.bans.insert(Arc::new(Ban { name, by })),
@@ -251,13 +280,29 @@ impl AccessTable {
                 let Some(it) = self.credentials.remove(&id.0) else { return };
                 self.agent_keys.remove(&id.0);
                 self.credential_expiries.remove(it.expires, id);
+                self.credential_index.remove(&*it);
+                self.update_expiries(*id);
             }
             RowKey::Revocation(id) => {
                 let Some(it) = self.revocations.remove(&id.0) else { return };
                 self.revocation_expiries.remove(it.expires, id);
+                self.revocation_index.remove(&*it);
             }
             RowKey::Ban(name) => drop(self.bans.remove(name.as_bytes())),
         }
+    }
+
+    /// Updates the index by expiry for the credential `id`, and for its predecessors, which depend on it.
+    fn update_expiries(&mut self, id: CredentialId) {
+        let mut expiries = std::mem::take(&mut self.credential_expiries);
+        for it in self.credential(&id).into_iter().chain(self.credentials_by(Field::Successor(id))) {
+            if self.can_expire(it) {
+                expiries.insert(it.expires, it.id, it.counted_rows());
+            } else {
+                expiries.remove(it.expires, &it.id);
+            }
+        }
+        self.credential_expiries = expiries;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the access table.
 
 use super::apply::new_key;
-use super::{AccessTable, Credential, Delta, Detail, IssuedKey, Revocation, Row};
+use super::{AccessTable, Credential, Delta, Detail, Field, IssuedKey, Revocation, Row};
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::traits::Machine;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use quorate_protocol::access::{
 };
 use quorate_protocol::codec;
 use quorate_raft::Wall;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const TTL: i64 = 1_000;
@@ -356,6 +356,91 @@ proptest! {
             let mut evicted = table.clone();
             evicted.remove_expired(now, kept_max);
             prop_assert!(evicted.credentials().eq(table.credentials().filter(|it| !expired.contains(it))));
+        }
+    }
+}
+
+/// Returns a credential or revocation. `links` are the ids and the node to which it refers.
+fn linked_row((kind, number, names, links): (u8, u8, [u8; 2], [Option<u8>; 3])) -> Row {
+    let [name, by] = names.map(|it| it.to_string());
+    let owner = Owner::new(name, if kind == 3 { OwnerRole::Agent } else { OwnerRole::Read });
+    let [origin, successor, chain] = links.map(|it| it.map(id));
+    let detail = match kind {
+        0 | 1 => {
+            let kind = if kind == 0 { CredentialKind::Key } else { CredentialKind::JoinToken };
+            let creator = origin.map(|_| by.clone());
+            return Row::Revocation(Revocation {
+                id: id(number),
+                kind,
+                owner,
+                expires: 0,
+                by,
+                creator,
+                closes: None,
+                chain,
+            });
+        }
+        2 => Detail::JoinToken { uses_left: 1, cert_ttl_secs: 10 },
+        _ => Detail::Key(IssuedKey { successor, node: links[2].map(u64::from), ..new_key(1, 10, origin) }),
+    };
+    Row::Credential(Credential { id: id(number), owner, by, created: 0, expires: 0, detail })
+}
+
+/// Finds the renewals of `start` by a scan, as released agents do.
+fn scan_renewals(table: &AccessTable, start: CredentialId) -> BTreeSet<CredentialId> {
+    let is_key = |id: &CredentialId| {
+        let kind = table.credential(id).map(Credential::kind).or(table.revocation(id).map(|it| it.kind));
+        let is_successor = table.credentials().any(|it| it.successor() == Some(*id));
+        kind.map_or(*id == start || is_successor, |kind| kind == CredentialKind::Key)
+    };
+    let mut links = Vec::new();
+    for (id, key) in table.credentials().filter_map(|it| Some((it.id, it.key()?))) {
+        links.extend(key.successor.into_iter().chain(key.origin.filter(is_key)).map(|other| [id, other]));
+    }
+    let mut found = BTreeSet::from([start]);
+    while let Some(link) = links.iter().find(|[a, b]| found.contains(a) != found.contains(b)) {
+        found.extend(link);
+    }
+    found
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Released agents scan the table, and must revoke the same rows.
+    #[test]
+    fn lookups_by_field_agree_with_scans(
+        rows in prop::collection::vec(
+            (0..6u8, 0..24u8, prop::array::uniform2(0..4u8), prop::array::uniform3(prop::option::of(0..24u8))),
+            0..50,
+        ),
+        removed in prop::collection::vec(0..24u8, 0..6),
+    ) {
+        let mut table = AccessTable::default();
+        rows.into_iter().for_each(|row| table.insert(linked_row(row)));
+        for number in removed {
+            table.remove(&RowKey::Credential(id(number)));
+            table.remove(&RowKey::Revocation(id(number)));
+        }
+        for number in 0..24 {
+            let (name, node, id) = (number.to_string(), u64::from(number), id(number));
+            let finds = |field, selects: &dyn Fn(&Credential) -> bool| {
+                table.credentials_by(field).eq(table.credentials().filter(|it| selects(it)))
+            };
+            prop_assert!(finds(Field::Owner(&name), &|it| it.owner.name == name));
+            prop_assert!(finds(Field::Creator(&name), &|it| it.by == name));
+            prop_assert!(finds(Field::Origin(id), &|it| it.key().is_some_and(|key| key.origin == Some(id))));
+            prop_assert!(finds(Field::Node(node), &|it| it.key().is_some_and(|key| key.node == Some(node))));
+            prop_assert_eq!(table.with_renewals([id].into()), scan_renewals(&table, id));
+
+            let lists = |target, is_named: &dyn Fn(&Revocation) -> bool| {
+                let chain = table.revocations().find(|it| is_named(it)).and_then(|it| it.chain);
+                let scanned = table.revocations().filter(|it| is_named(it) || chain.is_some() && it.chain == chain);
+                table.revocations_of(&target).eq(scanned)
+            };
+            let has_name = |it: &Revocation| it.owner.name == name || it.creator.as_ref() == Some(&name);
+            prop_assert!(lists(RevokeTarget::Name(name.clone()), &has_name));
+            prop_assert!(lists(RevokeTarget::Id(id.short()), &|it| it.id == id));
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The queries of a [`PagedMap`] that skip whole pages: the totals below a key, and the differences from a clone.
 
 use super::{Item, PagedMap};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl<T: Item> PagedMap<T> {
@@ -19,14 +18,19 @@ impl<T: Item> PagedMap<T> {
     where
         T: PartialEq,
     {
-        let mut changed = BTreeMap::new();
-        for item in self.unshared_with(new).chain(new.unshared_with(self)) {
-            let versions = (self.get(item.key()), new.get(item.key()));
-            if versions.0 != versions.1 {
-                changed.insert(item.key(), versions);
+        let mut changed = Vec::new();
+        let mut old = self.unshared_with(new).peekable();
+        for item in new.unshared_with(self) {
+            while let Some(removed) = old.next_if(|it| it.key() < item.key()) {
+                changed.push((Some(removed), None));
+            }
+            let previous = old.next_if(|it| it.key() == item.key());
+            if previous != Some(item) {
+                changed.push((previous, Some(item)));
             }
         }
-        changed.into_values().collect()
+        changed.extend(old.map(|removed| (Some(removed), None)));
+        changed
     }
 
     /// Iterates over the items of the pages that `other` does not share.

@@ -86,7 +86,7 @@ impl Requests {
         }
         let (is_ready, mut has_command) = (cx.is_ready_leader() && cx.is_applied() && !is_init_due, false);
         let advance_if_due = |cx: &mut Context, pending: &mut Pending| {
-            // Validation takes time in proportion to the table, so it stops at the first request that needs an entry.
+            // Changes are proposed one at a time, so validation stops at the first request that needs an entry.
             let is_due = is_ready && (!has_command || pending.is_proposed || pending.request.applied.is_some());
             let result = is_due.then(|| advance(host, cx, now, pending, has_confirmed))?;
             has_command |= pending.has_command();

@@ -1,7 +1,7 @@
 //! Validates revocations, which also remove a revoked agent, and revokes the keys of agents that have departed.
 
 use super::verdict::{Pending, Verdict, change, check, rejected, unix_time, write};
-use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Rejection, Revocation};
+use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Field, Rejection, Revocation};
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use quorate_protocol::access::{AccessResponse, RevokeTarget};
@@ -139,14 +139,12 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
 /// Returns the credentials that are not revoked, but stem from `target` or precede it.
 fn made_by<'a>(table: &'a AccessTable, target: &RevokeTarget) -> Vec<&'a Credential> {
     if let RevokeTarget::Name(name) = target {
-        return table
-            .credentials()
-            .filter(|it| it.by == *name && it.successor().is_none() && !it.is_used_up())
-            .collect();
+        let made = table.credentials_by(Field::Creator(name));
+        return made.filter(|it| it.successor().is_none() && !it.is_used_up()).collect();
     }
-    let mut ids: BTreeSet<_> = table.revocations_of(target).map(|it| it.id).collect();
-    let is_exchanged = |it: &&Credential| it.key().and_then(|key| key.origin).is_some_and(|id| ids.contains(&id));
-    ids.extend(table.credentials().filter(is_exchanged).map(|it| it.id).collect::<Vec<_>>());
+    let revoked = table.revocations_of(target).map(|it| it.id);
+    let with_exchanged = |id| table.credentials_by(Field::Origin(id)).map(|it| it.id).chain([id]);
+    let ids: BTreeSet<_> = revoked.flat_map(with_exchanged).collect();
     table.with_renewals(ids).iter().filter_map(|id| table.credential(id)).collect()
 }
 

@@ -105,13 +105,13 @@ impl Context {
     /// Returns the names of the agents that received the signing key of `table`, and have departed or were replaced.
     pub(crate) fn departed_holders(&self, host: &Host, table: &AccessTable) -> BTreeSet<String> {
         let (head, (voters, learners)) = (table.head(), self.group(host));
-        let listed: BTreeSet<u64> = table.agent_keys().filter_map(|it| it.key()?.node).collect();
         // The autopilot revokes nothing when it replaces a dead voter, because that agent may return.
         let is_replaced = |node: &u64| {
             let is_running = *node == host.me.get() || host.members.is_alive(*node);
             self.leader(host).is_some() && !is_running && !voters.contains(node) && !learners.contains(node)
         };
-        let has_departed = |node: &u64| !listed.contains(node) || head.departed.contains(node) || is_replaced(node);
+        let has_departed =
+            |node: &u64| !table.has_key_of_node(*node) || head.departed.contains(node) || is_replaced(node);
         head.holders.iter().filter(|(node, _)| has_departed(node)).map(|(_, name)| name.clone()).collect()
     }
 

@@ -12,7 +12,7 @@ use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::signing_io::{Certified, EnrolCall, Secret, Signer};
-use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
+use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec;
 use quorate_protocol::limits::printable;
@@ -25,7 +25,7 @@ const PENDING_MAX: usize = 1_024;
 const PENDING_FOR_CLIENTS_MAX: usize = 768;
 /// The maximum number of pending requests with one proof, so that one token or client cannot delay all renewals.
 const PENDING_PER_PROOF_MAX: usize = 32;
-/// The maximum number of validations in one tick. Each takes time in proportion to the table.
+/// The maximum number of validations in one tick. Each may sign a certificate.
 const VALIDATIONS_MAX: usize = 8;
 /// Longer than any valid name.
 const NAME_BYTES_MAX: usize = 255;
@@ -222,8 +222,7 @@ impl Enrolment {
 fn check_name_is_free(group: &Group<'_>, name: &str, time: i64) -> Result<(), Failure> {
     let (host, table, hold) = (group.host, &group.state.access, group.host.options.name_hold);
     let is_connected = name == host.options.name || host.peers.up().any(|peer| peer.name == name);
-    let owner = Owner::new(name, OwnerRole::Agent);
-    let keys = table.agent_keys().filter(|it| it.owner == owner).filter_map(|it| Some((it.created, it.key()?.node)));
+    let keys = table.keys_of_agent(name).filter_map(|it| Some((it.created, it.key()?.node)));
     let silences = keys.filter_map(|(created, node)| match node.and_then(NodeId::new) {
         Some(node) if table.head().departed.contains(&node.get()) => None,
         Some(node) if group.is_alive(node.get()) => Some(Duration::ZERO),

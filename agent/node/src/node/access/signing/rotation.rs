@@ -8,7 +8,7 @@
 use super::holders::{Holders, eligible_name};
 use super::keyring::Keyring;
 use super::recipient::Recipient;
-use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Authority};
+use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Authority, Field};
 use crate::node::access::verdict::{change, check, unix_time};
 use crate::node::context::{Context, LOG_REPEAT_INTERVAL};
 use crate::node::group::Group;
@@ -174,8 +174,8 @@ impl Rotation {
 impl Candidate {
     /// Returns whether a key of a recipient was revoked after this candidate was generated.
     fn is_exposed(&self, table: &AccessTable) -> bool {
-        let mut recent = table.revocations().filter(|it| it.owner.is_agent() && !self.revoked.contains(&it.id));
-        recent.any(|it| self.recipients.values().any(|name| *name == it.owner.name))
+        let mut revocations = self.recipients.values().flat_map(|name| table.revocations_by(Field::Owner(name)));
+        revocations.any(|it| it.owner.is_agent() && !self.revoked.contains(&it.id))
     }
 }
 
