@@ -77,6 +77,10 @@ impl Fact {
         self.values.len() > 1
     }
 
+    fn bytes(&self) -> usize {
+        self.values.iter().map(FactValue::bytes).sum()
+    }
+
     fn is_deleted(&self) -> bool {
         self.values.iter().all(|value| value.value.is_none())
     }
@@ -132,7 +136,27 @@ impl Facts {
     /// Returns the approximate total size of the facts, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.0.iter().map(|(key, fact)| key.len() + fact.values.iter().map(FactValue::bytes).sum::<usize>()).sum()
+        self.0.iter().map(|(key, fact)| key.len() + fact.bytes()).sum()
+    }
+
+    /// Returns the part of [`bytes`](Self::bytes) that belongs to `key`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_of(&self, key: &str) -> usize {
+        self.get(key).map_or(0, |fact| key.len() + fact.bytes())
+    }
+
+    /// Returns a copy of the facts with these keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn select(&self, keys: impl IntoIterator<Item = String>) -> Self {
+        Self(keys.into_iter().filter_map(|key| self.get(&key).cloned().map(|fact| (key, fact))).collect())
+    }
+
+    /// Inserts the facts of `changes`, replacing those with the same keys.
+    #[doc(hidden)]
+    pub fn overlay(&mut self, changes: Self) {
+        self.0.extend(changes.0);
     }
 
     /// Returns the highest Lamport time of any value.

@@ -659,13 +659,15 @@ pub enum Output {
         /// All tags that were set at run time.
         tags: std::collections::BTreeMap<String, String>,
     },
-    /// Persist the cluster's gossiped key-value facts, replacing those saved earlier, and respond with `FactsSaved`. At
-    /// most one save is in progress at a time.
+    /// Persist the cluster's gossiped key-value facts, and respond with `FactsSaved`. At most one save is in progress at
+    /// a time.
     SaveFacts {
         /// The id of this save.
         id: u64,
-        /// All gossiped key-value facts that this node knows.
+        /// All facts that this node knows, which replace those saved earlier.
         facts: Box<Facts>,
+        /// Whether `facts` has only those that have changed since the last save, which was successful.
+        is_partial: bool,
     },
     /// Graceful shutdown has finished or timed out. The process can exit.
     Stopped,

@@ -16,7 +16,7 @@
 //! | 9 | the access table: its commands, its checkpoint section, and its distribution to all agents |
 //! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after`; consumers' leases of other durations |
 //! | 11 | producers' epochs and recent batches; conditional commits; each stream's last deleted offset; topics' Kafka names; DNS names in API certificates |
-//! | 12 | the time of each event; absences in the registry; the completeness of member and service lists; idle times of consumers; compact renewals; appending to the file `access` |
+//! | 12 | the time of each event; absences in the registry; the completeness of member and service lists; idle times of consumers; compact renewals; appending to the files `access` and `facts.json` |
 //!
 //! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9; version 0.1.2 at level 10;
 //! version 0.1.3 at level 11. A format that version 0.1.3 cannot read needs level 12.
@@ -62,6 +62,9 @@ pub(super) const LEVEL_UNREACHABLE_VOTERS: u32 = 10;
 
 /// The lowest feature level at which agents send the time of each event along with it.
 pub(super) const LEVEL_DATED_EVENTS: u32 = 12;
+
+/// The lowest feature level at which agents append changes to the file of the facts.
+pub(super) const LEVEL_APPENDED_FACTS: u32 = 12;
 
 pub(super) use crate::machine::dedup::LEVEL_DEDUP;
 

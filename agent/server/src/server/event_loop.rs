@@ -485,7 +485,7 @@ impl EventLoop {
             }
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),
-            Output::SaveFacts { id, facts: diagnostics } => self.save_facts(id, diagnostics),
+            Output::SaveFacts { id, facts, is_partial } => self.save_facts(id, facts, is_partial),
             Output::Departed => self.exit = Some(LoopExit::Departed),
             Output::Stopped => self.exit = Some(LoopExit::Stopped),
             Output::Note { level, text, topic: Topic { member, leader, term } } => match level {
@@ -663,10 +663,11 @@ impl EventLoop {
         });
     }
 
-    fn save_facts(&self, id: u64, diagnostics: Box<Facts>) {
+    fn save_facts(&self, id: u64, facts: Box<Facts>, is_partial: bool) {
         let (path, inputs) = (self.data.clone(), self.inputs.clone());
         self.main.disk.run_in_order(move || {
-            let result = gossip_state::write_facts(&path, *diagnostics).map_err(|error| error.to_string());
+            let save = if is_partial { gossip_state::append_facts } else { gossip_state::write_facts };
+            let result = save(&path, *facts).map_err(|error| error.to_string());
             let _ = inputs.send(Input::FactsSaved { id, result });
         });
     }

@@ -170,6 +170,29 @@ fn gossiped_facts_need_no_quorum_and_survive_restart() {
     wait_until("the others learn of it", || Some(()).filter(|()| cluster.run_via("n3", &["facts"]).out.contains("50")));
 }
 
+#[test]
+fn write_of_a_fact_extends_a_large_file_and_replaces_a_missing_one() {
+    let mut cluster = Cluster::of(1);
+    let (client, path) = (cluster.client("n1"), cluster.data("n1").join("facts.json"));
+    let write = |key: &str, value: &str| {
+        cluster.block_on(client.write_fact(key, Some(value))).unwrap();
+        fs::read(&path).unwrap()
+    };
+    write("large", &"x".repeat(20_000));
+    wait_until("the feature level allows appending", || {
+        let before = write("small", "1");
+        write("small", "2").starts_with(&before).then_some(())
+    });
+    fs::remove_file(&path).unwrap();
+    let replaced = write("small", "3");
+    assert!(write("small", "4").starts_with(&replaced));
+    cluster.kill("n1");
+    cluster.restart("n1", &[]);
+    let facts = wait_until("n1 answers", || cluster.block_on(cluster.client("n1").shared_facts()).ok());
+    let values: Vec<_> = facts.iter().map(|(_, fact)| fact.value().unwrap()).collect();
+    assert_eq!(values, [&"x".repeat(20_000), "4"]);
+}
+
 /// `monitor` streams an agent's log lines, even those more verbose than the agent's own log level. `reachability` and
 /// `rtt` measure the network paths between agents.
 #[test]

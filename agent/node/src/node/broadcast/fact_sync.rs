@@ -2,11 +2,13 @@
 //! and anti-entropy.
 
 use super::disseminator::{Disseminator, send_message};
+use super::unsaved_facts::UnsavedFacts;
 use crate::node::broadcast_message::BroadcastMessage;
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Class, Output, Reply};
+use crate::node::level::LEVEL_APPENDED_FACTS;
 use crate::node::message::PeerMessage;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec::encode;
@@ -29,10 +31,23 @@ const FRAME_BYTES: usize = 256 << 10;
 /// hold the boot epoch (the agent's start count), so ids are not reused after a restart.
 const EPOCH_SHIFT: u32 = 32;
 
+/// A save in progress.
+#[derive(Debug)]
+struct Save {
+    id: u64,
+    is_partial: bool,
+    /// The request id and key of each write that waits for it.
+    waiting: Vec<(u64, String)>,
+}
+
 /// The local copy of the gossiped key-value facts, with its pending broadcasts and saves.
 #[derive(Debug)]
 pub(super) struct FactSync {
     facts: Facts,
+    /// The cached [`Facts::bytes`].
+    bytes: usize,
+    /// No value in `facts` has a higher Lamport time.
+    ltime: u64,
     write_count: u64,
     /// The cached hash of all key-value facts, or `None` if it must be recomputed.
     hash: Option<u64>,
@@ -41,10 +56,8 @@ pub(super) struct FactSync {
     pending: BTreeMap<Option<u64>, BTreeSet<String>>,
     /// The request id and key of each write that is waiting to be saved.
     waiting: Vec<(u64, String)>,
-    /// The id of the save in progress, and the writes that are waiting for it.
-    saving: Option<(u64, Vec<(u64, String)>)>,
-    /// Whether any key-value fact has changed since the last save to disk began.
-    is_unsaved: bool,
+    saving: Option<Save>,
+    unsaved: UnsavedFacts,
     compare_at: Mono,
     /// The time at which a tick last noticed a change to the key-value facts. `is_changed` is set by changes that no
     /// tick has noticed yet.
@@ -55,13 +68,15 @@ pub(super) struct FactSync {
 impl FactSync {
     pub(super) fn new(facts: Facts) -> Self {
         Self {
+            bytes: facts.bytes(),
+            ltime: facts.ltime(),
             facts,
             write_count: 0,
             hash: None,
             pending: BTreeMap::new(),
             waiting: Vec::new(),
             saving: None,
-            is_unsaved: false,
+            unsaved: UnsavedFacts::default(),
             compare_at: Mono(0),
             changed_at: Mono(0),
             is_changed: false,
@@ -91,13 +106,23 @@ impl FactSync {
         }
         self.write_count += 1;
         let write = (host.epoch << EPOCH_SHIFT) + self.write_count;
-        let ltime = disseminator.next_ltime(self.facts.ltime());
+        let ltime = disseminator.next_ltime(self.ltime);
         let (node, writer) = (host.me.get(), host.options.name.clone());
         let before = self.values_of(&key);
-        self.facts.write(&key, FactValue { node, write, ltime, writer, time: now.wall.0, value });
+        self.update(&key, |facts| facts.write(&key, FactValue { node, write, ltime, writer, time: now.wall.0, value }));
         self.report_change(cx, &key, &before);
         self.mark_changed(Some(None), key.clone());
         self.waiting.push((request, key));
+    }
+
+    /// Calls `change`, which may change only the fact `key`, and updates the cached totals.
+    fn update<R>(&mut self, key: &str, change: impl FnOnce(&mut Facts) -> R) -> R {
+        self.bytes -= self.facts.bytes_of(key);
+        let result = change(&mut self.facts);
+        self.bytes += self.facts.bytes_of(key);
+        let values = self.facts.get(key).map_or(&[][..], Fact::values);
+        self.ltime = values.iter().map(|value| value.ltime).fold(self.ltime, u64::max);
+        result
     }
 
     fn may_write(&self, key: &str, value: Option<&str>) -> Result<(), Failure> {
@@ -114,7 +139,7 @@ impl FactSync {
             (None, None) => {
                 refused(Code::NotFound, format!("there is no fact {}", shown(key)), "list them with `quorate facts`")
             }
-            (_, Some(_)) if self.facts.bytes() + key.len() + bytes > FACTS_BYTES_MAX => {
+            (_, Some(_)) if self.bytes + key.len() + bytes > FACTS_BYTES_MAX => {
                 let what = format!("all facts together may take at most {FACTS_BYTES_MAX} bytes");
                 refused(Code::NoSpace, what, "delete some with `quorate facts delete KEY`")
             }
@@ -125,7 +150,9 @@ impl FactSync {
     /// Marks the fact `key` as changed. `forward` selects whether to queue the change for broadcast: `None` for no
     /// broadcast, `Some(None)` for a local write, and `Some(Some(peer))` for a change received from that peer.
     fn mark_changed(&mut self, forward: Option<Option<u64>>, key: String) {
-        (self.hash, self.is_unsaved, self.is_changed) = (None, true, true);
+        self.hash = None;
+        self.is_changed = true;
+        self.unsaved.insert(key.clone());
         if let Some(from) = forward {
             self.pending.entry(from).or_default().insert(key);
         }
@@ -211,12 +238,12 @@ impl FactSync {
         // The merged facts may exceed the size limit, because each side of a network partition may have filled up to
         // the limit on its own. Only a faulty peer can push the size far beyond the limit. Stop merging when that
         // happens.
-        if self.facts.bytes() > 4 * FACTS_BYTES_MAX {
+        if self.bytes > 4 * FACTS_BYTES_MAX {
             return;
         }
         for (key, fact) in facts {
             let before = self.values_of(&key);
-            if self.facts.merge(&key, &fact) {
+            if self.update(&key, |facts| facts.merge(&key, &fact)) {
                 self.report_change(cx, &key, &before);
                 self.mark_changed(Some(from).filter(|_| pass_on).map(Some), key);
             }
@@ -225,7 +252,15 @@ impl FactSync {
 
     /// Handles the result of a save, and responds to the writes that were waiting for it.
     pub(super) fn on_saved(&mut self, cx: &mut Context, id: u64, result: Result<(), String>) {
-        let Some((_, waiting)) = self.saving.take_if(|(saving, _)| *saving == id) else { return };
+        let Some(Save { is_partial, waiting, .. }) = self.saving.take_if(|save| save.id == id) else { return };
+        if result.is_err() {
+            self.unsaved.on_failure();
+            // Replacing the file may still succeed, for example if it was deleted.
+            if is_partial {
+                self.unsaved.replace_file();
+                return self.waiting.extend(waiting);
+            }
+        }
         for (request, key) in waiting {
             let result = match &result {
                 Ok(()) => Ok(Reply::Told(Notification::Facts(
@@ -255,7 +290,9 @@ impl FactSync {
         let changed_recently = now.mono.since(self.changed_at) < COMPARE_IDLE;
         self.compare_at = now.mono.after(if changed_recently { COMPARE_SOON } else { COMPARE_IDLE });
         if self.facts.forget(now.wall.0) {
-            (self.hash, self.is_unsaved) = (None, true);
+            self.hash = None;
+            self.bytes = self.facts.bytes();
+            self.unsaved.replace_file();
         }
         let hash = self.hash();
         for node in disseminator.random_peers(host, 1) {
@@ -265,18 +302,20 @@ impl FactSync {
 
     /// Sends the queued changes to peers, and starts a save if one is needed.
     pub(super) fn flush(&mut self, host: &Host, cx: &mut Context, disseminator: &mut Disseminator) {
-        if self.pending.is_empty() && !self.is_unsaved {
+        if self.pending.is_empty() && self.unsaved.is_empty() {
             return;
         }
         for (from, keys) in std::mem::take(&mut self.pending) {
             let (to, pass_on) = disseminator.recipients(host, from);
             self.send_facts(cx, &to, keys.into_iter().collect(), pass_on);
         }
-        if self.is_unsaved && self.saving.is_none() {
-            self.is_unsaved = false;
+        if !self.unsaved.is_empty() && self.saving.is_none() {
+            // An agent without the main log has the level from the catalog, if topics are enabled.
+            let level = cx.state.registry.level().max(host.shards.content().level);
+            let (facts, is_partial) = self.unsaved.take(&self.facts, level >= LEVEL_APPENDED_FACTS);
             let id = cx.token();
-            self.saving = Some((id, std::mem::take(&mut self.waiting)));
-            cx.emit(Output::SaveFacts { id, facts: Box::new(self.facts.clone()) });
+            self.saving = Some(Save { id, is_partial, waiting: std::mem::take(&mut self.waiting) });
+            cx.emit(Output::SaveFacts { id, facts: Box::new(facts), is_partial });
         }
     }
 }

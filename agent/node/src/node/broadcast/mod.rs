@@ -17,6 +17,7 @@ mod seen;
 mod service_list;
 mod service_map;
 mod services;
+mod unsaved_facts;
 
 pub use list_keys::{MemberKeys, members_to_restore, services_to_restore};
 pub(crate) use queries::{ClientQuery, Response};

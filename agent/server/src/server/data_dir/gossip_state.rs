@@ -3,6 +3,9 @@
 //!
 //! A file with a wrong checksum is ignored, because corrupt contents could do harm. For example, a single wrong digit
 //! in a peer's boot epoch (its count of starts) would lock out that peer.
+//!
+//! From feature level 12, `facts.json` may continue with further JSON objects of the same format, one on each line. Their
+//! facts replace the earlier ones with the same keys.
 
 use super::files;
 use crate::server::error::Error;
@@ -11,6 +14,7 @@ use quorate_protocol::log;
 use quorate_protocol::shared_facts::Facts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::Path;
 
 pub(super) const PEERS: &str = "peers.json";
@@ -30,23 +34,30 @@ struct File<T> {
     content: T,
 }
 
-/// Writes the file `name`, with its content in `field`.
-fn write(dir: &Path, name: &str, field: &str, content: impl Serialize) -> Result<(), Error> {
+impl<T: Serialize> File<T> {
+    fn into_valid_content(self) -> Option<T> {
+        let checksum = crc32c::crc32c(&serde_json::to_vec(&self.content).ok()?);
+        (self.v == 1 && checksum == self.crc32c).then_some(self.content)
+    }
+}
+
+/// Encodes a [`File`], with its content in `field`.
+fn encode(field: &str, content: impl Serialize) -> Result<String, Error> {
     let json = serde_json::to_string(&content).map_err(|e| Error::Options(e.to_string()))?;
     let checksum = crc32c::crc32c(json.as_bytes());
-    files::write(dir, name, format!(r#"{{"v":1,"crc32c":{checksum},"{field}":{json}}}"#).as_bytes())
+    Ok(format!(r#"{{"v":1,"crc32c":{checksum},"{field}":{json}}}"#))
+}
+
+fn write(dir: &Path, name: &str, field: &str, content: impl Serialize) -> Result<(), Error> {
+    files::write(dir, name, encode(field, content)?.as_bytes())
 }
 
 /// Decodes the file `name`. If it is corrupt, warns with the advice `next` and returns no content.
 fn decode<'a, T: Serialize + Deserialize<'a> + Default>(bytes: &'a [u8], name: &str, next: &str) -> T {
-    let checksum = |content: &T| serde_json::to_vec(content).ok().map(|json| crc32c::crc32c(&json));
-    match serde_json::from_slice::<File<T>>(bytes) {
-        Ok(file) if file.v == 1 && checksum(&file.content) == Some(file.crc32c) => file.content,
-        _ => {
-            log::warn!("{name} is damaged and is ignored; {next}");
-            T::default()
-        }
-    }
+    serde_json::from_slice(bytes).ok().and_then(File::into_valid_content).unwrap_or_else(|| {
+        log::warn!("{name} is damaged and is ignored; {next}");
+        T::default()
+    })
 }
 
 /// Durably stores the tags that were set at run time.
@@ -65,13 +76,39 @@ pub(in crate::server) fn write_facts(path: &Path, facts: Facts) -> Result<(), Er
     write(path, FACTS, "facts", facts)
 }
 
-/// Reads the stored facts (gossiped key-value pairs). A missing or corrupt file yields no facts, which is harmless
-/// because other agents supply them again.
+/// Durably appends changed facts to the file that [`write_facts`] has written.
+pub(in crate::server) fn append_facts(path: &Path, changes: Facts) -> Result<(), Error> {
+    let line = format!("\n{}", encode("facts", changes)?);
+    let path = path.join(FACTS);
+    let attempt = || {
+        let mut file = files::private_open_options().append(true).open(&path)?;
+        file.write_all(line.as_bytes())?;
+        file.sync_data()
+    };
+    attempt().map_err(files::at("write", &path))
+}
+
+/// Reads the stored facts (gossiped key-value pairs), up to the first corrupt part. Losing the rest is harmless, because
+/// other agents supply them again.
 pub(in crate::server) fn read_facts(path: &Path) -> Facts {
     let Some(bytes) = files::read_up_to(&path.join(FACTS), FACTS_FILE_MAX).ok().flatten() else {
         return Facts::default();
     };
-    decode(&bytes, FACTS, "the agent gets the facts from the other members again")
+    let next = "the agent gets the facts from the other members again";
+    let parts = serde_json::Deserializer::from_slice(&bytes).into_iter::<File<Facts>>();
+    let mut parts = parts.map(|part| part.ok()?.into_valid_content());
+    let Some(mut facts) = parts.next().flatten() else {
+        log::warn!("{FACTS} is damaged and is ignored; {next}");
+        return Facts::default();
+    };
+    for part in parts {
+        let Some(changes) = part else {
+            log::warn!("the end of {FACTS} is incomplete or damaged, and is ignored; {next}");
+            break;
+        };
+        facts.overlay(changes);
+    }
+    facts
 }
 
 /// Stores the peer addresses. A failure only makes the next start slower.
@@ -125,6 +162,29 @@ mod tests {
         bad[at] ^= 1;
         fs::write(dir.path().join(FACTS), &bad).unwrap();
         assert_eq!(read_facts(dir.path()), Facts::default());
+    }
+
+    #[test]
+    fn appended_facts_replace_earlier_ones_unless_they_are_incomplete() {
+        use quorate_protocol::shared_facts::FactValue;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FACTS);
+        let value = |write| FactValue { node: 1, write, value: Some("x".into()), ..FactValue::default() };
+        let mut old = Facts::default();
+        old.write("a", value(1));
+        old.write("b", value(2));
+        assert!(append_facts(dir.path(), old.clone()).is_err(), "there is no file");
+        write_facts(dir.path(), old.clone()).unwrap();
+        let old_len = fs::read(&path).unwrap().len();
+        let mut new = old.clone();
+        new.write("a", value(3));
+        append_facts(dir.path(), new.select(["a".into()])).unwrap();
+        assert_eq!(read_facts(dir.path()), new);
+        let bytes = fs::read(&path).unwrap();
+        for end in old_len..bytes.len() {
+            fs::write(&path, &bytes[..end]).unwrap();
+            assert_eq!(read_facts(dir.path()), old, "{end}");
+        }
     }
 
     #[test]
