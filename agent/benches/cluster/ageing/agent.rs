@@ -2,7 +2,10 @@
 
 use crate::fleet::wait_until;
 use crate::harness::cluster::Cluster;
+use crate::harness::output::CommandOutput;
 use quorate::Identity;
+use quorate::client::JoinTokenOptions;
+use quorate_protocol::access::{Owner, OwnerRole};
 use quorate_protocol::api::LEVEL_FENCING;
 
 /// Starts the development agent `n1`, whose Kafka port needs no token.
@@ -17,6 +20,16 @@ pub(super) fn start() -> Cluster {
         cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= LEVEL_FENCING)
     });
     cluster
+}
+
+/// Logs in the client `name`.
+pub(super) fn log_in(cluster: &Cluster, name: &str) -> Identity {
+    let options = JoinTokenOptions::client(Owner::new(name, OwnerRole::Append));
+    let token = cluster.block_on(cluster.client("n1").create_join_token(options)).unwrap();
+    let certs = cluster.path("pki").join(name.replace('/', "-"));
+    let mut login = cluster.command(&["login", "--addr", &cluster.addr("n1").to_string(), "--certs"]);
+    CommandOutput::run(login.arg(&certs).env("QUORATE_TOKEN", token.secret())).ok();
+    Identity::load(&certs).unwrap()
 }
 
 pub(super) fn identity(cluster: &Cluster) -> Identity {

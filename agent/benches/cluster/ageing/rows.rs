@@ -7,16 +7,21 @@ use quorate::state::{Context, StateMachine};
 use quorate_client::client::Acquire;
 use quorate_node::machine::consumers::CONSUMERS_MAX;
 use quorate_node::machine::retention::{HOLDS_MAX, STREAM_POLICIES_MAX};
-use quorate_protocol::access::{CredentialId, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget};
+use quorate_protocol::access::{
+    CredentialId, DNS_NAMES_MAX, DnsNameChange, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget,
+};
 use quorate_protocol::api::pins::{MACHINES_MAX, PINS_MAX};
-use quorate_protocol::api::{RequestKind, Start};
+use quorate_protocol::api::{Append, RequestKind, Start};
+use quorate_protocol::append_options::{AppendOptions, Idempotency};
 use quorate_protocol::kv::request::{
     Action, Body, KeysRequest, KeysResponse, Mutation, Operation, Outcome, Txn, Write,
 };
 use quorate_protocol::kv::{LOCK_LEASES_MAX, TOTAL_BYTES_DEFAULT, TXN_OPERATIONS_MAX};
 use quorate_protocol::limits::STREAMS_MAX;
-use quorate_protocol::record::Record;
+use quorate_protocol::record::{Record, encode_batch};
 use quorate_protocol::retention::{DedupRetention, Policy, RetentionRequest};
+use quorate_protocol::services::{SERVICES_MAX, ServiceDefinition};
+use quorate_protocol::shared_facts::FACTS_BYTES_MAX;
 use quorate_protocol::topics::{SHARD_REPLICAS_MAX_DEFAULT, TopicOptions};
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_protocol::{codec, fields};
@@ -30,7 +35,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::Instant;
 
 const TTL: Duration = Duration::from_secs(3600);
-/// The size of a value, and what its key counts towards the limit of the store.
+/// The size of a value, and what its key or fact counts towards the limit.
 const VALUE_BYTES: usize = 432;
 const KEY_WEIGHT: usize = 512;
 
@@ -42,15 +47,19 @@ pub(super) struct Table {
     pub(super) rows_per_request: usize,
     pub(super) in_flight: usize,
     pub(super) rows_per_round: usize,
+    /// The clients that add the rows, if the admin cannot.
+    pub(super) clients: &'static [&'static str],
 }
 
 const fn table(name: &'static str, capacity: usize) -> Table {
-    Table { name, capacity, evicts: false, rows_per_request: 1, in_flight: 512, rows_per_round: 15 }
+    Table { name, capacity, evicts: false, rows_per_request: 1, in_flight: 512, rows_per_round: 15, clients: &[] }
 }
 
-pub(super) const TABLES: [Table; 16] = [
+pub(super) const TABLES: [Table; 21] = [
     Table { evicts: true, ..table("producers", DedupRetention::PRODUCERS_MAX as usize) },
-    Table { evicts: true, ..table("idempotency-keys", 1 << 20) },
+    Table { evicts: true, rows_per_request: 512, in_flight: 4, ..table("idempotency-keys", 1 << 20) },
+    // One client can fill only seven eighths.
+    Table { rows_per_request: 512, in_flight: 4, clients: &["a", "b"], ..table("short-lived-ids", 1 << 17) },
     // A session with one result takes 224 bytes. Many are evicted at once, so a round must be long to include that.
     Table {
         evicts: true,
@@ -68,6 +77,8 @@ pub(super) const TABLES: [Table; 16] = [
     table("consumers", CONSUMERS_MAX),
     Table { evicts: true, ..table("fences", 2 * CONSUMERS_MAX) },
     Table { rows_per_request: 1000, in_flight: 4, ..table("streams", STREAMS_MAX) },
+    // Only teams are limited.
+    Table { in_flight: 2, clients: &["red/app"], ..table("store-streams", 1024) },
     Table { in_flight: 2, ..table("stream-policies", STREAM_POLICIES_MAX) },
     table("pins", PINS_MAX),
     Table { in_flight: 8, ..table("machines", MACHINES_MAX) },
@@ -76,6 +87,9 @@ pub(super) const TABLES: [Table; 16] = [
     Table { rows_per_request: 1000, in_flight: 1, ..table("broker-ids", 65_536) },
     Table { in_flight: 32, ..table("tokens", ROWS_MAX) },
     Table { in_flight: 32, ..table("revocations", REVOCATIONS_MAX) },
+    Table { in_flight: 1, rows_per_round: 1, ..table("dns-names", DNS_NAMES_MAX) },
+    Table { in_flight: 32, ..table("facts", FACTS_BYTES_MAX / KEY_WEIGHT) },
+    Table { in_flight: 32, ..table("services", SERVICES_MAX) },
 ];
 
 #[derive(Default, Serialize, Deserialize)]
@@ -96,7 +110,8 @@ fn name_of(row: usize) -> String {
 
 pub(super) struct Writer {
     client: Client,
-    /// A `Client` has only one session, so the writes of many sessions are sent as frames.
+    /// A `Client` has only one session, so the writes of many sessions are sent as frames. So are appends with
+    /// idempotency keys, because an unoptimised client would take too long for a million.
     connection: RpcConnection,
     _endpoint: RpcClient,
     /// The log index in the latest response to such a write.
@@ -104,15 +119,18 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Connects, and lets producers and idempotency keys expire after a second, so that their tables evict.
     pub(super) async fn connect(addr: SocketAddr, identity: Identity) -> Self {
         let endpoint = RpcClient::new(&identity, env!("CARGO_PKG_VERSION"), 0, Limits::default()).unwrap();
         let connection = endpoint.connect(addr, timeout()).await.unwrap();
         let client =
             Client::new(ConnectOptions::new([addr.to_string()], identity).timeout(Duration::from_secs(120))).unwrap();
-        let memory = fields::DedupRetention { id_s: 1, producer_s: 1, ..Default::default() }.build();
-        client.keep(RetentionRequest::Remember(memory)).await.unwrap();
         Self { client, connection, _endpoint: endpoint, applied: Cell::new(1) }
+    }
+
+    /// Lets producers and idempotency keys expire after a second, so that their tables evict.
+    pub(super) async fn shorten_deduplication(&self) {
+        let memory = fields::DedupRetention { id_s: 1, producer_s: 1, ..Default::default() }.build();
+        self.client.keep(RetentionRequest::Remember(memory)).await.unwrap();
     }
 
     pub(super) async fn add(&self, table: &str, rows: Range<usize>) {
@@ -121,7 +139,8 @@ impl Writer {
         let names = rows.clone().map(name_of);
         let result = match table {
             "producers" => client.open_producer(&name, 1).await.map(drop),
-            "idempotency-keys" => client.append_once(&name, &[Record::of("")]).await.map(drop),
+            "idempotency-keys" => return self.add_ids(rows, false).await,
+            "short-lived-ids" => return self.add_ids(rows, true).await,
             "key-sessions" => return self.add_sessions(rows).await,
             "keys" => {
                 let kv = client.kv("s");
@@ -140,6 +159,7 @@ impl Writer {
                 let records: Vec<_> = names.map(|stream| Record { stream, ..Record::of("") }).collect();
                 client.append(&records).await.map(drop)
             }
+            "store-streams" => client.kv(&name).put("red/k", "").await.map(drop),
             "stream-policies" => client
                 .keep(RetentionRequest::Stream { stream: name, policy: Policy::new(None, None, Some(1)) })
                 .await
@@ -160,9 +180,30 @@ impl Writer {
                     .await
                     .map(drop)
             }
+            "dns-names" => {
+                client.dns_names(DnsNameChange { add: vec![name + ".test"], remove: Vec::new() }).await.map(drop)
+            }
+            "facts" => client.write_fact(&name, Some(&".".repeat(VALUE_BYTES))).await.map(drop),
+            "services" => client.add_service(ServiceDefinition::new(name, ":1")).await.map(drop),
             _ => unreachable!("there is no table {table}"),
         };
         result.unwrap();
+    }
+
+    /// Appends an empty record with each idempotency key.
+    async fn add_ids(&self, rows: Range<usize>, is_brief: bool) {
+        let (mut responses, mut requests) = self.connection.open().await.unwrap().split();
+        let batch = encode_batch([Record::of("")].iter()).unwrap();
+        for row in rows.clone() {
+            let append = Append { timeout_ms: 60_000, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
+            let options = AppendOptions::new(Some(Idempotency::Id { id: name_of(row), is_brief }), Vec::new());
+            requests.queue(Request::OnTerms(append, Box::new(options)).encode(1 + row as u64)).unwrap();
+        }
+        requests.flush().await.unwrap();
+        for _ in rows {
+            let (_, response) = Response::decode(responses.recv().await.unwrap().unwrap()).unwrap();
+            assert!(matches!(response, Response::Appended(_)), "{response:?}");
+        }
     }
 
     /// Writes the same key once in each session.

@@ -11,24 +11,32 @@ use tokio::time::sleep;
 
 /// The time for a checkpoint to end, and for rows to expire.
 const SETTLE: Duration = Duration::from_secs(3);
+const ROUNDS: usize = 3;
 
 /// A table that is being filled.
 struct Filling<'a> {
     table: &'a Table,
-    writer: Writer,
+    writers: Vec<Writer>,
     pid: u32,
     rows: usize,
 }
 
 impl Filling<'_> {
+    /// Returns the writer of the request that starts with `row`. The writers take turns.
+    fn writer(&self, row: usize) -> &Writer {
+        &self.writers[row / self.table.rows_per_request % self.writers.len()]
+    }
+
     async fn fill_to(&mut self, percent: usize) {
         let until = Instant::now() + Duration::from_secs(setting("QUORATE_AGEING_FILL_S", 120, 120));
-        let (table, writer) = (self.table, &self.writer);
-        let end = pick(table.capacity * percent / 100, self.rows + 1);
+        let table = self.table;
+        // A table that does not evict must have space for the rows that are measured.
+        let reserved = if table.evicts { 0 } else { ROUNDS * table.rows_per_round };
+        let end = pick((table.capacity * percent / 100).min(table.capacity - reserved), self.rows + 1);
         let firsts = (self.rows..end).step_by(table.rows_per_request).take_while(|_| Instant::now() < until);
         let requests = stream::iter(firsts).map(async |first| {
             let rows = first..end.min(first + table.rows_per_request);
-            writer.add(table.name, rows.clone()).await;
+            self.writer(first).add(table.name, rows.clone()).await;
             rows.len()
         });
         self.rows += requests.buffer_unordered(table.in_flight).fold(0, async |sum, rows| sum + rows).await;
@@ -39,10 +47,10 @@ impl Filling<'_> {
     async fn cost(&mut self) -> [f64; 2] {
         let count = pick(self.table.rows_per_round, 1);
         let mut rounds = Vec::new();
-        for _ in 0..pick(3, 1) {
+        for _ in 0..pick(ROUNDS, 1) {
             let before = usage(self.pid);
             for row in self.rows..self.rows + count {
-                self.writer.add(self.table.name, row..row + 1).await;
+                self.writer(row).add(self.table.name, row..row + 1).await;
             }
             self.rows += count;
             let after = usage(self.pid);
@@ -63,9 +71,18 @@ fn usage(pid: u32) -> [u64; 2] {
 
 pub(super) fn measure(table: &Table) {
     let cluster = agent::start();
+    let identities: Vec<_> = table.clients.iter().map(|name| agent::log_in(&cluster, name)).collect();
     RUNTIME.block_on(async {
-        let writer = Writer::connect(cluster.addr("n1"), agent::identity(&cluster)).await;
-        let mut filling = Filling { table, writer, pid: cluster.pid("n1"), rows: 0 };
+        let admin = Writer::connect(cluster.addr("n1"), agent::identity(&cluster)).await;
+        admin.shorten_deduplication().await;
+        let mut writers = Vec::new();
+        for identity in identities {
+            writers.push(Writer::connect(cluster.addr("n1"), identity).await);
+        }
+        if writers.is_empty() {
+            writers.push(admin);
+        }
+        let mut filling = Filling { table, writers, pid: cluster.pid("n1"), rows: 0 };
         let [empty_us, empty_bytes] = filling.cost().await;
         print!("{:16} empty: {empty_us:5.0} µs, {empty_bytes:5.0} B", table.name);
         for percent in [95].into_iter().chain(table.evicts.then_some(100)) {
