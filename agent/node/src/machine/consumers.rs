@@ -10,7 +10,7 @@ use super::paged_map::{self, NEVER, PagedMap};
 use super::sections;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
-use quorate_protocol::api::CONSUMERS_PAGE_MAX;
+use quorate_protocol::api::group_offsets;
 use quorate_protocol::api::idle::LEVEL_IDLE;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::{Commit, ConsumerRequest, FencedCommit, LEASE_DEFAULT};
@@ -401,10 +401,10 @@ impl Consumers {
     }
 
     /// Returns a page of the consumers that a Kafka commit has marked: the names with `prefix` that follow `after`.
-    pub(crate) fn group_offsets(&self, prefix: &str, after: &str) -> Vec<String> {
+    pub(crate) fn group_offsets(&self, prefix: &str, after: &str, stated_bytes: usize) -> Vec<String> {
         let matching = self.names.list(prefix.into(), Some(after.into()));
         let marked = matching.filter(|it| self.fences.get(it.id).has_commit);
-        marked.take(CONSUMERS_PAGE_MAX).map(|it| it.name.to_string()).collect()
+        group_offsets::page(marked.map(|it| &*it.name), stated_bytes)
     }
 }
 

@@ -1,6 +1,14 @@
 //! The query for the consumers that a Kafka commit has marked.
 
-/// Returns a page of their names, in order. The last page is not full.
+use super::{CONSUMERS_PAGE_MAX, MACHINE_BODY_BYTES_MAX};
+use crate::limits::LABEL_BYTES_MAX;
+
+/// An upper bound for the encoded size of a name without its bytes, and likewise of an empty page.
+const HEADER_BYTES: usize = 3;
+/// A page with fewer names is the last one.
+pub const FULL_PAGE_NAMES_MIN: usize = (MACHINE_BODY_BYTES_MAX - HEADER_BYTES) / (HEADER_BYTES + LABEL_BYTES_MAX);
+
+/// Returns a [`page`] of their names, in order.
 #[derive(Debug)]
 pub struct GroupOffsetProtocol;
 
@@ -13,8 +21,33 @@ impl super::QueryProtocol for GroupOffsetProtocol {
     /// The prefix of the names, and the name after which the page starts.
     type Query = (String, String);
     type Response = Vec<String>;
+}
 
-    fn response_bytes_max(_: &Self::Query) -> usize {
-        super::CONSUMERS_PAGE_MAX * (crate::limits::LABEL_BYTES_MAX + 4)
+/// Returns the first of `names` that fit into `stated_bytes`, the size that the request states for its response.
+///
+/// Release 0.1.3 takes a page with fewer than [`CONSUMERS_PAGE_MAX`] names for the last one. It states a size that
+/// suffices for that many, so its query is refused if they exceed a response, and never gets an incomplete list.
+pub fn page<'a>(names: impl Iterator<Item = &'a str>, stated_bytes: usize) -> Vec<String> {
+    let mut bytes = HEADER_BYTES;
+    let fits = |name: &&str| {
+        bytes += HEADER_BYTES + name.len();
+        bytes <= stated_bytes
+    };
+    names.take(CONSUMERS_PAGE_MAX).take_while(fits).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_fits_into_a_response_but_is_never_shortened_for_release_0_1_3() {
+        let name = "n".repeat(LABEL_BYTES_MAX);
+        let names = || std::iter::repeat(name.as_str());
+        let bounded = page(names(), MACHINE_BODY_BYTES_MAX);
+        assert_eq!(bounded.len(), FULL_PAGE_NAMES_MIN);
+        assert!(crate::codec::encode_named(&bounded).len() <= MACHINE_BODY_BYTES_MAX);
+        let stated_by_release = 130_000;
+        assert_eq!(page(names(), stated_by_release).len(), CONSUMERS_PAGE_MAX);
     }
 }

@@ -80,8 +80,12 @@ pub struct MachineRequest {
 impl MachineRequest {
     /// Returns the size of the largest response that the request accepts.
     pub fn response_bytes_max(&self) -> usize {
-        let stated = self.response_bytes_max.filter(|_| self.is_query);
-        stated.map_or(MACHINE_BODY_BYTES_MAX, |bytes| MACHINE_BODY_BYTES_MAX.min(bytes as usize))
+        MACHINE_BODY_BYTES_MAX.min(self.stated_response_bytes())
+    }
+
+    /// Returns the size that the client has stated for the response, which may exceed the maximum.
+    pub fn stated_response_bytes(&self) -> usize {
+        self.response_bytes_max.filter(|_| self.is_query).map_or(MACHINE_BODY_BYTES_MAX, |bytes| bytes as usize)
     }
 }
 

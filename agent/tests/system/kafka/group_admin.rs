@@ -1,9 +1,11 @@
 //! Tests listing, describing and deleting groups.
 
 use super::connection::{Connection, Outcome, outcome};
-use super::fixture::{cluster_of, dev_agent, log_in, token};
+use super::fixture::{KAFKA, cluster_of, dev_agent, log_in, token, wait_for_features};
 use super::requests::{Member, retry, text};
+use crate::harness::api::{API, Api};
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::own::OwnCluster;
 use crate::topics::fixture::{create_topic, shard_client};
 use kafka_protocol::ResponseError::{GroupAuthorizationFailed, GroupIdNotFound, NonEmptyGroup, NotCoordinator};
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
@@ -125,4 +127,35 @@ fn topic_that_was_just_recreated_has_no_offsets() {
     cluster.block_on(cluster.client("n1").delete_topic(SHARD.0)).unwrap();
     create_topic(&cluster, SHARD.0, 1);
     assert_eq!(kafka.all_committed("idle").len(), 1);
+}
+
+#[test]
+fn offsets_with_the_longest_names_are_listed_and_deleted_in_several_pages() {
+    const OFFSETS: usize = 520;
+    let cluster = OwnCluster::with(1, &[API, KAFKA].concat());
+    wait_for_features(&cluster);
+    let token = token(&cluster, "app", "append");
+    let kafka = &mut log_in(&cluster, "n1", &token);
+    let groups = ["a", "b"].map(|letter| &*letter.repeat(127).leak());
+    for group in groups {
+        let commit = |number| Member::outsider(group).commit((format!("{number:0128}").as_str(), 0), 0);
+        let request = commit(0).with_topics((0..OFFSETS).flat_map(|number| commit(number).topics).collect());
+        let commit_all = || kafka.call(&request).topics.iter().try_for_each(|it| outcome(it.partitions[0].error_code));
+        retry("the offsets are committed", commit_all).unwrap();
+    }
+    let run = |line: &str| cluster.run_via("n1", &line.split(' ').chain(["--format", "json"]).collect::<Vec<_>>());
+    let count = |rows: &serde_json::Value| rows.as_array().unwrap().len();
+    assert_eq!(count(&run("consumer list").json()["consumers"]), 2 * OFFSETS);
+    let page = Api::at(&cluster, "n1", &token).get("/v1/consumers?limit=10000").ok();
+    assert_eq!(count(&page["consumers"]), 2 * OFFSETS);
+    assert_eq!(kafka.all_committed(groups[0]).len(), OFFSETS);
+
+    assert_eq!(list(kafka), groups);
+    assert_eq!([groups[1], "c"].map(|group| state(kafka, group)), ["Empty", "Dead"]);
+    delete(kafka, groups[0]).unwrap();
+    assert_eq!(list(kafka), groups[1..]);
+    wait_until("the other group is dropped", || {
+        run("consumer drop --idle 1ms --yes").ok();
+        list(kafka).is_empty().then_some(())
+    });
 }

@@ -41,13 +41,15 @@ const QUERIES: &[&dyn EncodedQuery] = &[
     &Query::<StreamPolicyProtocol>::new(|at, stream| {
         Some(at.state.keep.streams().get(&stream).copied().unwrap_or_default())
     }),
-    &Query::<GroupOffsetProtocol>::new(|at, (prefix, after)| Some(at.state.consumers.group_offsets(&prefix, &after))),
+    &Query::<GroupOffsetProtocol>::new(|at, (prefix, after)| {
+        Some(at.state.consumers.group_offsets(&prefix, &after, at.request.stated_response_bytes()))
+    }),
     &Query::<StoredGroupProtocol>::new(|at, (prefix, after)| {
         Some(idle::stored_groups(at.state.uses(), &at.state.keys, at.view.lease_clock_us, &prefix, &after))
     }),
     &Query::<IdleProtocol>::new(|at, query| Some(idle::query(at.state.uses(), at.view.lease_clock_us, &query))),
     &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
-        let share = Share::of_member(at.host, at.client);
+        let share = Share::of_member(at.host, &at.request.client);
         Some(share.map(|share| share.allowances(at.state, kind, &store)))
     })
     .at_any_level(),
@@ -60,8 +62,7 @@ struct QueryContext<'a> {
     host: &'a Host,
     state: &'a State,
     view: &'a StateView<'a>,
-    /// The name in the client's certificate.
-    client: &'a str,
+    request: &'a MachineRequest,
 }
 
 /// The feature levels that a query needs.
@@ -149,7 +150,7 @@ pub(super) fn generation(state: &State, request: &MachineRequest) -> Option<u128
 pub(super) fn answer(validator: &Validator<'_>, request: &MachineRequest) -> Verdict<Vec<u8>, Write> {
     let Some(query) = find(request) else { return Verdict::Refused(unknown_machine(request)) };
     let (state, view) = (&validator.cx.state, validator.state_view());
-    match query.answer(&QueryContext { host: validator.host, state, view, client: &request.client }, &request.body) {
+    match query.answer(&QueryContext { host: validator.host, state, view, request }, &request.body) {
         Ok(Some(response)) => respond(request, response),
         Ok(None) => Verdict::Wait,
         Err(error) => Verdict::Refused(undecodable(error)),

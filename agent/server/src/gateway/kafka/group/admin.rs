@@ -12,7 +12,7 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT, scoped};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::client::Client;
-use quorate_protocol::api::{CONSUMERS_PAGE_MAX, group_offsets::GroupOffsetProtocol};
+use quorate_protocol::api::group_offsets::{FULL_PAGE_NAMES_MIN, GroupOffsetProtocol};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -126,7 +126,7 @@ async fn search_log(caller: &Caller, log: &Client, prefix: &str) -> Result<Vec<S
     while has_more {
         let query = (prefix.to_owned(), names.last().cloned().unwrap_or_default());
         let page = while_led(caller, log, log.query_machine::<GroupOffsetProtocol>(&query)).await?;
-        has_more = page.len() == CONSUMERS_PAGE_MAX;
+        has_more = page.len() >= FULL_PAGE_NAMES_MIN;
         names.extend(page);
     }
     Ok(names.into_iter().map(|consumer| StoredOffset { log: log.clone(), consumer }).collect())
