@@ -73,12 +73,19 @@ tables! {
         "create fewer topics: a number is never reused";
     FACT_BYTES = "fact_bytes", "bytes of facts",
         "delete facts: `quorate facts delete KEY`";
-    // Each agent has this.
+    // Each agent has these.
     SERVICES = "services", "services of this agent",
         "remove services with `quorate service remove NAME`, or register them at other agents";
+    KAFKA_GROUPS = "kafka_groups", "Kafka groups of this agent",
+        "use fewer groups at a time, or serve Kafka's port on more agents";
+    KAFKA_MEMBER_BYTES = "kafka_member_bytes", "bytes for members of Kafka groups at this agent",
+        "run fewer consumers, subscribe them to fewer topics, or serve Kafka's port on more agents";
 }
 
 impl Table {
+    /// The tables of which each agent has its own.
+    pub const PER_AGENT: &[Self] = &[Self::SERVICES, Self::KAFKA_GROUPS, Self::KAFKA_MEMBER_BYTES];
+
     /// Returns the table `name`, unless only a later version has it.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|table| table.name == name)

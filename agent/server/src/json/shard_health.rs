@@ -33,7 +33,8 @@ pub(super) async fn fetch_leader_tables(client: &Client, timeout: Duration) -> V
     let Ok(Ok(listed)) = tokio::time::timeout(timeout, client.list_topics(TopicFilter::All, true)).await else {
         return Vec::new();
     };
-    listed.nearly_full.into_iter().filter(|usage| usage.shard == 0 && usage.table != Table::SERVICES.name).collect()
+    let is_per_agent = |usage: &TableUsage| Table::PER_AGENT.iter().any(|table| table.name == usage.table);
+    listed.nearly_full.into_iter().filter(|usage| usage.shard == 0 && !is_per_agent(usage)).collect()
 }
 
 /// Runs `step` concurrently on each shard that has a leader, and returns the results by shard number. The steps that have

@@ -12,6 +12,7 @@ use super::replica::{self, Replica};
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
 use super::rpc::diagnostics::path_probe::PathProber;
+use super::rpc::diagnostics::port_tables;
 use super::rpc::{quic, remote_streams};
 use super::shards::{Shards, StoppedShards, StorageEvent};
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use quorate_client::id_map::IdMap;
 use quorate_node::node::{Input, Level, LogReset, Node, Output, Reply, Request, RequestBody, SigningInput, Topic};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
+use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::diagnostics::ClusterDiagnostics;
 use quorate_protocol::events::{Event, PATHS_QUERY};
 use quorate_protocol::listing::Completeness;
@@ -524,7 +526,11 @@ impl EventLoop {
             Ok(Reply::Opened(opened)) => Response::Opened(opened),
             Ok(Reply::Producers(states)) => Response::Producers(states),
             Ok(Reply::Machine(body)) => Response::Machine(body.into()),
-            Ok(Reply::Topics(topics)) => Response::Topics(topics),
+            Ok(Reply::Topics(mut topics)) => {
+                let of_ports = port_tables::measure(&self.context);
+                topics.nearly_full.extend(of_ports.into_iter().filter(TableUsage::is_nearly_full));
+                Response::Topics(topics)
+            }
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
             Ok(Reply::Overview(overview)) => {
                 return self.respond_overview(overview, shard, (replies, id, cost));
@@ -575,6 +581,7 @@ impl EventLoop {
         self.fill_status(&mut overview.status, shard);
         self.main.leader_status.set_large(self.node.is_in_large_cluster());
         self.fill_rtts(&mut overview.members);
+        overview.tables.extend(port_tables::measure(&self.context));
         overview.certificate_ends = self.diagnostics.certificate_expiry();
         overview.is_renewal_overdue = self.diagnostics.is_renewal_overdue();
         let Overview { status, members, .. } = &*overview;

@@ -25,7 +25,7 @@ fn wait_notices(cluster: &OwnCluster, agent: &str, is_expected: impl Fn(&str) ->
 
 #[test]
 fn every_table_has_a_metric_and_a_row_in_the_manual() {
-    let cluster = OwnCluster::with(1, WITH_METRICS);
+    let cluster = OwnCluster::with(1, &[WITH_METRICS, &["--kafka", "0"]].concat());
     let manual = include_str!("../../../../docs/monitoring.md");
     for table in Table::ALL {
         assert!(manual.contains(&format!("\n| `{}` |", table.name)), "{table:?}");

@@ -1,9 +1,11 @@
 //! Tests that groups are refused early when a table is full, or their team's share of it, and that existing ones stay.
 
 use super::connection::{Connection, Outcome, outcome};
-use super::fixture::{KAFKA, cluster_of, log_in, token};
+use super::fixture::{KAFKA, cluster_of, log_in, token, wait_for_features};
 use super::requests::{Member, join, retry};
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::keys::reports::{metrics, value};
+use crate::support::doctor_report::{finding, json};
 use crate::topics::fixture::{create_topic, shard_client};
 use kafka_protocol::ResponseError::{
     CoordinatorLoadInProgress, CoordinatorNotAvailable, MemberIdRequired, PolicyViolation, UnknownServerError,
@@ -11,6 +13,7 @@ use kafka_protocol::ResponseError::{
 };
 use quorate::api::ConsumerRequest;
 use quorate::client::{Client, ConnectOptions};
+use quorate::topics::TopicFilter;
 use quorate_certs::{Identity, Principal, Role, Validity};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -25,11 +28,15 @@ const ROWS_MAX: usize = 16_384;
 fn start() -> (Cluster, Client) {
     let cluster = cluster_of(1);
     wait_until("the share is set", || cluster.block_on(cluster.client("n1").set_team_share(1)).ok());
-    let principal = Principal::client(cluster.id(), Role::Append, "red/native").unwrap();
+    let red = native_client(&cluster, "red/native");
+    (cluster, red)
+}
+
+fn native_client(cluster: &Cluster, name: &str) -> Client {
+    let principal = Principal::client(cluster.id(), Role::Append, name).unwrap();
     let issued = cluster.authority().issue_for(&principal, Validity::default()).unwrap();
     let options = ConnectOptions::new([cluster.addr("n1").to_string()], Identity::from_issued(&issued).unwrap());
-    let red = cluster.block_on(async { Client::new(options.timeout(TIMEOUT)).unwrap() });
-    (cluster, red)
+    cluster.block_on(async { Client::new(options.timeout(TIMEOUT)).unwrap() })
 }
 
 fn connect(cluster: &Cluster, name: &str) -> Connection {
@@ -159,4 +166,41 @@ fn keys_locks_and_coordinator_count_towards_the_share_and_existing_groups_stay()
     sync.assignments[0].assignment = vec![0; 8 << 10].into();
     assert_eq!(red.call(&sync).assignment.len(), 8 << 10);
     assert!(stored().value.is_empty());
+}
+
+#[test]
+fn nearly_full_shares_of_a_coordinator_have_notices_and_metrics() {
+    let cluster = Cluster::of_with(1, &[KAFKA, ["--http", "127.0.0.1:0"]].concat());
+    wait_for_features(&cluster);
+    let admin = cluster.client("n1");
+    wait_until("the share is set", || cluster.block_on(admin.set_team_share(1)).ok());
+    let [red, blue] = &mut ["red/app", "blue/app"].map(|name| connect(&cluster, name));
+    let notices = || cluster.run_via("n1", &["status", "--check", "--format", "json"]).json()["notices"].to_string();
+    find(blue, "other").unwrap();
+    (0..7).for_each(|number| find(red, &number.to_string()).unwrap());
+    assert!(!notices().contains("E0155"));
+
+    let mut large = join("large", "");
+    large.protocols[0].metadata = vec![0; 540 << 10].into();
+    find(red, "large").unwrap();
+    let request = red.with_member_id(large);
+    outcome(red.call(&request).error_code).unwrap();
+    let shown = notices();
+    assert!(shown.contains("8 of 10 Kafka groups of this agent in the share of the team red"), "{shown}");
+    assert!(shown.contains("of 1342177 bytes for members of Kafka groups at this agent in the share of"), "{shown}");
+    assert!(finding(&json(&cluster.run_via("n1", &["doctor", "--format", "json"])), "E0155").is_some());
+    let page = metrics(&cluster);
+    let groups = |metric, team| {
+        value(&page, &format!(r#"quorate_table_{metric}{{table="kafka_groups",team="{team}",topic="",shard="0"}}"#))
+    };
+    assert_eq!(["", "red", "blue"].map(|team| groups("used", team)), [Some(9.0), Some(8.0), None]);
+    assert_eq!(["", "red"].map(|team| groups("limit", team)), [Some(1024.0), Some(10.0)]);
+    let seen_by = |name| {
+        let client = native_client(&cluster, name);
+        cluster.block_on(client.list_topics(TopicFilter::All, false)).unwrap().nearly_full.len()
+    };
+    assert_eq!(["red/native", "blue/native"].map(seen_by), [2, 0]);
+
+    cluster.block_on(admin.set_team_share(2)).unwrap();
+    wait_until("the notices have ended", || (!notices().contains("E0155")).then_some(()));
 }

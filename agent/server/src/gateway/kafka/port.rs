@@ -38,7 +38,7 @@ pub(crate) struct PortMetrics {
 pub(crate) struct Port {
     pub(super) backend: Arc<dyn KafkaBackend>,
     pub(super) cluster: String,
-    pub(super) coordinator: Arc<Coordinator>,
+    pub(crate) coordinator: Arc<Coordinator>,
     pub(super) pauses: Pauses,
     /// Each open connection holds a clone.
     pub(super) connections: Arc<()>,

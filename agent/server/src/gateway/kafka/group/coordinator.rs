@@ -17,6 +17,7 @@ use crate::gateway::quota::TOTAL_BYTES_MAX;
 use quorate_client::client::{Class, Client, ClientError, Code, Kv, Lock, Member, new_nonce};
 use quorate_node::machine::teams::team_of;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
+use quorate_protocol::capacity::{Table, TableUsage};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::{BTreeSet, HashMap};
@@ -100,6 +101,14 @@ impl Coordinator {
 
     pub(crate) fn group_count(&self) -> usize {
         self.groups().len()
+    }
+
+    /// Returns the use of this coordinator's groups and memory, and of the shares of them that are nearly full.
+    pub(crate) fn tables(&self) -> Vec<TableUsage> {
+        let percent = self.backend.team_share_percent();
+        let mut tables = self.group_shares.measure(Table::KAFKA_GROUPS, percent);
+        tables.extend(self.memory_shares.measure(Table::KAFKA_MEMBER_BYTES, percent));
+        tables
     }
 
     /// Releases all locks and takes no new ones, so that other agents can coordinate the groups at once.

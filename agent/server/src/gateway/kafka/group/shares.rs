@@ -1,6 +1,7 @@
 //! Limits each team to its share of a coordinator's groups and of their memory.
 
 use quorate_node::machine::teams::{share_of, team_of};
+use quorate_protocol::capacity::{Table, TableUsage};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -67,6 +68,16 @@ impl Shared {
         }
         usage.insert(team.into(), used);
         Ok(Charge { usage: Arc::clone(&self.usage), team: team.into(), amount })
+    }
+
+    /// Returns the use of the whole resource as `table`, and of the shares of `percent` that are nearly full.
+    pub(super) fn measure(&self, table: Table, percent: u8) -> Vec<TableUsage> {
+        let limit = share_of(self.capacity, percent);
+        let usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let teams = usage.iter().filter(|(team, _)| !team.is_empty() && limit < self.capacity);
+        let shares = teams.map(|(team, used)| TableUsage { team: Some(team.clone()), ..table.usage(*used, limit) });
+        let total = table.usage(usage.values().sum(), self.capacity);
+        shares.filter(TableUsage::is_nearly_full).chain([total]).collect()
     }
 }
 

@@ -6,3 +6,4 @@ pub mod facts;
 mod foreign_token;
 pub(in crate::server) mod leader_status;
 pub(in crate::server) mod path_probe;
+pub(in crate::server) mod port_tables;
