@@ -452,8 +452,10 @@ impl EventLoop {
             Output::BeginAnew(reset) => self.exit = Some(LoopExit::ResetLog(reset)),
             Output::Answer { request, result } => self.respond(request, result),
             Output::Told { request, told: notification } => {
-                if let Some(Waiter { replies, id, .. }) = self.waiters.get_mut(request) {
-                    replies.send_part(*id, Response::Told(notification));
+                if let Some(Waiter { replies, id, .. }) = self.waiters.get_mut(request)
+                    && let Err(failure) = replies.send_part(*id, Response::Told(notification))
+                {
+                    self.respond(request, Err(failure));
                 }
             }
             Output::Happened(event) => {

@@ -211,9 +211,13 @@ impl Replies {
         self.out.is_closed()
     }
 
-    /// Sends an intermediate response. The final response follows later.
-    pub(in crate::server) fn send_part(&self, id: u64, response: Response) {
-        let _ = self.out.send(Reply { id, response, cost: 0, excess: 0, is_last: false });
+    /// Sends an intermediate response. The final response follows later. If the client has too many unread responses,
+    /// returns the error with which the caller must end the request instead.
+    pub(in crate::server) fn send_part(&self, id: u64, response: Response) -> Result<(), Failure> {
+        let quota = self.quota.as_ref().and_then(|quota| quota.excess.as_ref());
+        let excess = quota.map_or(Ok(0), |quota| excess::reserve_beyond(quota, &response, 0, Effect::Unknown))?;
+        let _ = self.out.send(Reply { id, response, cost: 0, excess, is_last: false });
+        Ok(())
     }
 
     /// Sends the final response to a request. It is discarded if the client has disconnected.

@@ -120,7 +120,7 @@ impl Task {
 
     /// Authorizes the request with the current table, and passes it to the node or to a task that answers it.
     async fn serve(&mut self, request: DecodedRequest, deadline: Instant) -> Result<(), Failure> {
-        let DecodedRequest { id, cost, mut body } = request;
+        let DecodedRequest { id, cost, mut body, .. } = request;
         match authorize(&self.caller, self.permissions.current(), &body)? {
             Verdict::Report | Verdict::Allowed => {}
             Verdict::Wait => return Err(hold::no_table()),

@@ -23,12 +23,24 @@ pub(super) fn reserve(quota: &Quota, response: &mut Response, reserved: usize) -
         // All others are small, or limited to their reservation.
         _ => return 0,
     };
+    reserve_beyond(quota, response, reserved, effect).unwrap_or_else(|failure| {
+        *response = Response::Failed(failure);
+        0
+    })
+}
+
+/// Reserves what `response` needs beyond `reserved` bytes, and returns that amount. The error reports `effect`.
+pub(super) fn reserve_beyond(
+    quota: &Quota,
+    response: &Response,
+    reserved: usize,
+    effect: Effect,
+) -> Result<usize, Failure> {
     let excess = response.encode(0).iter().map(Bytes::len).sum::<usize>().saturating_sub(reserved);
     if excess == 0 || quota.try_reserve(excess) {
-        return excess;
+        return Ok(excess);
     }
     let what = format!("too many large responses are unread: at most {} MiB for a client", CLIENT_BYTES_MAX >> 20);
     let hint = "send fewer requests at a time, and read their responses".into();
-    *response = Response::Failed(Failure { code: Code::Busy, effect, what, hint });
-    0
+    Err(Failure { code: Code::Busy, effect, what, hint })
 }

@@ -21,6 +21,7 @@ pub(super) mod key_feed;
 mod lists;
 #[cfg(feature = "gateway")]
 pub(super) mod local;
+mod lookahead;
 pub mod monitor;
 mod node_request;
 pub(super) mod peers;

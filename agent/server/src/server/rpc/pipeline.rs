@@ -5,6 +5,7 @@ use super::backlog::{CLIENT_BYTES_MAX, Quota};
 use super::caller::Caller;
 use super::context::{BatchedRequest, Context, Replies, Reply, RequestBatch, stopped};
 use super::deferred::Deferred;
+use super::lookahead::{Decoded, Lookahead};
 use super::node_request::{check_pipelined, timeout_of, to_node_request};
 use super::permissions::{Permissions, PermissionsWatch};
 use super::shard_table::Opening;
@@ -12,6 +13,7 @@ use super::sink::{RESPONSE_SEND_TIMEOUT, ResponseSink, finish_stream, refuse};
 use super::source::{DecodedRequest, RequestSource, is_renewal};
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::wire::rpc::{Request, Response};
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -31,9 +33,9 @@ const RESPONSE_BATCH_MAX: usize = 256;
 pub(super) async fn serve_pipelined(
     client: &Caller,
     first: DecodedRequest,
-    mut recv: impl RequestSource,
+    recv: impl RequestSource,
     send: impl ResponseSink,
-    mut context: Context,
+    context: Context,
 ) {
     let quota = Arc::new(match &context.shard {
         Some(shard) => context.backlog.shard_quota(&client.principal, shard.key.seed),
@@ -44,84 +46,159 @@ pub(super) async fn serve_pipelined(
     // Limits in-flight requests. This task acquires the permits, and the response writer releases them.
     let in_flight = Arc::new(Semaphore::new(if context.shard.is_some() { REFUSALS_MAX } else { IN_FLIGHT_MAX }));
     let writer = tokio::spawn(write_responses(send, responses, in_flight.clone(), quota, context.shard.clone()));
-    let (mut permissions, mut deferred) = (PermissionsWatch::new(client, &context), None::<Deferred>);
-    let mut request = Some(Ok(first));
-    while let Some(read) = request {
-        let (mut requests, mut refused, mut decode_failure) = (Vec::new(), Vec::new(), None);
-        let mut read = Some(read);
-        let mut has_only_renewals = true;
-        let (mut taken, mut cost, mut waiting) = (0, 0, Vec::new());
-        let (permissions, is_busy) = (permissions.current(), deferred.as_ref().is_some_and(Deferred::is_busy));
-        // Collect the requests that are already buffered, and pass them to the node as one batch.
-        while let Some(item) = read {
-            match item {
-                Ok(DecodedRequest { id, cost: request_cost, body: what }) => {
-                    taken += 1;
-                    cost += request_cost;
-                    has_only_renewals &= is_renewal(&what);
-                    let timeout = timeout_of(&what);
-                    match is_ready(client, permissions, &what, is_busy || !waiting.is_empty()) {
-                        Ok(true) => match to_node_request(client, what) {
-                            Ok(operation) => {
-                                requests.push(BatchedRequest { id, timeout, cost: request_cost, operation })
-                            }
-                            Err(failure) => refused.push((id, request_cost, failure)),
-                        },
-                        Ok(false) => waiting.push(DecodedRequest { id, cost: request_cost, body: what }),
-                        Err(failure) => refused.push((id, request_cost, failure)),
-                    }
-                }
-                Err(failure) => {
-                    decode_failure = Some(failure);
-                    break;
-                }
+    let permissions = PermissionsWatch::new(client, &context);
+    let pipeline = Pipeline { client, context, replies, in_flight, permissions, deferred: None };
+    let mut recv = Lookahead::new(recv);
+    pipeline.run(first, &mut recv).await;
+    // The writer exits once the last outstanding response has been sent.
+    let _ = writer.await;
+}
+
+/// The state of the task that reads the requests.
+struct Pipeline<'a> {
+    client: &'a Caller,
+    context: Context,
+    replies: Replies,
+    in_flight: Arc<Semaphore>,
+    permissions: PermissionsWatch,
+    deferred: Option<Deferred>,
+}
+
+/// Requests that were read together, sorted by who serves them.
+#[derive(Default)]
+struct Batch {
+    for_node: Vec<BatchedRequest>,
+    deferred: Vec<DecodedRequest>,
+    /// The id and the cost of each refused request, and the reason.
+    refused: Vec<(u64, usize, Failure)>,
+    /// The error of a frame that is not a request. It ends the stream.
+    decode_failure: Option<Failure>,
+    /// The number of requests that count against the limit on in-flight requests.
+    count: u32,
+    cost: usize,
+    bytes: usize,
+    is_renewals: bool,
+}
+
+impl Batch {
+    /// Refuses all requests. They then cost nothing.
+    fn refuse_all(&mut self, failure: &Failure) {
+        self.refused.iter_mut().for_each(|(_, cost, _)| *cost = 0);
+        let accepted = self.for_node.drain(..).map(|it| it.id).chain(self.deferred.drain(..).map(|it| it.id));
+        self.refused.extend(accepted.map(|id| (id, 0, failure.clone())));
+    }
+}
+
+impl Pipeline<'_> {
+    async fn run(mut self, first: DecodedRequest, recv: &mut Lookahead<impl RequestSource>) {
+        let mut next = Some(Ok(first));
+        while let Some(first) = next {
+            let mut batch = self.collect(first, REQUEST_BATCH_MAX, recv);
+            if !self.reserve(&mut batch, recv).await || !self.submit(batch).await {
+                return;
             }
-            read = if taken < REQUEST_BATCH_MAX && cost < BATCH_BYTES_MAX { recv.ready() } else { None };
+            next = tokio::select! {
+                next = recv.next() => next,
+                () = stopped(&mut self.context.stop) => None,
+            };
         }
-        let is_reserved = has_only_renewals && replies.reserve_renewals(cost);
-        // Backpressure: stop reading from the client until the limit on in-flight request bytes allows this batch.
-        match &context.shard {
-            None if is_reserved || replies.reserve(cost).await => {}
-            None => break,
-            Some(_) if replies.is_closed() => break,
-            Some(_) if is_reserved || replies.reserve_unless_stalled(cost).await => taken = 0,
+    }
+
+    /// Authorizes up to `count_max` requests: `first`, and those that have arrived behind it. Renewals get batches of
+    /// their own, because they have a quota of their own.
+    fn collect(&mut self, first: Decoded, count_max: u32, recv: &mut Lookahead<impl RequestSource>) -> Batch {
+        let is_renewals = first.as_ref().is_ok_and(|request| is_renewal(&request.body));
+        let mut batch = Batch { is_renewals, ..Batch::default() };
+        let permissions = self.permissions.current();
+        let is_busy = self.deferred.as_ref().is_some_and(Deferred::is_busy);
+        let mut next = Some(first);
+        while let Some(read) = next {
+            let request = match read {
+                Ok(request) => request,
+                Err(failure) => return Batch { decode_failure: Some(failure), ..batch },
+            };
+            if is_renewal(&request.body) != is_renewals {
+                recv.put_back(request);
+                break;
+            }
+            let DecodedRequest { id, cost, bytes, .. } = request;
+            batch.count += 1;
+            batch.cost += cost;
+            batch.bytes += bytes;
+            let timeout = timeout_of(&request.body);
+            match is_ready(self.client, permissions, &request.body, is_busy || !batch.deferred.is_empty()) {
+                Ok(true) => match to_node_request(self.client, request.body) {
+                    Ok(operation) => batch.for_node.push(BatchedRequest { id, timeout, cost, operation }),
+                    Err(failure) => batch.refused.push((id, cost, failure)),
+                },
+                Ok(false) => batch.deferred.push(request),
+                Err(failure) => batch.refused.push((id, cost, failure)),
+            }
+            next = if batch.count < count_max && batch.cost < BATCH_BYTES_MAX { recv.ready() } else { None };
+        }
+        batch
+    }
+
+    /// Waits until the limit on in-flight request bytes allows `batch`, which holds the client back. Returns false if
+    /// the stream has ended.
+    async fn reserve(&mut self, batch: &mut Batch, recv: &mut Lookahead<impl RequestSource>) -> bool {
+        let is_reserved = batch.is_renewals && self.replies.reserve_renewals(batch.cost);
+        match &self.context.shard {
+            None => return is_reserved || self.reserve_while_renewing(batch, recv).await,
+            Some(_) if self.replies.is_closed() => return false,
+            Some(_) if is_reserved || self.replies.reserve_unless_stalled(batch.cost).await => batch.count = 0,
             // A stream that is not read blocks the other streams of its connection, so a stalled shard refuses instead.
-            Some(shard) => {
-                let ids =
-                    requests.drain(..).map(|request| request.id).chain(waiting.drain(..).map(|request| request.id));
-                let busy = ids.map(|id| (id, 0, stalled(shard)));
-                refused = refused.into_iter().map(|(id, _, failure)| (id, 0, failure)).chain(busy).collect();
+            Some(shard) => batch.refuse_all(&stalled(shard)),
+        }
+        true
+    }
+
+    /// Reserves the memory of `batch`, and meanwhile serves the renewals that arrive behind it.
+    async fn reserve_while_renewing(&mut self, batch: &Batch, recv: &mut Lookahead<impl RequestSource>) -> bool {
+        let replies = self.replies.clone();
+        let mut reserved = pin!(replies.reserve(batch.cost));
+        while !batch.is_renewals && batch.decode_failure.is_none() {
+            let renewal = tokio::select! {
+                biased;
+                is_reserved = &mut reserved => return is_reserved,
+                renewal = recv.next_renewal(batch.bytes) => renewal,
+            };
+            if !replies.reserve_renewals(renewal.cost) {
+                recv.put_back(renewal);
+                break;
+            }
+            let renewal = self.collect(Ok(renewal), 1, recv);
+            if !self.submit(renewal).await {
+                return false;
             }
         }
-        let Ok(permits) = in_flight.acquire_many(taken).await else { break };
+        reserved.await
+    }
+
+    /// Passes on a batch whose memory is reserved. Returns false if the stream has ended.
+    async fn submit(&mut self, batch: Batch) -> bool {
+        let Self { client, context, replies, .. } = self;
+        let Ok(permits) = self.in_flight.acquire_many(batch.count).await else { return false };
         permits.forget();
-        for (id, cost, failure) in refused {
+        for (id, cost, failure) in batch.refused {
             replies.send(id, cost, Response::Failed(failure));
         }
-        let batch = RequestBatch {
+        let for_node = RequestBatch {
             client: client.description.clone(),
             shard: context.shard.clone(),
             replies: replies.clone(),
-            requests,
+            requests: batch.for_node,
         };
-        if !batch.requests.is_empty() && context.requests.send(batch).await.is_err() {
-            break;
+        if !for_node.requests.is_empty() && context.requests.send(for_node).await.is_err() {
+            return false;
         }
-        for request in waiting {
-            deferred.get_or_insert_with(|| Deferred::spawn(client, &context, &replies)).push(request);
+        for request in batch.deferred {
+            self.deferred.get_or_insert_with(|| Deferred::spawn(client, context, replies)).push(request);
         }
-        if let Some(failure) = decode_failure {
-            replies.send(0, 0, Response::Failed(failure));
-            break;
-        }
-        request = tokio::select! {
-            next = recv.next() => next,
-            _ = stopped(&mut context.stop) => None,
-        };
+        let Some(failure) = batch.decode_failure else { return true };
+        replies.send(0, 0, Response::Failed(failure));
+        false
     }
-    // The writer exits once the last outstanding response has been sent.
-    drop((replies, context, deferred));
-    let _ = writer.await;
 }
 
 fn stalled(shard: &Opening) -> Failure {

@@ -32,7 +32,10 @@ pub(in crate::server) trait RequestSource: Send {
     /// Waits for the next request. Returns `None` at the end of the stream, and an error for input that is not a
     /// request.
     ///
-    /// The dispatcher reads nothing more after it has received `None` or an error, or has dropped the future.
+    /// The dispatcher reads nothing more after it has received `None` or an error.
+    ///
+    /// # Cancel safety
+    /// Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = Option<Result<DecodedRequest, Failure>>> + Send;
 
     /// Returns the next request if it has already arrived, without waiting. If reading from the stream fails, the next
@@ -46,13 +49,15 @@ pub(in crate::server) struct DecodedRequest {
     pub(super) id: u64,
     /// The request's size in bytes for the limit on in-flight requests.
     pub(super) cost: usize,
+    /// The size of the request's frame.
+    pub(super) bytes: usize,
     pub(super) body: Request,
 }
 
 impl DecodedRequest {
     /// Wraps a request that arrived as `bytes` bytes.
     pub(in crate::server) fn new(id: u64, what: Request, bytes: usize) -> Self {
-        Self { id, cost: bytes + response_reserve_bytes(&what), body: what }
+        Self { id, cost: bytes + response_reserve_bytes(&what), bytes, body: what }
     }
 }
 

@@ -5,10 +5,20 @@ use crate::server::rpc::backlog::{Backlog, CLIENT_BYTES_MAX};
 use crate::server::rpc::context::Replies;
 use crate::server::rpc::pipeline::write_responses;
 use quorate_protocol::api::Commit;
+use quorate_protocol::events::PAYLOAD_BYTES_MAX;
+use quorate_protocol::fields;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use tokio::sync::Semaphore;
 
 fn admin() -> Principal {
-    Principal::client(ClusterId::random().unwrap(), Role::Admin, "app").unwrap()
+    static CLUSTER: LazyLock<ClusterId> = LazyLock::new(|| ClusterId::random().unwrap());
+    Principal::client(*CLUSTER, Role::Admin, "app").unwrap()
+}
+
+fn commit() -> Request {
+    let commit = Commit { consumer: "unknown".into(), token: 1, position: 0, number: 0 };
+    Request::Ask(RequestKind::Consume { ask: ConsumerRequest::Commit { commit, releases: false }, timeout_ms: 30_000 })
 }
 
 #[tokio::test]
@@ -44,9 +54,7 @@ async fn commits_and_tails_continue_without_memory_and_a_snapshot_waits() {
         }
         let mut snapshot = open(Request::Ask(RequestKind::SavedState));
 
-        let commit = Commit { consumer: "unknown".into(), token: 1, position: 0, number: 0 };
-        let ask = ConsumerRequest::Commit { commit, releases: false };
-        let response = open(Request::Ask(RequestKind::Consume { ask, timeout_ms: 30_000 })).recv().await;
+        let response = open(commit()).recv().await;
         assert_ne!(failure_code(&response), Some(Code::Busy));
         let from = TailFrom { read: ReadLevel::Linear, stream: Some("orders".into()), ..TailFrom::default() };
         let mut tail = open(Request::Records(from, Box::default()));
@@ -63,6 +71,49 @@ async fn commits_and_tails_continue_without_memory_and_a_snapshot_waits() {
         assert!(snapshot.responses.try_recv().is_err());
         drop(used_up);
         assert!(matches!(snapshot.recv().await, Response::State { .. }));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn replies_to_a_query_count_until_they_are_sent() {
+    let quota = Arc::new(Backlog::default().quota(&admin()));
+    let (replies, queued) = Replies::new(Some(quota.clone()));
+    let payload = vec![0; PAYLOAD_BYTES_MAX];
+    let reply = Notification::Reply(fields::QueryReply { from: "n2".into(), payload, is_truncated: false }.build());
+    let fitting = CLIENT_BYTES_MAX / PAYLOAD_BYTES_MAX;
+    for _ in 0..2 * fitting {
+        let _ = replies.send_part(1, Response::Told(reply.clone()));
+    }
+    assert!((fitting / 2..=fitting).contains(&queued.len()), "{}", queued.len());
+    drop(replies);
+    let (responses, _received) = mpsc::channel(fitting);
+    let sink = ChannelSink { queued: VecDeque::new(), responses };
+    write_responses(sink, queued, Arc::new(Semaphore::new(0)), quota.clone(), None).await;
+    assert!(quota.excess.as_ref().unwrap().try_reserve(CLIENT_BYTES_MAX));
+}
+
+#[tokio::test]
+async fn commit_overtakes_the_requests_of_its_stream_that_wait_for_memory() {
+    with_agent(async |context| {
+        let used_up = context.backlog.quota(&admin());
+        used_up.acquire(CLIENT_BYTES_MAX).await;
+        let append = |value| Request::Append(append_to("orders", value));
+        let mut stream = TestStream::open_as(&context, Caller::new(admin(), None, 0), append("a"));
+        stream.send(2, commit());
+        stream.send(3, append("b"));
+        assert_eq!(stream.responses.recv().await.unwrap().0, 2);
+        stream.send(4, append("c"));
+        stream.send(5, commit());
+        assert_eq!(stream.responses.recv().await.unwrap().0, 5);
+
+        drop(used_up);
+        let mut offsets = BTreeMap::new();
+        for _ in 0..3 {
+            let Some((id, Response::Appended(appended))) = stream.responses.recv().await else { panic!("no append") };
+            offsets.insert(appended.first, id);
+        }
+        assert_eq!(Vec::from_iter(offsets.into_values()), [1, 3, 4]);
     })
     .await;
 }
