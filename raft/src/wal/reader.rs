@@ -15,7 +15,8 @@ use super::frame::{self, FRAME_HEADER_BYTES, FrameRead, Window};
 use super::hole::Hole;
 use super::meta::Meta;
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
-use super::view::{IndexPoint, ScanRange, View};
+use super::sidecar;
+use super::view::{Extent, IndexPoint, ScanRange, View};
 use super::walk::unreadable;
 use crate::{LogIndex, Wall};
 
@@ -169,7 +170,7 @@ impl Reader {
             }
             // Each iteration looks up the next segment separately, so the writer may truncate the log's tail between
             // two lookups. A break in the entries' hash chain reveals such a truncation.
-            let Some(route) = self.shared.view().route(next) else { break };
+            let Some(route) = self.locate(|view| view.route(next)) else { break };
             let before = next;
             let walked = self.walk(&route, expected_bytes, |entry| {
                 let index = entry.header().index.0;
@@ -215,7 +216,7 @@ impl Reader {
     pub fn seek_offset(&self, offset: u64) -> Result<Option<LogIndex>, Error> {
         let mut retries = 0;
         loop {
-            let Some(route) = self.shared.view().search(|p| p.offset <= offset) else {
+            let Some(route) = self.locate(|view| view.search(|p| p.offset <= offset)) else {
                 return self.check_not_damaged(self.first_index().0).map(|()| None);
             };
             let mut found = None;
@@ -256,10 +257,11 @@ impl Reader {
 
     fn try_seek_time(&self, time: Wall) -> Result<Option<LogIndex>, Error> {
         let key = frame::time_key(time);
-        let (route, first, next) = {
-            let view = self.shared.view();
-            (view.search(|p| p.time < key), view.first(), view.next())
-        };
+        let (mut first, mut next) = (0, 0);
+        let route = self.locate(|view| {
+            (first, next) = (view.first(), view.next());
+            view.search(|p| p.time < key)
+        });
         // No entry in the sparse index is older than `time`, so the result is the log's first entry.
         let Some(route) = route else { return Ok((first < next).then_some(LogIndex(first))) };
         let mut after = route.next;
@@ -305,6 +307,51 @@ impl Reader {
         self.shared.view().extents.iter().map(|e| e.points.len()).sum()
     }
 
+    /// Returns the result of the lookup `find`, after loading the index points of the segment that it selects.
+    fn locate(&self, mut find: impl FnMut(&View) -> Option<ScanRange>) -> Option<ScanRange> {
+        let next_damaged = || self.shared.view().unloaded_with_holes();
+        while let Some(damaged) = next_damaged() {
+            self.load(&damaged);
+        }
+        let unloaded = {
+            let view = self.shared.view();
+            let route = find(&view)?;
+            let Some(unloaded) = view.unloaded(route.segment.seq) else { return Some(route) };
+            unloaded
+        };
+        self.load(&unloaded);
+        find(&self.shared.view())
+    }
+
+    /// Loads the index points of a sealed segment from its sidecar, or else from its frames.
+    fn load(&self, extent: &Extent) {
+        let segment = &extent.segment;
+        let len = self.shared.file(segment).ok().flatten().and_then(|file| file.len().ok());
+        let stored = sidecar::read(self.shared.disk(), &segment.name).filter(|(key, summary)| {
+            (key.uid, key.seq, key.base, Some(key.len)) == (segment.uid, segment.seq, extent.first, len)
+                && summary.next >= extent.next
+        });
+        let points = stored.map_or_else(|| self.find_points(extent), |(_, summary)| summary.points);
+        self.shared.view_mut().load(segment.seq, points);
+    }
+
+    /// Returns the index points of a segment up to its first damage, which the read that needs them reports.
+    fn find_points(&self, extent: &Extent) -> Vec<IndexPoint> {
+        let (route, every) = {
+            let view = self.shared.view();
+            (view.route(extent.first), view.index_every)
+        };
+        let Some(route) = route else { return Vec::new() };
+        let mut points: Vec<IndexPoint> = Vec::new();
+        let _ = self.walk_frames(&route, STEP_BYTES_MAX, |entry, at| {
+            if points.last().is_none_or(|point| at - point.at >= every) {
+                points.push(IndexPoint::from_entry(entry.header(), at));
+            }
+            true
+        });
+        points
+    }
+
     /// Calls `visit` for each verified entry of one segment, starting at `route.point`. Returns `true` if `visit`
     /// stopped the iteration. Returns `false` on reaching a known damaged range, or the end of the segment's entries
     /// that are still part of the log.
@@ -313,6 +360,16 @@ impl Reader {
         route: &ScanRange,
         expected_bytes: usize,
         mut visit: impl FnMut(Entry) -> bool,
+    ) -> Result<bool, Error> {
+        self.walk_frames(route, expected_bytes, |entry, _| visit(entry))
+    }
+
+    /// Like [`walk`](Self::walk), but also passes the file offset of each entry's frame.
+    fn walk_frames(
+        &self,
+        route: &ScanRange,
+        expected_bytes: usize,
+        mut visit: impl FnMut(Entry, u64) -> bool,
     ) -> Result<bool, Error> {
         let segment = &route.segment;
         let Some(file) = self.shared.file(segment)? else {
@@ -330,10 +387,10 @@ impl Reader {
             let frame_read = frame::read(&mut window, segment.uid, at).context("read", &segment.name)?;
             let what = match frame_read {
                 FrameRead::Frame(frame) if frame.header.index == index => {
-                    at += frame.header.total_len();
-                    if !visit(frame.entry) {
+                    if !visit(frame.entry, at) {
                         return Ok(true);
                     }
+                    at += frame.header.total_len();
                     index += 1;
                     continue;
                 }

@@ -363,12 +363,13 @@ impl<'a> Scanner<'a> {
         let next = summary.next.min(until);
         let mut view = self.shared.view_mut();
         if until > this.base {
-            view.extents.push(Extent {
+            view.push_extent(Extent {
                 segment: this.segment.clone(),
                 first: this.base,
                 next,
                 end: summary.end,
                 points: summary.points.iter().copied().filter(|p| p.index < next).collect(),
+                is_loaded: true,
             });
         }
         drop(view);

@@ -1,8 +1,10 @@
 //! The view: the in-memory map from live log entries to segments, with a sparse index into each segment. An entry is
 //! live if it is neither trimmed nor superseded by a truncation.
 //!
-//! The view holds no entries, only one index point per 64 KiB of log, so 10 GiB of log need a few MiB of memory.
+//! The view holds no entries, only one index point per 64 KiB of log, and those only for a few segments. Of the others,
+//! it holds just the first point. A reader loads the rest when it needs them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::damaged::{DAMAGED_RANGES_MAX, DamagedRange};
@@ -12,6 +14,9 @@ use super::hole::Hole;
 use super::meta::Start;
 use super::segment::Segment;
 use crate::LogIndex;
+
+/// Maximum number of intact segments whose index points are in memory. With the defaults, they take 512 KiB.
+pub(super) const LOADED_SEGMENTS_MAX: usize = 16;
 
 /// A point in the sparse index, which maps an entry's log index to its file offset. The offset of the entry's first
 /// record and the entry's timestamp serve as further search keys.
@@ -45,6 +50,8 @@ pub(super) struct Extent {
     pub(super) end: u64,
     /// The sparse index, in ascending order. The first entry always has a point.
     pub(super) points: Vec<IndexPoint>,
+    /// Whether `points` is complete. Otherwise a scan is still correct, but may start at the segment's first entry.
+    pub(super) is_loaded: bool,
 }
 
 /// The segment and index point from which to scan for an entry, and where the scan must stop.
@@ -67,12 +74,22 @@ pub(super) struct View {
     pub(super) active: Option<u64>,
     /// The total size of all segment files, in bytes.
     pub(super) bytes: u64,
-    index_every: u64,
+    /// The sequence numbers of the segments that are loaded, in the order in which they were.
+    loaded: VecDeque<u64>,
+    pub(super) index_every: u64,
 }
 
 impl View {
     pub(super) fn new(start: Start, index_every: u64) -> Self {
-        Self { start, extents: Vec::new(), holes: Vec::new(), active: None, bytes: 0, index_every }
+        Self {
+            start,
+            extents: Vec::new(),
+            holes: Vec::new(),
+            active: None,
+            bytes: 0,
+            loaded: VecDeque::new(),
+            index_every,
+        }
     }
 
     /// Returns the index of the first retained entry or, if the log is empty, of the next entry to be appended.
@@ -118,7 +135,61 @@ impl View {
         if let Some(hole) = self.holes.last_mut() {
             hole.last = hole.last.min(base - 1);
         }
-        self.extents.push(Extent { segment, first: base, next: base, end, points: Vec::new() });
+        self.push_extent(Extent { segment, first: base, next: base, end, points: Vec::new(), is_loaded: true });
+    }
+
+    /// Adds the newest segment, which must be loaded.
+    pub(super) fn push_extent(&mut self, extent: Extent) {
+        let seq = extent.segment.seq;
+        self.extents.push(extent);
+        self.note_loaded(seq);
+    }
+
+    fn position_of(&self, seq: u64) -> Option<usize> {
+        self.extents.binary_search_by_key(&seq, |extent| extent.segment.seq).ok()
+    }
+
+    /// Records that the segment `seq` is loaded, and unloads others if there are too many. The newest segment still
+    /// grows, and a damaged one has points that its sidecar lacks, so those stay.
+    fn note_loaded(&mut self, seq: u64) {
+        self.loaded.push_back(seq);
+        let newest = self.extents.last().map(|extent| extent.segment.seq);
+        let mut at = 0;
+        while let Some(&oldest) = self.loaded.get(at).filter(|_| self.loaded.len() - at > LOADED_SEGMENTS_MAX) {
+            if Some(oldest) == newest || self.holes.iter().any(|hole| hole.segment.seq == oldest) {
+                at += 1;
+                continue;
+            }
+            self.loaded.remove(at);
+            if let Some(extent) = self.position_of(oldest).and_then(|at| self.extents.get_mut(at)) {
+                extent.points = extent.points.first().copied().into_iter().collect();
+                extent.is_loaded = false;
+            }
+        }
+    }
+
+    /// Returns the extent of the segment `seq`, unless it is loaded.
+    pub(super) fn unloaded(&self, seq: u64) -> Option<Extent> {
+        self.extents.get(self.position_of(seq)?).filter(|extent| !extent.is_loaded).cloned()
+    }
+
+    /// Returns an extent in which damage was found while it was not loaded. It may lack a point from which to scan.
+    pub(super) fn unloaded_with_holes(&self) -> Option<Extent> {
+        self.holes.iter().find_map(|hole| self.unloaded(hole.segment.seq))
+    }
+
+    /// Loads the segment `seq` with its index `points`.
+    pub(super) fn load(&mut self, seq: u64, mut points: Vec<IndexPoint>) {
+        points.retain(|point| self.hole_at(point.index).is_none());
+        let Some(extent) = self.position_of(seq).and_then(|at| self.extents.get_mut(at)) else { return };
+        if !std::mem::replace(&mut extent.is_loaded, true) {
+            points.retain(|point| (extent.first..extent.next).contains(&point.index));
+            points.append(&mut extent.points);
+            points.sort_by_key(|point| point.index);
+            points.dedup_by_key(|point| point.index);
+            extent.points = points;
+            self.note_loaded(seq);
+        }
     }
 
     /// Records that an entry was appended to the newest segment at the offsets `at..end`.

@@ -198,3 +198,35 @@ fn read_window_reports_exact_buffered_range() {
     assert_eq!(window.get(90, 20).unwrap().len(), 10);
     assert!(window.is_buffered(90, 10) && !window.is_buffered(90, 11) && !window.is_buffered(10, 1));
 }
+
+/// Only a few segments have their index points in memory, after appends, a restart and reads. A lookup in another
+/// segment loads them from its sidecar, or from its frames if that is missing.
+#[test]
+fn in_memory_index_does_not_grow_with_the_log() {
+    let disk = SimDisk::new(1);
+    let options = Options { verify_at_open_bytes: 0, ..small_options(1) };
+    let mut log = opened(&disk, options.clone());
+    let entries = chain_of(None, 1, [200; 2000]);
+    for entry in &entries {
+        log.writer.write(&append(vec![entry.clone()])).and_then(|()| log.writer.sync()).unwrap();
+    }
+    let segments = log.reader.shared.view().extents.len();
+    let points_max = segments + crate::wal::view::LOADED_SEGMENTS_MAX * entries.len().div_ceil(segments - 1);
+    assert!(points_max < entries.len() / 4 && log.reader.points() <= points_max);
+    drop(log);
+
+    let log = opened(&disk, options);
+    for has_sidecars in [true, false] {
+        if !has_sidecars {
+            disk.names().iter().filter(|name| name.ends_with(".idx")).for_each(|name| assert!(disk.vanish(name)));
+        }
+        for entry in entries.iter().step_by(7) {
+            assert!(log.reader.points() <= points_max);
+            let EntryHeader { index, base_offset, time, .. } = *entry.header();
+            assert_eq!(log.reader.seek_offset(base_offset).unwrap(), Some(index));
+            assert_eq!(log.reader.seek_time(time).unwrap(), Some(index));
+            assert_eq!(log.reader.shared.view().route(index.0).unwrap().point.index, index.0, "the lookup is exact");
+        }
+        assert_eq!(read_all(&log.reader), entries);
+    }
+}
