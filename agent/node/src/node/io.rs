@@ -666,9 +666,10 @@ pub enum Output {
         id: u64,
         /// All facts that this node knows, which replace those saved earlier.
         facts: Box<Facts>,
-        /// Whether `facts` has only those that have changed since the last save, which was successful.
-        is_partial: bool,
     },
+    /// Like `SaveFacts`, for only the facts that have changed since the last save, which was successful.
+    #[doc(hidden)]
+    AppendFacts { id: u64, changes: Box<Facts> },
     /// Graceful shutdown has finished or timed out. The process can exit.
     Stopped,
     /// This node has left the cluster permanently. Archive the data directory and exit.

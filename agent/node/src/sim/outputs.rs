@@ -104,12 +104,11 @@ impl World {
                 let later = self.streams.timing[machine].between(100, 5_000);
                 self.push_to(self.at + later, machine, run_id, saved);
             }
-            Output::SaveFacts { id, facts, is_partial } => {
-                if is_partial {
-                    self.machines[machine].facts.overlay(*facts);
-                } else {
-                    self.machines[machine].facts = *facts;
+            Output::SaveFacts { id, ref facts } | Output::AppendFacts { id, changes: ref facts } => {
+                if matches!(output, Output::SaveFacts { .. }) {
+                    self.machines[machine].facts = Default::default();
                 }
+                self.machines[machine].facts.overlay(*facts.clone());
                 let saved = ProcessEvent::Input(Input::FactsSaved { id, result: Ok(()) });
                 let later = self.streams.timing[machine].between(100, 5_000);
                 self.push_to(self.at + later, machine, run_id, saved);

@@ -489,7 +489,8 @@ impl EventLoop {
             }
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),
-            Output::SaveFacts { id, facts, is_partial } => self.save_facts(id, facts, is_partial),
+            Output::SaveFacts { id, facts } => self.save_facts(id, facts, false),
+            Output::AppendFacts { id, changes } => self.save_facts(id, changes, true),
             Output::Departed => self.exit = Some(LoopExit::Departed),
             Output::Stopped => self.exit = Some(LoopExit::Stopped),
             Output::Note { level, text, topic: Topic { member, leader, term } } => match level {

@@ -70,6 +70,7 @@ impl Replica {
             | Output::Remember(_)
             | Output::SaveTags { .. }
             | Output::SaveFacts { .. }
+            | Output::AppendFacts { .. }
             | Output::Stopped
             | Output::Departed
             | Output::Note { .. }
