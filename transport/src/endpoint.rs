@@ -399,7 +399,11 @@ fn client_quota_limits(limits: &Limits) -> QuotaLimits {
         extra_bytes_max: limits.guest_windows_bytes_max.saturating_sub(window_min * connections_max as u64),
         identity_extra_bytes_max: limits.client_windows_bytes_max,
         identity_frames_bytes_max: limits.client_frames_bytes_max,
-        identity_streams_max: limits.client_streams_max,
+        client_streams_max: limits.client_streams_max,
+        agent_streams_max: limits
+            .guest_streams_max
+            .saturating_sub(limits.client_streams_max)
+            .max(limits.client_streams_max),
     }
 }
 
@@ -414,7 +418,8 @@ fn agent_quota_limits(limits: &Limits) -> QuotaLimits {
         extra_bytes_max: 0,
         identity_extra_bytes_max: 0,
         identity_frames_bytes_max: limits.received_bytes_max,
-        identity_streams_max: 0,
+        client_streams_max: 0,
+        agent_streams_max: 0,
     }
 }
 

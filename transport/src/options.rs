@@ -174,7 +174,8 @@ pub struct Limits {
     pub client_windows_bytes_max: u64,
     /// Maximum number of concurrent streams of all clients. Further streams wait to be accepted.
     pub guest_streams_max: usize,
-    /// Maximum number of concurrent streams per client identity.
+    /// Maximum number of concurrent streams per client identity. An agent relays the streams of many clients, and may use
+    /// all but one client's share of `guest_streams_max`.
     pub client_streams_max: usize,
     /// Maximum total size of the large frames being received from one client identity.
     pub client_frames_bytes_max: usize,
@@ -250,8 +251,8 @@ impl Default for Limits {
             guest_window_bytes_max: 4 * 1024 * KIB,
             guest_windows_bytes_max: 256 * 1024 * KIB,
             client_windows_bytes_max: 16 * 1024 * KIB,
-            guest_streams_max: 16_384,
-            client_streams_max: 4_096,
+            guest_streams_max: 24_576,
+            client_streams_max: 6_144,
             client_frames_bytes_max: 64 * MIB,
             streams_max: 64,
             hello_bytes_max: 4 * 1024,

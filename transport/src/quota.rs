@@ -29,8 +29,9 @@ pub(crate) struct QuotaLimits {
     pub(crate) identity_extra_bytes_max: u64,
     /// Maximum number of bytes that one identity may use of the shared memory budget for large received frames.
     pub(crate) identity_frames_bytes_max: usize,
-    /// Maximum number of concurrent streams per identity.
-    pub(crate) identity_streams_max: usize,
+    /// Maximum number of concurrent streams per identity of a client, and per identity of an agent.
+    pub(crate) client_streams_max: usize,
+    pub(crate) agent_streams_max: usize,
 }
 
 /// Tracks each identity's resource usage and grants connection permits. Clones share state.
@@ -93,11 +94,12 @@ impl ConnectionQuotas {
             return Err(Refused::new(Code::Busy, "too many connections, try again in 1 s"));
         }
         let TotalUsage { connections, extra } = if who.is_agent() { agents } else { clients };
+        let streams_max = if who.is_agent() { limits.agent_streams_max } else { limits.client_streams_max };
         let fresh = || IdentityUsage {
             connections: 0,
             extra: 0,
             frames: frames.with_client_limit(limits.identity_frames_bytes_max),
-            streams: streams.with_client_limit(limits.identity_streams_max),
+            streams: streams.with_client_limit(streams_max),
         };
         let usage = by_identity.entry(who.clone()).or_insert_with(fresh);
         if usage.connections >= limits.identity_connections_max {
@@ -164,7 +166,8 @@ mod tests {
             extra_bytes_max: 8192 * KIB,
             identity_extra_bytes_max: 4096 * KIB,
             identity_frames_bytes_max: 1 << 20,
-            identity_streams_max: 10,
+            client_streams_max: 10,
+            agent_streams_max: 10,
         };
         ConnectionQuotas::new(limits, Budget::of_bytes(4 << 20, 0), Budget::of_items(100))
     }

@@ -226,6 +226,12 @@ impl RpcSend {
         Ok(())
     }
 
+    /// Returns the size of the queued frames that were not written to the stream yet.
+    #[doc(hidden)]
+    pub fn unsent_bytes(&self) -> usize {
+        self.small.len() + self.pending.iter().map(Bytes::len).sum::<usize>()
+    }
+
     async fn write(&mut self) -> Result<Written, WriteError> {
         let mut write = pin!(self.stream.write_chunks(&mut self.pending));
         let written = poll_fn(|context| match (write.as_mut().poll(context), &self.reserve) {

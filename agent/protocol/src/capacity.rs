@@ -80,11 +80,16 @@ tables! {
         "use fewer groups at a time, or serve Kafka's port on more agents";
     KAFKA_MEMBER_BYTES = "kafka_member_bytes", "bytes for members of Kafka groups at this agent",
         "run fewer consumers, subscribe them to fewer topics, or serve Kafka's port on more agents";
+    READERS = "readers", "readers of this agent",
+        "close readers, or spread them over more agents";
+    CLIENT_READERS = "client_readers", "readers that one identity may have at this agent",
+        "close readers, spread them over more agents, or give each application a certificate or token with its own name";
 }
 
 impl Table {
     /// The tables of which each agent has its own.
-    pub const PER_AGENT: &[Self] = &[Self::SERVICES, Self::KAFKA_GROUPS, Self::KAFKA_MEMBER_BYTES];
+    pub const PER_AGENT: &[Self] =
+        &[Self::SERVICES, Self::KAFKA_GROUPS, Self::KAFKA_MEMBER_BYTES, Self::READERS, Self::CLIENT_READERS];
 
     /// Returns the table `name`, unless only a later version has it.
     pub fn named(name: &str) -> Option<Self> {

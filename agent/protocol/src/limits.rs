@@ -45,6 +45,10 @@ pub const TAG_VALUE_BYTES_MAX: usize = 60 << 10;
 pub const TAGS_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of streams in a log. Each stream uses memory on every agent.
 pub const STREAMS_MAX: usize = 1_000_000;
+/// The maximum number of readers that an agent serves at a time.
+pub const READERS_MAX: usize = 16_384;
+/// The maximum number of those readers that have the same identity.
+pub const CLIENT_READERS_MAX: usize = READERS_MAX / 4;
 /// The stream to which a record is appended if it does not specify one.
 pub const STREAM_DEFAULT: &str = "default";
 

@@ -430,6 +430,12 @@ pub(crate) fn outline_one(bytes: &[u8]) -> Result<Outline<'_>, Malformed> {
     Outlines { batch: bytes, at: 0, left: 1 }.step()
 }
 
+/// Returns the record of a validated `batch` whose [`Outline::seq_at`] is `seq_at`.
+#[doc(hidden)]
+pub fn outline_at(batch: &[u8], seq_at: usize) -> Result<Outline<'_>, Malformed> {
+    Outlines { batch, at: seq_at.saturating_sub(4), left: usize::MAX }.step()
+}
+
 /// Decodes all records of a batch. Their values share the batch's buffer.
 pub fn decode_batch(batch: &Bytes) -> Result<Vec<Stored>, Malformed> {
     outlines(batch)?.map(|outline| outline?.read(batch)).collect()

@@ -51,6 +51,14 @@ impl Connection {
         }
     }
 
+    /// Returns the id of the main log of an agent in this process.
+    pub(super) fn local_log_id(&self) -> Option<[u8; 16]> {
+        match self {
+            Self::Quic(_) => None,
+            Self::Local(agent) => agent.log_id(),
+        }
+    }
+
     pub(super) fn is_open(&self) -> bool {
         match self {
             Self::Quic(connection) => connection.close_reason().is_none(),

@@ -48,7 +48,7 @@ pub struct EntryTail {
     /// The next offset to read. `None` until the start position is resolved.
     next: Option<u64>,
     /// The highest committed end offset that any agent has reported.
-    committed: u64,
+    pub(super) committed: u64,
     last: Option<EntryHeader>,
     /// The id of the log that the offsets refer to. The first agent that serves the tail determines it, unless the
     /// client specifies one.
@@ -81,6 +81,8 @@ pub struct EntryTail {
     pending_error: Option<ClientError>,
     /// Whether `next_item` also returns, with `None`, after a frame without entries.
     returns_on_progress: bool,
+    /// Whether the tail fails if its agent receives no entries, and no other agent can take over.
+    fails_on_stall: bool,
     pub(super) ended: bool,
 }
 
@@ -157,6 +159,7 @@ impl EntryTail {
             should_switch_agent: false,
             pending_error: None,
             returns_on_progress: false,
+            fails_on_stall: false,
             ended: false,
         }
     }
@@ -325,6 +328,12 @@ impl EntryTail {
         }
     }
 
+    /// Makes the tail return after each frame of progress, and fail at a stalled agent.
+    pub(super) fn report_promptly(&mut self) {
+        self.returns_on_progress = true;
+        self.fails_on_stall = true;
+    }
+
     /// Makes a tail that has just returned an error read again, from `offset` or else from its position.
     pub(super) fn restart(&mut self, offset: Option<u64>) {
         assert!(self.ready.is_empty() && self.source.is_none(), "an error follows all items, and disconnects");
@@ -356,7 +365,8 @@ impl EntryTail {
 
     async fn step(&mut self, deadline: Instant) -> Result<Step, ClientError> {
         let Some(source) = &mut self.source else {
-            return Ok(self.open(deadline).await?.map_or(Step::Opened, Step::Retry));
+            // Rare steps are boxed, so that a waiting tail needs no memory for them.
+            return Ok(Box::pin(self.open(deadline)).await?.map_or(Step::Opened, Step::Retry));
         };
         // While the tail follows the log, silence is not an error, because the connection's idle timeout detects a dead
         // agent. A tail that is retrying counts as recovered after `QUIET_PERIOD` without an error, provided that an
@@ -364,17 +374,17 @@ impl EntryTail {
         let received = if self.from.follow {
             let served = self.last.is_some() || self.from.read == ReadLevel::Committed;
             if served && (self.retry_deadline.is_some() || self.retry_state.is_retrying()) {
-                let Ok(received) = timeout(QUIET_PERIOD, source.receive()).await else {
+                let Ok(received) = timeout(QUIET_PERIOD, source.receive(self.fails_on_stall)).await else {
                     self.reset_retries();
                     return Ok(Step::Opened);
                 };
                 received
             } else {
-                source.receive().await
+                source.receive(self.fails_on_stall).await
             }
         } else {
             let late = |_| ClientError::TimedOut { why: "the agent sent nothing in time".into() };
-            timeout_at(deadline, source.receive()).await.map_err(late)?
+            timeout_at(deadline, source.receive(self.fails_on_stall)).await.map_err(late)?
         };
         match received? {
             Received::Response => {
@@ -389,6 +399,7 @@ impl EntryTail {
                 self.reset_retries();
                 Ok(Step::Opened)
             }
+            Received::Stalled(why) => Err(why),
             Received::Lost(why) => Ok(Step::Retry(why)),
         }
     }
@@ -402,7 +413,7 @@ impl EntryTail {
         let (session, response) = (Arc::clone(session), response.clone());
         let is_refusal = matches!(&response, Response::Failed(failure) if failure.code.is_retryable());
         if !is_verified && !is_refusal {
-            if let Some(error) = self.verify_log(&session).await? {
+            if let Some(error) = Box::pin(self.verify_log(&session)).await? {
                 return Ok(Step::Retry(error));
             }
             self.source.iter_mut().for_each(|source| source.is_verified = true);
@@ -415,7 +426,7 @@ impl EntryTail {
                 if self.next.is_none() && entries.first().is_some_and(|entry| entry.header().base_offset > 0) {
                     // The first entry may contain records from before the trim point, so start at the first offset that
                     // is still available.
-                    self.begin = Some(self.client.status().await?.first);
+                    self.begin = Some(Box::pin(self.client.status()).await?.first);
                 }
                 self.committed = self.committed.max(committed);
                 for entry in entries {
@@ -429,7 +440,8 @@ impl EntryTail {
                     && self.last_seq.is_none()
                     && records.is_empty()
                 {
-                    self.last_seq = Some(self.client.records_before(&session, stream, next).await.unwrap_or(0));
+                    self.last_seq =
+                        Some(Box::pin(self.client.records_before(&session, stream, next)).await.unwrap_or(0));
                 }
                 self.committed = self.committed.max(committed);
                 self.accept_records(next, records)?;
@@ -440,10 +452,12 @@ impl EntryTail {
                 Ok(Step::Ended)
             }
             Response::Failed(failure) if is_refusal => {
-                self.switch_agent_after(&session, failure.code).await;
+                Box::pin(self.switch_agent_after(&session, failure.code)).await;
                 Ok(Step::Retry(error_from_failure(failure)))
             }
-            Response::Failed(failure) if failure.code == Code::NotFound => self.skip_trimmed_range(failure).await,
+            Response::Failed(failure) if failure.code == Code::NotFound => {
+                Box::pin(self.skip_trimmed_range(failure)).await
+            }
             Response::Failed(failure) => Err(error_from_failure(failure)),
             _ => Err(ClientError::Protocol { why: "the response does not match the tail request".into() }),
         }

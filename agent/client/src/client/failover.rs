@@ -25,6 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The interval between two probes that check whether the connected agent is up to date.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval while the only agent is stalled. New readers may fail until a probe has noticed its recovery.
+const STALLED_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// An agent counts as stalled if it does not confirm that it is up to date (by responding to a read barrier) within
 /// this time. The time is long enough for several elections.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,8 +104,9 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
         health.send_replace(Health::Replaced);
         return;
     }
+    let mut pause = PROBE_INTERVAL;
     loop {
-        sleep(PROBE_INTERVAL).await;
+        sleep(std::mem::replace(&mut pause, PROBE_INTERVAL)).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let Some(health) = session.health.get() else { return };
         if !session.connection().is_open() || *health.borrow() == Health::Replaced {
@@ -124,6 +127,9 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
             return;
         }
         update(health, Health::Stalled(why));
+        if !shared.has_alternatives() {
+            pause = STALLED_PROBE_INTERVAL;
+        }
     }
 }
 
@@ -141,10 +147,13 @@ async fn replace_if_leaderless(shared: &Arc<Shared>, session: &Session, tried: &
 
 /// Publishes the result of a probe, unless the session was replaced in the meantime.
 fn update(health: &watch::Sender<Health>, probed: Health) {
-    health.send_modify(|health| {
-        if *health != Health::Replaced {
+    // An unchanged result must not wake the readers, of which there may be thousands.
+    health.send_if_modified(|health| {
+        let is_changed = *health != Health::Replaced && *health != probed;
+        if is_changed {
             *health = probed;
         }
+        is_changed
     });
 }
 

@@ -15,6 +15,9 @@ pub trait LocalAgent: Send + Sync {
     /// Returns the caller's team.
     fn team(&self) -> Option<AgentName>;
 
+    /// Returns the id of the main log. It changes if an agent without a copy moves to a restored log.
+    fn log_id(&self) -> Option<[u8; 16]>;
+
     fn is_stopped(&self) -> bool;
 
     /// Starts serving one stream in the background.
@@ -48,6 +51,12 @@ impl FrameSender {
             permit.map_err(|_| RpcError::Closed)?.send(std::mem::take(&mut self.queued));
         }
         Ok(())
+    }
+
+    /// Waits until the receiver has taken the frames of the last flush. Cancel safe.
+    #[doc(hidden)]
+    pub async fn received(&self) -> Result<(), RpcError> {
+        self.channel.as_ref().ok_or(RpcError::Closed)?.reserve().await.map(drop).map_err(|_| RpcError::Closed)
     }
 
     /// Ends the stream, and discards the frames that were not flushed.

@@ -6,6 +6,7 @@
 use super::connect::connect_any;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
+use super::level::level_of;
 use crate::mutex::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -17,9 +18,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// The maximum number of streams in use on one connection. An agent allows 64, but makes closed streams available again
 /// only in batches.
 const STREAMS_MAX: usize = 48;
-/// The maximum number of independent readers on one connection. An unread stream occupies up to a quarter of the
-/// connection's receive window.
+/// The maximum number of independent readers on one connection to an agent below `LEVEL_SHARED_RELAYS`. If that agent
+/// relays them, an unread stream occupies up to a quarter of the window that they share.
 const READERS_MAX: usize = 3;
+/// The feature level from which a relay ends an unread tail before it blocks others.
+const LEVEL_SHARED_RELAYS: u64 = 12;
 /// The delay after which the next agent is tried while earlier attempts are still pending.
 const STAGGER: Duration = Duration::from_millis(200);
 /// The delay after which a connected agent gets another attempt while one is pending. An agent that relays may be
@@ -140,8 +143,9 @@ impl Link {
     fn available_slot(&self, dialler: &Dialler, lane: Lane) -> Option<StreamSlot> {
         let mut state = lock(&self.state);
         state.connections.retain(|pooled| pooled.connection.is_open());
-        let streams_max = if lane == Lane::Readers { READERS_MAX } else { STREAMS_MAX };
         let fits = |pooled: &&mut Pooled| {
+            let may_block = lane == Lane::Readers && level_of(&pooled.connection) < LEVEL_SHARED_RELAYS;
+            let streams_max = if may_block { READERS_MAX } else { STREAMS_MAX };
             pooled.generation == dialler.generation
                 && (pooled.streams() == 0 || pooled.lane == lane && pooled.streams() < streams_max)
         };

@@ -37,9 +37,6 @@ pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(400);
 const PROBE_AFTER: Duration = Duration::from_millis(10);
 /// After this long, the client also checks whether the agent is reachable at all.
 const PING_AFTER: Duration = Duration::from_millis(150);
-/// How long a session within this process takes new requests. An agent without a log can move to a restored one, and
-/// only a new session learns its id.
-const LOCAL_LIFETIME: Duration = Duration::from_secs(2);
 
 /// A request that is ready to send: its id and its frame.
 type Outgoing = (u64, Frame);
@@ -164,6 +161,9 @@ pub(super) struct Session {
     pub(super) health: OnceLock<watch::Sender<Health>>,
     binding: Option<ShardBinding>,
     started_at: Instant,
+    /// The log of an agent in this process when the session started. An agent without a copy can move to a restored log,
+    /// and only a new session learns its id.
+    local_log_id: Option<[u8; 16]>,
 }
 
 /// The part of a session that exists only if it serves a shard.
@@ -216,7 +216,21 @@ impl Session {
         let reader = tokio::spawn(read(recv, state.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
         let ((log_id, health), started_at) = (Default::default(), Instant::now());
-        (Self { connection, state, queue, tail_connections, log_id, health, binding: None, started_at }, reader)
+        let local_log_id = connection.local_log_id();
+        (
+            Self {
+                connection,
+                state,
+                queue,
+                tail_connections,
+                log_id,
+                health,
+                binding: None,
+                started_at,
+                local_log_id,
+            },
+            reader,
+        )
     }
 
     pub(super) fn binding(&self) -> Option<&ShardBinding> {
@@ -255,7 +269,7 @@ impl Session {
     pub(super) fn is_usable(&self) -> bool {
         let state = lock(&self.state);
         let is_current = match (&self.connection, &self.binding) {
-            (Connection::Local(_), None) => self.started_at.elapsed() < LOCAL_LIFETIME,
+            (Connection::Local(_), None) => self.connection.local_log_id() == self.local_log_id,
             _ => !state.is_unreachable && state.silence() < UNRESPONSIVE_AFTER,
         };
         state.close_reason.is_none() && self.connection.is_open() && is_current

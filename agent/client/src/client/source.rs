@@ -12,7 +12,7 @@ use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// The minimum feature level (cluster-wide format version) at which agents can send individual records instead of whole
 /// log entries.
@@ -22,6 +22,8 @@ const LEVEL_RECORDS: u64 = 4;
 const LEVEL_PROGRESS: u64 = 5;
 /// The timeout for opening a stream to a shard at one agent.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stalled agent may be silent before that is reported. It can still send the records that it has.
+const STALL_GRACE: Duration = Duration::from_millis(900);
 
 /// An open tail stream from one agent.
 pub(super) struct TailSource {
@@ -47,6 +49,8 @@ pub(super) enum Received {
     Response,
     /// The agent has stopped receiving entries, and the client has switched to another agent.
     Replaced,
+    /// The agent has stopped receiving entries, and no other agent could take over.
+    Stalled(ClientError),
     /// The stream has ended.
     Lost(ClientError),
 }
@@ -82,15 +86,15 @@ impl TailSource {
         Ok(Self { session, recv, _send: send, _connection: connection, health, held: None, is_verified: false })
     }
 
-    /// Waits for a response and stores it in `held`. Cancel safe.
-    pub(super) async fn receive(&mut self) -> Result<Received, ClientError> {
+    /// Waits for a response and stores it in `held`. Only with `reports_stall`, a stalled agent ends the wait. Cancel safe.
+    pub(super) async fn receive(&mut self, reports_stall: bool) -> Result<Received, ClientError> {
         if self.held.is_some() {
             return Ok(Received::Response);
         }
         let frame = tokio::select! {
             biased;
             frame = self.recv.recv() => frame,
-            () = replaced(self.health.as_mut()) => return Ok(Received::Replaced),
+            trouble = trouble(self.health.as_mut(), reports_stall) => return Ok(trouble),
         };
         let frame = match frame {
             Ok(Some(frame)) => frame,
@@ -101,6 +105,21 @@ impl TailSource {
         self.held = Some(response);
         Ok(Received::Response)
     }
+}
+
+/// Resolves when the agent whose `health` is given has been replaced or, with `reports_stall`, stays stalled.
+async fn trouble(health: Option<&mut watch::Receiver<Health>>, reports_stall: bool) -> Received {
+    let Some(health) = health else { return std::future::pending().await };
+    let is_trouble = |health: &Health| *health == Health::Replaced || reports_stall && *health != Health::Current;
+    while health.wait_for(is_trouble).await.is_ok() {
+        let _ = Box::pin(timeout(STALL_GRACE, replaced(Some(health)))).await;
+        match &*health.borrow() {
+            Health::Current => {}
+            Health::Stalled(why) => return Received::Stalled(why.clone()),
+            Health::Replaced => return Received::Replaced,
+        }
+    }
+    std::future::pending().await
 }
 
 /// Returns the id of the log that the session's agent serves, if the agent serves one. Every error that this returns is
@@ -114,7 +133,7 @@ pub(super) async fn agent_log_id(session: &Session, deadline: Instant) -> Result
     }
     match &session.connection().welcome().log_id {
         Some(id) => Ok(Some(hex::encode(id.as_slice()))),
-        // Such a session is replaced every few seconds.
+        // Such a session is replaced when the id changes.
         None if matches!(session.connection(), Connection::Local(_)) && session.log_id.initialized() => {
             Ok(session.log_id.get().map(ToString::to_string))
         }

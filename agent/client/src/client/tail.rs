@@ -122,6 +122,23 @@ impl Tail {
         self.reader.as_ref().is_some_and(|reader| !reader.ready.is_empty())
     }
 
+    /// Adapts a new tail for a caller that passes its position and its outages on. [`next`](Self::next) then also
+    /// returns `None` when the position may have advanced, and fails if the agent receives no entries.
+    pub(super) fn reporting_promptly(mut self) -> Self {
+        self.reader.iter_mut().for_each(|reader| reader.entries.report_promptly());
+        self
+    }
+
+    /// Returns whether the agent has reported that the log continues after the records that have arrived.
+    pub(super) fn is_behind(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| reader.position() < Some(reader.entries.committed))
+    }
+
+    /// Returns whether no further record will follow.
+    pub(super) fn has_ended(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| reader.entries.ended && reader.ready.is_empty())
+    }
+
     /// Returns the next record if it is buffered, without taking it.
     pub(super) fn peek(&self) -> Option<&Item> {
         self.reader.as_ref()?.ready.front()

@@ -21,6 +21,8 @@ pub enum Reason {
     NoSpaceForKeys,
     /// The leader was lost during a command. The hint assumes that the command is idempotent.
     CommandInDoubt,
+    /// The agent or the caller has reached its limit on readers.
+    TooManyReaders,
 }
 
 impl Reason {
@@ -35,6 +37,7 @@ impl Reason {
             Self::ShardRecovered => "open the topic again, or restart the command; ",
             Self::NoSpaceForKeys => "nothing was changed; ",
             Self::CommandInDoubt => "repeat the command: that is safe, even if the first one was carried out",
+            Self::TooManyReaders => "close one of them, or ask another agent",
         }
     }
 

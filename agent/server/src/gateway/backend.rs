@@ -20,6 +20,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns why reads are refused at once, if they are.
     fn why_reads_are_refused(&self) -> Option<&'static str>;
 
+    /// Resolves once reads are refused, with the reason.
+    fn reads_refused(&self) -> Pin<Box<dyn Future<Output = &'static str> + Send>> {
+        Box::pin(std::future::pending())
+    }
+
     /// Returns the size of the largest value of a record that may be accepted.
     fn record_bytes_max(&self) -> usize;
 

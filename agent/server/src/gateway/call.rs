@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Uri};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use quorate_certs::Role;
 use quorate_client::client::{Client, Deduplicated, Member, TIMEOUT_DEFAULT, new_nonce};
 use quorate_protocol::diagnosis::AuthorityKind;
@@ -26,8 +26,6 @@ use tokio::sync::watch;
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The range of the parameter `timeout`. Proxies usually wait for a minute.
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
-/// The interval at which an open stream checks whether the agent was drained.
-const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What authentication adds to a request.
 #[derive(Clone)]
@@ -153,25 +151,13 @@ impl<P> Call<P> {
 
     /// Fails at once if this agent refuses to read logs.
     pub(super) fn check_serves_reads(&self) -> Result<(), Problem> {
-        check_serves_reads(&*self.backend)
+        self.backend.why_reads_are_refused().map_or(Ok(()), |why| Err(Problem::unreachable(why)))
     }
 
     /// Returns a future that resolves once this agent refuses to read logs.
     pub(super) fn reads_refused(&self) -> BoxFuture<'static, Problem> {
-        let backend = Arc::clone(&self.backend);
-        Box::pin(async move {
-            loop {
-                tokio::time::sleep(READINESS_INTERVAL).await;
-                if let Err(problem) = check_serves_reads(&*backend) {
-                    return problem;
-                }
-            }
-        })
+        self.backend.reads_refused().map(Problem::unreachable).boxed()
     }
-}
-
-fn check_serves_reads(backend: &dyn Backend) -> Result<(), Problem> {
-    backend.why_reads_are_refused().map_or(Ok(()), |why| Err(Problem::unreachable(why)))
 }
 
 impl<P: Sync> Call<P> {

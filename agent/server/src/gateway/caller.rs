@@ -21,6 +21,9 @@ pub struct Caller {
     pub(super) lags: LagCache,
     #[cfg(feature = "kafka")]
     pub(super) leaders: Leaders,
+    /// The highest number of a shard. It changes when a topic is created.
+    #[cfg(feature = "kafka")]
+    pub(super) last_shard: watch::Sender<u32>,
     /// The reason why the token is no longer valid.
     end: watch::Sender<Option<String>>,
 }
@@ -38,14 +41,16 @@ impl Caller {
             lags,
             #[cfg(feature = "kafka")]
             leaders: Leaders::default(),
+            #[cfg(feature = "kafka")]
+            last_shard: watch::Sender::default(),
             end: watch::Sender::new(None),
         }
     }
 
-    /// Makes the caller's Kafka requests fail for the logs in `leaderless`.
+    /// Makes the caller's Kafka requests fail for the logs in `leaderless`, and its fetches notice new topics.
     #[cfg(feature = "kafka")]
-    pub(crate) fn avoiding(self, leaderless: super::leaders::Leaderless) -> Self {
-        Self { leaders: Leaders(leaderless), ..self }
+    pub(crate) fn following(self, leaderless: super::leaders::Leaderless, last_shard: watch::Sender<u32>) -> Self {
+        Self { leaders: Leaders(leaderless), last_shard, ..self }
     }
 
     /// Ends the caller's streams and waiting requests, because its token is no longer valid.

@@ -1,6 +1,7 @@
 //! Limits on the memory and the readers of each identity, and of all together.
 
 use super::problem::Problem;
+use quorate_protocol::limits::{CLIENT_READERS_MAX, READERS_MAX};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -10,8 +11,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const BYTES_MAX: usize = 32 << 20;
 /// A response up to this size is not counted, because it fits into the buffers of its connection.
 pub(super) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
-/// The number of pages and event streams that one identity may read at a time.
-const READERS_MAX: usize = 256;
 /// The number of one identity's event streams that read old records at a time. Each holds a few log entries in memory.
 const CATCH_UPS_MAX: usize = 4;
 /// Likewise for pages, which do not wait for their clients.
@@ -34,7 +33,7 @@ impl Default for Quotas {
         let totals = [
             BYTES_MAX,
             BYTES_MAX,
-            READERS_MAX,
+            CLIENT_READERS_MAX,
             CATCH_UPS_MAX,
             SEARCHES_MAX,
             BYTES_MAX,
@@ -58,7 +57,7 @@ impl Quotas {
             let quota = Quota {
                 bodies: pool(0, BYTES_MAX),
                 pages: pool(1, BYTES_MAX),
-                readers: pool(2, READERS_MAX),
+                readers: pool(2, CLIENT_READERS_MAX),
                 catch_ups: pool(3, CATCH_UPS_MAX),
                 searches: pool(4, SEARCHES_MAX),
                 #[cfg(feature = "kafka")]
@@ -112,8 +111,7 @@ impl Quota {
     /// Reserves a reader, or returns why there is none.
     pub(super) fn try_reader(&self) -> Result<Permit, String> {
         self.readers.try_acquire(1).ok_or_else(|| {
-            let all = IDENTITIES * READERS_MAX;
-            format!("too many reads are open: at most {READERS_MAX} for an identity, and {all} in all")
+            format!("too many reads are open: at most {CLIENT_READERS_MAX} for an identity, and {READERS_MAX} in all")
         })
     }
 }

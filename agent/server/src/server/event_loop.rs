@@ -481,7 +481,7 @@ impl EventLoop {
             Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
             Output::Published(published) => {
                 self.gate.set(&published);
-                self.main.published.send_replace(published);
+                self.main.execute(Output::Published(published));
             }
             Output::JoinedLog { log_id } => {
                 self.endpoint.set_log_id(log_id);

@@ -15,6 +15,7 @@ mod endpoints;
 mod error;
 mod event_loop;
 mod extras;
+mod feed;
 mod handlers;
 pub mod lifecycle;
 mod network;
@@ -26,6 +27,7 @@ mod replica;
 #[doc(hidden)]
 pub mod rpc;
 mod shards;
+mod tail_frame;
 pub(crate) mod wall_clock;
 
 pub use data_dir::archive::FORMATION;

@@ -4,30 +4,49 @@ use super::disk::checkpoints::CheckpointCommand;
 use super::disk::completion::DiskEvent;
 use super::disk::readers::Fetch;
 use super::disk::{Disk, WriteJob};
+use super::feed::Feeder;
 use super::rpc::diagnostics::leader_status::LeaderStatusCache;
 use quorate_node::node::{Input, Output, Published};
+use quorate_raft::LogIndex;
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::watch;
 
 /// The storage of one log, and the state that its readers watch.
 pub(super) struct Replica {
     pub(super) disk: Disk,
     pub(super) published: watch::Sender<Arc<Published>>,
+    pub(super) feeder: Feeder,
     /// The cached status of this log's leader, used when another agent is the leader.
     pub(super) leader_status: LeaderStatusCache,
+    /// The entry whose commit is being timed, and when it was written.
+    timed: Cell<Option<(LogIndex, Instant)>>,
 }
 
 impl Replica {
     pub(super) fn new(disk: Disk, leader_status: LeaderStatusCache) -> Self {
-        Self { disk, published: watch::Sender::default(), leader_status }
+        Self {
+            disk,
+            published: watch::Sender::default(),
+            feeder: Feeder::default(),
+            leader_status,
+            timed: Cell::default(),
+        }
     }
 
     /// Executes an output that concerns this log's storage or its readers.
     pub(super) fn execute(&self, output: Output) {
         let checkpoints = |command| self.disk.send_checkpoint_command(command);
         match output {
-            Output::Write { ticket, batch } => self.disk.write(WriteJob { ticket, batch }),
+            Output::Write { ticket, batch } => {
+                if self.timed.get().is_none() || batch.truncate_from.is_some() {
+                    self.timed.set(batch.append.last().map(|entry| (entry.header().index, Instant::now())));
+                }
+                self.feeder.write(&batch);
+                self.disk.write(WriteJob { ticket, batch });
+            }
             Output::Fetch { token, from, to, bytes_max, whom } => {
                 self.disk.fetch(Fetch { token, from, to, bytes_max, whom });
             }
@@ -42,7 +61,16 @@ impl Replica {
             Output::CheckState { id, bytes } => checkpoints(CheckpointCommand::Validate { id, bytes }),
             Output::ForgetStates => checkpoints(CheckpointCommand::Discard),
             Output::MarkState { is_confirmed } => checkpoints(CheckpointCommand::SetConfirmed { is_confirmed }),
-            Output::Published(published) => drop(self.published.send_replace(published)),
+            Output::Published(published) => {
+                if let Some((_, written_at)) = self.timed.get().filter(|(index, _)| *index <= published.readable_index)
+                {
+                    self.timed.set(None);
+                    self.disk.record_commit(written_at);
+                }
+                // The feed comes first, so that it has every offset that a reader can learn from the channel.
+                self.feeder.publish(&published);
+                self.published.send_replace(published);
+            }
             // Listed, so that a new output is a compile error.
             Output::Pledge { .. }
             | Output::Send { .. }

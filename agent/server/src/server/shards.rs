@@ -153,7 +153,10 @@ impl Shards {
                     ShardInput::SetAside(key, folders.set_aside(key).map_err(cause)).into()
                 });
             }
-            ShardOutput::Routes(routes) => self.table.send_modify(|table| table.routes = routes),
+            ShardOutput::Routes(routes) => self.table.send_modify(|table| {
+                table.last_shard.send_if_modified(|last| std::mem::replace(last, routes.last_shard) != *last);
+                table.routes = routes;
+            }),
             ShardOutput::Leaderless(logs) => self.table.borrow().set_leaderless(&logs),
         }
     }
@@ -234,7 +237,7 @@ impl Shards {
         let (disk, writer) = Disk::start(files, Some(key.number), workers, done)?;
         let bind = Bind { shard: key.number, log_id, relayed_for: None };
         let replica = Replica::new(disk.clone(), LeaderStatusCache::of_shard(bind));
-        let local = LocalShard::new(Arc::clone(&opening), replica.published.subscribe(), disk);
+        let local = LocalShard::new(Arc::clone(&opening), replica.published.subscribe(), disk, replica.feeder.feed());
         self.table.send_modify(|table| drop(table.open.insert(key, local)));
         self.open.insert(key.seed, OpenReplica { opening, replica, writer });
         self.pace.replicas.store(self.open.len() as u64, Ordering::Relaxed);

@@ -3,6 +3,8 @@
 use crate::harness::api::{API, Api, addr_in, cluster_of, token};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::program::Program;
+use quorate_protocol::limits::CLIENT_READERS_MAX;
+use rustix::process::{Resource, Rlimit};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
@@ -157,7 +159,19 @@ fn identity_at_its_limits_is_refused_and_others_are_served() {
     same.post("/v1/records?timeout=5s", "x").ok();
 
     let follow = |api: &Api| api.events("/v1/records/follow?offset=end", &[]);
-    let mut followers: Vec<_> = (0..256).map(|_| follow(&api).unwrap()).collect();
+    // These sockets need less memory than the connections of an `Api`.
+    let follow_raw = |_| {
+        let mut socket = TcpStream::connect(api.addr).unwrap();
+        let head = format!("Host: localhost\r\nAuthorization: Bearer {}", api.token.as_ref().unwrap());
+        socket.write_all(format!("GET /v1/records/follow?offset=end HTTP/1.1\r\n{head}\r\n\r\n").as_bytes()).unwrap();
+        let mut status = [0; 12];
+        std::io::Read::read_exact(&mut socket, &mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        socket
+    };
+    let limit = rustix::process::getrlimit(Resource::Nofile);
+    rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    let mut followers: Vec<_> = (0..CLIENT_READERS_MAX).map(follow_raw).collect();
     assert_eq!(follow(&same).unwrap_err().header("retry-after"), Some("1"));
     same.get("/v1/records").problem(429, "busy");
     follow(&other).unwrap();

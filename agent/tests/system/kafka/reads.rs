@@ -7,8 +7,9 @@ use super::requests::{self, EARLIEST, LATEST, LONG_MS, Partition, fetched, retry
 use crate::consumers::dead_letters::dead_letter;
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::topics::fixture::{create_topic, shard_client};
-use kafka_protocol::ResponseError::{OffsetOutOfRange, UnknownTopicOrPartition};
+use kafka_protocol::ResponseError::{OffsetOutOfRange, PolicyViolation, UnknownTopicOrPartition};
 use quorate::client::Client;
+use quorate_protocol::limits::CLIENT_READERS_MAX;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const SHARD: (&str, i32) = ("single", 0);
@@ -235,4 +236,20 @@ fn dead_letters_are_fetched_only_from_their_stream() {
     }
     assert_eq!(values(&kafka.read(SHARD, 0)), ["retry"]);
     assert_eq!(values(&kafka.read(("failed", 0), 0)), ["dead", "retry", "dead"]);
+}
+
+#[test]
+fn partition_beyond_the_limit_on_readers_gets_an_error_that_clients_report() {
+    let (cluster, mut kafka) = dev_agent();
+    let names: Vec<_> = (0..=CLIENT_READERS_MAX).map(|n| format!("s{n}")).collect();
+    let [.., last_served, refused] = names.as_slice() else { unreachable!() };
+    append(&cluster, &cluster.client("n1"), last_served, &["value"]);
+    let all: Vec<_> = names.iter().map(|name| ((name.as_str(), 0), 0)).collect();
+    wait_until("the last partition within the limit gets its record", || {
+        let response = kafka.call(&requests::fetch(&all));
+        assert_eq!(fetched(&response, refused), Err(PolicyViolation));
+        fetched(&response, last_served).ok().filter(|page| values(&page.records) == ["value"])
+    });
+    // The partitions that a connection no longer fetches make way at once.
+    assert_ne!(kafka.fetch((refused, 0), 0), Err(PolicyViolation));
 }

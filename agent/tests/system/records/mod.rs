@@ -3,6 +3,7 @@
 mod deleting;
 mod idempotence;
 mod limits;
+mod many_readers;
 mod merged_appends;
 mod order;
 mod readers;

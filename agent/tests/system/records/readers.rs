@@ -183,7 +183,7 @@ fn readers_fail_over_from_agent_with_full_disk() {
     assert_eq!(cluster.block_on(next_offset(&mut stuck)), Ok(1));
 }
 
-fn outside_agent(cluster: &Cluster) -> String {
+pub(super) fn outside_agent(cluster: &Cluster) -> String {
     let is_outside = |name: &String| cluster.status(name).is_ok_and(|s| s.raft == "none" && s.leader.is_some());
     wait_until("an agent is outside the group", || cluster.running().into_iter().find(is_outside))
 }

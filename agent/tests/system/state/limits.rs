@@ -59,7 +59,7 @@ fn replica_reports_that_the_agent_refuses_its_tails_and_recovers() {
     cluster.block_on(async {
         client.append(&[quorate::record::Record::of("first")]).await.unwrap();
         let mut tails = Vec::new();
-        for _ in 0..256 {
+        for _ in 0..quorate_protocol::limits::CLIENT_READERS_MAX {
             let mut tail = client.tail(TailFrom { follow: true, ..TailFrom::default() });
             tail.next().await.unwrap().unwrap();
             tails.push(tail);

@@ -92,22 +92,27 @@ impl Changes {
             return Ok(Some(existing));
         }
         if self.watched.is_listing() {
-            return self.watched.list().await.map(|()| None);
+            return Box::pin(self.watched.list()).await.map(|()| None);
         }
-        let tail = self.tail.get_or_insert_with(|| self.watched.tail(Start::Offset(self.position), None));
+        let tail =
+            self.tail.get_or_insert_with(|| self.watched.tail(Start::Offset(self.position), None).reporting_promptly());
         let result = match timeout(limit, tail.next()).await {
-            Ok(item) => item.unwrap_or_else(|| Err(unexpected("watch"))).map(|item| self.watched.change_of(item, tail)),
-            Err(_) => tail.trouble().map_or(Ok(None), Err),
+            Ok(Some(item)) => item.map(|item| self.watched.change_of(item, tail)),
+            Ok(None) if tail.has_ended() => Err(unexpected("watch")),
+            Ok(None) | Err(_) => Ok(None),
         };
         self.position = self.position.max(tail.position().unwrap_or(0));
         match result {
             Err(error) if self.watched.client.is_trim(&error) => {
                 let before = self.position;
-                self.skip_trimmed().await?;
+                Box::pin(self.skip_trimmed()).await?;
                 if self.position > before {
                     return Ok(None);
                 }
-                Err(ClientError::Trimmed { position: before, first: self.watched.client.status().await?.first })
+                Err(ClientError::Trimmed {
+                    position: before,
+                    first: Box::pin(self.watched.client.status()).await?.first,
+                })
             }
             result => result,
         }

@@ -7,11 +7,8 @@ use crate::client::item::Item;
 use crate::client::tail::Tail;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-/// The interval at which a search without matches reports its position. It doubles while the position stays the same.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(900);
-const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// A timer that fires this late shows that the runtime was blocked.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The longest interval of that timer. It notices every pause that is long enough for a connection to time out.
@@ -37,6 +34,8 @@ pub struct Batch {
     pub items: std::vec::IntoIter<Item>,
     /// The offset at which the log continues after the records. `None` until the start position is resolved.
     pub end: Option<u64>,
+    /// Whether the log is known to continue after `end`.
+    pub is_behind: bool,
     /// The error that follows the records. It ends the log unless the tail is persistent.
     pub error: Option<ClientError>,
     /// Whether the log has no further batch.
@@ -73,7 +72,8 @@ impl Feed {
             None => (self.read_across_pauses(&mut items).await, self.tail.position()),
         };
         let is_last = result.as_ref().map_or_else(|_| !self.tail.retry_state().is_persistent(), |has_more| !has_more);
-        let batch = Batch { log: self.log, items: items.into_iter(), end, error: result.err(), is_last };
+        let is_behind = self.tail.is_behind();
+        let batch = Batch { log: self.log, items: items.into_iter(), end, is_behind, error: result.err(), is_last };
         ((!is_last).then_some(self), batch)
     }
 
@@ -124,13 +124,9 @@ impl Feed {
     /// Reads until the cursor has moved, and continues after a trim that is not a gap.
     async fn read_checked(&mut self, check: &mut GapCheck, items: &mut Vec<Item>) -> Result<bool, ClientError> {
         let GapCheck { cursor, stream, until } = check;
-        let mut interval = PROGRESS_INTERVAL;
         loop {
             let before = cursor.position;
-            let result = match timeout(interval, self.read_turn(items)).await {
-                Ok(result) => result,
-                Err(_) => self.tail.retry_state().stall().map_or(Ok(true), Err),
-            };
+            let result = self.read_turn(items).await.map(|has_items| has_items || !self.tail.has_ended());
             for (index, item) in items.iter().enumerate() {
                 if cursor.has_gap_before(item) {
                     let gap = ClientError::Trimmed { position: cursor.position, first: item.offset };
@@ -142,9 +138,9 @@ impl Feed {
             let end = until.filter(|_| result == Ok(false));
             cursor.position = cursor.position.max(end.or(self.tail.position()).unwrap_or(0));
             match result {
-                Ok(true) if cursor.position == before => interval = PROGRESS_INTERVAL_MAX.min(2 * interval),
+                Ok(true) if cursor.position == before => {}
                 Err(error) if self.client.is_trim(&error) => {
-                    match cursor.check_trim(&self.client, stream.as_deref()).await? {
+                    match Box::pin(cursor.check_trim(&self.client, stream.as_deref())).await? {
                         (first, true) if first > cursor.position => cursor.position = first,
                         (first, _) => return Err(ClientError::Trimmed { position: cursor.position, first }),
                     }

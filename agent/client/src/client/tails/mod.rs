@@ -71,7 +71,7 @@ impl Tails {
     pub fn add_at(&mut self, client: &Client, from: TailFrom, filter: &RecordFilter, cursor: Cursor) {
         let gap_check = GapCheck { cursor, stream: whole_stream(&from, filter).map(Into::into), until: from.until };
         let tail = client.tail_only(TailFrom { start: Start::Offset(cursor.position), ..from }, filter.clone());
-        self.push(client, tail, Turn::Frame, Some(gap_check));
+        self.push(client, tail.reporting_promptly(), Turn::Frame, Some(gap_check));
     }
 
     fn push(&mut self, client: &Client, tail: Tail, turn: Turn, gap_check: Option<GapCheck>) {

@@ -66,13 +66,11 @@ impl Followers {
         caller: &Arc<Caller>,
         request: Fetch,
     ) -> (ByTopic<Result<Fetched, Error>>, Permit) {
-        let mut partitions = map_partitions(request.partitions, |name, index, from| {
-            self.resume(caller, (name, index), from).map(|follower| (follower, size(from.bytes_max)))
+        let resumed = map_partitions(request.partitions, |name, index, from| (self.resume(name, index, &from), from));
+        let mut partitions = map_partitions(resumed, |name, index, (follower, from)| {
+            let follower = follower.map_or_else(|| self.start(caller, (name, index), &from), Ok)?;
+            Ok((follower, size(from.bytes_max)))
         });
-        if partitions.iter().flat_map(|(_, all)| all).any(|(_, partition)| partition.is_err()) {
-            // The partitions that this request does not name may hold the readers that it lacks.
-            self.resting().clear();
-        }
         let (mut bytes_left, wait) =
             (size(request.bytes_max), Duration::from_millis(request.wait_ms_max.max(0) as u64));
         let buffered =
@@ -92,18 +90,24 @@ impl Followers {
         (response, permit)
     }
 
-    /// Takes the follower that has stopped at the requested offset, or starts one.
-    fn resume(&self, caller: &Arc<Caller>, (name, index): (&str, i32), from: FetchFrom) -> Result<Follower, Error> {
+    /// Takes the follower that has stopped at the requested offset.
+    fn resume(&self, name: &str, index: i32, from: &FetchFrom) -> Option<Follower> {
+        let mut follower = self.resting().remove(&(name.into(), index))?;
+        follower.mark_used();
+        (Ok(follower.offset) == u64::try_from(from.offset)).then_some(follower)
+    }
+
+    fn start(&self, caller: &Arc<Caller>, (name, index): (&str, i32), from: &FetchFrom) -> Result<Follower, Error> {
         check_name(caller, name).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
         let offset = u64::try_from(from.offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
-        if let Some(mut follower) =
-            self.resting().remove(&(name.into(), index)).filter(|follower| follower.offset == offset)
-        {
-            follower.mark_used();
-            return Ok(follower);
-        }
-        let permit = caller.quota.try_reader().map_err(|why| Error::new(ErrorCode::NotLeaderOrFollower, why))?;
-        Ok(Follower::start(caller, (name, index), offset, permit))
+        let reader = caller.quota.try_reader().or_else(|_| {
+            // The partitions that this request does not name may hold the readers that it lacks.
+            self.resting().clear();
+            caller.quota.try_reader()
+        });
+        // Clients would retry a temporary error without reporting it.
+        let reader = reader.map_err(|why| Error::new(ErrorCode::PolicyViolation, why))?;
+        Ok(Follower::start(caller, (name, index), offset, reader))
     }
 }
 

@@ -11,18 +11,19 @@ use bytes::Bytes;
 use quorate_client::client::gaps::Cursor;
 use quorate_client::client::tails::{Batch, Tails};
 use quorate_client::client::{ClientError, Item, RecordFilter, TailFrom};
+use quorate_protocol::api::Reason;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 /// The shortest interval between two lookups of the high watermark.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a log may be idle before a barrier checks that this agent is not cut off from its leader.
-const IDLE_MAX: Duration = Duration::from_secs(3);
+/// The delay before a failed lookup of the partition is repeated.
+const LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// An encoded batch that waits to be fetched.
 struct Buffered {
@@ -33,8 +34,13 @@ struct Buffered {
 }
 
 enum Update {
-    /// Batches, and the offset up to which the log has no others.
-    Read(Vec<Buffered>, u64),
+    Read {
+        batches: Vec<Buffered>,
+        /// The offset up to which the log has no other batches.
+        until: u64,
+        /// The offset after the last record that was read, even if it is skipped.
+        end: Option<u64>,
+    },
     HighWatermark(u64),
     Failed(Error),
 }
@@ -45,7 +51,7 @@ pub(super) struct Follower {
     pub(super) offset: u64,
     pub(super) used_at: Instant,
     updates: mpsc::Receiver<Update>,
-    /// Makes the task look up the high watermark again.
+    /// Allows the task to look up the high watermark again.
     in_use: Arc<Notify>,
     batches: VecDeque<Buffered>,
     /// The size of `batches`.
@@ -53,18 +59,25 @@ pub(super) struct Follower {
     read_until: u64,
     high_watermark: Option<u64>,
     error: Option<Error>,
+    _reader: Permit,
 }
 
 impl Follower {
-    pub(super) fn start(caller: &Arc<Caller>, (name, index): (&str, i32), offset: u64, permit: Permit) -> Self {
+    pub(super) fn start(caller: &Arc<Caller>, (name, index): (&str, i32), offset: u64, reader: Permit) -> Self {
         let ((sender, updates), in_use) = (mpsc::channel(1), Arc::new(Notify::new()));
-        let task = Task { caller: Arc::clone(caller), name: name.into(), index, sender, in_use: Arc::clone(&in_use) };
+        let task = Task {
+            caller: Arc::clone(caller),
+            name: name.into(),
+            index,
+            sender,
+            in_use: Arc::clone(&in_use),
+            fell_behind: Notify::new(),
+        };
         tokio::spawn(async move {
             tokio::select! {
                 Err(error) = task.run(offset) => task.send(Update::Failed(error.retriable_as(ErrorCode::NotLeaderOrFollower))).await,
                 () = task.sender.closed() => {}
             }
-            drop(permit);
         });
         let (used_at, batches) = (Instant::now(), VecDeque::new());
         Self {
@@ -77,6 +90,7 @@ impl Follower {
             read_until: offset,
             high_watermark: None,
             error: None,
+            _reader: reader,
         }
     }
 
@@ -91,9 +105,9 @@ impl Follower {
             && let Poll::Ready(Some(update)) = self.updates.poll_recv(context)
         {
             match update {
-                Update::Read(batches, until) => {
+                Update::Read { batches, until, end } => {
                     self.bytes += batches.iter().map(|batch| batch.bytes.len()).sum::<usize>();
-                    self.high_watermark = self.high_watermark.max(batches.last().map(|batch| batch.end));
+                    self.high_watermark = self.high_watermark.max(end);
                     self.batches.extend(batches);
                     self.read_until = until;
                 }
@@ -149,6 +163,8 @@ struct Task {
     index: i32,
     sender: mpsc::Sender<Update>,
     in_use: Arc<Notify>,
+    /// Notified when the partition may end after the records that were read. Otherwise those show its high watermark.
+    fell_behind: Notify,
 }
 
 impl Task {
@@ -156,13 +172,28 @@ impl Task {
         let _ = self.sender.send(update).await;
     }
 
+    /// Follows the partition. Rare steps are boxed, so that a waiting task needs no memory for them.
     async fn run(&self, offset: u64) -> Result<Infallible, Error> {
-        let partition = Partition::find(&self.caller, &self.name, self.index).await?;
-        let shard = partition.log.shard_number();
-        self.caller.leaders.while_led(shard, self.follow(partition, offset)).await.map_err(Error::of_read)?
+        let last_shard = self.caller.last_shard.subscribe();
+        let partition = self.find().await?;
+        let follow = async {
+            let opening = Box::pin(self.open(&partition, offset)).await?;
+            tokio::select! {
+                biased;
+                failed = self.read(&partition, offset, opening) => failed,
+                failed = self.report_high_watermark(&partition) => failed,
+                () = self.replaced(&partition, last_shard) => Err(ErrorCode::NotLeaderOrFollower.into()),
+            }
+        };
+        self.caller.leaders.while_led(partition.log.shard_number(), follow).await.map_err(Error::of_read)?
     }
 
-    async fn follow(&self, partition: Partition, offset: u64) -> Result<Infallible, Error> {
+    async fn find(&self) -> Result<Partition, Error> {
+        Box::pin(Partition::find(&self.caller, &self.name, self.index)).await
+    }
+
+    /// Validates `offset`, and reports the high watermark. Returns a permit if there are old records to search for.
+    async fn open(&self, partition: &Partition, offset: u64) -> Result<Option<Permit>, Error> {
         let mut log_end = partition.log.wait_for(0).await.map_err(Error::of_read)?;
         // `OFFSET_OUT_OF_RANGE` makes the client skip or repeat everything, so it must not come from a lagging replica.
         if offset > log_end {
@@ -173,11 +204,7 @@ impl Task {
         }
         let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
         self.send(Update::HighWatermark(end)).await;
-        let opening = if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None };
-        tokio::select! {
-            failed = self.read(&partition, offset, opening) => failed,
-            failed = self.report_high_watermark(&partition, log_end) => failed,
-        }
+        Ok(if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None })
     }
 
     /// Reads from `position` on. `opening` is held until the first records have arrived and count against the quota.
@@ -196,7 +223,8 @@ impl Task {
             let error = loop {
                 tails.fill().await;
                 drop(opening.take());
-                let Batch { mut items, end, error, .. } = tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                let Batch { mut items, end, is_behind, error, .. } =
+                    tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
                 let size = items.as_slice().iter().map(|item| item.stored.record.encoded_len()).sum();
                 let Some(memory) = reserved.take().or_else(|| pool.try_acquire(size)).map(Arc::new) else {
                     // The records, and those that the tail has read ahead, must not stay in memory without a quota.
@@ -205,51 +233,64 @@ impl Task {
                     continue 'open;
                 };
                 if let Some(hidden) = items.as_slice().iter().find(|item| item.is_placeholder())
-                    && partition.begins_after(hidden.offset, &mut oldest_visible).await.map_err(Error::of_read)?
+                    && Box::pin(partition.begins_after(hidden.offset, &mut oldest_visible))
+                        .await
+                        .map_err(Error::of_read)?
                 {
                     return Err(ErrorCode::OffsetOutOfRange.into());
                 }
+                position = end.unwrap_or(position);
+                // A stream ends with its last record, and a whole shard with its log.
+                let end = if stream.is_some() { items.as_slice().last().map(|item| item.offset + 1) } else { end };
                 let is_skipped = |item: &Item| item.is_placeholder() || stream.is_none() && item.is_dead_letter();
                 if items.as_slice().iter().any(is_skipped) {
                     items = items.filter(|item| !is_skipped(item)).collect::<Vec<_>>().into_iter();
                 }
-                position = end.unwrap_or(position);
                 let batches = to_batches(items.as_slice()).into_iter();
                 let batches =
                     batches.map(|(bytes, end)| Buffered { bytes, end, _memory: Arc::clone(&memory) }).collect();
                 drop((items, memory));
-                self.send(Update::Read(batches, position)).await;
+                if is_behind || size > 0 && self.sender.capacity() == 0 {
+                    self.fell_behind.notify_one();
+                }
+                self.send(Update::Read { batches, until: position, end }).await;
                 if let Some(error) = error {
                     break error;
                 }
             };
             match error {
-                ClientError::Trimmed { first, .. } => position = partition.skip_trim(position, first).await?,
+                ClientError::Trimmed { first, .. } => position = Box::pin(partition.skip_trim(position, first)).await?,
+                // Clients would retry the usual code without reporting it.
+                error if error.has_reason(Reason::TooManyReaders) => {
+                    return Err(Error::new(ErrorCode::PolicyViolation, error));
+                }
                 error => return Err(Error::of_read(error)),
             }
         }
     }
 
-    async fn report_high_watermark(&self, partition: &Partition, mut log_end: u64) -> Result<Infallible, Error> {
-        let mut confirmed_at = Instant::now();
+    async fn report_high_watermark(&self, partition: &Partition) -> Result<Infallible, Error> {
         loop {
+            self.fell_behind.notified().await;
             sleep(WATERMARK_INTERVAL).await;
             self.in_use.notified().await;
-            // A topic may have been created under the name of the stream, or been replaced. A failed lookup changes
-            // nothing: the log is still readable.
-            let now = Partition::find(&self.caller, &self.name, self.index).await;
-            if now.is_ok_and(|now| now.log.shard_number() != partition.log.shard_number()) {
-                return Err(ErrorCode::NotLeaderOrFollower.into());
-            }
-            let now = match partition.log.wait_for(0).await {
-                Ok(now) if now == log_end && confirmed_at.elapsed() < IDLE_MAX => continue,
-                Ok(now) if now == log_end => partition.log.barrier().await,
-                now => now,
-            };
-            confirmed_at = Instant::now();
-            if std::mem::replace(&mut log_end, now.map_err(Error::of_read)?) != log_end {
-                let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
-                self.send(Update::HighWatermark(end)).await;
+            let lookup = async { partition.high_watermark(partition.log.wait_for(0).await?).await };
+            let end = Box::pin(lookup).await.map_err(Error::of_read)?;
+            self.send(Update::HighWatermark(end)).await;
+        }
+    }
+
+    /// Resolves when a topic has been created under the partition's name. It hides a stream, or replaces another topic.
+    async fn replaced(&self, partition: &Partition, mut last_shard: watch::Receiver<u32>) {
+        while last_shard.changed().await.is_ok() {
+            match self.find().await.map(|now| now.log.shard_number()).ok() {
+                Some(shard) if shard != partition.log.shard_number() => return,
+                Some(_) => {}
+                // A failed lookup changes nothing: the log is still readable.
+                None => {
+                    sleep(LOOKUP_RETRY_DELAY).await;
+                    last_shard.mark_changed();
+                }
             }
         }
     }

@@ -24,6 +24,7 @@ pub(super) use accepted::Accepted;
 pub(super) use accepted::Handshake;
 use accepted::Shared;
 pub(crate) use accepted::Tls;
+use quorate_protocol::limits::READERS_MAX;
 use quorate_protocol::log;
 pub(super) use socket::Socket;
 use std::io;
@@ -33,8 +34,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// The maximum number of open connections.
-pub(crate) const CONNECTIONS_MAX: usize = 4096;
+/// The maximum number of open connections: one for each reader, and further ones for other requests.
+pub(crate) const CONNECTIONS_MAX: usize = READERS_MAX + 4096;
 /// How long a stopping listener waits for the responses in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 

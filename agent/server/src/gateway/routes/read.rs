@@ -116,7 +116,7 @@ async fn send_records(located: Located, values: Values, quota: Arc<Quota>, mut s
         } else {
             cursor = follower.forward(Reader::start(&selection, cursor, None), || false).await?;
             follower.sink.flush().await?;
-            ends = selection.ends().await?;
+            ends = Box::pin(selection.ends()).await?;
         }
     }
 }

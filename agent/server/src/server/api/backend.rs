@@ -85,7 +85,10 @@ impl AgentBackend {
         let client = self.client(principal, id).map_err(|error| Refusal::Unavailable(error.what()))?;
         let caller = Caller::new(name.clone(), role, client, self.quotas.of(&name));
         #[cfg(feature = "kafka")]
-        let caller = caller.avoiding(self.context.shards.borrow().leaderless.clone());
+        let caller = {
+            let shards = self.context.shards.borrow();
+            caller.following(shards.leaderless.clone(), shards.last_shard.clone())
+        };
         let caller = Arc::new(caller);
         callers.insert(id, (Arc::clone(&caller), std::time::Instant::now()));
         if let Some(token) = token {
@@ -138,6 +141,14 @@ impl Backend for AgentBackend {
 
     fn why_reads_are_refused(&self) -> Option<&'static str> {
         health::why_reads_are_refused(&self.context.published.borrow())
+    }
+
+    fn reads_refused(&self) -> BoxFuture<'static, &'static str> {
+        let mut availability = self.context.feed.availability();
+        Box::pin(async move {
+            let refusing = availability.wait_for(|published| health::why_reads_are_refused(published).is_some()).await;
+            refusing.ok().and_then(|published| health::why_reads_are_refused(&published)).unwrap_or(health::STOPPING)
+        })
     }
 
     fn record_bytes_max(&self) -> usize {

@@ -222,6 +222,11 @@ impl Disk {
         let _ = self.jobs.send(WriterCommand::Write(job));
     }
 
+    /// Reports the latency of one commit to the throttle of background work.
+    pub(super) fn record_commit(&self, written_at: Instant) {
+        self.workers.pace.throttle.record_commit(written_at, written_at.elapsed());
+    }
+
     /// Queues a command to advance the log start to just after the entry in `start`.
     pub(super) fn advance_start(&self, start: Start) {
         let _ = self.jobs.send(WriterCommand::AdvanceStart(start));

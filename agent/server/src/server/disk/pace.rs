@@ -2,8 +2,8 @@
 //!
 //! One throttle covers repair, scrubbing, and the log and snapshot reads for other members. Time is divided into
 //! cycles. Background work runs in the first part of each cycle and pauses for the rest. The throttle can thus compare
-//! the log's fsync latency with and without background work. If background work makes fsyncs slower, all of it is
-//! slowed down. While there are no log writes, background work runs at full speed.
+//! two latencies with and without background work: that of the log's fsyncs, and that of commits. Each kind of work is
+//! slowed down while it makes one of them slower. While there are no log writes, background work runs at full speed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -12,19 +12,36 @@ use std::time::{Duration, Instant};
 /// Length of a throttling cycle, and of the part of it in which background work runs.
 const CYCLE: Duration = Duration::from_millis(500);
 const WORK_WINDOW: Duration = Duration::from_millis(400);
-/// Background work is slowed down if it increases fsync latency by more than this percentage.
-const SLOWER_MAX_PERCENT: f64 = 15.0;
-/// Background work is slowed down only if the mean fsync latency exceeds the `SLOWER_MAX_PERCENT` limit by this many
-/// standard errors. The margin is needed because fsync latency is noisy, especially on a busy machine.
+/// Background work is slowed down only if the mean latency exceeds its limit by this many standard errors. The margin
+/// is needed because latency is noisy, especially on a busy machine.
 const CONFIDENCE_STD_ERRORS: f64 = 2.0;
-/// Minimum number of fsync samples for a meaningful mean.
-const SYNCS_MIN: f64 = 16.0;
+/// Minimum number of samples for a meaningful mean.
+const SAMPLES_MIN: f64 = 16.0;
 /// Exponential decay of older samples per cycle. Roughly the last four seconds dominate.
 const DECAY: f64 = 0.875;
 /// The lowest fraction of full speed that the throttle applies.
 const SHARE_MIN: f64 = 1.0 / 64.0;
 /// The log counts as idle below this write rate, in bytes per second. Such writes are only heartbeats and housekeeping.
 const IDLE_WRITE_RATE: f64 = 4096.0;
+
+/// The latency that a kind of background work must not increase much.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Protects {
+    /// The duration of an fsync, for work that competes only for the disk.
+    Syncs,
+    /// The time from the write of an entry to its commit. It also shows competition for the CPU and the network.
+    Commits,
+}
+
+impl Protects {
+    /// Returns the factor by which background work may increase the mean latency.
+    fn slower_max(self) -> f64 {
+        match self {
+            Self::Syncs => 1.15,
+            Self::Commits => std::env::var("SLOWER").map_or(1.4, |it| it.parse().unwrap_or(1.4)),
+        }
+    }
+}
 
 /// Rate limits for one kind of background work, in bytes per second.
 #[derive(Clone, Copy, Debug)]
@@ -39,9 +56,10 @@ pub(super) struct RateLimits {
     /// The minimum rate as a multiple of the log's write rate, for work that must outpace the log's growth. Zero for
     /// other work.
     pub(super) write_rate_multiple: u8,
+    pub(super) protects: Protects,
 }
 
-/// The throttle shared by all background I/O. It adapts to the log's fsync latency.
+/// The throttle shared by all background I/O. It adapts to the latency of the log's writes.
 #[derive(Debug)]
 pub(super) struct Throttle {
     origin: Instant,
@@ -51,14 +69,8 @@ pub(super) struct Throttle {
 #[derive(Debug, Default)]
 struct ThrottleState {
     cycle: u64,
-    /// The fraction of its maximum rate that each kind of background work may use.
-    share: f64,
-    /// Fsync latency statistics with and without background work. The first two fields hold the decayed totals of
-    /// earlier cycles, and the `_now` fields hold the current cycle.
-    with_work: SyncStats,
-    without_work: SyncStats,
-    with_work_now: SyncStats,
-    without_work_now: SyncStats,
+    syncs: Effect,
+    commits: Effect,
     /// Whether any background work ran in this cycle.
     has_worked: bool,
     /// Log bytes written in this cycle, and the moving average in bytes per second over earlier cycles.
@@ -66,15 +78,49 @@ struct ThrottleState {
     write_rate: f64,
 }
 
-/// Fsync latency statistics: the sample count, the sum of latencies in microseconds, and the sum of their squares.
+/// The effect of background work on one latency.
+#[derive(Debug)]
+struct Effect {
+    /// The fraction of its maximum rate that work which protects this latency may use.
+    share: f64,
+    /// The latency with and without background work. The first two fields hold the decayed totals of earlier cycles,
+    /// and the `_now` fields hold the current cycle.
+    with_work: Latencies,
+    without_work: Latencies,
+    with_work_now: Latencies,
+    without_work_now: Latencies,
+}
+
+impl Default for Effect {
+    fn default() -> Self {
+        let (with_work, without_work, with_work_now, without_work_now) = Default::default();
+        Self { share: 1.0, with_work, without_work, with_work_now, without_work_now }
+    }
+}
+
+impl Effect {
+    fn add(&mut self, took: Duration, is_during_work: bool) {
+        if is_during_work { &mut self.with_work_now } else { &mut self.without_work_now }.add(took);
+    }
+
+    fn end_cycle(&mut self, has_worked: bool, protects: Protects) {
+        self.without_work = self.without_work.decay_and_add(std::mem::take(&mut self.without_work_now));
+        if has_worked {
+            self.with_work = self.with_work.decay_and_add(std::mem::take(&mut self.with_work_now));
+            self.share = next_share(self.share, self.with_work, self.without_work, protects);
+        }
+    }
+}
+
+/// Latency statistics: the sample count, the sum of latencies in microseconds, and the sum of their squares.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct SyncStats {
+struct Latencies {
     count: f64,
     us: f64,
     squares: f64,
 }
 
-impl SyncStats {
+impl Latencies {
     fn add(&mut self, took: Duration) {
         let us = took.as_secs_f64() * 1e6;
         *self = Self { count: self.count + 1.0, us: self.us + us, squares: self.squares + us * us };
@@ -90,7 +136,7 @@ impl SyncStats {
 
     /// Returns the mean latency and its squared standard error, or `None` if there are too few samples.
     fn mean(self) -> Option<(f64, f64)> {
-        (self.count >= SYNCS_MIN).then(|| {
+        (self.count >= SAMPLES_MIN).then(|| {
             let mean = self.us / self.count;
             let variance = (self.squares / self.count - mean * mean).max(0.0);
             (mean, variance / self.count)
@@ -98,14 +144,14 @@ impl SyncStats {
     }
 }
 
-/// Returns the next fraction of full speed, given the fsync latency with and without background work.
-fn next_share(share: f64, with_work: SyncStats, without_work: SyncStats) -> f64 {
+/// Returns the next fraction of full speed, given the latency with and without background work.
+fn next_share(share: f64, with_work: Latencies, without_work: Latencies, protects: Protects) -> f64 {
     let is_slower = match (with_work.mean(), without_work.mean()) {
         (Some((with_work, with_work_error)), Some((without_work, without_work_error))) => {
-            let allowed = without_work * (1.0 + SLOWER_MAX_PERCENT / 100.0);
+            let allowed = without_work * protects.slower_max();
             with_work - allowed > CONFIDENCE_STD_ERRORS * (with_work_error + without_work_error).sqrt()
         }
-        // Too few fsyncs to compare, for example because the log is idle.
+        // Too few samples to compare, for example because the log is idle.
         _ => false,
     };
     let next = if is_slower { share * 0.75 } else { share * 1.125 };
@@ -123,24 +169,25 @@ impl ThrottleState {
         self.write_rate =
             self.written_now as f64 / (cycles * CYCLE.as_secs_f64()) * (1.0 - DECAY) + self.write_rate * DECAY;
         self.written_now = 0;
-        self.without_work = self.without_work.decay_and_add(std::mem::take(&mut self.without_work_now));
-        if std::mem::take(&mut self.has_worked) {
-            self.with_work = self.with_work.decay_and_add(std::mem::take(&mut self.with_work_now));
-            self.share = next_share(self.share, self.with_work, self.without_work);
-        }
+        let has_worked = std::mem::take(&mut self.has_worked);
+        self.syncs.end_cycle(has_worked, Protects::Syncs);
+        self.commits.end_cycle(has_worked, Protects::Commits);
     }
 
     fn rate(&self, speed: RateLimits) -> f64 {
         let outpace_rate = self.write_rate * f64::from(speed.write_rate_multiple);
         let max_rate = if self.write_rate >= IDLE_WRITE_RATE { speed.during_writes } else { speed.full } as f64;
-        (max_rate * self.share).max(speed.min as f64).max(outpace_rate).min(speed.full as f64)
+        let effect = match speed.protects {
+            Protects::Syncs => &self.syncs,
+            Protects::Commits => &self.commits,
+        };
+        (max_rate * effect.share).max(speed.min as f64).max(outpace_rate).min(speed.full as f64)
     }
 }
 
 impl Throttle {
     pub(super) fn new() -> Self {
-        let state = ThrottleState { share: 1.0, ..ThrottleState::default() };
-        Self { origin: Instant::now(), state: Mutex::new(state) }
+        Self { origin: Instant::now(), state: Mutex::default() }
     }
 
     /// Returns the number of the cycle that contains `at`, and the time elapsed within it.
@@ -160,13 +207,14 @@ impl Throttle {
         let (cycle, elapsed) = self.cycle_at(started_at);
         self.with_state(cycle, |state| {
             state.written_now += bytes;
-            if state.has_worked && elapsed < WORK_WINDOW {
-                &mut state.with_work_now
-            } else {
-                &mut state.without_work_now
-            }
-            .add(took);
+            state.syncs.add(took, state.has_worked && elapsed < WORK_WINDOW);
         });
+    }
+
+    /// Records that an entry which was written at `started_at` was committed `took` later.
+    pub(super) fn record_commit(&self, started_at: Instant, took: Duration) {
+        let (cycle, elapsed) = self.cycle_at(started_at);
+        self.with_state(cycle, |state| state.commits.add(took, state.has_worked && elapsed < WORK_WINDOW));
     }
 
     /// Records `bytes` of background work that began at `started_at`. Returns how long to wait before continuing.
@@ -229,28 +277,37 @@ impl RateLimiter {
 mod tests {
     use super::*;
 
-    const SPEED: RateLimits =
-        RateLimits { full: 256 << 20, during_writes: 128 << 20, min: 4 << 20, write_rate_multiple: 0 };
+    const SPEED: RateLimits = RateLimits {
+        full: 256 << 20,
+        during_writes: 128 << 20,
+        min: 4 << 20,
+        write_rate_multiple: 0,
+        protects: Protects::Syncs,
+    };
+
+    fn share_after(share: f64, with_work: Latencies, without_work: Latencies) -> f64 {
+        next_share(share, with_work, without_work, Protects::Syncs)
+    }
 
     /// Returns statistics for `count` fsyncs, half of them 20% slower than `mean_us` and half 20% faster.
-    fn syncs(count: u64, mean_us: u64) -> SyncStats {
+    fn syncs(count: u64, mean_us: u64) -> Latencies {
         let (count, mean) = (count as f64, mean_us as f64);
-        SyncStats { count, us: count * mean, squares: count * mean * mean * 1.04 }
+        Latencies { count, us: count * mean, squares: count * mean * mean * 1.04 }
     }
 
     #[test]
     fn background_io_slows_when_fsync_latency_rises_and_recovers() {
         let mut share = 1.0;
         for _ in 0..50 {
-            share = next_share(share, syncs(100, 1_500), syncs(100, 1_000));
+            share = share_after(share, syncs(100, 1_500), syncs(100, 1_000));
         }
         assert!(share <= SHARE_MIN);
-        assert!(next_share(share, syncs(100, 1_140), syncs(100, 1_000)) > share, "a little slower is allowed");
+        assert!(share_after(share, syncs(100, 1_140), syncs(100, 1_000)) > share, "a little slower is allowed");
         for _ in 0..50 {
-            share = next_share(share, syncs(100, 1_000), syncs(100, 1_000));
+            share = share_after(share, syncs(100, 1_000), syncs(100, 1_000));
         }
         assert!(share >= 1.0);
-        assert!(next_share(1.0, syncs(3, 9_000), syncs(100, 1_000)) >= 1.0, "three syncs are too few samples");
+        assert!(share_after(1.0, syncs(3, 9_000), syncs(100, 1_000)) >= 1.0, "three syncs are too few samples");
     }
 
     /// Fsync latencies with and without background work have the same mean, but single samples vary tenfold. Such noise
@@ -258,9 +315,9 @@ mod tests {
     #[test]
     fn fsync_latency_noise_does_not_throttle_background_io() {
         let (mut share, mut slow, mut seed) = (1.0, 0, 1_u64);
-        let (mut with_work, mut without_work) = (SyncStats::default(), SyncStats::default());
+        let (mut with_work, mut without_work) = (Latencies::default(), Latencies::default());
         let mut sample = |count: usize| {
-            let mut syncs = SyncStats::default();
+            let mut syncs = Latencies::default();
             for _ in 0..count {
                 seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 let us = if seed >> 60 == 0 { 20_000 } else { 1_000 + (seed >> 54) };
@@ -271,7 +328,7 @@ mod tests {
         for _ in 0..1_000 {
             with_work = with_work.decay_and_add(sample(80));
             without_work = without_work.decay_and_add(sample(20));
-            share = next_share(share, with_work, without_work);
+            share = share_after(share, with_work, without_work);
             slow += usize::from(share < 0.8);
         }
         assert!(slow < 100, "{slow} of a thousand turns below four fifths of the speed");
@@ -288,7 +345,7 @@ mod tests {
             (0..40).for_each(|_| pace.record_sync(at(450), Duration::from_millis(2), 0));
         }
         let (cycle, rate) = (100, |speed| pace.with_state(100, |state| state.rate(speed)) as u64);
-        assert_eq!(pace.with_state(cycle, |state| state.share), SHARE_MIN);
+        assert_eq!(pace.with_state(cycle, |state| state.syncs.share), SHARE_MIN);
         assert_eq!(rate(SPEED), SPEED.min);
         // 40 MiB per 500 ms cycle is 80 MiB/s.
         let outpace_rate = rate(RateLimits { write_rate_multiple: 2, ..SPEED }) >> 20;
@@ -296,5 +353,23 @@ mod tests {
             (150..=160).contains(&outpace_rate),
             "it goes twice as fast as the log grows, not {outpace_rate} MiB/s"
         );
+    }
+
+    /// Slow commits with fast fsyncs show competition for the CPU or the network.
+    #[test]
+    fn copy_for_a_member_runs_at_full_speed_unless_it_slows_commits() {
+        let copy = RateLimits { during_writes: SPEED.full, protects: Protects::Commits, ..SPEED };
+        for (commit_us, expected) in [(1_200, copy.full), (2_000, copy.min)] {
+            let pace = Throttle::new();
+            for cycle in 1..100 {
+                pace.with_state(u64::from(cycle), |state| state.has_worked = true);
+                for (ms, commit_us) in [(10, commit_us), (450, 1_000)].repeat(40) {
+                    let at = pace.origin + CYCLE * cycle + Duration::from_millis(ms);
+                    pace.record_sync(at, Duration::from_micros(500), 256);
+                    pace.record_commit(at, Duration::from_micros(commit_us));
+                }
+            }
+            assert_eq!(pace.with_state(100, |state| state.rate(copy)) as u64, expected);
+        }
     }
 }

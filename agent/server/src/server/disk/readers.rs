@@ -4,7 +4,7 @@
 //! of those reads also handles commits.
 
 use super::open_log::OpenLog;
-use super::pace::{RateLimiter, RateLimits, Throttle};
+use super::pace::{Protects, RateLimiter, RateLimits, Throttle};
 use quorate_node::node::{FetchFor, Input};
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
@@ -17,12 +17,22 @@ use std::sync::Arc;
 /// Catching up runs at least four times as fast as the log grows. This bounds the disk usage of the lagging member,
 /// which deletes nothing until it has caught up. At that rate, the member stores a third more than the retention policy
 /// allows.
-pub(super) const CATCH_UP: RateLimits =
-    RateLimits { full: 128 << 20, during_writes: 32 << 20, min: 16 << 20, write_rate_multiple: 4 };
+pub(super) const CATCH_UP: RateLimits = RateLimits {
+    full: 128 << 20,
+    during_writes: 128 << 20,
+    min: 16 << 20,
+    write_rate_multiple: 4,
+    protects: Protects::Commits,
+};
 /// Combined rate limits for members that repair their logs, in bytes per second. The maximum is the throughput of one
 /// bulk connection, the separate connection on which agents send each other large messages.
-pub(super) const REPAIR: RateLimits =
-    RateLimits { full: 256 << 20, during_writes: 96 << 20, min: 16 << 20, write_rate_multiple: 0 };
+pub(super) const REPAIR: RateLimits = RateLimits {
+    full: 256 << 20,
+    during_writes: 96 << 20,
+    min: 16 << 20,
+    write_rate_multiple: 0,
+    protects: Protects::Syncs,
+};
 
 /// The node's request to read a range of log entries.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 //! then one runs every week. It is throttled in favor of writes.
 
 use super::open_log::OpenLog;
-use super::pace::{RateLimiter, RateLimits};
+use super::pace::{Protects, RateLimiter, RateLimits};
 use quorate_protocol::log;
 use quorate_raft::wal::ScrubCursor;
 use std::sync::{Weak, mpsc};
@@ -22,7 +22,13 @@ const RATE_MIN: u64 = 4 << 20;
 
 /// Returns the limits of a scrubber that reads at most `rate_max` bytes per second.
 pub(super) fn speed(rate_max: u64) -> RateLimits {
-    RateLimits { full: rate_max, during_writes: rate_max, min: RATE_MIN.min(rate_max), write_rate_multiple: 0 }
+    RateLimits {
+        full: rate_max,
+        during_writes: rate_max,
+        min: RATE_MIN.min(rate_max),
+        write_rate_multiple: 0,
+        protects: Protects::Syncs,
+    }
 }
 
 /// The scrubber's position in one log.

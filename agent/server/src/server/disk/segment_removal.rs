@@ -2,14 +2,19 @@
 //! throttle.
 
 use super::open_log::OpenLog;
-use super::pace::{RateLimiter, RateLimits};
+use super::pace::{Protects, RateLimiter, RateLimits};
 use quorate_protocol::log;
 use quorate_raft::wal::Outdated;
 
 /// Rate limits for freeing space, in bytes per second. Removal must outpace writes, or a log with a retention policy
 /// would still fill its disk.
-pub(super) const SPEED: RateLimits =
-    RateLimits { full: 4 << 30, during_writes: 32 << 20, min: 16 << 20, write_rate_multiple: 2 };
+pub(super) const SPEED: RateLimits = RateLimits {
+    full: 4 << 30,
+    during_writes: 32 << 20,
+    min: 16 << 20,
+    write_rate_multiple: 2,
+    protects: Protects::Syncs,
+};
 /// The number of steps per second in which a file's space is freed. Each step frees the current rate limit divided by
 /// this number.
 const STEPS_PER_SECOND: u64 = 32;

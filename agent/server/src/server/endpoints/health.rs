@@ -25,10 +25,12 @@ const OVERFLOW_WAIT: Duration = Duration::from_millis(100);
 /// The result of a health probe, with an explanation for both success and failure.
 pub(in crate::server) type Verdict = Result<String, String>;
 
+pub(in crate::server) const STOPPING: &str = "this agent is stopping";
+
 /// Returns why this agent refuses all reads, if it does.
 pub(in crate::server) fn why_reads_are_refused(published: &Published) -> Option<&'static str> {
     match () {
-        () if published.stopping => Some("this agent is stopping"),
+        () if published.stopping => Some(STOPPING),
         () if published.drained => Some("this agent is drained; `quorate drain --undo` ends that"),
         () => None,
     }

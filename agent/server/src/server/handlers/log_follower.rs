@@ -7,9 +7,10 @@
 use crate::config::Handler;
 use crate::server::data_dir::files;
 use crate::server::extras::Handlers;
+use crate::server::feed::Fed;
 use crate::server::handlers::DispatchHandle;
 use crate::server::rpc::context::{Context, TimedEvent, stopped};
-use crate::server::rpc::tail;
+use crate::server::rpc::tail::catch_up;
 use crate::server::wall_clock::now_us;
 use quorate_protocol::api::{Code, RequestKind, ResponseKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event};
@@ -66,6 +67,12 @@ pub(in crate::server) struct RecordFollower {
 struct Subscription {
     streams: BTreeSet<String>,
     has_handlers: bool,
+}
+
+impl Subscription {
+    fn only_stream(&self) -> Option<&String> {
+        self.streams.first().filter(|_| self.streams.len() == 1)
+    }
 }
 
 /// The reason why following the log was interrupted.
@@ -154,42 +161,43 @@ impl RecordFollower {
         if !published.borrow().has_log {
             return self.follow_replica(subscription).await;
         }
+        let feed = self.context.feed.subscribe(subscription.only_stream().map(String::as_str));
         let end = published.borrow().readable;
         let mut next = self.start_offset(subscription, end).await;
         loop {
-            if self.subscription() != *subscription {
+            let changed = feed.changed();
+            let Fed { found, published: view, .. } = feed.entries(next);
+            if self.subscription() != *subscription || !view.has_log {
                 return Ok(FollowExit::Changed);
             }
-            let view = Arc::clone(&published.borrow_and_update());
-            if !view.has_log {
-                return Ok(FollowExit::Changed);
-            }
-            if next < view.first {
+            if found.is_none() && next < view.first {
                 self.report_trim(subscription, next).await;
                 next = view.first;
                 self.advance(subscription, next, true).await;
+                continue;
             }
+            let read = match found {
+                Some(found) => Some(found),
+                None => catch_up::read(&self.context, next, &view).await.map_err(|failure| failure.what)?,
+            };
+            let Some((entries, after)) = read else {
+                sleep(DISK_POLL_INTERVAL).await;
+                continue;
+            };
+            for entry in &entries {
+                if !self.deliver(subscription, entry, next).await {
+                    return Ok(FollowExit::Stopped);
+                }
+            }
+            next = after;
+            self.advance(subscription, next, false).await;
             if next >= view.readable {
                 tokio::select! {
-                    changed = published.changed() => if changed.is_err() { return Ok(FollowExit::Stopped) },
+                    () = changed => {}
                     _ = self.handlers.changed() => return Ok(FollowExit::Changed),
                     () = self.context.watchers_changed.notified() => return Ok(FollowExit::Changed),
                     () = stopped(&mut stop) => return Ok(FollowExit::Stopped),
                 }
-                continue;
-            }
-            match tail::read(&self.context, next, u64::MAX, &view).await {
-                Ok(Some((entries, after))) => {
-                    for entry in &entries {
-                        if !self.deliver(subscription, entry, next).await {
-                            return Ok(FollowExit::Stopped);
-                        }
-                    }
-                    next = after;
-                    self.advance(subscription, next, false).await;
-                }
-                Ok(None) => sleep(DISK_POLL_INTERVAL).await,
-                Err(failure) => return Err(failure.what),
             }
         }
     }
@@ -216,7 +224,7 @@ impl RecordFollower {
             Some(next) => Start::Offset(next),
             None => Start::End,
         };
-        let only = if subscription.streams.len() == 1 { subscription.streams.first().cloned() } else { None };
+        let only = subscription.only_stream().cloned();
         let from = TailFrom { start, follow: true, stream: only, hops: 1, ..TailFrom::default() };
         stream.send(Request::Tail(from).encode(0)).await.map_err(|error| error.to_string())?;
         let (mut stop, mut published) = (self.context.stop.clone(), self.context.published.clone());
@@ -258,7 +266,7 @@ impl RecordFollower {
     async fn report_trim(&self, subscription: &Subscription, next: u64) {
         let mut streams = Vec::new();
         for stream in &subscription.streams {
-            if !tail::has_ended_before(&self.context, Some(stream), next).await {
+            if !catch_up::has_ended_before(&self.context, Some(stream), next).await {
                 streams.push(stream.as_str());
             }
         }

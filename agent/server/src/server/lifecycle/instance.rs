@@ -307,7 +307,7 @@ fn wire(
         has_teams: access.has_teams(),
         access_has_caught_up: Arc::clone(&access.has_caught_up),
         disk: disks.main,
-        key_feed: Default::default(),
+        feed: main.feeder.feed(),
         peers: Peers::new(endpoint.clone()),
         backlog: backlog::Backlog::default(),
         stop: stop_streams,

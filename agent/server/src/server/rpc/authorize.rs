@@ -7,7 +7,7 @@ use super::consumer_streams::ConsumerSource;
 use super::lists::{KeyList, List};
 use super::permissions::{Permissions, Team};
 use super::source::malformed;
-use super::team_tail::Selection;
+use super::tail::team::Selection;
 #[cfg(feature = "kafka")]
 use crate::gateway::kafka::Privilege;
 use crate::server::access::rights::{Namespace, Rights};

@@ -6,6 +6,9 @@
 //! This module never inspects a request; the code that admits a request supplies its cost.
 
 use quorate_certs::Principal;
+use quorate_protocol::api::{Code, Failure, Reason, read_failed};
+use quorate_protocol::capacity::{Table, TableUsage};
+use quorate_protocol::limits::{CLIENT_READERS_MAX, READERS_MAX};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -17,13 +20,10 @@ use tokio::time::Instant;
 const TOTAL_BYTES_MAX: usize = 128 << 20;
 /// Maximum bytes of in-flight requests per client identity, across all its connections: four times the largest batch.
 pub(super) const CLIENT_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of concurrent tails (streaming reads of the log). Each buffers one frame for its reader.
-const TAILS_MAX: usize = 1_024;
-/// Maximum number of concurrent tails per client identity.
-const CLIENT_TAILS_MAX: usize = 256;
-/// Maximum number of streams that are relayed to other agents, in total and per client identity.
-const RELAYS_MAX: usize = 1_024;
-const CLIENT_RELAYS_MAX: usize = 512;
+/// Maximum number of streams that are relayed to other agents, in total and per client identity: as many as there may be
+/// readers, and further ones for requests.
+pub(super) const RELAYS_MAX: usize = READERS_MAX + 1_024;
+const CLIENT_RELAYS_MAX: usize = CLIENT_READERS_MAX + 512;
 /// A client's requests to a shard are refused if they exceed its limit and none has completed for this long. Holding them
 /// back any longer would fill the flow control window that all streams of the client's connection share.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,15 +43,18 @@ pub(in crate::server) struct Backlog {
     excess: Pool,
     /// The snapshots that are being sent.
     states: Pool,
-    /// The frames of the tails that read ahead.
-    read_ahead: Pool,
-    tails: Pool,
+    /// The unsent frames of tails and of relayed streams.
+    frames: Pool,
+    readers: Pool,
+    /// The readers of agents without a log, which limit each of their own clients. It shares the total of `readers`.
+    proxied_readers: Pool,
     relays: Pool,
     first_tail: Arc<OnceLock<Instant>>,
 }
 
 impl Default for Backlog {
     fn default() -> Self {
+        let readers = Pool::new(READERS_MAX, CLIENT_READERS_MAX);
         Self {
             requests: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             shard_requests: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
@@ -59,8 +62,9 @@ impl Default for Backlog {
             renewals: Pool::new(TOTAL_BYTES_MAX / 4, CLIENT_BYTES_MAX / 4),
             excess: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             states: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
-            read_ahead: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
-            tails: Pool::new(TAILS_MAX, CLIENT_TAILS_MAX),
+            frames: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
+            proxied_readers: Pool { total: readers.total.clone(), client_max: READERS_MAX, clients: Arc::default() },
+            readers,
             relays: Pool::new(RELAYS_MAX, CLIENT_RELAYS_MAX),
             first_tail: Arc::default(),
         }
@@ -85,9 +89,9 @@ impl Backlog {
         self.states.quota(principal)
     }
 
-    /// Returns a quota for the frames of one tail of the client `principal`.
-    pub(super) fn read_ahead_quota(&self, principal: &Principal) -> Quota {
-        self.read_ahead.quota(principal)
+    /// Returns a quota for the unsent frames of one stream of the client `principal`.
+    pub(super) fn frame_quota(&self, principal: &Principal) -> Quota {
+        self.frames.quota(principal)
     }
 
     /// Returns a request quota for one RPC stream of the client `principal` that is bound to the shard `seed`.
@@ -111,12 +115,27 @@ impl Backlog {
         *self.first_tail.get_or_init(Instant::now)
     }
 
-    /// Reserves capacity for one tail (streaming read of the log) of the client `principal`. Returns `None` if a limit is
-    /// reached.
-    pub(in crate::server) fn tail(&self, principal: &Principal) -> Option<Quota> {
-        let quota = self.tails.quota(principal);
-        quota.try_acquire(1).then_some(quota)
+    /// Reserves capacity for one reader of the client `principal`, unless a limit is reached.
+    pub(super) fn reader(&self, principal: &Principal, is_proxied: bool) -> Result<Quota, Failure> {
+        let quota = if is_proxied { &self.proxied_readers } else { &self.readers }.quota(principal);
+        quota.try_acquire(1).then_some(quota).ok_or_else(too_many_readers)
     }
+
+    /// Returns the use of the limits on readers: in total, and by the identity that has the most.
+    pub(super) fn reader_tables(&self) -> [TableUsage; 2] {
+        let least_free = lock(&self.readers.clients).values().map(|share| share.available_permits()).min();
+        let usage = |table: Table, free: usize, limit: usize| table.usage((limit - free) as u64, limit as u64);
+        [
+            usage(Table::READERS, self.readers.total.available_permits(), READERS_MAX),
+            usage(Table::CLIENT_READERS, least_free.unwrap_or(CLIENT_READERS_MAX), CLIENT_READERS_MAX),
+        ]
+    }
+}
+
+fn too_many_readers() -> Failure {
+    let what =
+        format!("too many tails are open: at most {CLIENT_READERS_MAX} for an identity, and {READERS_MAX} in all");
+    read_failed(Code::Busy, what, Reason::TooManyReaders.hint())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -226,6 +245,11 @@ impl Quota {
     /// Acquires `amount` permits if they are available. The whole per-client limit suffices for any amount.
     pub(super) fn try_reserve(&self, amount: usize) -> bool {
         self.try_acquire(amount.min(self.client_max) as u32)
+    }
+
+    /// Returns whether the client's share or the whole pool is used up, as it is whenever a stream waits for it.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.per_client.available_permits() == 0 || self.total.available_permits() == 0
     }
 
     fn try_acquire(&self, amount: u32) -> bool {
@@ -347,12 +371,14 @@ mod tests {
     fn concurrent_tails_are_limited_per_client() {
         let backlog = Backlog::default();
         let (greedy, modest) = (client("greedy"), client("modest"));
-        let held: Vec<_> = (0..300).filter_map(|_| backlog.tail(&greedy)).collect();
-        assert_eq!(held.len(), CLIENT_TAILS_MAX);
-        assert!(backlog.tail(&modest).is_some());
-        drop(held);
-        assert!(backlog.tail(&greedy).is_some());
+        let held: Vec<_> = std::iter::from_fn(|| backlog.reader(&greedy, false).ok()).collect();
+        assert_eq!(held.len(), CLIENT_READERS_MAX);
+        assert!(backlog.reader(&modest, false).is_ok());
+        let proxied: Vec<_> = std::iter::from_fn(|| backlog.reader(&modest, true).ok()).collect();
+        assert_eq!(proxied.len(), READERS_MAX - CLIENT_READERS_MAX);
+        drop((held, proxied));
+        assert!(backlog.reader(&greedy, false).is_ok());
         backlog.quota(&modest);
-        assert!(backlog.tails.clients.lock().unwrap().len() <= 2);
+        assert!(backlog.readers.clients.lock().unwrap().len() <= 2);
     }
 }

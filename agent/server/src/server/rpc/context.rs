@@ -4,12 +4,12 @@
 
 use super::backlog::{Backlog, Quota};
 use super::excess;
-use super::key_feed::KeyFeed;
 use super::peers::Peers;
 use super::shard_table::{LocalShard, Opening, ShardTable};
 use crate::server::access::rights::{Namespace, Rights};
 use crate::server::checks::Checks;
 use crate::server::disk::Disk;
+use crate::server::feed::Feed;
 pub(in crate::server) use crate::server::lifecycle::shutdown::stopped;
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::{Published, RequestBody};
@@ -23,7 +23,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
-/// Handles shared by all client RPC streams. `published`, `disk`, `key_feed` and `stop` concern the main log, or the shard
+/// Handles shared by all client RPC streams. `published`, `disk`, `feed` and `stop` concern the main log, or the shard
 /// that the stream is bound to.
 #[derive(Debug, Clone)]
 pub(in crate::server) struct Context {
@@ -40,7 +40,7 @@ pub(in crate::server) struct Context {
     #[cfg_attr(not(feature = "gateway"), expect(dead_code, reason = "only API tokens need it"))]
     pub(in crate::server) access_has_caught_up: Arc<AtomicBool>,
     pub(in crate::server) disk: Disk,
-    pub(in crate::server) key_feed: KeyFeed,
+    pub(in crate::server) feed: Feed,
     pub(in crate::server) peers: Peers,
     pub(in crate::server) backlog: Backlog,
     pub(in crate::server) stop: watch::Receiver<bool>,
@@ -63,8 +63,8 @@ pub(in crate::server) struct Context {
 
 impl Context {
     /// Returns the context of a stream that is bound to `shard`.
-    pub(super) fn bound_to(self, LocalShard { opening, published, disk, key_feed }: LocalShard) -> Self {
-        Self { stop: opening.stop.subscribe(), shard: Some(opening), published, disk, key_feed, ..self }
+    pub(super) fn bound_to(self, LocalShard { opening, published, disk, feed }: LocalShard) -> Self {
+        Self { stop: opening.stop.subscribe(), shard: Some(opening), published, disk, feed, ..self }
     }
 
     /// Returns the error with which a stream ends after `stop` has become true.

@@ -10,8 +10,9 @@ use super::context::{Context, stopped};
 use super::permissions::{Permissions, PermissionsWatch};
 use super::sink::{ResponseSink, refuse};
 use super::source::{DecodedRequest, RequestSource};
+use super::tail::request::TailRequest;
 use super::{hold, monitor, pipeline, relay, saved_state, services, tail, watch};
-use quorate_protocol::api::{Code, Failure, RequestKind, read_failed};
+use quorate_protocol::api::{Failure, RequestKind};
 use quorate_protocol::services::ServiceRequest;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// A request that needs exclusive use of its RPC stream.
 enum Exclusive {
-    Tail(tail::TailRequest),
+    Tail(TailRequest),
     Watch { kinds: Vec<String> },
     Services(services::ListRequest),
     ChangeServices(ServiceRequest),
@@ -46,7 +47,7 @@ impl Exclusive {
             }
             Request::Ask(RequestKind::SavedState) => Some(Self::SavedState),
             Request::Ask(RequestKind::Monitor { level }) => Some(Self::Monitor { level: level.clone() }),
-            request => tail::TailRequest::from_request(request).map(Self::Tail),
+            request => TailRequest::from_request(request).map(Self::Tail),
         })
     }
 }
@@ -86,7 +87,7 @@ async fn serve_bound(
         Ok(Target::Holders(holders)) => {
             let decide = |permissions: &mut Permissions| authorize_relay(&client, permissions);
             return match await_verdict(&client, &Request::Bind(bind.clone()), &context, decide).await {
-                Ok(_) => relay::serve(&client, (id, bind), &holders, recv, send, &context).await,
+                Ok(_) => Box::pin(relay::serve(&client, (id, bind), &holders, recv, send, &context)).await,
                 Err(failure) => refuse(&mut send, id, failure).await,
             };
         }
@@ -117,7 +118,7 @@ async fn serve_requests(
 ) {
     let request = match Exclusive::of(&first.body) {
         Ok(Some(request)) => request,
-        Ok(None) => return pipeline::serve_pipelined(&client, first, recv, send, context).await,
+        Ok(None) => return Box::pin(pipeline::serve_pipelined(&client, first, recv, send, context)).await,
         Err(failure) => return refuse(&mut send, 0, failure).await,
     };
     let decide = |permissions: &mut Permissions| authorize(&client, permissions, &first.body);
@@ -128,25 +129,25 @@ async fn serve_requests(
         Ok(Verdict::Wait | Verdict::FilterList(..) | Verdict::CheckConsumer { .. }) => return send.abort(),
         Err(failure) => return refuse(&mut send, 0, failure).await,
     };
-    // Until the permit is dropped, the request counts against the caller's limit of concurrent tails.
-    let Some(_permit) = context.backlog.tail(&client.principal) else {
-        return refuse(&mut send, 0, too_many_tails()).await;
+    // Until the permit is dropped, the request counts against the limit on readers.
+    let is_proxied = client.is_agent() && matches!(&request, Exclusive::Tail(tail) if tail.is_proxied());
+    let _permit = match context.backlog.reader(&client.principal, is_proxied) {
+        Ok(permit) => permit,
+        Err(failure) => return refuse(&mut send, 0, failure).await,
     };
     let id = first.id;
     drop(first);
+    // Each branch is boxed, so that a waiting reader needs no memory for the others.
     match request {
-        Exclusive::Tail(tail_request) => {
-            let quota = context.backlog.read_ahead_quota(&client.principal);
-            tail::serve(id, tail_request, rights, &quota, send, context).await;
-        }
-        Exclusive::Watch { kinds } => watch::serve(id, kinds, send, context).await,
-        Exclusive::Services(request) => services::serve(id, request, send, context).await,
-        Exclusive::ChangeServices(request) => services::change(id, request, send, context).await,
+        Exclusive::Tail(request) => Box::pin(tail::serve(id, request, &client, rights, send, context)).await,
+        Exclusive::Watch { kinds } => Box::pin(watch::serve(id, kinds, send, context)).await,
+        Exclusive::Services(request) => Box::pin(services::serve(id, request, send, context)).await,
+        Exclusive::ChangeServices(request) => Box::pin(services::change(id, request, send, context)).await,
         Exclusive::SavedState => {
             let quota = context.backlog.state_quota(&client.principal);
-            saved_state::serve(id, &quota, send, context).await;
+            Box::pin(saved_state::serve(id, &quota, send, context)).await;
         }
-        Exclusive::Monitor { level } => monitor::serve(id, &level, send, context).await,
+        Exclusive::Monitor { level } => Box::pin(monitor::serve(id, &level, send, context)).await,
     }
 }
 
@@ -172,8 +173,4 @@ async fn await_verdict(
             () = stopped(&mut stop) => {}
         }
     }
-}
-
-fn too_many_tails() -> Failure {
-    read_failed(Code::Busy, "too many tails are open", "close one of them, or ask another agent")
 }

@@ -6,7 +6,7 @@
 use super::context::Context;
 use super::node_request::timeout_of;
 use super::permissions::Permissions;
-use super::tail::no_log;
+use super::tail::errors::no_log;
 use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, not_applied};
 use quorate_protocol::wire::rpc::Request;

@@ -48,6 +48,10 @@ impl LocalAgent for LocalConnection {
         self.caller.principal.team().cloned()
     }
 
+    fn log_id(&self) -> Option<[u8; 16]> {
+        self.context.published.borrow().log_id
+    }
+
     fn is_stopped(&self) -> bool {
         *self.context.stop.borrow()
     }
@@ -80,6 +84,11 @@ impl ResponseSink for FrameSender {
 
     async fn flush(&mut self) -> Result<(), Closed> {
         Self::flush(self).await.map_err(|_| Closed)
+    }
+
+    async fn flush_and_free(&mut self) -> Result<(), Closed> {
+        Self::flush(self).await.map_err(|_| Closed)?;
+        self.received().await.map_err(|_| Closed)
     }
 
     async fn closed(&mut self) {

@@ -17,13 +17,13 @@ pub mod diagnostics;
 pub(super) mod dispatcher;
 mod excess;
 mod hold;
-pub(super) mod key_feed;
 mod lists;
 #[cfg(feature = "gateway")]
 pub(super) mod local;
 mod lookahead;
 pub mod monitor;
 mod node_request;
+mod outbox;
 pub(super) mod peers;
 mod permissions;
 mod pipeline;
@@ -37,7 +37,6 @@ pub(super) mod shard_table;
 pub(super) mod sink;
 pub(super) mod source;
 pub(super) mod tail;
-mod team_tail;
 #[cfg(test)]
 mod tests;
 mod unfold;

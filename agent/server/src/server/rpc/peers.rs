@@ -1,19 +1,17 @@
 //! Outgoing requests to other agents. For example, an agent without a log reads the log from another agent, and relays
 //! the records to its client.
 
-use super::relay_pool::{Lease, RelayPool, open_bound};
+use super::relay_pool::{Lease, OWN_REQUESTS, RelayPool};
+use super::sink::Closed;
 use bytes::Bytes;
-use quorate_node::node::level::supported;
 use quorate_protocol::api::{Failure, RequestKind};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::Endpoint;
-use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
+use quorate_transport::rpc::{RpcClient, RpcRecv, RpcSend, RpcStream};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Timeout for connecting to one replica when this agent relays a tail (a streaming read of the log) to its client.
-const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a short request to a replica. After it, the client can still try another agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -41,33 +39,33 @@ impl Peers {
 
     /// Opens a stream for short requests to the agent at `addr`, if it is reachable and its log is `log_id`.
     pub(super) async fn open(&self, addr: SocketAddr, log_id: Option<[u8; 16]>) -> Option<RemoteRequests> {
-        let (stream, _lease) = self.relays.open(self.rpc_client().with_short_queue(), addr, log_id).await?;
+        let (stream, _lease) =
+            self.relays.open(self.rpc_client().with_short_queue(), addr, OWN_REQUESTS, log_id).await?;
         Some(RemoteRequests { stream, _lease })
     }
 
-    /// Starts a streaming read of the log on the agent at `addr`. `request` builds the request for that agent's feature
-    /// level (format version).
+    /// Starts a streaming read of the log on the agent at `addr`, for the client connection `owner`. `request` builds the
+    /// request for that agent's feature level (format version).
     ///
     /// Returns `None` if the agent is unreachable, or if the id of its log is not `log_id`. A `shard` has its own id.
     pub(super) async fn open_tail(
         &self,
         addr: SocketAddr,
+        owner: u64,
         log_id: Option<[u8; 16]>,
         shard: Option<Bind>,
         id: u64,
         request: impl FnOnce(u32) -> Request,
     ) -> Option<RemoteTail> {
-        let connection = self.rpc_client().connect(addr, PROXY_CONNECT_TIMEOUT).await.ok()?;
         // The client expects records from the log whose id this agent reported. The agent at `addr` may now serve a
         // different log that was restored from a backup, so compare the ids.
-        let mut stream = match shard {
-            None if connection.welcome().log() != log_id => return None,
-            None => connection.open().await.ok()?,
-            Some(bind) => tokio::time::timeout(PROXY_CONNECT_TIMEOUT, open_bound(&connection, bind)).await.ok()??,
+        let (stream, lease) = match shard {
+            None => self.relays.open(self.rpc_client().with_short_queue(), addr, owner, log_id).await?,
+            Some(bind) => self.bind(addr, owner, bind).await.ok()?,
         };
-        let request = request(supported(connection.welcome().features));
-        stream.send(request.encode(id)).await.ok()?;
-        Some(RemoteTail { stream, _connection: connection })
+        let (recv, mut send) = stream.split();
+        send.send(request(lease.level()).encode(id)).await.ok()?;
+        Some(RemoteTail { recv, _send: send, lease })
     }
 
     /// Opens a stream to the holder at `addr` and binds it, to relay a stream of the client connection `owner`.
@@ -76,10 +74,11 @@ impl Peers {
     }
 }
 
-/// A tail (streaming read of the log) that another agent serves. Dropping this value closes the connection.
+/// A tail (streaming read of the log) that another agent serves. Dropping this value ends it.
 pub(super) struct RemoteTail {
-    stream: RpcStream,
-    _connection: RpcConnection,
+    recv: RpcRecv,
+    _send: RpcSend,
+    lease: Lease,
 }
 
 impl RemoteTail {
@@ -88,7 +87,15 @@ impl RemoteTail {
     /// # Cancel safety
     /// Cancel safe: if the future is dropped, no response is lost.
     pub(super) async fn recv(&mut self) -> Option<Bytes> {
-        self.stream.recv().await.ok().flatten()
+        self.recv.recv().await.ok().flatten()
+    }
+
+    /// Awaits `sending`, which passes a response on. Fails if the tail had to end because that took too long.
+    pub(super) async fn while_sending(
+        &mut self,
+        sending: impl Future<Output = Result<(), Closed>>,
+    ) -> Result<(), Closed> {
+        self.lease.while_sending(&mut self.recv, sending).await
     }
 }
 

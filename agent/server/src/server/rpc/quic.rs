@@ -63,6 +63,10 @@ impl ResponseSink for QuicSink {
         self.stream.flush().await.map_err(|_| Closed)
     }
 
+    fn unsent_bytes(&self) -> usize {
+        self.stream.unsent_bytes()
+    }
+
     async fn closed(&mut self) {
         self.stream.stopped().await;
     }

@@ -1,7 +1,9 @@
 //! Relays a bound stream to an agent that holds a replica of its shard. That agent authorizes the requests.
 
+use super::backlog::Quota;
 use super::caller::Caller;
 use super::context::{Context, stopped};
+use super::outbox::Outbox;
 use super::relay_pool::{Lease, too_many_relays};
 use super::shard_table::unavailable;
 use super::sink::{ResponseSink, finish_stream, refuse};
@@ -32,7 +34,7 @@ pub(super) async fn serve(
         return refuse(&mut send, id, too_many_relays()).await;
     };
     let connected = tokio::select! {
-        connected = connect(client, bind, holders, context) => connected,
+        connected = Box::pin(connect(client, bind, holders, context)) => connected,
         () = send.closed() => return,
     };
     let (upstream, lease) = match connected {
@@ -44,17 +46,18 @@ pub(super) async fn serve(
     }
     let (responses, requests) = upstream.split();
     let (tail_notifier, starts_with_tail) = oneshot::channel();
-    let decode_failure = {
-        let mut responses = pin!(forward_responses(responses, &mut send, starts_with_tail, context.stop.clone()));
+    let failure = {
+        let outbox = Outbox::new(&mut send, context.backlog.frame_quota(&client.principal));
+        let mut responses = pin!(forward_responses(responses, &lease, outbox, starts_with_tail, context.stop.clone()));
         tokio::select! {
             () = &mut responses => None,
-            failure = forward_requests(recv, requests, &lease, tail_notifier, context.stop.clone()) => {
+            failure = forward_requests(client, recv, requests, &lease, tail_notifier, context) => {
                 responses.await;
                 failure
             }
         }
     };
-    match decode_failure {
+    match failure {
         Some(failure) => refuse(&mut send, 0, failure).await,
         None => finish_stream(&mut send).await,
     }
@@ -79,14 +82,17 @@ async fn connect(
 }
 
 /// Sends the client's requests to the holder until the client has sent its last one or this agent stops. Returns the
-/// error if a request cannot be decoded. `starts_with_tail` is notified if the first request is a tail.
+/// error if a request cannot be decoded, or is a tail beyond the limit on readers. If the first request is a tail,
+/// `starts_with_tail` gets its permit.
 async fn forward_requests(
+    client: &Caller,
     mut recv: impl RequestSource,
     mut holder: RpcSend,
     lease: &Lease,
-    starts_with_tail: oneshot::Sender<()>,
-    mut stop: watch::Receiver<bool>,
+    starts_with_tail: oneshot::Sender<Quota>,
+    context: &Context,
 ) -> Option<Failure> {
+    let mut stop = context.stop.clone();
     let mut starts_with_tail = Some(starts_with_tail);
     let mut failure = None;
     while failure.is_none() {
@@ -104,14 +110,20 @@ async fn forward_requests(
                 }
             };
             if let Request::Ask(RequestKind::Keys { request, .. }) = &mut request.body
-                && !lease.supports(LEVEL_STRICT_IDS)
+                && lease.level() < LEVEL_STRICT_IDS
             {
                 request.relax_id();
             }
             let is_tail =
                 matches!(request.body, Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..));
             if let Some(starts_with_tail) = starts_with_tail.take().filter(|_| is_tail) {
-                let _ = starts_with_tail.send(());
+                match context.backlog.reader(&client.principal, false) {
+                    Ok(permit) => drop(starts_with_tail.send(permit)),
+                    Err(refusal) => {
+                        failure = Some(refusal);
+                        break;
+                    }
+                }
             }
             holder.queue(request.body.encode(request.id)).ok()?;
         }
@@ -126,24 +138,28 @@ async fn forward_requests(
 /// stops, whereas other requests may still get their responses.
 async fn forward_responses(
     mut holder: RpcRecv,
-    send: &mut impl ResponseSink,
-    mut starts_with_tail: oneshot::Receiver<()>,
+    lease: &Lease,
+    mut outbox: Outbox<'_, impl ResponseSink>,
+    mut starts_with_tail: oneshot::Receiver<Quota>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut is_tail = false;
+    let mut reader_permit = None;
     loop {
         let first = tokio::select! {
             frame = holder.recv() => frame,
-            () = send.closed() => return,
-            () = stopped(&mut stop), if is_tail => return,
+            () = outbox.sink.closed() => return,
+            () = stopped(&mut stop), if reader_permit.is_some() => return,
         };
         let Ok(Some(first)) = first else { return };
-        if starts_with_tail.try_recv().is_ok() {
-            is_tail = true;
-            send.in_background();
+        if let Ok(permit) = starts_with_tail.try_recv() {
+            reader_permit = Some(permit);
+            outbox.sink.in_background();
         }
-        let mut frames = std::iter::once(first).chain(std::iter::from_fn(|| holder.ready())).take(FRAMES_PER_FLUSH_MAX);
-        if frames.try_for_each(|frame| send.queue_encoded(frame)).is_err() || send.flush().await.is_err() {
+        let frames = std::iter::once(first).chain(std::iter::from_fn(|| holder.ready())).take(FRAMES_PER_FLUSH_MAX);
+        let sending = outbox.forward(frames.collect());
+        let sent =
+            if reader_permit.is_some() { lease.while_sending(&mut holder, sending).await } else { sending.await };
+        if sent.is_err() {
             return;
         }
     }

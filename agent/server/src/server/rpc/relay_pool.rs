@@ -2,28 +2,37 @@
 //!
 //! Streams of one connection share a flow control window, so a client that stops reading can block the others. The
 //! streams of one client connection therefore share a relay connection only with each other. A relay connection without
-//! streams serves the next client.
+//! streams serves the next client. A tail that would block others is ended, and its client resumes it later.
 //!
 //! A relay buffers at most one frame in each direction. The transport buffers at most 16 MiB for each connection.
 
+use super::backlog::RELAYS_MAX;
 use super::shard_table::unavailable;
+use super::sink::Closed;
 use quorate_node::node::level;
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
+use quorate_transport::rpc::{RpcClient, RpcConnection, RpcRecv, RpcStream};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// The number of connections above which clients share connections with each other.
-const CONNECTIONS_MAX: usize = 64;
+const UNSHARED_CONNECTIONS_MAX: usize = 64;
+/// Maximum number of connections, apart from the first one to each agent.
+const CONNECTIONS_MAX: usize = UNSHARED_CONNECTIONS_MAX + RELAYS_MAX.div_ceil(STREAMS_MAX);
+/// The number of unread streams that a connection's flow control window can hold without blocking another stream.
+const INDEPENDENT_STREAMS_MAX: usize = 3;
+/// How long a tail's client may take for one frame before the tail counts as unread.
+const UNREAD_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of relayed streams per connection. An agent allows 64, but makes closed streams available again
 /// only once there are more than eight. The rest are for probes and for streams that are closing.
 const STREAMS_MAX: usize = 48;
 /// The owner of the connections for this agent's own requests. No client connection has this id.
-const OWN_REQUESTS: u64 = u64::MAX;
+pub(super) const OWN_REQUESTS: u64 = u64::MAX;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response to `BIND`, which the holder may delay by a second.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,9 +79,29 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Returns whether the connected agent supports the feature level `needed`.
-    pub(super) fn supports(&self, needed: u32) -> bool {
-        matches!(self.link.get(), Some(Ok(connection)) if level::supported(connection.welcome().features) >= needed)
+    /// Returns the highest feature level that the connected agent supports.
+    pub(super) fn level(&self) -> u32 {
+        self.link.get().into_iter().flatten().next().map_or(0, |it| level::supported(it.welcome().features))
+    }
+
+    /// Awaits `sending`, which passes frames of the tail `upstream` to its client. If that takes so long that the tail
+    /// may block others on its connection, stops `upstream`, and fails once the frames are sent.
+    pub(super) async fn while_sending(
+        &self,
+        upstream: &mut RpcRecv,
+        sending: impl Future<Output = Result<(), Closed>>,
+    ) -> Result<(), Closed> {
+        let mut sending = pin!(sending);
+        loop {
+            if let Ok(sent) = tokio::time::timeout(UNREAD_AFTER, &mut sending).await {
+                return sent;
+            }
+            // The pool holds one reference, and each stream another.
+            if Arc::strong_count(&self.link) - 1 > INDEPENDENT_STREAMS_MAX {
+                upstream.stop(quorate_transport::Code::Deadline);
+                return sending.await.and(Err(Closed));
+            }
+        }
     }
 }
 
@@ -100,15 +129,15 @@ impl RelayPool {
         }
     }
 
-    /// Opens a stream to the agent at `addr`, if its main log is `log_id`. The caller must read all responses promptly,
-    /// because such streams share a connection.
+    /// Opens a stream to the agent at `addr` for the client connection `owner`, if that agent's main log is `log_id`.
     pub(super) async fn open(
         &self,
         rpc: RpcClient,
         addr: SocketAddr,
+        owner: u64,
         log_id: Option<[u8; 16]>,
     ) -> Option<(RpcStream, Lease)> {
-        let link = self.lease(addr, OWN_REQUESTS)?;
+        let link = self.lease(addr, owner)?;
         let connection = connect(&link, rpc, addr).await.as_ref().ok()?;
         if connection.welcome().log() != log_id {
             return None;
@@ -127,20 +156,21 @@ impl RelayPool {
             slots[at].owner = owner;
             return Some(Arc::clone(&slots[at].link));
         }
-        if slots.len() >= CONNECTIONS_MAX {
+        if slots.len() >= UNSHARED_CONNECTIONS_MAX {
             slots.retain(|slot| slot.streams() > 0);
         }
-        // Every holder can have one connection, so that clients of other holders cannot make it unreachable.
-        if slots.len() < CONNECTIONS_MAX || slots.iter().all(|slot| slot.addr != addr) {
-            let link = Arc::<Link>::default();
-            slots.push(Slot { addr, owner, link: Arc::clone(&link) });
-            return Some(link);
+        if slots.len() >= UNSHARED_CONNECTIONS_MAX
+            && let Some(shared) = slots.iter().filter(|slot| has_capacity(slot)).min_by_key(|slot| slot.streams())
+        {
+            return Some(Arc::clone(&shared.link));
         }
-        slots
-            .iter()
-            .filter(|slot| has_capacity(slot))
-            .min_by_key(|slot| slot.streams())
-            .map(|slot| Arc::clone(&slot.link))
+        // Every holder can have one connection, so that clients of other holders cannot make it unreachable.
+        if slots.len() >= CONNECTIONS_MAX && slots.iter().any(|slot| slot.addr == addr) {
+            return None;
+        }
+        let link = Arc::<Link>::default();
+        slots.push(Slot { addr, owner, link: Arc::clone(&link) });
+        Some(link)
     }
 }
 
@@ -212,7 +242,7 @@ mod tests {
     fn clients_share_connections_only_at_the_limit() {
         let pool = RelayPool::default();
         let mut links: Vec<_> =
-            (0..CONNECTIONS_MAX as u64).map(|client| pool.lease(addr(1), client).unwrap()).collect();
+            (0..UNSHARED_CONNECTIONS_MAX as u64).map(|client| pool.lease(addr(1), client).unwrap()).collect();
         assert!(links.iter().all(|link| Arc::strong_count(link) == 2));
         assert!(Arc::ptr_eq(&pool.lease(addr(1), 7).unwrap(), &links[7]));
         links.extend(std::iter::from_fn(|| pool.lease(addr(1), 1_000)));

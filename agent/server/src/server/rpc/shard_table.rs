@@ -1,7 +1,7 @@
 //! The table in which a stream finds its shard: the replicas that are open on this agent, and the routes to the others.
 
-use super::key_feed::KeyFeed;
 use crate::server::disk::Disk;
+use crate::server::feed::Feed;
 use quorate_node::node::{Published, Routes, ShardKey};
 use quorate_protocol::api::{Code, Failure, Reason, not_applied};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,8 @@ pub(in crate::server) struct ShardTable {
     pub(in crate::server) pending: BTreeSet<ShardKey>,
     /// The time since which each log has had no leader, by shard number.
     pub(in crate::server) leaderless: watch::Sender<BTreeMap<u32, Instant>>,
+    /// The highest number of a shard. It changes when a topic is created.
+    pub(in crate::server) last_shard: watch::Sender<u32>,
 }
 
 impl ShardTable {
@@ -34,7 +36,7 @@ pub(in crate::server) struct LocalShard {
     pub(super) opening: Arc<Opening>,
     pub(super) published: watch::Receiver<Arc<Published>>,
     pub(super) disk: Disk,
-    pub(super) key_feed: KeyFeed,
+    pub(super) feed: Feed,
 }
 
 impl LocalShard {
@@ -42,8 +44,9 @@ impl LocalShard {
         opening: Arc<Opening>,
         published: watch::Receiver<Arc<Published>>,
         disk: Disk,
+        feed: Feed,
     ) -> Self {
-        Self { opening, published, disk, key_feed: KeyFeed::default() }
+        Self { opening, published, disk, feed }
     }
 
     /// Returns false while the replica is arriving or leaving. Its streams are then relayed to a member.

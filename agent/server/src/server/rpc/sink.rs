@@ -31,6 +31,19 @@ pub(in crate::server) trait ResponseSink: Send + 'static {
     /// Must be cancel safe: if the future is dropped, the next call writes the rest.
     fn flush(&mut self) -> impl Future<Output = Result<(), Closed>> + Send;
 
+    /// Like [`flush`](Self::flush), but also waits until the responses no longer occupy memory that nothing else limits.
+    ///
+    /// # Cancel safety
+    /// Must be cancel safe.
+    fn flush_and_free(&mut self) -> impl Future<Output = Result<(), Closed>> + Send {
+        self.flush()
+    }
+
+    /// Returns a number that decreases while a flush makes progress. A sink that writes whole responses returns zero.
+    fn unsent_bytes(&self) -> usize {
+        0
+    }
+
     /// Buffers a response and flushes.
     fn send(&mut self, id: u64, response: Response) -> impl Future<Output = Result<(), Closed>> + Send {
         async move {

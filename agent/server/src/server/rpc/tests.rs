@@ -2,6 +2,7 @@
 //! connection.
 
 mod memory;
+mod readers;
 mod teams;
 
 use super::caller::Caller;

@@ -14,8 +14,7 @@ use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a watch retries after a failure, and the interval at which it checks that its agent is up to date. Its
-/// client can then try another agent.
+/// How long a watch retries after a failure. Its client can then try another agent.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes() -> Routes {
@@ -91,7 +90,7 @@ async fn send_changes(log: LogTag, mut changes: Changes, values: Values, mut sin
             changes.pause();
             sink.flush().await?;
         }
-        let limit = position_at.saturating_duration_since(Instant::now()).min(OUTAGE_TIMEOUT);
+        let limit = position_at.saturating_duration_since(Instant::now());
         if let Some(change) = changes.next(limit).await.map_err(problem_of)? {
             let next = changes.position();
             let id = next.map(|next| Cursor::at(log, next));

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 const VERSION: u8 = 1;
 /// An index file divides the log into chunks, and this is the minimum number of log bytes per chunk. Smaller chunks
 /// would not help, because the log cannot locate an entry more precisely than this.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// A chunk of the index stores at most one stream name hash per this many bytes of log. That keeps the index below 2%
 /// of the log's size.
 const BYTES_PER_HASH: usize = 128;
@@ -101,6 +101,14 @@ impl BlockBuilder {
         }
     }
 
+    /// Returns the ranges of the entries so far that a reader of `stream` must read or can skip.
+    pub(super) fn runs(&self, stream: &str) -> VecDeque<EntryRun> {
+        let mut runs = runs_of(&self.chunks, hash(stream, self.first)).unwrap_or_default();
+        let open_chunk = self.last.filter(|_| self.open_bytes > 0);
+        runs.extend(open_chunk.map(|last| EntryRun { last: last.index, bytes: self.open_bytes, skips_to: None }));
+        runs
+    }
+
     /// Returns the encoded file, or `None` if it covers no entries.
     pub(super) fn finish(mut self) -> Option<Vec<u8>> {
         let last = self.last?;
@@ -123,7 +131,13 @@ pub(super) fn read(
     if !is_intact || file.try_get_u8().ok()? != VERSION || file.try_get_u64_le().ok()? != first.0 {
         return None;
     }
-    let (chain, stream_hash) = (file.try_get_u64_le().ok()?, hash(stream, first));
+    let chain = file.try_get_u64_le().ok()?;
+    let runs = runs_of(file, hash(stream, first))?;
+    (runs.back()?.last == last).then_some((chain, runs))
+}
+
+/// Decodes the chunks of an index file.
+fn runs_of(mut file: &[u8], stream_hash: u16) -> Option<VecDeque<EntryRun>> {
     let mut runs = VecDeque::<EntryRun>::new();
     while !file.is_empty() {
         let (last, next_offset) = (LogIndex(file.try_get_u64_le().ok()?), file.try_get_u64_le().ok()?);
@@ -137,7 +151,7 @@ pub(super) fn read(
             _ => runs.push_back(run),
         }
     }
-    (runs.back()?.last == last).then_some((chain, runs))
+    Some(runs)
 }
 
 fn contains_hash(stream_hash: u16, hashes: &[u8]) -> bool {

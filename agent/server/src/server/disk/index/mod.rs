@@ -5,10 +5,12 @@
 //! running hash over the log up to that entry). A file that fails validation is deleted, and the log is read instead.
 
 mod block;
+mod drafts;
 
 use crate::server::data_dir::files::{create_dir, private_open_options};
 use block::BlockBuilder;
 pub(in crate::server) use block::EntryRun;
+use drafts::{Drafts, Loan, Offer};
 use quorate_protocol::log;
 use quorate_raft::wal::{EntryHeader, Reader};
 use quorate_raft::{LogIndex, mutant};
@@ -18,8 +20,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes of log covered by one index file. A shorter remainder at the end of the log is not indexed; scanning it takes
-/// milliseconds.
+/// Bytes of log covered by one index file. A shorter remainder at the end of the log is indexed only in memory.
 pub(in crate::server) const BLOCK_BYTES: usize = 32 << 20;
 const SUFFIX: &str = ".streams";
 
@@ -30,6 +31,7 @@ pub(in crate::server) struct StreamIndex {
     block_bytes: usize,
     /// Maps the first log index of each file to its last.
     blocks: Mutex<BTreeMap<LogIndex, LogIndex>>,
+    drafts: Drafts,
 }
 
 impl StreamIndex {
@@ -41,7 +43,7 @@ impl StreamIndex {
             Some((LogIndex(first.parse().ok()?), LogIndex(last.parse().ok()?))).filter(|(first, last)| first <= last)
         };
         let blocks = fs::read_dir(&dir).into_iter().flatten().flatten().filter_map(entries_of).collect();
-        Self { dir, block_bytes, blocks: Mutex::new(blocks) }
+        Self { dir, block_bytes, blocks: Mutex::new(blocks), drafts: Drafts::default() }
     }
 
     fn blocks(&self) -> MutexGuard<'_, BTreeMap<LogIndex, LogIndex>> {
@@ -67,10 +69,15 @@ impl StreamIndex {
         }
     }
 
+    /// Returns the first and the last entry of the file that covers the entry `at`.
+    fn block_at(&self, at: LogIndex) -> Option<(LogIndex, LogIndex)> {
+        self.blocks().range(..=at).next_back().map(|(first, last)| (*first, *last)).filter(|(_, last)| *last >= at)
+    }
+
     /// Uses the index file that covers entry `at` to list the ranges of entries that a reader of `stream` must read or
     /// can skip. A file that does not match the log is deleted.
     fn runs(&self, reader: &Reader, at: LogIndex, stream: &str) -> Option<VecDeque<EntryRun>> {
-        let (&first, &last) = self.blocks().range(..=at).next_back().filter(|(_, last)| **last >= at)?;
+        let (first, last) = self.block_at(at)?;
         let read = fs::read(self.path(first, last)).ok().and_then(|file| block::read(&file, (first, last), stream));
         let in_log = reader.header(last).ok().flatten().map(|header| header.chain);
         let runs = read.filter(|(chain, _)| Some(*chain) == in_log || mutant!(IndexBelieved)).map(|(_, runs)| runs);
@@ -110,9 +117,16 @@ pub(in crate::server) struct IndexCursor {
     stream: String,
     /// The remaining ranges of entries to read or skip, according to the current index file.
     runs: VecDeque<EntryRun>,
-    /// Set while the reader is in a range of entries that has no index file. Holds the file being built, and the last
-    /// entry that the file may cover.
-    building: Option<(BlockBuilder, LogIndex)>,
+    /// Set during a step in which the reader extends the index.
+    building: Option<Building>,
+}
+
+#[derive(Debug)]
+struct Building {
+    draft: BlockBuilder,
+    loan: Loan,
+    /// The last entry that the file may cover.
+    last: LogIndex,
 }
 
 impl IndexCursor {
@@ -121,19 +135,32 @@ impl IndexCursor {
     }
 
     /// Returns the run of entries to read or skip starting at `at`, which must not decrease between calls. `may_build`
-    /// allows writing new index files.
+    /// allows writing new index files. Call [`end_step`](Self::end_step) before the thread does anything else.
     pub(super) fn run_at(&mut self, reader: &Reader, at: LogIndex, may_build: bool) -> EntryRun {
-        if self.runs.back().is_none_or(|run| run.last < at) {
-            self.runs = self.index.runs(reader, at, &self.stream).unwrap_or_default();
+        self.end_step();
+        loop {
+            if self.runs.back().is_none_or(|run| run.last < at) {
+                self.runs = self.index.runs(reader, at, &self.stream).unwrap_or_default();
+            }
+            self.runs.drain(..self.runs.partition_point(|run| run.last < at));
+            if let Some(run) = self.runs.front() {
+                return *run;
+            }
+            let next_file = self.index.blocks().range(at.next()..).next().map(|(first, _)| *first);
+            let last = next_file.map_or(LogIndex(u64::MAX), LogIndex::prev);
+            let unindexed = EntryRun { last, bytes: usize::MAX, skips_to: None };
+            if !may_build {
+                return unindexed;
+            }
+            match self.index.drafts.offer(at, &self.stream, || self.index.block_at(at).is_some()) {
+                Offer::Runs(runs) => self.runs = runs,
+                Offer::Stored => {}
+                Offer::Extend(draft, loan) => {
+                    self.building = Some(Building { draft, loan, last });
+                    return unindexed;
+                }
+            }
         }
-        self.runs.drain(..self.runs.partition_point(|run| run.last < at));
-        let in_progress = self.building.take().map(|(builder, _)| builder).filter(|builder| builder.next() == at);
-        if let Some(run) = self.runs.front() {
-            return *run;
-        }
-        let last = self.index.blocks().range(at.next()..).next().map_or(LogIndex(u64::MAX), |(first, _)| first.prev());
-        self.building = may_build.then(|| (in_progress.unwrap_or_else(|| BlockBuilder::new(at)), last));
-        EntryRun { last, bytes: usize::MAX, skips_to: None }
     }
 
     /// Returns whether an index file is being built, in which case every record must be passed to `add_record`.
@@ -144,23 +171,31 @@ impl IndexCursor {
     /// Notes that the current entry contains a record of `stream`.
     #[inline]
     pub(super) fn add_record(&mut self, stream: &str) {
-        if let Some((builder, _)) = &mut self.building {
-            builder.add(stream);
+        if let Some(building) = &mut self.building {
+            building.draft.add(stream);
         }
     }
 
-    /// Completes the current entry, and writes the index file once it is full.
-    pub(super) fn end_entry(&mut self, header: &EntryHeader) {
-        let Some((builder, last)) = &mut self.building else { return };
-        builder.end_entry(header);
-        if builder.bytes >= self.index.block_bytes || header.index == *last {
-            self.index.store(std::mem::replace(builder, BlockBuilder::new(header.index.next())));
-        }
+    /// Completes the current entry. Returns true if that has completed an index file, which ends the current run.
+    pub(super) fn end_entry(&mut self, header: &EntryHeader) -> bool {
+        self.building.iter_mut().for_each(|building| building.draft.end_entry(header));
+        let is_full = |it: &mut Building| it.draft.bytes >= self.index.block_bytes || header.index == it.last;
+        let Some(Building { draft, loan, .. }) = self.building.take_if(is_full) else { return false };
+        self.index.store(draft);
+        self.index.drafts.put_back(loan, None);
+        true
     }
 
-    /// Discards the partially built index file. Called when the reader reaches the end of the log. Hundreds of readers
-    /// may be waiting there, and each would otherwise keep a partial file in memory.
-    pub(in crate::server) fn discard_partial(&mut self) {
-        self.building = None;
+    /// Makes the file that is being built available to other readers.
+    pub(super) fn end_step(&mut self) {
+        if let Some(Building { draft, loan, .. }) = self.building.take() {
+            self.index.drafts.put_back(loan, Some(draft));
+        }
+    }
+}
+
+impl Drop for IndexCursor {
+    fn drop(&mut self) {
+        self.end_step();
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that an indexed scan returns the same records as a plain filter, whatever the state of the index.
 
 use super::*;
+use quorate_protocol::api::TailFrom;
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_protocol::wire::found::decode_found;
 use quorate_raft::wal::{self, Batch, CHAIN_GENESIS, EntryFields, EntryHeader, EntryKind, Meta, Opened, OsDisk};
@@ -76,21 +77,25 @@ impl TestLog {
     /// become readable. Returns the number of bytes read.
     #[track_caller]
     fn assert_scan(&self, stream: &str, offsets: Range<u64>, pace: usize) -> usize {
+        self.assert_scan_with(self.index(), stream, offsets, pace)
+    }
+
+    #[track_caller]
+    fn assert_scan_with(&self, index: Arc<StreamIndex>, stream: &str, offsets: Range<u64>, pace: usize) -> usize {
         let from = TailFrom { stream: Some(stream.into()), ..TailFrom::default() };
-        let mut search = TailScan::new(&from, Some(Box::default()), self.index());
-        let (mut next, mut read, mut found) = (offsets.start, 0, Vec::new());
+        let mut search = TailScan::new(TailFilter::new(&from, Some(Box::default())), index);
+        let (mut next, mut found) = (offsets.start, Vec::new());
         while next < offsets.end {
             let last = self.headers[(next as usize / RECORDS + pace).min(self.headers.len() - 1)];
             let published =
                 Published { readable: last.next_offset(), readable_index: last.index, ..Published::default() };
             let step = search.step(&self.opened.reader, next..offsets.end, &published).unwrap().unwrap();
-            let Response::Found { records, .. } = step.response else { panic!("entries") };
-            found.extend(decode_found(records).unwrap().iter().map(|(position, _)| position.offset));
+            found.extend(decode_found(step.body).unwrap().iter().map(|(position, _)| position.offset));
             assert!(step.next <= published.readable);
-            (next, read) = (step.next, read + step.read);
+            next = step.next;
         }
         assert_eq!(found, offsets.filter(|offset| self.streams[*offset as usize] == stream).collect::<Vec<_>>());
-        read
+        search.read
     }
 }
 
@@ -106,6 +111,24 @@ fn index_built_by_one_reader_serves_all_streams_after_restart() {
         for stream in ["burst", "s7", "none"] {
             log.assert_scan(stream, start..(start + 1_234).min(4_000), pace);
         }
+    }
+}
+
+/// The second size exceeds the log, so that the index stays a draft.
+#[test]
+fn concurrent_first_readers_index_the_log_once() {
+    for block_bytes in [256 << 10, 32 << 20] {
+        let log = TestLog::new();
+        let index = Arc::new(StreamIndex::open(log.dir.path().join("streams"), block_bytes));
+        let start = std::sync::Barrier::new(4);
+        let scan = || {
+            start.wait();
+            log.assert_scan_with(Arc::clone(&index), "burst", 0..4_000, 20)
+        };
+        let read: usize = std::thread::scope(|threads| {
+            [(); 4].map(|()| threads.spawn(scan)).into_iter().map(|thread| thread.join().unwrap()).sum()
+        });
+        assert!((4_000_000..7_000_000).contains(&read), "{read} bytes of 4 MB were read");
     }
 }
 

@@ -4,11 +4,12 @@ use crate::server::rpc::context::Context;
 use quorate_protocol::capacity::TableUsage;
 
 /// Returns the use of each such table, and of the shares that are nearly full.
-#[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only the Kafka port has such tables"))]
 pub(in crate::server) fn measure(context: &Context) -> Vec<TableUsage> {
+    let tables = context.backlog.reader_tables().into_iter();
     #[cfg(feature = "kafka")]
-    if let Some(port) = context.kafka.get().and_then(std::sync::Weak::upgrade) {
-        return port.coordinator.tables();
-    }
-    Vec::new()
+    let tables = {
+        let port = context.kafka.get().and_then(std::sync::Weak::upgrade);
+        tables.chain(port.into_iter().flat_map(|port| port.coordinator.tables()))
+    };
+    tables.collect()
 }

@@ -39,7 +39,7 @@ async fn list_that_exceeds_its_reservation_counts_until_it_is_sent() {
 }
 
 #[tokio::test]
-async fn commits_and_tails_continue_without_memory_and_a_snapshot_waits() {
+async fn commits_and_tails_continue_without_memory_for_requests_and_a_snapshot_waits() {
     with_agent(async |context| {
         let (admin, backlog) = (admin(), &context.backlog);
         let open = |request| TestStream::open_as(&context, Caller::new(admin.clone(), None, 0), request);
@@ -48,7 +48,7 @@ async fn commits_and_tails_continue_without_memory_and_a_snapshot_waits() {
         for _ in 0..3 {
             assert_eq!(failure_code(&open(Request::Append(append_to("orders", value))).recv().await), None);
         }
-        let used_up = [backlog.quota(&admin), backlog.read_ahead_quota(&admin), backlog.state_quota(&admin)];
+        let used_up = [backlog.quota(&admin), backlog.state_quota(&admin)];
         for quota in &used_up {
             quota.acquire(CLIENT_BYTES_MAX).await;
         }
@@ -58,15 +58,7 @@ async fn commits_and_tails_continue_without_memory_and_a_snapshot_waits() {
         assert_ne!(failure_code(&response), Some(Code::Busy));
         let from = TailFrom { read: ReadLevel::Linear, stream: Some("orders".into()), ..TailFrom::default() };
         let mut tail = open(Request::Records(from, Box::default()));
-        let mut count = 0;
-        loop {
-            match tail.recv().await {
-                Response::Found { records, .. } => count += decode_found(records).unwrap().len(),
-                Response::End { .. } => break,
-                other => panic!("{:?}", failure_code(&other)),
-            }
-        }
-        assert_eq!(count, 3);
+        assert_eq!(super::readers::read_to_end(&mut tail).await, 3);
 
         assert!(snapshot.responses.try_recv().is_err());
         drop(used_up);

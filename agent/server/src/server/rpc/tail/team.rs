@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 /// The names that a tail selects.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Selection<'a> {
+pub(in crate::server::rpc) enum Selection<'a> {
     /// All streams, and the keys of all stores.
     All,
     Stream(&'a str),
@@ -23,7 +23,7 @@ pub(super) enum Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    pub(super) fn of(from: &'a TailFrom, filter: &'a RecordFilter) -> Self {
+    pub(in crate::server::rpc) fn of(from: &'a TailFrom, filter: &'a RecordFilter) -> Self {
         let Some(stream) = &from.stream else { return Self::All };
         let prefix = from.key.as_deref().or(filter.key_prefix.as_deref()).unwrap_or_default();
         stream.strip_prefix(STORE_STREAM).map_or(Self::Stream(stream), |store| Self::Keys { store, prefix })
