@@ -1,5 +1,6 @@
 //! The command line.
 
+use crate::readers::options::ReaderOptions;
 use clap::{Parser, ValueEnum, value_parser};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_delimiter = ',', default_value = "quorate,nats,etcd")]
     pub(crate) systems: Vec<Kind>,
     /// What to measure
-    #[arg(long, value_delimiter = ',', default_value = "appends,failover,start")]
+    #[arg(long, value_delimiter = ',', default_value = "appends,failover,start,readers")]
     pub(crate) parts: Vec<Part>,
     /// Numbers of appends in flight
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1,64,256,1024", value_parser = value_parser!(u32).range(1..=8192))]
@@ -47,6 +48,12 @@ pub(crate) struct Arguments {
     /// How long to measure each load in each run, after a warm-up of a quarter of that time
     #[arg(long, value_name = "SPAN", default_value = "2s", value_parser = parse_duration)]
     pub(crate) duration: Duration,
+    /// How long to measure each rate of appends in the part `readers`
+    #[arg(long, value_name = "SPAN", default_value = "2s", value_parser = parse_duration)]
+    pub(crate) reader_duration: Duration,
+    /// How long to measure the load `idle` of the part `readers`
+    #[arg(long, value_name = "SPAN", default_value = "15s", value_parser = parse_duration)]
+    pub(crate) idle_duration: Duration,
     /// Number of times that the leader is killed with SIGKILL
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
     pub(crate) trials: u32,
@@ -62,6 +69,8 @@ pub(crate) struct Arguments {
     /// Measure nothing; report the samples in a file from --json
     #[arg(long, value_name = "FILE")]
     pub(crate) from_json: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) readers: ReaderOptions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -79,6 +88,8 @@ pub(crate) enum Part {
     Failover,
     /// From starting three members to the first acknowledged append
     Start,
+    /// The CPU time, memory and latency of many readers; not for etcd
+    Readers,
 }
 
 fn parse_baseline(text: &str) -> Result<(String, PathBuf), String> {

@@ -29,6 +29,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 
 pub(crate) struct Cluster {
     members: Vec<Member>,
     access: Access,
+    has_readers: bool,
     _dir: TempDir,
 }
 
@@ -36,9 +37,17 @@ struct Member {
     command: Command,
     log: PathBuf,
     process: Option<Process>,
+    gateway: Option<Gateway>,
 }
 
-enum Access {
+/// The addresses of an agent's HTTP API and Kafka port.
+#[derive(Clone, Copy)]
+pub(crate) struct Gateway {
+    pub(crate) api: SocketAddr,
+    pub(crate) kafka: SocketAddr,
+}
+
+pub(crate) enum Access {
     CommandLine(Installation),
     Protocol(Arc<Endpoints>),
 }
@@ -48,7 +57,7 @@ impl Cluster {
     pub(crate) async fn configure(system: &System, parent: &Path) -> Result<Self> {
         let dir = process::private_dir(parent)?;
         let (path, program) = (dir.path(), &system.program);
-        let addrs = free_addrs(system.kind)?;
+        let addrs = if system.kind == Kind::Quorate { free_udp_addrs()? } else { free_tcp_addrs()? };
         let (clients, peers) = addrs.split_at(MEMBERS);
         let access = |protocol, tls| Access::Protocol(Arc::new(Endpoints { protocol, tls, addrs: clients.to_vec() }));
         let (commands, access) = match system.kind {
@@ -70,11 +79,37 @@ impl Cluster {
             let log = path.join(format!("n{index}.log"));
             let file = File::create(&log)?;
             command.stdout(file.try_clone()?).stderr(file);
-            members.push(Member { command, log, process: None });
+            members.push(Member { command, log, process: None, gateway: None });
         }
         // Otherwise this cluster's first syncs would also pay for the removal of the previous cluster's files.
         rustix::fs::syncfs(File::open(path)?)?;
-        Ok(Self { members, access, _dir: dir })
+        Ok(Self { members, access, has_readers: false, _dir: dir })
+    }
+
+    /// Configures the ports and subjects that readers need. Call it before [`start`](Self::start).
+    pub(crate) fn enable_readers(&mut self) -> Result<()> {
+        self.has_readers = true;
+        if let Access::CommandLine(_) = self.access {
+            for (member, addrs) in self.members.iter_mut().zip(free_tcp_addrs()?.chunks(2)) {
+                let gateway = Gateway { api: addrs[0], kafka: addrs[1] };
+                member.command.args([format!("--api={}", gateway.api), format!("--kafka={}", gateway.kafka)]);
+                member.gateway = Some(gateway);
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
+    pub(crate) fn gateway(&self, member: usize) -> Option<Gateway> {
+        self.members[member].gateway
+    }
+
+    /// Returns the process ids of the members that were started.
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
+        self.members.iter().filter_map(|member| member.process.as_ref().map(Process::id))
     }
 
     /// Starts all members, and waits until a client can begin to send appends.
@@ -83,7 +118,7 @@ impl Cluster {
         let prepare = async || match &self.access {
             Access::CommandLine(installation) => installation.check_bound(),
             Access::Protocol(endpoints) => match endpoints.protocol {
-                Protocol::Nats => nats::create_stream(&endpoints.tls, endpoints.addrs[0]).await,
+                Protocol::Nats => nats::create_stream(&endpoints.tls, endpoints.addrs[0], self.has_readers).await,
                 Protocol::Etcd => Ok(()),
             },
         };
@@ -222,13 +257,14 @@ impl Client {
     }
 }
 
-/// Returns two unused loopback addresses for each member.
-fn free_addrs(kind: Kind) -> std::io::Result<Vec<SocketAddr>> {
-    // All sockets stay open until the last is bound, so that their ports differ.
-    let any = std::iter::repeat_n((Ipv4Addr::LOCALHOST, 0), 2 * MEMBERS);
-    if kind == Kind::Quorate {
-        any.map(UdpSocket::bind).collect::<Result<Vec<_>, _>>()?.iter().map(UdpSocket::local_addr).collect()
-    } else {
-        any.map(TcpListener::bind).collect::<Result<Vec<_>, _>>()?.iter().map(TcpListener::local_addr).collect()
-    }
+/// Two loopback addresses for each member. All sockets stay open until the last is bound, so that their ports differ.
+const ANY_ADDRS: [(Ipv4Addr, u16); 2 * MEMBERS] = [(Ipv4Addr::LOCALHOST, 0); 2 * MEMBERS];
+
+fn free_udp_addrs() -> std::io::Result<Vec<SocketAddr>> {
+    ANY_ADDRS.iter().map(UdpSocket::bind).collect::<Result<Vec<_>, _>>()?.iter().map(UdpSocket::local_addr).collect()
+}
+
+fn free_tcp_addrs() -> std::io::Result<Vec<SocketAddr>> {
+    let listeners = ANY_ADDRS.iter().map(TcpListener::bind).collect::<Result<Vec<_>, _>>()?;
+    listeners.iter().map(TcpListener::local_addr).collect()
 }

@@ -5,6 +5,7 @@ mod cluster;
 mod load;
 mod parts;
 mod process;
+mod readers;
 mod report;
 mod results;
 mod systems;
@@ -77,6 +78,7 @@ async fn measure(args: &Arguments, results: &mut Results) -> Result<()> {
             Part::Appends => parts::appends::measure(args, &systems, results).await?,
             Part::Failover => parts::failover::measure(args, &systems, results).await?,
             Part::Start => parts::start::measure(args, &systems, results).await?,
+            Part::Readers => parts::readers::measure(args, &systems, &mut results.readers).await?,
         }
     }
     eprintln!("done after {} s", begun.elapsed().as_secs());

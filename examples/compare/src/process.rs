@@ -70,6 +70,10 @@ impl Process {
         command.spawn().map(Self).context("cannot start a process")
     }
 
+    pub(crate) fn id(&self) -> u32 {
+        self.0.id()
+    }
+
     pub(crate) fn input_pipe(&mut self) -> Result<ChildStdin> {
         Ok(ChildStdin::from_std(self.0.stdin.take().context("stdin is not a pipe")?)?)
     }

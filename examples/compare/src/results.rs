@@ -1,5 +1,6 @@
 //! The samples of a comparison, as `--json` writes them.
 
+use crate::readers::figures::ReaderResults;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -11,6 +12,8 @@ pub(crate) struct Results {
     pub(crate) appends: Vec<AppendRun>,
     pub(crate) failovers: Vec<Failover>,
     pub(crate) starts: Vec<Start>,
+    #[serde(default)]
+    pub(crate) readers: ReaderResults,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -111,7 +114,7 @@ pub(crate) struct Start {
 
 impl Results {
     pub(crate) fn is_empty(&self) -> bool {
-        self.appends.is_empty() && self.failovers.is_empty() && self.starts.is_empty()
+        self.appends.is_empty() && self.failovers.is_empty() && self.starts.is_empty() && self.readers.is_empty()
     }
 
     /// Returns the measured loads in ascending order.

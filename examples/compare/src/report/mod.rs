@@ -2,4 +2,6 @@
 
 pub(crate) mod chart;
 pub(crate) mod machine;
+mod markdown;
+mod readers;
 pub(crate) mod tables;

@@ -1,5 +1,7 @@
 //! Renders the results as Markdown tables.
 
+use super::markdown::table;
+use super::readers;
 use crate::results::{Attachment, Fault, Figures, Results, Spread, rounded};
 use crate::workload::RECORD;
 
@@ -7,7 +9,7 @@ pub(crate) fn render(results: &Results) -> String {
     let programs: Vec<_> = results.programs.iter().map(|one| format!("{} {}", one.label, one.version)).collect();
     let mut out = format!(
         "{}, on {}.\nThree members with mutual TLS; records of {} bytes, synced before they are acknowledged. \
-         Figures are medians.\n",
+         Figures of several runs are medians.\n",
         programs.join(", "),
         results.machine,
         RECORD.len(),
@@ -17,15 +19,8 @@ pub(crate) fn render(results: &Results) -> String {
     let title = "From the loss of the leader to the next acknowledged append";
     out += &table(title, "signal | system | client at | seconds | range | trials", &failovers(results));
     let title = "From starting three members to the first acknowledged append";
-    out + &table(title, "system | seconds | range | runs", &starts(results))
-}
-
-fn table(title: &str, header: &str, rows: &[String]) -> String {
-    if rows.is_empty() {
-        return String::new();
-    }
-    let rule = "---|".repeat(header.split('|').count());
-    format!("\n### {title}\n\n| {header} |\n|{rule}\n| {} |\n", rows.join(" |\n| "))
+    out += &table(title, "system | seconds | range | runs", &starts(results));
+    out + &readers::render(&results.readers)
 }
 
 /// Returns two cells: the median and the range.

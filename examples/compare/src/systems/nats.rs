@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io::Write;
 use std::net::SocketAddr;
@@ -22,6 +23,8 @@ use tokio_rustls::client::TlsStream;
 
 /// The maximum number of requests that wait to be written, and that one write combines.
 const QUEUE_MAX: usize = 1024;
+/// The consumers that the stream allows if it has readers. The default of NATS 2.15 is 1,000.
+const CONSUMERS_MAX: u32 = 20_000;
 
 /// Writes the configuration of each member and returns its command.
 pub(crate) fn members(
@@ -55,11 +58,15 @@ pub(crate) fn members(
 }
 
 /// Creates the stream, unless it exists. Fails while the cluster is forming.
-pub(crate) async fn create_stream(tls: &Credentials, addr: SocketAddr) -> Result<()> {
+pub(crate) async fn create_stream(tls: &Credentials, addr: SocketAddr, has_readers: bool) -> Result<()> {
     let connection = Connection::open(tls, addr).await?;
     // Requests are dropped until JetStream has a leader. A cheap one with a short timeout detects that leader early.
     while timeout(Duration::from_millis(50), connection.call("$JS.API.STREAM.NAMES", json!({}))).await.is_err() {}
-    let config = json!({ "name": "bench", "subjects": ["bench"], "storage": "file", "num_replicas": MEMBERS });
+    let mut config = json!({ "name": "bench", "subjects": ["bench"], "storage": "file", "num_replicas": MEMBERS });
+    if has_readers {
+        config["subjects"] = json!(["bench", "quiet.*"]);
+        config["max_consumers"] = CONSUMERS_MAX.into();
+    }
     connection.call("$JS.API.STREAM.CREATE.bench", config).await.map(drop)
 }
 
@@ -76,8 +83,17 @@ pub(crate) async fn survey(tls: &Credentials, addrs: &[SocketAddr]) -> Result<Su
     Ok(Survey { leader, is_caught_up: current == MEMBERS - 1 })
 }
 
+pub(crate) async fn handshake(tls: &Credentials, addr: SocketAddr) -> Result<TlsStream<TcpStream>> {
+    let mut socket = TcpStream::connect(addr).await?;
+    // The server sends one line before the TLS handshake.
+    let mut info = String::new();
+    BufReader::new(&mut socket).read_line(&mut info).await?;
+    ensure!(info.starts_with("INFO "), "NATS sent {info:?} instead of INFO");
+    tls.handshake(socket).await
+}
+
 struct Request {
-    subject: &'static str,
+    subject: Cow<'static, str>,
     payload: Bytes,
     reply: oneshot::Sender<Bytes>,
 }
@@ -89,12 +105,7 @@ pub(crate) struct Connection(mpsc::Sender<Request>);
 impl Connection {
     pub(crate) async fn open(tls: &Credentials, addr: SocketAddr) -> Result<Self> {
         static NEXT_INBOX: AtomicU64 = AtomicU64::new(0);
-        let mut socket = TcpStream::connect(addr).await?;
-        // The server sends one line before the TLS handshake.
-        let mut info = String::new();
-        BufReader::new(&mut socket).read_line(&mut info).await?;
-        ensure!(info.starts_with("INFO "), "NATS sent {info:?} instead of INFO");
-        let stream = tls.handshake(socket).await?;
+        let stream = handshake(tls, addr).await?;
         let (sender, requests) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(drive(stream, NEXT_INBOX.fetch_add(1, Ordering::Relaxed), requests));
         Ok(Self(sender))
@@ -106,18 +117,23 @@ impl Connection {
 
     /// Publishes a record to the stream, and waits for JetStream's acknowledgement.
     pub(crate) async fn append(&self) -> Result<()> {
-        check_ack(&self.request("bench", Bytes::from_static(&RECORD)).await?)
+        self.publish("bench".into(), Bytes::from_static(&RECORD)).await
+    }
+
+    /// Publishes `payload`, and waits for JetStream's acknowledgement.
+    pub(crate) async fn publish(&self, subject: Cow<'static, str>, payload: Bytes) -> Result<()> {
+        check_ack(&self.request(subject, payload).await?)
     }
 
     /// Calls the JetStream API.
-    async fn call(&self, subject: &'static str, body: Value) -> Result<Value> {
-        let reply = self.request(subject, body.to_string().into()).await?;
+    pub(crate) async fn call(&self, subject: &'static str, body: Value) -> Result<Value> {
+        let reply = self.request(subject.into(), body.to_string().into()).await?;
         let reply: Value = serde_json::from_slice(&reply).context("JetStream is not available")?;
         ensure!(reply["error"].is_null(), "JetStream returned {}", reply["error"]);
         Ok(reply)
     }
 
-    async fn request(&self, subject: &'static str, payload: Bytes) -> Result<Bytes> {
+    async fn request(&self, subject: Cow<'static, str>, payload: Bytes) -> Result<Bytes> {
         let (reply, replied) = oneshot::channel();
         // If the connection is closed, the request is dropped together with `reply`.
         let _ = self.0.send(Request { subject, payload, reply }).await;
@@ -143,7 +159,7 @@ async fn drive(stream: TlsStream<TcpStream>, inbox: u64, mut requests: mpsc::Rec
                 }
                 for Request { subject, payload, reply } in batch.drain(..) {
                     next_id += 1;
-                    encode_publish(&mut output, subject, inbox, next_id, &payload)?;
+                    encode_publish(&mut output, &subject, inbox, next_id, &payload)?;
                     pending.insert(next_id, reply);
                 }
             }

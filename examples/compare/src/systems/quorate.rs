@@ -4,6 +4,7 @@ use crate::process::{self, Process};
 use crate::results::Figures;
 use crate::workload::{Ack, ClosedLoop, MEMBERS, RECORD, Survey, TIMEOUT};
 use anyhow::{Context, Result, bail, ensure};
+use quorate_certs::Identity;
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -55,6 +56,29 @@ impl Installation {
         let mut command = self.command(name);
         command.args(["--addr", addrs, "--certs"]).arg(self.dir.join("pki/app"));
         command
+    }
+
+    pub(crate) fn addr(&self, member: usize) -> SocketAddr {
+        self.addrs[member]
+    }
+
+    /// Loads the certificate of the client `name`. The client `app` is an administrator.
+    pub(crate) fn identity(&self, name: &str) -> Result<Identity> {
+        Ok(Identity::load(&self.dir.join("pki").join(name))?)
+    }
+
+    /// Issues a certificate with the role `read`.
+    pub(crate) async fn issue_reader(&self, name: &str) -> Result<Identity> {
+        let mut command = self.command("certs");
+        command.args(["issue", "client", name, "--role=read", "--out"]).arg(self.dir.join("pki"));
+        process::output(&mut command).await?;
+        self.identity(name)
+    }
+
+    /// Creates an API token with the role `read` at `member`.
+    pub(crate) async fn create_token(&self, member: usize, name: &str) -> Result<String> {
+        let mut command = self.client("token", &self.addrs[member].to_string());
+        Ok(process::output(command.args(["create", "api", name, "--role=read"])).await?.trim().into())
     }
 
     /// Returns the command of each agent.
