@@ -113,6 +113,7 @@ impl Endpoint {
             agent_quotas: ConnectionQuotas::new(agent_quota_limits(&limits), budget.clone(), client_streams.clone()),
             budget,
             client_budget,
+            response_budget: Budget::of_bytes(limits.received_bytes_max, CLIENT_SMALL_BYTES),
             client_streams,
             log_id: Mutex::new(local.log_id),
             sessions,
@@ -337,7 +338,7 @@ impl Endpoint {
             version: inner.local.version.as_str().into(),
             features: inner.local.features,
             limits: Arc::new(inner.limits.clone()),
-            budget: inner.client_budget.clone(),
+            budget: inner.response_budget.clone(),
             owns_port: false,
         }
     }

@@ -45,6 +45,9 @@ pub(crate) struct Inner {
     /// Memory budget for frames received from clients. It is separate from the agents' `budget`, so that clients cannot
     /// delay frames from agents.
     pub(crate) client_budget: Budget,
+    /// Memory budget for the responses to this endpoint's own RPCs. A relay holds these until its client reads them, which
+    /// must not delay the requests of other clients.
+    pub(crate) response_budget: Budget,
     pub(crate) client_streams: Budget,
     pub(crate) persistent_peers: PersistentPeers,
     pub(crate) pending_bulk: Mutex<PendingBulkFrames>,

@@ -255,6 +255,16 @@ impl RpcSend {
         Ok(())
     }
 
+    /// Discards what was not written, and ends the stream. Unlike after a reset, the peer still receives the earlier
+    /// frames, and then an error if one is incomplete.
+    #[doc(hidden)]
+    pub fn truncate(&mut self) {
+        self.pending.clear();
+        self.small.clear();
+        // An error only means that the stream is already closed.
+        let _ = self.stream.finish();
+    }
+
     /// Resets the stream. Unacknowledged data may be lost.
     pub fn reset(&mut self, code: Code) {
         self.pending.clear();

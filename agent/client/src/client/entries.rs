@@ -49,6 +49,9 @@ pub struct EntryTail {
     next: Option<u64>,
     /// The highest committed end offset that any agent has reported.
     pub(super) committed: u64,
+    /// The committed end offset in the first frame. A tail that does not follow the log reads no further after it has
+    /// resumed, or else a slow one would never end.
+    first_committed: Option<u64>,
     last: Option<EntryHeader>,
     /// The id of the log that the offsets refer to. The first agent that serves the tail determines it, unless the
     /// client specifies one.
@@ -145,6 +148,7 @@ impl EntryTail {
             begin,
             next: begin,
             committed: 0,
+            first_committed: None,
             last: None,
             last_seq: None,
             source: None,
@@ -418,6 +422,9 @@ impl EntryTail {
             }
             self.source.iter_mut().for_each(|source| source.is_verified = true);
         }
+        if let Response::Entries { committed, .. } | Response::Found { committed, .. } = response {
+            self.first_committed.get_or_insert(committed);
+        }
         match response {
             Response::Entries { committed, entries } => {
                 let entries = Entry::decode_many(entries, ENTRIES_PER_FRAME_MAX).map_err(|e| ClientError::Corrupt {
@@ -538,6 +545,7 @@ impl EntryTail {
             // The new agent may lag behind the previous one. It must catch up before it reports the end of the log.
             if self.committed > 0 && !from.follow {
                 from.read = ReadLevel::After(self.committed - 1);
+                from.until = from.until.into_iter().chain(self.first_committed).min();
             }
         }
         let health = (from.follow || from.read != ReadLevel::Committed).then(|| match &mut self.selector {

@@ -97,7 +97,11 @@ fn readers_get_the_log_while_they_move_between_feed_and_disk() {
         }
         match round {
             // More than the feed holds, and more than the windows of the readers that pause.
-            1 => (0..10).for_each(|_| drop(append(&cluster, vec![record("bulk", &"x".repeat(1 << 20))]))),
+            1 => {
+                for _ in 0..10 {
+                    append(&cluster, vec![record("bulk", &"x".repeat(1 << 20))]);
+                }
+            }
             2 | 4 => {
                 let leader = cluster.leader();
                 cluster.kill(&leader);
@@ -189,4 +193,22 @@ fn unread_tails_delay_no_other_and_resume_without_a_gap() {
         };
         cluster.block_on(async { timeout(2 * WAIT_TIMEOUT, reading).await }).unwrap();
     }
+}
+
+#[test]
+fn read_without_follow_keeps_its_end_when_it_resumes() {
+    let mut cluster = Cluster::of(1);
+    let client = cluster.client("n1").with_timeout(WAIT_TIMEOUT);
+    let large = [record("wanted", &"x".repeat(1 << 20))];
+    let mut tail = client.tail(TailFrom::default());
+    // More than a stream's window, so that the rest must be requested again.
+    for n in 0..7 {
+        cluster.block_on(client.append_once(&format!("{n}"), &large)).unwrap();
+    }
+    cluster.block_on(tail.next()).unwrap().unwrap();
+    cluster.kill("n1");
+    cluster.restart("n1", &[]);
+    cluster.block_on(client.append_once("later", &large)).unwrap();
+    let offsets = std::iter::from_fn(|| cluster.block_on(tail.next())).map(|item| item.unwrap().offset);
+    assert_eq!(Vec::from_iter(offsets), [1, 2, 3, 4, 5, 6]);
 }

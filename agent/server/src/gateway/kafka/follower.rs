@@ -229,6 +229,7 @@ impl Task {
                 let Some(memory) = reserved.take().or_else(|| pool.try_acquire(size)).map(Arc::new) else {
                     // The records, and those that the tail has read ahead, must not stay in memory without a quota.
                     drop((items, tails));
+                    self.fell_behind.notify_one();
                     reserved = Some(pool.wait_for(size).await);
                     continue 'open;
                 };

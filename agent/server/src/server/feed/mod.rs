@@ -165,6 +165,11 @@ pub(super) struct Fed<T> {
 }
 
 impl Subscription {
+    /// Excludes the records that were trimmed since the reader subscribed. Its read starts only now.
+    pub(super) fn exclude_trimmed(&mut self) {
+        self.first = lock(&self.state).published.first;
+    }
+
     /// Returns a future that resolves when the subscription may have something new. Create it before the read whose
     /// result makes the caller wait.
     pub(super) fn changed(&self) -> OwnedNotified {

@@ -24,6 +24,8 @@ pub(super) const CLIENT_BYTES_MAX: usize = 32 << 20;
 /// readers, and further ones for requests.
 pub(super) const RELAYS_MAX: usize = READERS_MAX + 1_024;
 const CLIENT_RELAYS_MAX: usize = CLIENT_READERS_MAX + 512;
+/// Maximum number of one client's tails that read the disk at a time. The others wait behind the tails of other clients.
+const CLIENT_DISK_TURNS_MAX: usize = 8;
 /// A client's requests to a shard are refused if they exceed its limit and none has completed for this long. Holding them
 /// back any longer would fill the flow control window that all streams of the client's connection share.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -39,12 +41,15 @@ pub(in crate::server) struct Backlog {
     shares: Arc<Mutex<Shares>>,
     /// The renewals, heartbeats and commits, which must not wait for unread responses.
     renewals: Pool,
-    /// The bytes by which responses exceed what their requests have reserved.
+    /// The bytes by which responses exceed what their requests have reserved, and the responses that are relayed.
     excess: Pool,
     /// The snapshots that are being sent.
     states: Pool,
-    /// The unsent frames of tails and of relayed streams.
+    /// The unsent frames of tails.
     frames: Pool,
+    /// The tails that read the disk, in the main log and in shards.
+    disk_turns: Pool,
+    shard_disk_turns: Pool,
     readers: Pool,
     /// The readers of agents without a log, which limit each of their own clients. It shares the total of `readers`.
     proxied_readers: Pool,
@@ -63,6 +68,8 @@ impl Default for Backlog {
             excess: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             states: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
             frames: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
+            disk_turns: Pool::new(READERS_MAX, CLIENT_DISK_TURNS_MAX),
+            shard_disk_turns: Pool::new(READERS_MAX, CLIENT_DISK_TURNS_MAX),
             proxied_readers: Pool { total: readers.total.clone(), client_max: READERS_MAX, clients: Arc::default() },
             readers,
             relays: Pool::new(RELAYS_MAX, CLIENT_RELAYS_MAX),
@@ -80,7 +87,7 @@ impl Backlog {
     fn pipeline_quota(&self, pool: &Pool, principal: &Principal) -> Quota {
         let mut quota = pool.quota(principal);
         quota.renewals = Some(Box::new(self.renewals.quota(principal)));
-        quota.excess = Some(Box::new(self.excess.quota(principal)));
+        quota.excess = Some(Box::new(self.excess_quota(principal)));
         quota
     }
 
@@ -89,7 +96,17 @@ impl Backlog {
         self.states.quota(principal)
     }
 
-    /// Returns a quota for the unsent frames of one stream of the client `principal`.
+    /// Returns a quota for the responses to the client `principal` that no request has reserved.
+    pub(super) fn excess_quota(&self, principal: &Principal) -> Quota {
+        self.excess.quota(principal)
+    }
+
+    /// Returns a quota from which a tail of the client `principal` acquires one turn at the disk.
+    pub(super) fn disk_turn(&self, principal: &Principal, is_shard: bool) -> Quota {
+        if is_shard { &self.shard_disk_turns } else { &self.disk_turns }.quota(principal)
+    }
+
+    /// Returns a quota for the unsent frames of one tail of the client `principal`.
     pub(super) fn frame_quota(&self, principal: &Principal) -> Quota {
         self.frames.quota(principal)
     }
@@ -166,8 +183,10 @@ impl Pool {
 
     fn quota(&self, principal: &Principal) -> Quota {
         let mut clients = lock(&self.clients);
-        // Drop the entries of clients that no longer have a quota.
-        clients.retain(|_, per_client| Arc::strong_count(per_client) > 1);
+        if !clients.contains_key(principal) {
+            // Drop the entries of clients that no longer have a quota.
+            clients.retain(|_, per_client| Arc::strong_count(per_client) > 1);
+        }
         let per_client = clients.entry(principal.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.client_max)));
         Quota {
             per_client: per_client.clone(),

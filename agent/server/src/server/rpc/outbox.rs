@@ -1,30 +1,37 @@
 //! Sends the frames of one tail or relayed stream, within the budget for unsent frames.
 //!
 //! A client may be unable to read some of its streams before it has read another. A stream that is not read must
-//! therefore not keep memory for which others wait, and is reset. A tail's client then resumes it at its position.
+//! therefore not keep memory for which others wait, and is ended. A tail's client then resumes it at its position.
 
-use super::backlog::Quota;
-use super::sink::{Closed, ResponseSink};
+use super::backlog::{Backlog, Quota};
+use super::sink::{Closed, RESPONSE_SEND_TIMEOUT, ResponseSink};
 use bytes::Bytes;
+use quorate_certs::Principal;
 use quorate_protocol::wire::rpc::Response;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// A frame up to this size is not counted, so that it never waits. The limit on streams bounds such frames.
 const UNCOUNTED_BYTES_MAX: usize = 4 << 10;
-/// How long a stream may keep memory for which others wait, without sending a byte.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a tail may keep memory for which others wait, without sending a byte.
+const TAIL_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A stream's sink, and the memory that is reserved for its next frame.
 pub(super) struct Outbox<'a, S> {
     pub(super) sink: &'a mut S,
     quota: Quota,
     reserved: usize,
+    stall_timeout: Duration,
 }
 
 impl<'a, S: ResponseSink> Outbox<'a, S> {
-    pub(super) fn new(sink: &'a mut S, quota: Quota) -> Self {
-        Self { sink, quota, reserved: 0 }
+    pub(super) fn for_tail(sink: &'a mut S, backlog: &Backlog, client: &Principal) -> Self {
+        Self { sink, quota: backlog.frame_quota(client), reserved: 0, stall_timeout: TAIL_STALL_TIMEOUT }
+    }
+
+    /// Creates the outbox of a relayed stream of requests. Its client cannot resume it, and it must not wait for tails.
+    pub(super) fn for_responses(sink: &'a mut S, backlog: &Backlog, client: &Principal) -> Self {
+        Self { sink, quota: backlog.excess_quota(client), reserved: 0, stall_timeout: RESPONSE_SEND_TIMEOUT }
     }
 
     /// Changes the reservation to what a frame of `bytes` needs, unless that would have to wait.
@@ -85,11 +92,11 @@ impl<'a, S: ResponseSink> Outbox<'a, S> {
     async fn flush_unless_stalled(&mut self) -> Result<(), Closed> {
         loop {
             let unsent = self.sink.unsent_bytes();
-            if let Ok(flushed) = timeout(STALL_TIMEOUT, self.sink.flush_and_free()).await {
+            if let Ok(flushed) = timeout(self.stall_timeout, self.sink.flush_and_free()).await {
                 return flushed;
             }
             if self.sink.unsent_bytes() == unsent && self.quota.is_exhausted() {
-                self.sink.abort();
+                self.sink.truncate();
                 return Err(Closed);
             }
         }

@@ -79,6 +79,10 @@ impl ResponseSink for QuicSink {
         self.stream.reset(Why::Deadline);
     }
 
+    fn truncate(&mut self) {
+        self.stream.truncate();
+    }
+
     fn in_background(&mut self) {
         self.stream.in_background();
     }

@@ -15,7 +15,7 @@ use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
 use std::net::SocketAddr;
 use std::pin::pin;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 /// Maximum number of frames written before a stream is flushed.
 const FRAMES_PER_FLUSH_MAX: usize = 64;
@@ -47,8 +47,7 @@ pub(super) async fn serve(
     let (responses, requests) = upstream.split();
     let (tail_notifier, starts_with_tail) = oneshot::channel();
     let failure = {
-        let outbox = Outbox::new(&mut send, context.backlog.frame_quota(&client.principal));
-        let mut responses = pin!(forward_responses(responses, &lease, outbox, starts_with_tail, context.stop.clone()));
+        let mut responses = pin!(forward_responses(client, responses, &mut send, &lease, starts_with_tail, context));
         tokio::select! {
             () = &mut responses => None,
             failure = forward_requests(client, recv, requests, &lease, tail_notifier, context) => {
@@ -129,20 +128,26 @@ async fn forward_requests(
         }
         holder.flush().await.ok()?;
     }
-    // The holder then responds to the outstanding requests, and ends the stream.
-    let _ = holder.finish().await;
+    // The holder then responds to the outstanding requests, and ends the stream. Dropping `holder` finishes it without
+    // waiting, so that the caller learns of a failure before that end.
+    if failure.is_none() {
+        let _ = holder.finish().await;
+    }
     failure
 }
 
 /// Sends the holder's responses to the client until either of them ends the stream. A tail also ends when this agent
 /// stops, whereas other requests may still get their responses.
 async fn forward_responses(
+    client: &Caller,
     mut holder: RpcRecv,
+    send: &mut impl ResponseSink,
     lease: &Lease,
-    mut outbox: Outbox<'_, impl ResponseSink>,
     mut starts_with_tail: oneshot::Receiver<Quota>,
-    mut stop: watch::Receiver<bool>,
+    context: &Context,
 ) {
+    let mut stop = context.stop.clone();
+    let mut outbox = Outbox::for_responses(send, &context.backlog, &client.principal);
     let mut reader_permit = None;
     loop {
         let first = tokio::select! {
@@ -153,6 +158,7 @@ async fn forward_responses(
         let Ok(Some(first)) = first else { return };
         if let Ok(permit) = starts_with_tail.try_recv() {
             reader_permit = Some(permit);
+            outbox = Outbox::for_tail(outbox.sink, &context.backlog, &client.principal);
             outbox.sink.in_background();
         }
         let frames = std::iter::once(first).chain(std::iter::from_fn(|| holder.ready())).take(FRAMES_PER_FLUSH_MAX);

@@ -64,6 +64,11 @@ pub(in crate::server) trait ResponseSink: Send + 'static {
     /// Discards the buffered responses and ends the stream with an error, because the caller did not read them in time.
     fn abort(&mut self);
 
+    /// Like [`abort`](Self::abort), but the caller can still read the responses that were written completely.
+    fn truncate(&mut self) {
+        self.abort();
+    }
+
     /// Marks the stream as bulk data, which should not delay the caller's other streams.
     fn in_background(&mut self) {}
 }

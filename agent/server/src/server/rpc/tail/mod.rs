@@ -49,13 +49,13 @@ pub(super) async fn serve(
         let Some(team) = team else { return std::future::pending().await };
         team.await
     };
-    let outbox = Outbox::new(&mut send, context.backlog.frame_quota(&client.principal));
+    let outbox = Outbox::for_tail(&mut send, &context.backlog, &client.principal);
     let result = tokio::select! {
         // A read of a closed replica fails too, but with a misleading error.
         biased;
         () = stopped(&mut stop) => Err(context.stop_reason()),
         failure = grant_removed => Err(failure),
-        result = run(id, tail, client.connection, outbox, &context) => result,
+        result = run(id, tail, client, outbox, &context) => result,
         failure = drained(&context) => Err(failure),
     };
     // A client that does not read must not keep the files of a deleted shard open.
@@ -80,19 +80,20 @@ async fn drained(context: &Context) -> Failure {
 async fn run(
     id: u64,
     tail: TailRequest,
-    connection: u64,
+    client: &Caller,
     mut outbox: Outbox<'_, impl ResponseSink>,
     context: &Context,
 ) -> Result<(), Failure> {
     if !context.published.borrow().has_log {
-        return Box::pin(proxy::proxy(id, tail, connection, &mut outbox, context)).await;
+        return Box::pin(proxy::proxy(id, tail, client.connection, &mut outbox, context)).await;
     }
     // A tail that starts at the end is not behind the feed if it has subscribed first.
-    let subscription = context.feed.subscribe(tail.from.stream.as_deref());
+    let mut subscription = context.feed.subscribe(tail.from.stream.as_deref());
     let offsets = tokio::select! {
         biased;
         offsets = Box::pin(start::offsets_of(&tail, context)) => offsets?,
         () = outbox.sink.closed() => return Ok(()),
     };
-    Reader::new(id, tail, offsets, outbox, context).run(&subscription).await
+    subscription.exclude_trimmed();
+    Reader::new(id, tail, offsets, client, outbox, context).run(&subscription).await
 }

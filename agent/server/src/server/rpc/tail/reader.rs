@@ -5,6 +5,7 @@ use super::request::TailRequest;
 use crate::server::access::rights::Rights;
 use crate::server::disk::search::TailScan;
 use crate::server::feed::{Fed, Subscription};
+use crate::server::rpc::caller::Caller;
 use crate::server::rpc::context::Context;
 use crate::server::rpc::outbox::Outbox;
 use crate::server::rpc::sink::{Closed, ResponseSink};
@@ -41,6 +42,7 @@ pub(super) struct Reader<'a, S> {
     rights: Option<watch::Receiver<Rights>>,
     /// Whether the client understands progress frames, which carry only a position.
     accepts_progress: bool,
+    client: &'a Caller,
     outbox: Outbox<'a, S>,
     context: &'a Context,
     /// The state of the search on disk, while the reader is behind the feed.
@@ -57,6 +59,7 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
         id: u64,
         TailRequest { from, only, accepts_progress, rights }: TailRequest,
         offsets: Range<u64>,
+        client: &'a Caller,
         outbox: Outbox<'a, S>,
         context: &'a Context,
     ) -> Self {
@@ -66,6 +69,7 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
             filter: TailFilter::new(&from, only),
             rights,
             accepts_progress,
+            client,
             outbox,
             context,
             scan: None,
@@ -122,6 +126,14 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
     }
 
     async fn step_on_disk(&mut self) -> Result<(), Exit> {
+        // A reader holds no memory while it waits for its turn, so that the readers of the feed do not queue behind it.
+        self.outbox.release();
+        let turn = self.context.backlog.disk_turn(&self.client.principal, self.context.shard.is_some());
+        tokio::select! {
+            biased;
+            _ = turn.acquire(1) => {}
+            () = self.outbox.sink.closed() => return Err(Exit::Closed),
+        }
         self.outbox.reserve(FULL_FRAME_BYTES.max(self.last_frame_bytes)).await?;
         let new_scan = || Box::new(TailScan::new(self.filter.clone(), self.context.disk.streams()));
         let mut scan = self.scan.take().unwrap_or_else(new_scan);
@@ -133,6 +145,7 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
             step = catch_up::step(self.context, scan, self.offsets.clone()) => step.map_err(Exit::Failed)?,
             () = self.outbox.sink.closed() => return Err(Exit::Closed),
         };
+        drop(turn);
         match step {
             Step::RestartAt(offset) => self.offsets.start = offset,
             Step::Read(scan, frame) => {
@@ -156,7 +169,8 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
         self.last_frame_bytes = bytes;
         if !self.outbox.try_reserve(bytes) {
             drop(frame);
-            return self.outbox.reserve(FULL_FRAME_BYTES.max(bytes)).await;
+            // A reader of the disk reserves it in its next turn.
+            return if round.is_some() { self.outbox.reserve(FULL_FRAME_BYTES.max(bytes)).await } else { Ok(()) };
         }
         let has_advanced = std::mem::replace(&mut self.offsets.start, frame.next) != frame.next;
         let round_at_end = round.filter(|_| frame.next >= frame.committed);

@@ -18,7 +18,7 @@ pub(super) async fn read_to_end(tail: &mut TestStream) -> usize {
 }
 
 #[tokio::test]
-async fn unread_tails_are_reset_only_if_others_wait_for_their_memory() {
+async fn unread_tails_are_ended_only_if_others_wait_for_their_memory() {
     with_agent(async |context| {
         let cluster = ClusterId::random().unwrap();
         let open = |name, request| {
@@ -34,12 +34,12 @@ async fn unread_tails_are_reset_only_if_others_wait_for_their_memory() {
 
         let mut bystander = tail("other");
         let unread: Vec<_> = (0..CLIENT_BYTES_MAX / VALUE_BYTES + 8).map(|_| tail("app")).collect();
-        let reset = || unread.iter().filter(|tail| tail.dispatcher.is_finished()).count();
-        while reset() < 8 {
+        let ended = || unread.iter().filter(|tail| tail.dispatcher.is_finished()).count();
+        while ended() < 8 {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         assert_eq!(read_to_end(&mut tail("app")).await, 3);
-        assert!(reset() < unread.len());
+        assert!(ended() < unread.len());
         assert_eq!(read_to_end(&mut bystander).await, 3);
     })
     .await;
