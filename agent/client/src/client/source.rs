@@ -29,9 +29,8 @@ const STALL_GRACE: Duration = Duration::from_millis(900);
 pub(super) struct TailSource {
     pub(super) session: Arc<Session>,
     recv: RecvHalf,
-    /// The send half of the stream. It is stored only to keep the stream open, because closing the send half makes the
-    /// agent stop serving the tail.
-    _send: SendHalf,
+    /// The send half of a QUIC stream. It is stored only to keep the stream open.
+    _send: Option<Box<SendHalf>>,
     _connection: TailConnection,
     /// Reports whether the agent is still up to date. Set only if the tail waits for new entries, because such a tail
     /// would wait forever at an agent that has stopped receiving entries.
@@ -83,6 +82,7 @@ impl TailSource {
             _ => Request::Tail(from),
         };
         send.send(request.encode(0)).await.map_err(|error| ClientError::of_stream(&error))?;
+        let send = matches!(send, SendHalf::Quic(_)).then(|| Box::new(send));
         Ok(Self { session, recv, _send: send, _connection: connection, health, held: None, is_verified: false })
     }
 

@@ -134,6 +134,16 @@ impl Tail {
         self.reader.as_ref().is_some_and(|reader| reader.position() < Some(reader.entries.committed))
     }
 
+    /// Frees the space for buffered records, if the tail is about to wait for new ones.
+    pub(super) fn shrink_if_idle(&mut self) {
+        if !self.is_behind()
+            && let Some(reader) = self.reader.as_mut().filter(|reader| reader.ready.is_empty())
+        {
+            reader.ready.shrink_to_fit();
+            reader.entries.ready.shrink_to_fit();
+        }
+    }
+
     /// Returns whether no further record will follow.
     pub(super) fn has_ended(&self) -> bool {
         self.reader.as_ref().is_some_and(|reader| reader.entries.ended && reader.ready.is_empty())

@@ -82,6 +82,8 @@ impl Reader {
     /// ended. Cancel safe.
     pub(super) async fn fill(&mut self) -> Result<bool, Problem> {
         if self.peek().is_none() && self.batch.error.is_none() {
+            // The buffer of the last batch may be large, and the wait long.
+            self.batch.items = Default::default();
             self.tails.fill().await;
             let Some(batch) = self.tails.take() else { return Ok(false) };
             self.batch = batch;

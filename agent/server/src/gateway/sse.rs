@@ -127,7 +127,7 @@ impl Sink {
         if let Some((quota, bytes)) = self.quota.as_ref().zip(self.awaited_bytes) {
             self.reserved = None;
             // Stalled streams of the same identity release their memory within this time.
-            self.reserved = Some((quota.pages.acquire(bytes, 2 * SEND_TIMEOUT).await?, bytes));
+            self.reserved = Some((Box::pin(quota.pages.acquire(bytes, 2 * SEND_TIMEOUT)).await?, bytes));
             self.awaited_bytes = None;
         }
         Ok(())
@@ -176,7 +176,7 @@ where
     let (mut sink, response) = stream();
     sink.quota = Some(Arc::clone(&call.caller.quota));
     let last = Sink::new(sink.chunks.clone());
-    let (events, caller, mut stop) = (run(state, sink), Arc::clone(&call.caller), call.stop.clone());
+    let (events, caller, mut stop) = (Box::pin(run(state, sink)), Arc::clone(&call.caller), call.stop.clone());
     let drained = call.reads_refused();
     tokio::spawn(async move {
         let result = tokio::select! {
@@ -189,7 +189,7 @@ where
         };
         drop(permit);
         if let Err(problem) = result {
-            last.fail(&problem).await;
+            Box::pin(last.fail(&problem)).await;
         }
     });
     response

@@ -126,6 +126,7 @@ impl Feed {
         let GapCheck { cursor, stream, until } = check;
         loop {
             let before = cursor.position;
+            self.tail.shrink_if_idle();
             let result = self.read_turn(items).await.map(|has_items| has_items || !self.tail.has_ended());
             for (index, item) in items.iter().enumerate() {
                 if cursor.has_gap_before(item) {

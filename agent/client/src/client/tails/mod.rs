@@ -76,6 +76,10 @@ impl Tails {
 
     fn push(&mut self, client: &Client, tail: Tail, turn: Turn, gap_check: Option<GapCheck>) {
         let (log, shard) = (self.logs.len(), client.shard_number());
+        // Most readers have one log, and an agent has thousands of them.
+        self.logs.reserve_exact(1);
+        self.idle.reserve_exact(1);
+        self.arrived.reserve_exact(self.logs.len() + 1);
         self.logs.push(Log { shard, position: tail.position(), retry_state: tail.retry_state(), task: None });
         self.idle.push(Feed { log, client: client.clone(), tail, turn, gap_check });
     }

@@ -50,7 +50,8 @@ pub(super) struct Follower {
     /// The offset that the next fetch must name to continue.
     pub(super) offset: u64,
     pub(super) used_at: Instant,
-    updates: mpsc::Receiver<Update>,
+    /// The updates are boxed, because a channel allocates space for 32 messages.
+    updates: mpsc::Receiver<Box<Update>>,
     /// Allows the task to look up the high watermark again.
     in_use: Arc<Notify>,
     batches: VecDeque<Buffered>,
@@ -104,7 +105,7 @@ impl Follower {
         while self.bytes < bytes.max(1)
             && let Poll::Ready(Some(update)) = self.updates.poll_recv(context)
         {
-            match update {
+            match *update {
                 Update::Read { batches, until, end } => {
                     self.bytes += batches.iter().map(|batch| batch.bytes.len()).sum::<usize>();
                     self.high_watermark = self.high_watermark.max(end);
@@ -161,7 +162,7 @@ struct Task {
     caller: Arc<Caller>,
     name: String,
     index: i32,
-    sender: mpsc::Sender<Update>,
+    sender: mpsc::Sender<Box<Update>>,
     in_use: Arc<Notify>,
     /// Notified when the partition may end after the records that were read. Otherwise those show its high watermark.
     fell_behind: Notify,
@@ -169,7 +170,7 @@ struct Task {
 
 impl Task {
     async fn send(&self, update: Update) {
-        let _ = self.sender.send(update).await;
+        let _ = self.sender.send(Box::new(update)).await;
     }
 
     /// Follows the partition. Rare steps are boxed, so that a waiting task needs no memory for them.

@@ -16,11 +16,12 @@ use quorate_protocol::api::{Failure, RequestKind};
 use quorate_protocol::services::ServiceRequest;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
+use std::pin::Pin;
 use tokio::time::{Instant, sleep_until};
 
 /// A request that needs exclusive use of its RPC stream.
 enum Exclusive {
-    Tail(TailRequest),
+    Tail(Box<TailRequest>),
     Watch { kinds: Vec<String> },
     Services(services::ListRequest),
     ChangeServices(ServiceRequest),
@@ -47,108 +48,139 @@ impl Exclusive {
             }
             Request::Ask(RequestKind::SavedState) => Some(Self::SavedState),
             Request::Ask(RequestKind::Monitor { level }) => Some(Self::Monitor { level: level.clone() }),
-            request => TailRequest::from_request(request).map(Self::Tail),
+            request => TailRequest::from_request(request).map(Box::new).map(Self::Tail),
         })
     }
 }
 
+/// The rest of the work on a stream, once its use is known. It replaces the future that has routed the stream, so that a
+/// waiting reader needs no memory for the other uses.
+type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Serves one RPC stream until the client closes it or the agent stops.
-pub(in crate::server) async fn serve(
+pub(in crate::server) fn serve(
     client: Caller,
-    mut recv: impl RequestSource,
-    mut send: impl ResponseSink,
+    recv: impl RequestSource,
+    send: impl ResponseSink,
     context: Context,
-) {
-    match recv.next().await {
-        Some(Ok(DecodedRequest { id, body: Request::Bind(bind), .. })) => {
-            // Boxing keeps the tasks of unbound streams small.
-            Box::pin(serve_bound(client, (id, bind), recv, send, context)).await;
+) -> impl Future<Output = ()> + Send {
+    let routing = Box::pin(route(client, recv, send, context));
+    async move {
+        if let Some(serving) = routing.await {
+            serving.await;
         }
-        Some(Ok(first)) => serve_requests(client, first, recv, send, context).await,
-        Some(Err(failure)) => refuse(&mut send, 0, failure).await,
-        None => {}
     }
 }
 
-/// Serves a stream whose first frame was the `BIND` request `id`.
-async fn serve_bound(
+fn refusal(mut send: impl ResponseSink, id: u64, failure: Failure) -> Option<Serving> {
+    Some(Box::pin(async move { refuse(&mut send, id, failure).await }))
+}
+
+/// Reads the first request of a stream. Returns `None` if nothing is left to do.
+async fn route(
+    client: Caller,
+    mut recv: impl RequestSource,
+    send: impl ResponseSink,
+    context: Context,
+) -> Option<Serving> {
+    match recv.next().await? {
+        Ok(DecodedRequest { id, body: Request::Bind(bind), .. }) => {
+            Box::pin(route_bound(client, (id, bind), recv, send, context)).await
+        }
+        Ok(first) => route_requests(client, first, recv, send, context).await,
+        Err(failure) => refusal(send, 0, failure),
+    }
+}
+
+/// Routes a stream whose first frame was the `BIND` request `id`.
+async fn route_bound(
     caller: Caller,
     (id, bind): (u64, Bind),
     mut recv: impl RequestSource,
     mut send: impl ResponseSink,
     context: Context,
-) {
+) -> Option<Serving> {
     let client = match bound_caller(caller, &bind) {
         Ok(client) => client,
-        Err(failure) => return refuse(&mut send, id, failure).await,
+        Err(failure) => return refusal(send, id, failure),
     };
     let mut context = match bind::resolve(&bind, &context).await {
         Ok(Target::Local(shard)) => context.bound_to(shard),
         Ok(Target::Holders(holders)) => {
             let decide = |permissions: &mut Permissions| authorize_relay(&client, permissions);
-            return match await_verdict(&client, &Request::Bind(bind.clone()), &context, decide).await {
-                Ok(_) => Box::pin(relay::serve(&client, (id, bind), &holders, recv, send, &context)).await,
-                Err(failure) => refuse(&mut send, id, failure).await,
-            };
+            if let Err(failure) = await_verdict(&client, &Request::Bind(bind.clone()), &context, decide).await {
+                return refusal(send, id, failure);
+            }
+            return Some(Box::pin(
+                async move { relay::serve(&client, (id, bind), &holders, recv, send, &context).await },
+            ));
         }
-        Err(failure) => return refuse(&mut send, id, failure).await,
+        Err(failure) => return refusal(send, id, failure),
     };
     let first_request = async {
         send.send(id, Response::Bound { is_relayed: false }).await.ok()?;
         recv.next().await
     };
     let first = tokio::select! {
-        first = first_request => first,
-        () = stopped(&mut context.stop) => Some(Err(context.stop_reason())),
+        first = first_request => first?,
+        () = stopped(&mut context.stop) => Err(context.stop_reason()),
     };
     match first {
-        Some(Ok(first)) => serve_requests(client, first, recv, send, context).await,
-        Some(Err(failure)) => refuse(&mut send, 0, failure).await,
-        None => {}
+        Ok(first) => route_requests(client, first, recv, send, context).await,
+        Err(failure) => refusal(send, 0, failure),
     }
 }
 
-/// Serves the request `first` and those that follow it, for the log of `context`.
-async fn serve_requests(
+/// Routes the request `first` and those that follow it, for the log of `context`.
+async fn route_requests(
     client: Caller,
     first: DecodedRequest,
     recv: impl RequestSource,
-    mut send: impl ResponseSink,
+    send: impl ResponseSink,
     context: Context,
-) {
+) -> Option<Serving> {
     let request = match Exclusive::of(&first.body) {
         Ok(Some(request)) => request,
-        Ok(None) => return Box::pin(pipeline::serve_pipelined(&client, first, recv, send, context)).await,
-        Err(failure) => return refuse(&mut send, 0, failure).await,
+        Ok(None) => {
+            return Some(Box::pin(async move { pipeline::serve_pipelined(&client, first, recv, send, context).await }));
+        }
+        Err(failure) => return refusal(send, 0, failure),
     };
     let decide = |permissions: &mut Permissions| authorize(&client, permissions, &first.body);
     let rights = match await_verdict(&client, &first.body, &context, decide).await {
         Ok(Verdict::Report | Verdict::Allowed) => None,
         Ok(Verdict::FilterTail(rights)) => Some(rights),
         // These do not occur here. Serving the request would ignore them.
-        Ok(Verdict::Wait | Verdict::FilterList(..) | Verdict::CheckConsumer { .. }) => return send.abort(),
-        Err(failure) => return refuse(&mut send, 0, failure).await,
+        Ok(Verdict::Wait | Verdict::FilterList(..) | Verdict::CheckConsumer { .. }) => {
+            let mut send = send;
+            send.abort();
+            return None;
+        }
+        Err(failure) => return refusal(send, 0, failure),
     };
     // Until the permit is dropped, the request counts against the limit on readers.
     let is_proxied = client.is_agent() && matches!(&request, Exclusive::Tail(tail) if tail.is_proxied());
-    let _permit = match context.backlog.reader(&client.principal, is_proxied) {
+    let permit = match context.backlog.reader(&client.principal, is_proxied) {
         Ok(permit) => permit,
-        Err(failure) => return refuse(&mut send, 0, failure).await,
+        Err(failure) => return refusal(send, 0, failure),
     };
     let id = first.id;
-    drop(first);
-    // Each branch is boxed, so that a waiting reader needs no memory for the others.
-    match request {
-        Exclusive::Tail(request) => Box::pin(tail::serve(id, request, &client, rights, send, context)).await,
-        Exclusive::Watch { kinds } => Box::pin(watch::serve(id, kinds, send, context)).await,
-        Exclusive::Services(request) => Box::pin(services::serve(id, request, send, context)).await,
-        Exclusive::ChangeServices(request) => Box::pin(services::change(id, request, send, context)).await,
+    let serving: Serving = match request {
+        Exclusive::Tail(request) => Box::pin(tail::serve(id, request, client, rights, send, context)),
+        Exclusive::Watch { kinds } => Box::pin(watch::serve(id, kinds, send, context)),
+        Exclusive::Services(request) => Box::pin(services::serve(id, request, send, context)),
+        Exclusive::ChangeServices(request) => Box::pin(services::change(id, request, send, context)),
         Exclusive::SavedState => {
             let quota = context.backlog.state_quota(&client.principal);
-            Box::pin(saved_state::serve(id, &quota, send, context)).await;
+            Box::pin(async move { saved_state::serve(id, &quota, send, context).await })
         }
-        Exclusive::Monitor { level } => Box::pin(monitor::serve(id, &level, send, context)).await,
-    }
+        Exclusive::Monitor { level } => Box::pin(async move { monitor::serve(id, &level, send, context).await }),
+    };
+    let held = (permit, recv.into_idle());
+    Some(Box::pin(async move {
+        serving.await;
+        drop(held);
+    }))
 }
 
 /// Returns the verdict of `decide` about `request`. Holds the request while that is [`Verdict::Wait`].

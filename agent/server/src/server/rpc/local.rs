@@ -69,6 +69,10 @@ impl RequestSource for FrameReceiver {
     fn ready(&mut self) -> Option<Result<DecodedRequest, Failure>> {
         Self::ready(self).map(decode)
     }
+
+    fn into_idle(self) -> Option<Self> {
+        None
+    }
 }
 
 impl ResponseSink for FrameSender {

@@ -13,11 +13,11 @@ use quorate_transport::Code as Why;
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
 
 /// Serves `stream` on behalf of the owner of its certificate.
-pub(in crate::server) async fn serve(stream: RpcStream, context: Context) {
+pub(in crate::server) fn serve(stream: RpcStream, context: Context) -> impl Future<Output = ()> + Send {
     let key = CredentialId(stream.key_hash().to_bytes());
     let caller = Caller::new(stream.principal().clone(), Some(key), stream.connection);
     let (recv, send) = stream.split();
-    dispatcher::serve(caller, QuicSource(recv), QuicSink::new(send), context).await;
+    dispatcher::serve(caller, QuicSource(recv), QuicSink::new(send), context)
 }
 
 struct QuicSource(RpcRecv);

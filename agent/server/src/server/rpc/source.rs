@@ -28,7 +28,7 @@ const AUTOPILOT_BYTES: usize = 128 << 10;
 const TAGS_BYTES: usize = quorate_protocol::limits::TAGS_BYTES_MAX + REQUEST_BYTES;
 
 /// Yields the requests of one stream, in order.
-pub(in crate::server) trait RequestSource: Send {
+pub(in crate::server) trait RequestSource: Send + Sized + 'static {
     /// Waits for the next request. Returns `None` at the end of the stream, and an error for input that is not a
     /// request.
     ///
@@ -41,6 +41,11 @@ pub(in crate::server) trait RequestSource: Send {
     /// Returns the next request if it has already arrived, without waiting. If reading from the stream fails, the next
     /// call to [`next`](Self::next) encounters that failure again.
     fn ready(&mut self) -> Option<Result<DecodedRequest, Failure>>;
+
+    /// Ends the reading of requests. Returns the source if it must stay open while the responses are sent.
+    fn into_idle(self) -> Option<Self> {
+        Some(self)
+    }
 }
 
 /// A request decoded from a client stream.

@@ -30,8 +30,8 @@ use tokio::sync::watch;
 /// team, if it has one.
 pub(super) async fn serve(
     id: u64,
-    mut tail: TailRequest,
-    client: &Caller,
+    mut tail: Box<TailRequest>,
+    client: Caller,
     rights: Option<Rights>,
     mut send: impl ResponseSink,
     context: Context,
@@ -55,7 +55,7 @@ pub(super) async fn serve(
         biased;
         () = stopped(&mut stop) => Err(context.stop_reason()),
         failure = grant_removed => Err(failure),
-        result = run(id, tail, client, outbox, &context) => result,
+        result = run(id, tail, &client, outbox, &context) => result,
         failure = drained(&context) => Err(failure),
     };
     // A client that does not read must not keep the files of a deleted shard open.
@@ -79,13 +79,13 @@ async fn drained(context: &Context) -> Failure {
 /// The steps that a waiting tail has left behind are boxed, so that it needs no memory for them.
 async fn run(
     id: u64,
-    tail: TailRequest,
+    tail: Box<TailRequest>,
     client: &Caller,
     mut outbox: Outbox<'_, impl ResponseSink>,
     context: &Context,
 ) -> Result<(), Failure> {
     if !context.published.borrow().has_log {
-        return Box::pin(proxy::proxy(id, tail, client.connection, &mut outbox, context)).await;
+        return Box::pin(proxy::proxy(id, *tail, client.connection, &mut outbox, context)).await;
     }
     // A tail that starts at the end is not behind the feed if it has subscribed first.
     let mut subscription = context.feed.subscribe(tail.from.stream.as_deref());
@@ -95,5 +95,5 @@ async fn run(
         () = outbox.sink.closed() => return Ok(()),
     };
     subscription.exclude_trimmed();
-    Reader::new(id, tail, offsets, client, outbox, context).run(&subscription).await
+    Reader::new(id, *tail, offsets, client, outbox, context).run(&subscription).await
 }
