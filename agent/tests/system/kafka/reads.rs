@@ -2,7 +2,7 @@
 
 use super::batch::Batch;
 use super::connection::Connection;
-use super::fixture::{append, cluster_of, dev_agent, log_in, stored, token};
+use super::fixture::{append, cluster_of, connect, dev_agent, log_in, stored, token};
 use super::requests::{self, EARLIEST, LATEST, LONG_MS, Partition, fetched, retry, values};
 use crate::consumers::dead_letters::dead_letter;
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
@@ -245,11 +245,34 @@ fn partition_beyond_the_limit_on_readers_gets_an_error_that_clients_report() {
     let [.., last_served, refused] = names.as_slice() else { unreachable!() };
     append(&cluster, &cluster.client("n1"), last_served, &["value"]);
     let all: Vec<_> = names.iter().map(|name| ((name.as_str(), 0), 0)).collect();
-    wait_until("the last partition within the limit gets its record", || {
-        let response = kafka.call(&requests::fetch(&all));
-        assert_eq!(fetched(&response, refused), Err(PolicyViolation));
-        fetched(&response, last_served).ok().filter(|page| values(&page.records) == ["value"])
+    // One request cannot name them all.
+    let (some, rest) = all.split_at(100);
+    let mut other = connect(&cluster);
+    wait_until("the last partition within the limit gets its record, and the next one an error", || {
+        other.call(&requests::fetch(some));
+        let response = kafka.call(&requests::fetch(rest));
+        let is_served = fetched(&response, last_served).is_ok_and(|page| values(&page.records) == ["value"]);
+        (is_served && fetched(&response, refused) == Err(PolicyViolation)).then_some(())
     });
     // The partitions that a connection no longer fetches make way at once.
     assert_ne!(kafka.fetch((refused, 0), 0), Err(PolicyViolation));
+}
+
+#[test]
+fn consumer_that_has_paused_learns_its_lag() {
+    let (cluster, mut kafka) = dev_agent();
+    let log = cluster.client("n1");
+    let mut next = 0;
+    // The agent waits only briefly for the watermark, so a loaded machine may need several attempts.
+    repeat_until("the first fetch after a pause reports the end", || {
+        let caught_up = kafka.call(&requests::fetch(&[(ORDERS, next)]));
+        fetched(&caught_up, ORDERS.0).ok()?;
+        let start = next;
+        for _ in 0..10 {
+            next = append(&cluster, &log, "orders", &["value"]) + 1;
+            std::thread::sleep(std::time::Duration::from_millis(40));
+        }
+        let page = fetched(&kafka.call(&requests::fetch(&[(ORDERS, start)])), ORDERS.0).ok()?;
+        (page.high_watermark == next).then_some(())
+    });
 }

@@ -5,8 +5,10 @@ use crate::client::gaps::Cursor;
 use crate::client::item::Item;
 use crate::client::tail::Tail;
 use crate::client::{Client, backoff};
-use quorate_protocol::api::{Code, Commit, ConsumerInfo, Effect, Failure, Start, TailFrom};
+use quorate_protocol::api::{Code, Commit, ConsumerInfo, Effect, Failure, Reason, Start, TailFrom};
 use quorate_raft::mutant;
+use std::pin::pin;
+use std::time::Duration;
 
 impl Cursor {
     pub(super) fn of(info: &ConsumerInfo) -> Self {
@@ -75,7 +77,7 @@ impl ConsumerReader {
                     let from = TailFrom { start, stream, until: self.until, follow: true, ..TailFrom::default() };
                     ReaderState::Open(self.client.tail(from).persistent())
                 }
-                ReaderState::Open(tail) => match tail.next().await {
+                ReaderState::Open(tail) => match next_unless_refused(tail, self.client.timeout()).await {
                     Some(Ok(item)) if self.cursor.has_gap_before(&item) => ReaderState::Gap(item.offset),
                     Some(Ok(item)) => {
                         self.cursor = Cursor::after(&item, self.stream.is_some());
@@ -113,6 +115,22 @@ impl ConsumerReader {
                     return Err(ClientError::Trimmed { position: self.cursor.position, first: *first });
                 }
             };
+        }
+    }
+}
+
+/// Returns the next record of a persistent `tail`. Fails if the agent has no capacity for the tail after `timeout`, because
+/// the consumer would otherwise hold its lease, and get nothing.
+async fn next_unless_refused(tail: &mut Tail, timeout: Duration) -> Option<Result<Item, ClientError>> {
+    let trouble = (!tail.is_ready()).then(|| tail.trouble_reporter());
+    let mut next = pin!(tail.next());
+    let Some(trouble) = trouble else { return next.await };
+    loop {
+        if let Ok(next) = tokio::time::timeout(timeout, &mut next).await {
+            return next;
+        }
+        if let Some(refusal) = trouble().filter(|error| error.has_reason(Reason::TooManyReaders)) {
+            return Some(Err(refusal));
         }
     }
 }

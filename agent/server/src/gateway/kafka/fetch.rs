@@ -131,7 +131,7 @@ async fn wait_for_records(
                     bytes += buffered;
                     let has_space = buffered < (*bytes_max).max(1);
                     is_full &= !has_space;
-                    is_catching_up |= has_space && follower.is_catching_up();
+                    is_catching_up |= has_space && follower.is_catching_up() || follower.awaits_watermark();
                     follower.error()
                 }
                 Err(error) => Some(&*error),

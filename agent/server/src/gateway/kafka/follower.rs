@@ -5,6 +5,7 @@ use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
 use super::partition::Partition;
 use super::record::to_batches;
+use super::watermark::Watermark;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
@@ -17,11 +18,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-/// The shortest interval between two lookups of the high watermark.
-const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a failed lookup of the partition is repeated.
 const LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -34,14 +33,8 @@ struct Buffered {
 }
 
 enum Update {
-    Read {
-        batches: Vec<Buffered>,
-        /// The offset up to which the log has no other batches.
-        until: u64,
-        /// The offset after the last record that was read, even if it is skipped.
-        end: Option<u64>,
-    },
-    HighWatermark(u64),
+    /// Batches, and the offset up to which the log has no others.
+    Read(Vec<Buffered>, u64),
     Failed(Error),
 }
 
@@ -52,28 +45,21 @@ pub(super) struct Follower {
     pub(super) used_at: Instant,
     /// The updates are boxed, because a channel allocates space for 32 messages.
     updates: mpsc::Receiver<Box<Update>>,
-    /// Allows the task to look up the high watermark again.
-    in_use: Arc<Notify>,
+    watermark: Arc<Watermark>,
     batches: VecDeque<Buffered>,
     /// The size of `batches`.
     bytes: usize,
     read_until: u64,
-    high_watermark: Option<u64>,
     error: Option<Error>,
     _reader: Permit,
 }
 
 impl Follower {
     pub(super) fn start(caller: &Arc<Caller>, (name, index): (&str, i32), offset: u64, reader: Permit) -> Self {
-        let ((sender, updates), in_use) = (mpsc::channel(1), Arc::new(Notify::new()));
-        let task = Task {
-            caller: Arc::clone(caller),
-            name: name.into(),
-            index,
-            sender,
-            in_use: Arc::clone(&in_use),
-            fell_behind: Notify::new(),
-        };
+        let (sender, updates) = mpsc::channel(1);
+        let watermark = Arc::<Watermark>::default();
+        let task =
+            Task { caller: Arc::clone(caller), name: name.into(), index, sender, watermark: Arc::clone(&watermark) };
         tokio::spawn(async move {
             tokio::select! {
                 Err(error) = task.run(offset) => task.send(Update::Failed(error.retriable_as(ErrorCode::NotLeaderOrFollower))).await,
@@ -85,11 +71,10 @@ impl Follower {
             offset,
             used_at,
             updates,
-            in_use,
+            watermark,
             batches,
             bytes: 0,
             read_until: offset,
-            high_watermark: None,
             error: None,
             _reader: reader,
         }
@@ -97,22 +82,21 @@ impl Follower {
 
     pub(super) fn mark_used(&mut self) {
         self.used_at = Instant::now();
-        self.in_use.notify_one();
+        self.watermark.refresh_if_behind();
     }
 
     /// Buffers what has arrived, until there is one batch and `bytes` are reached. Returns the buffered size.
     pub(super) fn poll_fill(&mut self, context: &mut Context<'_>, bytes: usize) -> usize {
+        self.watermark.wake_after_lookup(context.waker());
         while self.bytes < bytes.max(1)
             && let Poll::Ready(Some(update)) = self.updates.poll_recv(context)
         {
             match *update {
-                Update::Read { batches, until, end } => {
+                Update::Read(batches, until) => {
                     self.bytes += batches.iter().map(|batch| batch.bytes.len()).sum::<usize>();
-                    self.high_watermark = self.high_watermark.max(end);
                     self.batches.extend(batches);
                     self.read_until = until;
                 }
-                Update::HighWatermark(end) => self.high_watermark = self.high_watermark.max(Some(end)),
                 Update::Failed(error) => self.error = Some(error),
             }
         }
@@ -130,7 +114,12 @@ impl Follower {
 
     /// Returns whether the partition may have records that are still being read.
     pub(super) fn is_catching_up(&self) -> bool {
-        self.error.is_none() && self.high_watermark.is_none_or(|end| self.read_until < end)
+        self.error.is_none() && self.watermark.get().is_none_or(|end| self.read_until < end)
+    }
+
+    /// Returns whether the high watermark is being looked up again.
+    pub(super) fn awaits_watermark(&self) -> bool {
+        self.error.is_none() && self.watermark.is_refreshing()
     }
 
     /// Takes the batches that fit into `bytes_max`, and with `at_least_one` the first in any case.
@@ -139,7 +128,7 @@ impl Follower {
             return Err(error.clone());
         }
         // Past the last record of a stream, the client is at the end too.
-        let high_watermark = self.high_watermark.map(|end| end.max(self.offset));
+        let high_watermark = self.watermark.get().map(|end| end.max(self.offset));
         let (mut batches, mut taken) = (Vec::new(), 0);
         // The partition may end with records that are skipped. An empty batch moves the client past them.
         if let Some(end) = high_watermark.filter(|end| self.bytes == 0 && self.offset < *end && *end <= self.read_until)
@@ -163,9 +152,7 @@ struct Task {
     name: String,
     index: i32,
     sender: mpsc::Sender<Box<Update>>,
-    in_use: Arc<Notify>,
-    /// Notified when the partition may end after the records that were read. Otherwise those show its high watermark.
-    fell_behind: Notify,
+    watermark: Arc<Watermark>,
 }
 
 impl Task {
@@ -204,7 +191,7 @@ impl Task {
             return Err(ErrorCode::OffsetOutOfRange.into());
         }
         let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
-        self.send(Update::HighWatermark(end)).await;
+        self.watermark.looked_up(end);
         Ok(if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None })
     }
 
@@ -226,11 +213,15 @@ impl Task {
                 drop(opening.take());
                 let Batch { mut items, end, is_behind, error, .. } =
                     tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                // A stream ends with its last record, and a whole shard with its log.
+                let last = items.as_slice().last().map(|item| item.offset + 1);
+                self.watermark.raise_to(if stream.is_some() { last } else { end }.unwrap_or(0));
+                // This task does not see the records that arrive while it waits for memory or for a fetch.
+                self.watermark.set_behind(true);
                 let size = items.as_slice().iter().map(|item| item.stored.record.encoded_len()).sum();
                 let Some(memory) = reserved.take().or_else(|| pool.try_acquire(size)).map(Arc::new) else {
                     // The records, and those that the tail has read ahead, must not stay in memory without a quota.
                     drop((items, tails));
-                    self.fell_behind.notify_one();
                     reserved = Some(pool.wait_for(size).await);
                     continue 'open;
                 };
@@ -242,8 +233,6 @@ impl Task {
                     return Err(ErrorCode::OffsetOutOfRange.into());
                 }
                 position = end.unwrap_or(position);
-                // A stream ends with its last record, and a whole shard with its log.
-                let end = if stream.is_some() { items.as_slice().last().map(|item| item.offset + 1) } else { end };
                 let is_skipped = |item: &Item| item.is_placeholder() || stream.is_none() && item.is_dead_letter();
                 if items.as_slice().iter().any(is_skipped) {
                     items = items.filter(|item| !is_skipped(item)).collect::<Vec<_>>().into_iter();
@@ -252,10 +241,8 @@ impl Task {
                 let batches =
                     batches.map(|(bytes, end)| Buffered { bytes, end, _memory: Arc::clone(&memory) }).collect();
                 drop((items, memory));
-                if is_behind || size > 0 && self.sender.capacity() == 0 {
-                    self.fell_behind.notify_one();
-                }
-                self.send(Update::Read { batches, until: position, end }).await;
+                self.send(Update::Read(batches, position)).await;
+                self.watermark.set_behind(is_behind);
                 if let Some(error) = error {
                     break error;
                 }
@@ -273,12 +260,9 @@ impl Task {
 
     async fn report_high_watermark(&self, partition: &Partition) -> Result<Infallible, Error> {
         loop {
-            self.fell_behind.notified().await;
-            sleep(WATERMARK_INTERVAL).await;
-            self.in_use.notified().await;
+            self.watermark.refresh_requested().await;
             let lookup = async { partition.high_watermark(partition.log.wait_for(0).await?).await };
-            let end = Box::pin(lookup).await.map_err(Error::of_read)?;
-            self.send(Update::HighWatermark(end)).await;
+            self.watermark.looked_up(Box::pin(lookup).await.map_err(Error::of_read)?);
         }
     }
 

@@ -39,6 +39,7 @@ mod reserved;
 mod sasl;
 mod sequence;
 mod session;
+mod watermark;
 
 pub(crate) use backend::{KafkaBackend, Privilege};
 pub(crate) use brokers::TAG;
