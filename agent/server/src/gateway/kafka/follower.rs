@@ -204,6 +204,7 @@ impl Task {
     ) -> Result<Infallible, Error> {
         let (Partition { log, stream, .. }, pool, mut reserved) = (partition, &self.caller.quota.read_ahead, None);
         let mut oldest_visible = 0;
+        let mut reported = position;
         'open: loop {
             let (mut tails, from) =
                 (Tails::default(), TailFrom { stream: stream.clone(), follow: true, ..TailFrom::default() });
@@ -216,6 +217,12 @@ impl Task {
                 // A stream ends with its last record, and a whole shard with its log.
                 let last = items.as_slice().last().map(|item| item.offset + 1);
                 self.watermark.raise_to(if stream.is_some() { last } else { end }.unwrap_or(0));
+                // Progress beyond the partition's end changes no response, and would wake a fetch of many partitions.
+                if last.is_none() && error.is_none() && self.watermark.get().is_some_and(|high| high <= reported) {
+                    position = end.unwrap_or(position);
+                    self.watermark.set_behind(is_behind);
+                    continue;
+                }
                 // This task does not see the records that arrive while it waits for memory or for a fetch.
                 self.watermark.set_behind(true);
                 let size = items.as_slice().iter().map(|item| item.stored.record.encoded_len()).sum();
@@ -242,6 +249,7 @@ impl Task {
                     batches.map(|(bytes, end)| Buffered { bytes, end, _memory: Arc::clone(&memory) }).collect();
                 drop((items, memory));
                 self.send(Update::Read(batches, position)).await;
+                reported = position;
                 self.watermark.set_behind(is_behind);
                 if let Some(error) = error {
                     break error;
