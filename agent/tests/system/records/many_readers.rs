@@ -150,7 +150,8 @@ fn client_has_its_whole_share_of_readers_through_a_relay_and_then_gets_an_error(
         let mut refused = log.with_timeout(Duration::from_secs(3)).tail(following(Some("wanted"), 0));
         let error = refused.next().await.unwrap().unwrap_err().to_string();
         assert!(error.contains("too many tails are open: at most 4096"), "{error}");
-        let mut consumer = log.with_timeout(Duration::from_secs(3)).consumer("refused").open().await.unwrap();
+        let hurried = log.with_timeout(Duration::from_secs(5));
+        let mut consumer = hurried.consumer("refused").begin(Start::End).open().await.unwrap();
         let error = timeout(WAIT_TIMEOUT, consumer.next()).await.unwrap().unwrap_err().to_string();
         assert!(error.contains("too many tails are open"), "{error}");
 

@@ -38,7 +38,7 @@ impl Protects {
     fn slower_max(self) -> f64 {
         match self {
             Self::Syncs => 1.15,
-            Self::Commits => std::env::var("SLOWER").map_or(1.4, |it| it.parse().unwrap_or(1.4)),
+            Self::Commits => 1.7,
         }
     }
 }

@@ -8,7 +8,7 @@ use anyhow::Result;
 use std::collections::BTreeSet;
 
 /// Each SSE reader needs a connection, and so an open file in the agent and in this process.
-const SSE_READERS_MAX: u32 = 10_000;
+const SSE_READERS_MAX: u32 = 8000;
 /// The higher rate of appends, as a multiple of the lower.
 const RATE_FACTOR: u32 = 5;
 
