@@ -29,7 +29,7 @@ fn paced_names() -> impl Iterator<Item = String> {
 
 /// Each consumer is a process of the measured program, because the client decides when to renew.
 pub(super) fn consumers() {
-    let cluster = agent::start();
+    let cluster = agent::start_with_kafka();
     let client = cluster.client("n1");
     let owned = || cluster.block_on(client.consumers()).unwrap().iter().filter(|it| it.is_owned).count();
     let mut owners = Vec::new();
@@ -42,7 +42,7 @@ pub(super) fn consumers() {
 }
 
 pub(super) fn groups() {
-    let cluster = agent::start();
+    let cluster = agent::start_with_kafka();
     let addr = wait_until("the agent serves the Kafka port", || {
         cluster.log("n1").split_once("the Kafka port is served at ")?.1.split_once(' ')?.0.parse().ok()
     });

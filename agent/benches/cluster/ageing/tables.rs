@@ -5,6 +5,7 @@ use super::rows::{Table, Writer};
 use crate::fleet::{RUNTIME, cpu_ns};
 use crate::settings::{pause, pick, setting};
 use futures_util::{StreamExt, stream};
+use quorate_protocol::access::OwnerRole;
 use std::fs;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -70,10 +71,12 @@ fn usage(pid: u32) -> [u64; 2] {
 }
 
 pub(super) fn measure(table: &Table) {
-    let cluster = agent::start();
-    let identities: Vec<_> = table.clients.iter().map(|name| agent::log_in(&cluster, name)).collect();
+    let cluster = agent::start_with_authority();
+    let identities: Vec<_> =
+        table.clients.iter().map(|name| agent::log_in(&cluster, name, OwnerRole::Append)).collect();
+    let admin = agent::log_in(&cluster, "operator", OwnerRole::Admin);
     RUNTIME.block_on(async {
-        let admin = Writer::connect(cluster.addr("n1"), agent::identity(&cluster)).await;
+        let admin = Writer::connect(cluster.addr("n1"), admin).await;
         admin.shorten_deduplication().await;
         let mut writers = Vec::new();
         for identity in identities {
