@@ -110,6 +110,8 @@ fn name_of(row: usize) -> String {
 
 pub(super) struct Writer {
     client: Client,
+    /// Services belong to one agent, so only a pinned client can add them.
+    pinned: Client,
     /// A `Client` has only one session, so the writes of many sessions are sent as frames. So are appends with
     /// idempotency keys, because an unoptimised client would take too long for a million.
     connection: RpcConnection,
@@ -122,9 +124,9 @@ impl Writer {
     pub(super) async fn connect(addr: SocketAddr, identity: Identity) -> Self {
         let endpoint = RpcClient::new(&identity, env!("CARGO_PKG_VERSION"), 0, Limits::default()).unwrap();
         let connection = endpoint.connect(addr, timeout()).await.unwrap();
-        let client =
-            Client::new(ConnectOptions::new([addr.to_string()], identity).timeout(Duration::from_secs(120))).unwrap();
-        Self { client, connection, _endpoint: endpoint, applied: Cell::new(1) }
+        let options = ConnectOptions::new([addr.to_string()], identity).timeout(Duration::from_secs(120));
+        let (client, pinned) = (Client::new(options.clone()).unwrap(), Client::new(options.pinned()).unwrap());
+        Self { client, pinned, connection, _endpoint: endpoint, applied: Cell::new(1) }
     }
 
     /// Lets producers and idempotency keys expire after a second, so that their tables evict.
@@ -184,7 +186,7 @@ impl Writer {
                 client.dns_names(DnsNameChange { add: vec![name + ".test"], remove: Vec::new() }).await.map(drop)
             }
             "facts" => client.write_fact(&name, Some(&".".repeat(VALUE_BYTES))).await.map(drop),
-            "services" => client.add_service(ServiceDefinition::new(name, ":1")).await.map(drop),
+            "services" => self.pinned.add_service(ServiceDefinition::new(name, ":1")).await.map(drop),
             _ => unreachable!("there is no table {table}"),
         };
         result.unwrap();
