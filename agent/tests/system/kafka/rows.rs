@@ -124,7 +124,12 @@ fn settings(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
 fn delete_group(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
     let group = if partition.0 == "default" { "idle-stream" } else { "idle-topic" };
     kafka.coordinator(group)?;
-    kafka.commit(&Member::outsider(group), partition, 11)?;
+    let mut commit = || kafka.commit(&Member::outsider(group), partition, 11);
+    match commit() {
+        // If the deletion of an earlier attempt has timed out, it can still be applied, and refuses a commit in flight.
+        Err(ResponseError::RebalanceInProgress) => commit()?,
+        result => result?,
+    }
     // Another broker may be the one that lists the group.
     outcome(kafka.call(&ListGroupsRequest::default()).error_code)?;
     let described = kafka.call(&DescribeGroupsRequest::default().with_groups(vec![text(group)])).groups.remove(0);
