@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use tokio::time::sleep;
 
-/// A feeder, and the entries that it was told about.
+/// A feeder, and the entries that were reported to it.
 #[derive(Default)]
 struct TestLog {
     feeder: Feeder,
