@@ -53,9 +53,9 @@ impl Logs {
 #[derive(Default)]
 pub(super) struct TopicCache {
     handles: Mutex<BTreeMap<String, (Topic, Instant)>>,
-    /// The Kafka names that the leader has listed last, and when they were requested.
+    /// The Kafka names that the leader has lately confirmed to be no topics, and when it was asked.
     #[cfg(feature = "kafka")]
-    confirmed: Mutex<Option<(Vec<String>, Instant)>>,
+    absent: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl TopicCache {
@@ -105,31 +105,38 @@ impl TopicCache {
         name: &str,
         ask_leader: impl Future<Output = Result<Vec<quorate_protocol::topics::TopicInfo>, ClientError>>,
     ) -> Result<Option<Topic>, ClientError> {
-        let confirmed = || self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let absent = || self.absent.lock().unwrap_or_else(PoisonError::into_inner);
         let native = &*quorate_protocol::kafka_names::native(name);
         let is_usable = |topic: &Topic| !topic.is_deleted() && topic.has_kafka_name(name);
         let is_cached =
             self.handles().get(native).is_some_and(|(it, at)| is_usable(it) && at.elapsed() < CHECK_INTERVAL);
         let local = || main.list_topics(TopicFilter::Name(native.into()), false);
         if !is_cached && !local().await.is_ok_and(|found| found.topics.iter().any(|it| it.kafka_name() == name)) {
-            let is_listed = |names: &[String]| names.iter().any(|listed| listed == name);
-            if confirmed().as_ref().is_some_and(|(names, at)| at.elapsed() < CHECK_INTERVAL && !is_listed(names)) {
+            let is_recent = |at: &Instant| at.elapsed() < CHECK_INTERVAL;
+            if absent().get(name).is_some_and(is_recent) {
                 return Ok(None);
             }
             let (requested_at, listed) = (Instant::now(), ask_leader.await?);
-            let names = listed.iter().map(|topic| topic.kafka_name().into()).collect();
-            if !is_listed(&confirmed().insert((names, requested_at)).0) {
+            if !listed.iter().any(|topic| topic.kafka_name() == name) {
+                let mut absent = absent();
+                if absent.insert(name.into(), requested_at).is_none() && absent.len().is_power_of_two() {
+                    absent.retain(|_, at| is_recent(at));
+                }
                 return Ok(None);
             }
         }
         self.get(main, native).await.map(Some)
     }
 
-    /// Drops the handles of all topics but the `current` ones. A deleted topic's name may mean a new one by now.
+    /// Drops the handles with the given Kafka `names`, or all, unless their topics are among the `current` ones. A deleted
+    /// topic's name may mean a new one by now.
     #[cfg(feature = "kafka")]
-    pub(super) fn retain(&self, current: &[quorate_protocol::topics::TopicInfo]) {
+    pub(super) fn retain(&self, names: Option<&[&str]>, current: &[quorate_protocol::topics::TopicInfo]) {
         let exists = |number| current.iter().any(|topic| topic.shards.first().is_some_and(|it| it.shard == number));
-        self.handles().retain(|_, (topic, _)| topic.shards().first().is_some_and(|log| exists(log.shard_number())));
+        self.handles().retain(|_, (topic, _)| {
+            names.is_some_and(|names| !names.iter().any(|name| topic.has_kafka_name(name)))
+                || topic.shards().first().is_some_and(|log| exists(log.shard_number()))
+        });
     }
 
     pub(super) async fn get(&self, main: &Client, name: &str) -> Result<Topic, ClientError> {

@@ -3,7 +3,7 @@
 use super::brokers::Brokers;
 use super::codec::response::{Metadata, Replicas};
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
+use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, list_topics, lookup_failed, scoped};
 use super::port::Port;
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Class, Client, ClientError, Code};
@@ -28,7 +28,18 @@ pub(super) async fn describe(
     let Listing { items: members, completeness, .. } = client.member_listing().await?;
     let brokers = port.coordinator.brokers(&members).await;
     let leader = members.iter().find(|member| member.raft == "leader").map(|member| member.name.as_str());
-    let known = if names.as_ref().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { client.topics().await };
+    let named = match names.as_ref().map(|names| valid_names(caller, names)) {
+        Some(_) if names.as_ref().is_some_and(Vec::is_empty) => Some(Vec::new()),
+        // The agent asks the leader for a name that it does not know.
+        Some(names) if leader.is_some() && !caller.leaders.is_lost(0) => {
+            caller.leaders.while_led(0, list_topics(&client, Some(&names), false)).await.ok().and_then(Result::ok)
+        }
+        _ => None,
+    };
+    let known = match named {
+        Some(named) => Ok(named),
+        None => client.topics().await,
+    };
     // An agent that knows no leader of any log may be cut off, so it sends clients to the other brokers.
     let is_main_lost = caller.leaders.is_lost(0);
     let has_no_leader = |topic: &TopicInfo| topic.shards.iter().all(|shard| shard.leader.is_none());
@@ -50,8 +61,9 @@ pub(super) async fn describe(
     // Only the leader can confirm that a name is not that of a topic.
     let is_known = |name: &str| known.as_ref().is_ok_and(|known| known.iter().any(|it| it.kafka_name() == name));
     let mut confirmed = Ok(Vec::new());
-    if names.iter().any(|name| check_name(caller, name).is_ok() && !is_known(name)) {
-        confirmed = confirmed_topics(caller).await.map_err(lookup_failed);
+    let unknown = valid_names(caller, names.iter().filter(|name| !is_known(name)));
+    if !unknown.is_empty() {
+        confirmed = confirmed_topics(caller, Some(&unknown)).await.map_err(lookup_failed);
     }
     let leaders = |name: &str| {
         check_name(caller, name)?;
@@ -67,6 +79,10 @@ pub(super) async fn describe(
     };
     let topics = names.iter().map(|name| (name.clone(), leaders(name))).collect();
     Ok(Metadata { cluster: port.cluster.clone(), brokers: brokers.into_list(), controller, topics })
+}
+
+fn valid_names<'a>(caller: &Caller, names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
+    names.into_iter().map(String::as_str).filter(|name| check_name(caller, name).is_ok()).collect()
 }
 
 fn leaders_of(topic: &TopicInfo, brokers: &Brokers, is_isolated: bool) -> Option<Vec<Replicas>> {

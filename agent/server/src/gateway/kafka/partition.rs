@@ -5,8 +5,9 @@
 use super::codec::request::ByTopic;
 use super::error::{Error, ErrorCode};
 use crate::gateway::caller::Caller;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
-use quorate_client::client::{Client, ClientError, Topic};
+use quorate_client::client::{Class, Client, ClientError, Code, Topic};
 use quorate_protocol::kafka_names::{self, STORE, created_key};
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAM_DEFAULT, shown};
 use quorate_protocol::topics::{TOPIC_SHARDS_MAX, TopicFilter, TopicInfo};
@@ -18,6 +19,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of partitions of one request that are served at a time.
 const CONCURRENCY: usize = TOPIC_SHARDS_MAX as usize;
+/// Up to this many topics are looked up one by one. The list of all may describe thousands of shards.
+const NAMED_LOOKUPS_MAX: usize = 32;
 
 /// A log, and the stream that is read from it.
 #[derive(Clone)]
@@ -56,12 +59,36 @@ pub(super) fn change_failed(error: ClientError) -> Error {
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, code)
 }
 
-/// Returns all topics as the main log's leader knows them.
-pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, ClientError> {
+/// Lists the topics that have the given Kafka names, and perhaps others. Without `names`, it lists all.
+pub(super) async fn list_topics(
+    main: &Client,
+    names: Option<&[&str]>,
+    from_leader: bool,
+) -> Result<Vec<TopicInfo>, ClientError> {
+    if let Some(names) = names.filter(|names| names.len() <= NAMED_LOOKUPS_MAX) {
+        let look_up = async |name: &&str| match main
+            .list_topics(TopicFilter::Name(kafka_names::native(name).into()), from_leader)
+            .await
+        {
+            Err(error) if error.class() == Class::Code(Code::NotFound) => Ok(Vec::new()),
+            found => found.map(|found| found.topics),
+        };
+        let lookups: Vec<_> = names.iter().map(look_up).collect();
+        match try_join_all(lookups).await {
+            // The list of all is also available to a team, and from an agent that is too old to have topics.
+            Err(error) if !error.is_temporary() => {}
+            found => return found.map(|found| found.concat()),
+        }
+    }
+    Ok(main.list_topics(TopicFilter::All, from_leader).await?.topics)
+}
+
+/// Like [`list_topics`], as the main log's leader knows them.
+pub(super) async fn confirmed_topics(caller: &Caller, names: Option<&[&str]>) -> Result<Vec<TopicInfo>, ClientError> {
     let main = caller.client.with_timeout(READ_TIMEOUT);
     caller.leaders.elected(0).await?;
-    let topics = caller.leaders.while_led(0, main.list_topics(TopicFilter::All, true)).await??.topics;
-    caller.topics.retain(&topics);
+    let topics = caller.leaders.while_led(0, list_topics(&main, names, true)).await??;
+    caller.topics.retain(names, &topics);
     Ok(topics)
 }
 
@@ -69,7 +96,7 @@ pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, 
 pub(super) async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
     check_name(caller, name)?;
     let main = caller.client.with_timeout(READ_TIMEOUT);
-    caller.topics.find(&main, name, confirmed_topics(caller)).await.map_err(lookup_failed)
+    caller.topics.find(&main, name, confirmed_topics(caller, Some(&[name]))).await.map_err(lookup_failed)
 }
 
 /// What an admin's name for a Kafka topic refers to.
@@ -86,7 +113,7 @@ impl Existing {
     pub(super) async fn find(caller: &Caller, name: &str) -> Result<Self, Error> {
         check_name(caller, name)?;
         let main = caller.client.with_timeout(READ_TIMEOUT).read_your_writes();
-        let topics = confirmed_topics(caller).await.map_err(lookup_failed)?;
+        let topics = confirmed_topics(caller, Some(&[name])).await.map_err(lookup_failed)?;
         Ok(Self {
             topic: topics.into_iter().find(|topic| topic.kafka_name() == name),
             has_records: main.stream_info(name).await.map_err(lookup_failed)?.is_some(),

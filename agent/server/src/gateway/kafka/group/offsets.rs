@@ -139,7 +139,12 @@ async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> 
 
 /// Returns the topics that can have offsets. A deletion lasts until all holders have confirmed it.
 pub(super) async fn live_topics(caller: &Caller) -> Result<Vec<TopicInfo>, Error> {
-    Ok(confirmed_topics(caller).await.map_err(failed)?.into_iter().filter(|topic| topic.state != Deleting).collect())
+    Ok(confirmed_topics(caller, None)
+        .await
+        .map_err(failed)?
+        .into_iter()
+        .filter(|topic| topic.state != Deleting)
+        .collect())
 }
 
 /// A commit that remains to be stored.
