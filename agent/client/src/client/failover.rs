@@ -2,7 +2,7 @@
 //!
 //! A waiting reader cannot tell an idle log from an agent that has no leader, has a full disk or lacks the replicated
 //! state. The client therefore probes the agent with a read barrier, a request that only an up-to-date agent responds
-//! to. All readers of a session share one probe.
+//! to. All readers of a session share one probe, and `probe_budget` spares most shards of an agent theirs.
 //!
 //! Readers move only after another agent has responded to a barrier. If the whole cluster has no quorum, moving would
 //! gain nothing. It could even end a tail that would otherwise have survived the outage.
@@ -12,6 +12,7 @@ use super::connection::FrameStream;
 use super::error::ClientError;
 use super::health::Health;
 use super::pool::{Lane, StreamSlot};
+use super::probe_budget::{PROBE_INTERVAL, Turn, sleep_until_round};
 use super::session::{CallError, Session};
 use super::{Client, Shared, error_from_failure};
 use quorate_protocol::api::{RequestKind, ResponseKind};
@@ -23,8 +24,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The interval between two probes that check whether the connected agent is up to date.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval while the only agent is stalled. New readers may fail until a probe has noticed its recovery.
 const STALLED_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// An agent counts as stalled if it does not confirm that it is up to date (by responding to a read barrier) within
@@ -104,9 +103,9 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
         health.send_replace(Health::Replaced);
         return;
     }
-    let mut pause = PROBE_INTERVAL;
+    let (mut pause, mut probed_at) = (PROBE_INTERVAL, Instant::now());
     loop {
-        sleep(std::mem::replace(&mut pause, PROBE_INTERVAL)).await;
+        sleep_until_round(std::mem::replace(&mut pause, PROBE_INTERVAL)).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let Some(health) = session.health.get() else { return };
         if !session.connection().is_open() || *health.borrow() == Health::Replaced {
@@ -117,7 +116,16 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
             health.send_replace(Health::Current);
             continue;
         }
+        // A slow request needs its own probe, and a relay says nothing about the other holders.
+        let is_waiting = *health.borrow() == Health::Current && !session.awaits_response() && !session.is_relayed();
+        let link = session.binding().filter(|_| is_waiting).map(|binding| &binding.target.link);
+        let turn = link.map_or(Turn::Alone, |link| link.probes().turn(probed_at, Instant::now()));
+        if turn == Turn::Skip {
+            continue;
+        }
+        probed_at = Instant::now();
         let Err(why) = probe.check(&session).await else {
+            link.into_iter().filter(|_| turn == Turn::Sample).for_each(|link| link.probes().confirm());
             update(health, Health::Current);
             continue;
         };

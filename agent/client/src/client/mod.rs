@@ -36,6 +36,7 @@ mod machine;
 mod nonce;
 pub(crate) mod pins;
 mod pool;
+mod probe_budget;
 mod reads;
 mod renewing;
 mod replicas;

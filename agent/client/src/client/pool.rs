@@ -7,10 +7,11 @@ use super::connect::connect_any;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
 use super::level::level_of;
+use super::probe_budget::ProbeBudget;
 use crate::mutex::lock;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -65,6 +66,7 @@ pub(super) struct Link {
     state: Mutex<LinkState>,
     /// Held while connecting, so that concurrent callers share the new connection.
     connecting: tokio::sync::Mutex<()>,
+    probes: Mutex<ProbeBudget>,
 }
 
 #[derive(Default)]
@@ -92,7 +94,14 @@ impl Pooled {
 
 impl Pool {
     pub(super) fn link(&self, addr: &str) -> Arc<Link> {
-        let new = || Arc::new(Link { addr: addr.into(), state: Mutex::default(), connecting: Default::default() });
+        let new = || {
+            Arc::new(Link {
+                addr: addr.into(),
+                state: Mutex::default(),
+                connecting: Default::default(),
+                probes: Mutex::default(),
+            })
+        };
         Arc::clone(lock(&self.0).entry(addr.into()).or_insert_with(new))
     }
 
@@ -115,6 +124,10 @@ impl Pool {
 }
 
 impl Link {
+    pub(super) fn probes(&self) -> MutexGuard<'_, ProbeBudget> {
+        lock(&self.probes)
+    }
+
     /// Reserves a stream in `lane`, and connects if no connection has one available.
     pub(super) async fn slot(
         &self,

@@ -3,6 +3,7 @@
 use super::error::ClientError;
 use super::health::Health;
 use super::pool::{Lane, Link, first_success};
+use super::probe_budget::sleep_until_round;
 use super::routes::{Route, is_leader};
 use super::session::{Session, UNRESPONSIVE_AFTER};
 use super::shard_stream::{ShardTarget, list};
@@ -145,7 +146,7 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>, activity: Arc<N
     let (started, mut followed_at) = (Instant::now(), Instant::now());
     let mut following: Option<JoinHandle<()>> = None;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep_until_round(CHECK_INTERVAL).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let Some(route) = shared.route().filter(|_| session.is_open()) else { return };
         if session.silence() >= UNRESPONSIVE_AFTER && has_failed(&shared, route, &session, leader.as_deref()).await {
@@ -159,10 +160,13 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>, activity: Arc<N
             move_readers_if_silent(&shared, route, &session).await;
         }
         if followed_at.elapsed() >= SEARCH_INTERVAL && following.as_ref().is_none_or(JoinHandle::is_finished) {
-            let is_searching = started.elapsed() < REFRESH_INTERVAL && !is_at(&session, route.leader().as_deref());
+            let is_at_leader = is_at(&session, route.leader().as_deref());
+            let is_searching = started.elapsed() < REFRESH_INTERVAL && !is_at_leader;
             let age_max = if is_searching { SEARCH_INTERVAL } else { REFRESH_INTERVAL };
             // This runs in a task of its own, because connecting to an unreachable leader must not delay the checks.
-            following = Some(tokio::spawn(follow_leader(Arc::clone(&shared), Arc::clone(&session), age_max)));
+            if !is_at_leader || route.routes.requested_at.try_lock().is_ok_and(|at| at.elapsed() >= age_max) {
+                following = Some(tokio::spawn(follow_leader(Arc::clone(&shared), Arc::clone(&session), age_max)));
+            }
             followed_at = Instant::now();
         }
         let is_idle = !session.awaits_response() && !has_readers(&session);
