@@ -136,6 +136,7 @@ fn run_and_print_table(args: &Args) -> ExitCode {
                         | Harness::Links
                         | Harness::Fences
                         | Harness::Fleet
+                        | Harness::Rest
                         | Harness::Slow => check_in_simulation(mutant, args),
                         Harness::Stories(filter) => check_in_tests(mutant, &["--lib", "--test", "main"], filter),
                         Harness::Processes(filter) | Harness::Ledger(filter) => {

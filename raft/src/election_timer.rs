@@ -12,7 +12,7 @@
 use core::time::Duration;
 
 use crate::role::RoleState;
-use crate::{NodeId, Raft, mutant};
+use crate::{Mono, NodeId, Raft, mutant};
 
 /// The limit of the back-off, which covers a round trip of a second. Syncs need no back-off, since the timer waits for
 /// them.
@@ -22,11 +22,15 @@ const ELECTIONS_WITHOUT_BACKOFF: u32 = 2;
 
 impl Raft {
     pub(crate) fn reset_election_timer(&mut self) {
+        self.reset_election_timer_at(self.now);
+    }
+
+    pub(crate) fn reset_election_timer_at(&mut self, start: Mono) {
         // The back-off also widens the range, which must exceed a round trip to separate the candidates.
         let backoff = self.elections.backoff;
         let (min, max) = (self.options.election_timeout_min + backoff, self.options.election_timeout_max + backoff * 2);
         let wait = self.prng.between(min, max);
-        self.election_due = Some(self.now.after(wait + self.election_delay()));
+        self.election_due = Some(start.after(wait + self.election_delay()));
     }
 
     /// Doubles the back-off, and restarts the timer.

@@ -103,7 +103,7 @@ impl Raft {
     pub(crate) fn quorum_contact(&self, leader: &Leader) -> Mono {
         let heard = |voter| match leader.peers.get(&voter) {
             _ if voter == self.node => self.now,
-            Some(progress) => progress.last_response.unwrap_or(leader.since),
+            Some(progress) => progress.last_heard().unwrap_or(leader.since),
             None => leader.since,
         };
         self.configurations.current().configuration.quorum_value(heard).unwrap_or(leader.since)
@@ -140,9 +140,10 @@ impl Raft {
         // for one.
         let soon = now.after(self.options.heartbeat / 2);
         for peer in leader.peers.values_mut() {
-            let due = heartbeat_schedule.due(peer);
+            let Some(due) = heartbeat_schedule.next(peer) else { continue };
             peer.heartbeat_due |= due <= soon;
-            if heartbeat_schedule.indicates_stall(now.since(due)) {
+            // The first heartbeat after a rest only seems late.
+            if peer.last_pulse.is_none() && heartbeat_schedule.indicates_stall(now.since(due)) {
                 peer.last_stall = Some(now);
             }
         }
@@ -151,12 +152,14 @@ impl Raft {
     /// Returns when the next heartbeat to any peer is due.
     pub(crate) fn next_heartbeat_due(&self, leader: &Leader) -> Option<Mono> {
         let heartbeat_schedule = self.heartbeat_schedule(leader);
-        leader.peers.values().map(|peer| heartbeat_schedule.due(peer)).min()
+        leader.peers.values().filter_map(|peer| heartbeat_schedule.next(peer)).min()
     }
 
     fn heartbeat_schedule(&self, leader: &Leader) -> HeartbeatSchedule {
         HeartbeatSchedule {
             last: self.log.last().index,
+            committed: self.committed,
+            read_round: leader.read_rounds.round,
             busy_interval: self.options.heartbeat,
             idle_interval: self.options.heartbeat_at_rest(),
             down_after: self.options.election_timeout_max,

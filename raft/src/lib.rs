@@ -129,6 +129,7 @@ mod raft;
 mod read_index;
 mod reads;
 mod replication;
+mod rest;
 mod restore;
 mod role;
 mod status;
@@ -146,6 +147,8 @@ pub(crate) use log::Log;
 pub use message::Message;
 pub use options::Options;
 pub use raft::Raft;
+#[doc(hidden)]
+pub use rest::{Activity, Contact};
 pub use status::{PeerStatus, Role, Status};
 pub use types::*;
 pub use window::SendLimits;

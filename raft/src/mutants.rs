@@ -453,6 +453,22 @@ mutants! {
     HolderBootstraps,
     /// Each shard has a send window of its own.
     WindowNotShared,
+    /// A log that always has writes keeps its thread of the shared pool.
+    BusyLogKeepsWriter,
+    /// Resting shards do not wake when the pulses of a connected agent stop.
+    SilenceIgnored,
+    /// An agent does not notice that it has missed a pulse with changes.
+    LostPulseIgnored,
+    /// A leader rests although no quorum is in contact by pulses.
+    RestWithoutQuorum,
+    /// A leader does not count the pulses of a resting follower as contact.
+    PulseIsNoContact,
+    /// The lease clock of a resting leader stops.
+    RestNotCredited,
+    /// The lease clock of a resting follower stops.
+    FollowerRestNotCredited,
+    /// A resting follower adds its rest to the lease clock again when its leader has already included it.
+    RestCreditedTwice,
     /// An agent that gets a replica again has forgotten the term, vote and last position of its earlier one.
     KeptVoteIgnored,
     /// A shard's leader moves replicas by its own copy of the catalog instead of the placement in the shard's log.

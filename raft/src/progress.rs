@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use crate::peer_delays::PeerDelays;
 use crate::window::{SendLimits, Window};
-use crate::{LogIndex, Mono, mutant};
+use crate::{Contact, LogIndex, Mono, mutant};
 
 /// With this many appends in flight, the leader sends another only if enough unsent bytes have accumulated for a large
 /// append. A limit of two allows one append to be in transit while the peer fsyncs the previous one.
@@ -48,6 +48,11 @@ pub(crate) struct Progress {
     pub(crate) mode: ProgressState,
     /// Time of the peer's last response in this term.
     pub(crate) last_response: Option<Mono>,
+    pub(crate) contact: Contact,
+    /// Time of the last pulse that counts as contact with the peer.
+    pub(crate) last_pulse: Option<Mono>,
+    /// The commit index in the last heartbeat. Unlike a commit update, a heartbeat gets a response.
+    pub(crate) heartbeat_commit: LogIndex,
     /// The latest ReadIndex round that the peer has confirmed.
     pub(crate) read_round: u64,
     /// The last commit index sent to the peer.
@@ -77,6 +82,9 @@ pub(crate) struct Progress {
 const STALL_DIVISOR: u32 = 4;
 /// How long the leader keeps the short heartbeat interval after a stall, as a multiple of the maximum election timeout.
 const STALL_MEMORY_TIMEOUTS: u32 = 20;
+/// The heartbeat interval for a peer in contact by pulses that cannot accept the entries it lacks, as a multiple of the
+/// maximum election timeout.
+const BLOCKED_PEER_TIMEOUTS: u32 = 2;
 
 /// Chooses the heartbeat interval for each peer.
 ///
@@ -87,6 +95,9 @@ const STALL_MEMORY_TIMEOUTS: u32 = 20;
 pub(crate) struct HeartbeatSchedule {
     /// The leader's last log index.
     pub(crate) last: LogIndex,
+    pub(crate) committed: LogIndex,
+    /// The latest ReadIndex round.
+    pub(crate) read_round: u64,
     /// Heartbeat interval for a peer that lacks entries or has not responded.
     pub(crate) busy_interval: Duration,
     /// Heartbeat interval for a peer that is caught up and has responded.
@@ -99,17 +110,33 @@ pub(crate) struct HeartbeatSchedule {
 }
 
 impl HeartbeatSchedule {
-    /// Returns when the next heartbeat to `peer` is due. If the last heartbeat has had no response, for example because
-    /// a message was lost, the short interval applies.
-    pub(crate) fn due(&self, peer: &Progress) -> Mono {
+    /// Returns when the next heartbeat to `peer` is due, or `None` if the peer rests.
+    pub(crate) fn next(&self, peer: &Progress) -> Option<Mono> {
+        let has_confirmed = || peer.has_responded() && peer.read_round >= self.read_round;
+        match peer.contact {
+            Contact::Unreachable => None,
+            Contact::Pulses(_) if self.committed == self.last && has_confirmed() => {
+                if peer.mode == ProgressState::Replicate && peer.matched.min(peer.heartbeat_commit) == self.last {
+                    return None;
+                }
+                let is_blocked = peer.matched < self.last && (peer.disk_full || peer.mode == ProgressState::Behind);
+                let blocked_due = peer.heartbeat_sent.after(self.down_after * BLOCKED_PEER_TIMEOUTS);
+                Some(if is_blocked { blocked_due } else { self.due(peer) })
+            }
+            Contact::Pulses(_) | Contact::Heartbeats => Some(self.due(peer)),
+        }
+    }
+
+    /// Returns when the next heartbeat to a peer that is awake is due. If the last heartbeat has had no response, for
+    /// example because a message was lost, the short interval applies.
+    fn due(&self, peer: &Progress) -> Mono {
         // A peer with a full disk receives all updates, including the commit index, only through heartbeats. Such a
         // peer therefore never counts as idle, which would lengthen its heartbeat interval.
         let is_caught_up = peer.mode == ProgressState::Replicate && peer.matched == self.last && !peer.disk_full;
-        let has_responded = peer.last_response.is_some_and(|heard| heard >= peer.heartbeat_sent);
-        let is_down = peer.heartbeat_sent.since(peer.last_response.unwrap_or(self.leader_since)) >= self.down_after;
+        let is_down = peer.heartbeat_sent.since(peer.last_heard().unwrap_or(self.leader_since)) >= self.down_after;
         let is_on_time =
             peer.last_stall.is_none_or(|at| peer.heartbeat_sent.since(at) >= self.down_after * STALL_MEMORY_TIMEOUTS);
-        let is_idle = is_caught_up && has_responded && is_on_time || is_down;
+        let is_idle = is_caught_up && peer.has_responded() && is_on_time || is_down;
         peer.heartbeat_sent.after(if is_idle { self.idle_interval } else { self.busy_interval })
     }
 
@@ -130,6 +157,9 @@ impl Progress {
             next,
             mode: ProgressState::Probe { sent: false },
             last_response: None,
+            contact: Contact::Heartbeats,
+            last_pulse: None,
+            heartbeat_commit: LogIndex::ZERO,
             read_round: 0,
             commit_sent: LogIndex::ZERO,
             heartbeat_due: true,
@@ -147,7 +177,17 @@ impl Progress {
     /// Returns the time from which the peer counts as silent, if this node has led since `leader_since`.
     pub(crate) fn silent_from(&self, leader_since: Mono) -> Mono {
         let round_trip = if mutant!(LeaderIgnoresRoundTrip) { Duration::ZERO } else { self.delays.round_trip() };
-        self.last_response.unwrap_or(leader_since).after(round_trip)
+        self.last_heard().unwrap_or(leader_since).after(round_trip)
+    }
+
+    /// Returns the time of the last response or pulse.
+    pub(crate) fn last_heard(&self) -> Option<Mono> {
+        self.last_response.max(self.last_pulse)
+    }
+
+    /// Returns whether the peer has responded since the last heartbeat.
+    fn has_responded(&self) -> bool {
+        self.last_response.is_some_and(|heard| heard >= self.heartbeat_sent)
     }
 
     pub(crate) fn limits(&self) -> SendLimits {
@@ -322,6 +362,8 @@ mod tests {
         let [busy, idle_interval, down_after] = [50, 100, 500].map(Duration::from_millis);
         let schedule = HeartbeatSchedule {
             last: LogIndex(7),
+            committed: LogIndex(7),
+            read_round: 0,
             busy_interval: busy,
             idle_interval,
             down_after,

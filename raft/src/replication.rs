@@ -8,7 +8,7 @@ use crate::message::{Body, Fence, Message};
 use crate::progress::{INFLIGHT_APPENDS_MAX, INFLIGHT_APPENDS_SOFT_MAX, Progress, ProgressState};
 use crate::role::RoleState;
 use crate::window::SendLimits;
-use crate::{BootId, Log, LogIndex, Mono, NodeId, Options, Output, Position, Raft, Term, mutant};
+use crate::{BootId, Contact, Log, LogIndex, Mono, NodeId, Options, Output, Position, Raft, Term, mutant};
 
 /// Maximum bytes of entries in a heartbeat to a peer with a full disk. The limit is large enough for a big
 /// configuration entry. It is also small enough that twenty heartbeats per second waste little bandwidth if the peer
@@ -118,6 +118,8 @@ impl SendPlanner<'_> {
         let heartbeat_due = core::mem::take(&mut progress.heartbeat_due);
         if heartbeat_due {
             progress.heartbeat_sent = self.now;
+            // The peer can commit only the entries that it is known to have.
+            progress.heartbeat_commit = self.commit.min(progress.matched);
         }
         let start = self.log.start().index;
         if progress.next <= start {
@@ -166,6 +168,10 @@ impl SendPlanner<'_> {
                     progress.next = to.next();
                     if progress.inflight.is_empty() {
                         progress.inflight_since = self.now;
+                        // With pulses, heartbeats only reveal lost messages. None is needed until this one is overdue.
+                        if let Contact::Pulses(_) = progress.contact {
+                            progress.heartbeat_sent = self.now;
+                        }
                     }
                     progress.inflight.push_back(to);
                     progress.delays.on_sent(self.now, to);

@@ -210,7 +210,7 @@ impl Raft {
                         peer,
                         PeerStatus {
                             matched: progress.matched,
-                            last_heard: progress.last_response,
+                            last_heard: progress.last_heard(),
                             replicating,
                             has_lost: progress.has_lost_entries,
                             full: progress.disk_full,

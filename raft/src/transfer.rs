@@ -39,7 +39,7 @@ impl Raft {
         let configuration = &self.configurations.current().configuration;
         let voters = leader.peers.iter().filter(|(peer, _)| configuration.voters.contains(peer));
         voters
-            .max_by_key(|(_, progress)| (!progress.disk_full, progress.matched, progress.last_response))
+            .max_by_key(|(_, progress)| (!progress.disk_full, progress.matched, progress.last_heard()))
             .map(|(&peer, _)| peer)
     }
 

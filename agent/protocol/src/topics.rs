@@ -14,16 +14,57 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const LEVEL_TOPICS: u32 = 8;
 /// The maximum number of shards in one topic.
 pub const TOPIC_SHARDS_MAX: u32 = 128;
-/// The maximum number of shards in a cluster.
+/// The maximum number of shards in a cluster below feature level 12. From that level on, it is 8,192.
 pub const CLUSTER_SHARDS_MAX: u32 = 512;
-/// The maximum number of deleted shards that still have a replica. They pile up only while a holder is down.
+/// The maximum number of deleted shards that still have a replica, below feature level 12. From that level on, it is
+/// 16,384. They pile up only while a holder is down.
 pub const TOMBSTONES_MAX: usize = 1_024;
 /// The maximum number of agents that hold replicas of shards.
 pub const HOLDERS_MAX: usize = 64;
-/// The default for the number of replicas that one agent holds at most.
+/// The default for the number of replicas that one agent holds at most, below feature level 12. From that level on, it
+/// is 1,024.
 pub const SHARD_REPLICAS_MAX_DEFAULT: u32 = 64;
-/// The highest value of the setting `shard_replicas_max`.
+/// The most replicas that one agent holds below feature level 12. From that level on, it is 4,096.
 pub const SHARD_REPLICAS_MAX_CEILING: u32 = 128;
+/// The feature level from which idle shards rest, and the limits are [`ShardLimits::MANY`].
+#[doc(hidden)]
+pub const LEVEL_MANY_SHARDS: u32 = 12;
+
+/// The limits on shards at one feature level.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardLimits {
+    pub cluster_shards: u32,
+    pub tombstones: usize,
+    /// The default and the highest value of the setting `shard_replicas_max`.
+    pub replicas_default: u32,
+    pub replicas_ceiling: u32,
+}
+
+impl ShardLimits {
+    /// The limits below [`LEVEL_MANY_SHARDS`]. Older agents truncate longer reports without notice.
+    pub const FEW: Self = Self {
+        cluster_shards: CLUSTER_SHARDS_MAX,
+        tombstones: TOMBSTONES_MAX,
+        replicas_default: SHARD_REPLICAS_MAX_DEFAULT,
+        replicas_ceiling: SHARD_REPLICAS_MAX_CEILING,
+    };
+    pub const MANY: Self =
+        Self { cluster_shards: 8_192, tombstones: 16_384, replicas_default: 1_024, replicas_ceiling: 4_096 };
+
+    #[must_use]
+    pub fn at(level: u32) -> Self {
+        if level >= LEVEL_MANY_SHARDS { Self::MANY } else { Self::FEW }
+    }
+}
+
+/// Returns what the setting `shard_replicas_max` allows below [`LEVEL_MANY_SHARDS`]. A value that older versions refuse
+/// counts as their default.
+#[doc(hidden)]
+#[must_use]
+pub fn few_replicas_max(setting: u32) -> u32 {
+    if setting <= ShardLimits::FEW.replicas_ceiling { setting } else { ShardLimits::FEW.replicas_default }
+}
 
 /// Returns the index of the shard that `key` belongs to, in a topic with `shards` shards.
 ///

@@ -28,7 +28,7 @@ pub use services::{Check, CheckedService};
 
 use quorate_certs::CertsError;
 use quorate_protocol::limits;
-use quorate_protocol::topics::SHARD_REPLICAS_MAX_DEFAULT;
+use quorate_protocol::topics::ShardLimits;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -147,7 +147,7 @@ pub struct Config {
     /// supports. While any agent keeps the cluster at the previous release's level, the whole cluster can be rolled
     /// back to that release.
     pub feature_level_max: Option<u32>,
-    /// The maximum number of replicas of shards that this agent is given, from 0 to 128. Excess replicas move away.
+    /// The maximum number of replicas of shards that this agent is given, from 0 to 4,096. Excess replicas move away.
     pub shard_replicas_max: u32,
     /// The gossip timing preset. Members may use different presets. Each member then uses its own timeouts when it
     /// probes the others.
@@ -210,7 +210,7 @@ impl Default for Config {
             scrub_mib_per_second: SCRUB_MIB_PER_SECOND_DEFAULT,
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
             feature_level_max: None,
-            shard_replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
+            shard_replicas_max: ShardLimits::MANY.replicas_default,
             profile: GossipProfile::Lan,
             handler: Vec::new(),
             service: Vec::new(),

@@ -120,7 +120,7 @@ pub(crate) struct AgentArgs {
     /// that the agent supports]
     #[arg(long, env = "QUORATE_FEATURE_LEVEL_MAX", value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     feature_level_max: Option<u32>,
-    /// The maximum number of replicas of shards that this agent is given, from 0 to 128 [default: 64]
+    /// The maximum number of replicas of shards that this agent is given, from 0 to 4096 [default: 1024]
     #[arg(long, env = "QUORATE_SHARD_REPLICAS_MAX", value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     shard_replicas_max: Option<u32>,
     /// Try Quorate on one machine: generates certificates and needs no configuration

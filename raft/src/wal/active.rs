@@ -10,6 +10,14 @@ use super::error::{Context, Error};
 use super::options::Options;
 use super::sidecar::{SegmentSummary, SidecarKey};
 
+/// The first preallocation of a segment. Later ones double its size, so that an idle log takes little space.
+const FIRST_STEP_BYTES: u64 = 16 << 10;
+/// No space is preallocated while syncs cover this much on average. Zeros spare a sync the change of the file's length,
+/// but double the bytes written. On ext4, that is a loss from about this size on.
+const LARGE_SYNC_BYTES: u64 = 32 << 10;
+/// The weight of the latest sync in the mean size is one part in this many.
+const SYNC_SAMPLES: u64 = 8;
+
 /// The segment that new frames are appended to.
 pub(super) struct ActiveSegment {
     pub(super) file: Arc<dyn File>,
@@ -31,6 +39,8 @@ pub(super) struct ActiveSegment {
     pub(super) summary: SegmentSummary,
     /// The most recently written index file (sidecar) of this segment covers the segment up to this offset.
     pub(super) sidecar_end: u64,
+    /// The moving average of the bytes that a sync has made durable.
+    pub(super) mean_sync_bytes: u64,
 }
 
 impl ActiveSegment {
@@ -40,19 +50,26 @@ impl ActiveSegment {
         SidecarKey { uid: self.uid, seq: self.seq, base: self.summary.base, len }
     }
 
+    /// Records that all frames are synced.
+    pub(super) fn mark_durable(&mut self) {
+        // One huge batch among small ones must not turn preallocation off.
+        let synced = (self.end - self.durable).min(4 * LARGE_SYNC_BYTES);
+        self.mean_sync_bytes = (self.mean_sync_bytes * (SYNC_SAMPLES - 1) + synced) / SYNC_SAMPLES;
+        self.durable = self.end;
+    }
+
     /// Preallocates zeros up to at least the offset `min_end`, and returns the number of bytes added. Running out of
     /// disk space is harmless, because zeros beyond `prepared` are ignored.
     pub(super) fn grow(&mut self, min_end: u64, options: &Options) -> Result<u64, Error> {
         assert!(min_end <= self.capacity, "a segment would grow beyond its capacity");
         let before = self.prepared;
-        let step = options.prepare_bytes.max(1);
-        // The sync after growing the file is slow. The replicas' logs have equal length, so all replicas would grow
-        // their files at the same time. Shift the growth boundaries by a different amount on each node, so that a
-        // quorum never waits for several slow syncs at once.
-        let phase = self.uid % step;
         while self.prepared < min_end {
-            let to_boundary = step - (self.prepared + phase) % step;
-            let len = to_boundary.min(self.capacity - self.prepared);
+            let wanted = match self.mean_sync_bytes {
+                ..LARGE_SYNC_BYTES => self.next_step(options),
+                // Frames replace these zeros before the next sync. They only reveal a full disk in time.
+                _ => options.prepare_bytes.max(1).min(min_end - self.prepared),
+            };
+            let len = wanted.min(self.capacity - self.prepared);
             let needed = len.min(min_end - self.prepared);
             match self.write_zeros(len) {
                 Ok(()) => self.prepared += len,
@@ -66,6 +83,15 @@ impl ActiveSegment {
             }
         }
         Ok(self.prepared - before)
+    }
+
+    /// Returns the size of the next preallocation.
+    fn next_step(&self, options: &Options) -> u64 {
+        let step = self.prepared.next_power_of_two().max(FIRST_STEP_BYTES).min(options.prepare_bytes.max(1));
+        // The sync after growing the file is slow. The replicas' logs have equal length, so all replicas would grow
+        // their files at the same time. Shift the growth boundaries by a different amount on each node, so that a
+        // quorum never waits for several slow syncs at once.
+        step - (self.prepared + self.uid % step) % step
     }
 
     /// Writes `len` zeros after the preallocated space.

@@ -10,6 +10,8 @@
 //! | `segment` | the file that holds frames |
 //! | `meta` | the metadata (identity, term and vote), in two copies |
 //! | `reserved_space` | disk space that is released when a vote or a startup needs it |
+//! | `open_segments` | the cache of the segment files that readers use |
+//! | `resources` | the reserved space and that cache, which several logs can share |
 //! | `sidecar` | an index file that caches the result of scanning a segment |
 //! | `discovery` | which segments exist, and which are missing |
 //! | `walk`, `hole` | scanning the frames of one segment, skipping damage |
@@ -57,6 +59,7 @@ mod hole;
 mod install;
 mod meta;
 mod names;
+mod open_segments;
 mod options;
 mod os;
 mod queue;
@@ -64,6 +67,7 @@ mod reader;
 mod recover;
 mod repair;
 mod reserved_space;
+mod resources;
 mod scrub;
 mod segment;
 mod sidecar;
@@ -105,6 +109,8 @@ pub use queue::Queue;
 pub use reader::Reader;
 pub use recover::Recovered;
 pub use repair::{Proven, RepairProgress, Repairer};
+#[doc(hidden)]
+pub use resources::Resources;
 pub use segment::{SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
 pub use trim::Outdated;
 pub use verified::{DAMAGES_MAX, Damage, TornTail, Verified, VerifyEvent};
@@ -114,7 +120,6 @@ pub use writer::Writer;
 use error::Context;
 use meta::MetaFiles;
 use reader::Shared;
-use reserved_space::ReservedSpace;
 use segment::FileKind;
 use view::View;
 
@@ -235,11 +240,16 @@ pub fn peek_has_shards(disk: &dyn Disk) -> Result<bool, Error> {
 /// cannot determine which entries are lost. After `Corrupt`, the only possible change to the log is that a torn write
 /// was truncated.
 pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<Opened, Error> {
+    let resources = Resources::own(&disk);
+    resources.reserved_space.detect_existing(&list(disk.as_ref())?);
+    open_with(disk, &resources, options)
+}
+
+fn open_with(disk: Arc<dyn Disk>, resources: &Resources, options: Options) -> Result<Opened, Error> {
     let mut lock = Some(lock(disk.as_ref())?);
     let options = options.clamped();
-    let reserved_space = ReservedSpace::new(&disk);
-    let opened = reserved_space.retry_releasing(|| open_locked(&disk, &reserved_space, &options, &mut lock))?;
-    reserved_space.after_startup();
+    let opened = resources.reserved_space.retry_releasing(|| open_locked(&disk, resources, &options, &mut lock))?;
+    resources.reserved_space.after_startup();
     Ok(opened)
 }
 
@@ -247,7 +257,7 @@ pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<Opened, Error> {
 /// safe: it is equivalent to a restart.
 fn open_locked(
     disk: &Arc<dyn Disk>,
-    reserved_space: &Arc<ReservedSpace>,
+    resources: &Resources,
     options: &Options,
     lock: &mut Option<Box<dyn Lock>>,
 ) -> Result<Opened, Error> {
@@ -255,10 +265,9 @@ fn open_locked(
     if first_log_file(&names).is_none() {
         return Err(Error::Missing);
     }
-    reserved_space.detect_existing(&names);
-    let (mut files, mut meta) = MetaFiles::open(disk.as_ref(), reserved_space, &names)?;
+    let (mut files, mut meta) = MetaFiles::open(disk.as_ref(), &resources.reserved_space, &names)?;
     let view = View::new(meta.start, options.index_every_bytes);
-    let shared = Arc::new(Shared::new(disk.clone(), view, meta));
+    let shared = Arc::new(Shared::new(disk.clone(), view, meta, resources.segment_cache.clone()));
     let mut scan = recover::scan(disk.as_ref(), &names, &meta, &shared, options)?;
     scan.recovered.mended.splice(..0, files.damaged_copy());
     for name in names.iter().filter(|n| segment::classify(n) == FileKind::Leftover) {
@@ -288,7 +297,7 @@ fn open_locked(
     }
     let writer = Writer::new(writer::WriterParts {
         disk: disk.clone(),
-        reserved_space: reserved_space.clone(),
+        resources: resources.clone(),
         options: options.clone(),
         shared: shared.clone(),
         meta,

@@ -11,8 +11,8 @@ pub struct Options {
     /// Smaller segments make retention and repair more fine-grained, and larger ones mean fewer files. Defaults to 64
     /// MiB.
     pub segment_bytes: u64,
-    /// The number of bytes preallocated with zeros at a time. A larger step means fewer syncs that also change the file
-    /// length, but longer pauses. Defaults to 1 MiB.
+    /// The largest number of bytes preallocated with zeros at a time. The steps of a new segment grow to this size. A
+    /// larger step means fewer syncs that also change the file length, but longer pauses. Defaults to 1 MiB.
     pub prepare_bytes: u64,
     /// The number of log bytes between points of the sparse in-memory index. A lookup reads about this much. Defaults
     /// to 64 KiB.

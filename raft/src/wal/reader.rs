@@ -3,9 +3,8 @@
 //! It verifies the checksums of everything that it returns, and never returns an entry that was truncated before the
 //! call. Entries are visible as soon as they are written, which may be before they are durable.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::damaged::DamagedRange;
 use super::disk::{Disk, File};
@@ -14,15 +13,13 @@ use super::error::{Context, Error};
 use super::frame::{self, FRAME_HEADER_BYTES, FrameRead, Window};
 use super::hole::Hole;
 use super::meta::Meta;
+use super::open_segments::{OpenSegments, SegmentCache};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::sidecar;
 use super::view::{Extent, IndexPoint, ScanRange, View};
 use super::walk::unreadable;
 use crate::{LogIndex, Wall};
 
-/// Maximum number of segment files that readers keep open. A lagging follower reads segments in order, so a few
-/// suffice.
-const OPEN_FILES_MAX: usize = 16;
 /// Minimum size of one disk read, in bytes. Reading a single entry costs one such read.
 const STEP_BYTES_MIN: usize = 64 << 10;
 const STEP_BYTES_MAX: usize = 1 << 20;
@@ -47,15 +44,15 @@ impl fmt::Debug for Reader {
 pub(super) struct Shared {
     disk: Arc<dyn Disk>,
     view: RwLock<View>,
-    files: Mutex<BTreeMap<u64, Arc<dyn File>>>,
+    files: OpenSegments,
     /// A copy of the metadata. Use this copy only for the fields that identify the log. Its other fields may be stale,
     /// because only the writer's copy is authoritative.
     meta: Mutex<Meta>,
 }
 
 impl Shared {
-    pub(super) fn new(disk: Arc<dyn Disk>, view: View, meta: Meta) -> Self {
-        Self { disk, view: RwLock::new(view), files: Mutex::new(BTreeMap::new()), meta: Mutex::new(meta) }
+    pub(super) fn new(disk: Arc<dyn Disk>, view: View, meta: Meta, cache: Arc<SegmentCache>) -> Self {
+        Self { disk, view: RwLock::new(view), files: OpenSegments::new(cache), meta: Mutex::new(meta) }
     }
 
     pub(super) fn meta(&self) -> Meta {
@@ -76,44 +73,23 @@ impl Shared {
         self.view.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn files(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<dyn File>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn disk(&self) -> &dyn Disk {
         self.disk.as_ref()
     }
 
     /// Drops the cached file handle of segment `seq`, after its file was replaced or deleted.
     pub(super) fn close_file(&self, seq: u64) {
-        self.files().remove(&seq);
+        self.files.close(|open| open == seq);
     }
 
     /// Drops the cached file handles of all segments before `seq`, which are about to be deleted.
     pub(super) fn close_files_before(&self, seq: u64) {
-        self.files().retain(|open_seq, _| *open_seq >= seq);
-    }
-
-    /// Whether `file` is still the cached handle for segment `seq`.
-    fn is_current(&self, seq: u64, file: &Arc<dyn File>) -> bool {
-        self.files().get(&seq).is_some_and(|current| Arc::ptr_eq(current, file))
+        self.files.close(|open| open < seq);
     }
 
     /// Returns the segment's file, opening and caching it if needed, or `None` if the file is missing.
     pub(super) fn file(&self, segment: &Segment) -> Result<Option<Arc<dyn File>>, Error> {
-        let mut files = self.files();
-        if let Some(file) = files.get(&segment.seq) {
-            return Ok(Some(file.clone()));
-        }
-        let file = match self.disk.open(&segment.name) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            other => other.context("open", &segment.name)?,
-        };
-        if files.len() >= OPEN_FILES_MAX {
-            files.pop_first();
-        }
-        files.insert(segment.seq, file.clone());
-        Ok(Some(file))
+        self.files.open(self.disk.as_ref(), segment)
     }
 }
 
@@ -446,7 +422,7 @@ impl Reader {
         let hole = Hole { segment: segment.clone(), at, end, first: index, last, what, before: None };
         let mut view = self.shared.view_mut();
         // A repair may have replaced the file in the meantime, in which case the damage is gone.
-        if !self.shared.is_current(segment.seq, file) {
+        if !self.shared.files.is_current(segment.seq, file) {
             return None;
         }
         view.record_hole(hole, after)

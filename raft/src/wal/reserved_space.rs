@@ -15,6 +15,7 @@
 //! file is recreated. Earlier versions of Quorate ignore the files.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::disk::{self, Disk, File};
@@ -35,12 +36,14 @@ const FREE_SPACE_DIVISOR: u64 = 8;
 /// space than the bytes written.
 const PART_BYTES_MIN: u64 = 64 << 10;
 /// Size of each write when creating a filler file, in bytes. It is small because the allocator retains the buffer for
-/// each writer thread, and a process may have a hundred logs.
+/// each thread.
 const STEP_BYTES: u64 = 64 << 10;
 
 pub(super) struct ReservedSpace {
     disk: Arc<dyn Disk>,
     parts: Mutex<ReserveFiles>,
+    /// The number of files that were released. It changes only while `parts` is locked.
+    releases: AtomicU64,
 }
 
 #[derive(Default)]
@@ -54,7 +57,7 @@ struct ReserveFiles {
 
 impl ReservedSpace {
     pub(super) fn new(disk: &Arc<dyn Disk>) -> Arc<Self> {
-        Arc::new(Self { disk: disk.clone(), parts: Mutex::default() })
+        Arc::new(Self { disk: disk.clone(), parts: Mutex::default(), releases: AtomicU64::new(0) })
     }
 
     fn parts(&self) -> MutexGuard<'_, ReserveFiles> {
@@ -154,17 +157,24 @@ impl ReservedSpace {
     /// until no filler file is left.
     pub(super) fn retry_releasing<T>(&self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         loop {
+            let releases = self.releases.load(Ordering::SeqCst);
             match attempt() {
-                Err(error) if error.is_out_of_space() && self.release_one() => {}
+                Err(error) if error.is_out_of_space() && self.release_one(releases) => {}
                 done => return done,
             }
         }
     }
 
     /// Deletes one filler file, and returns `false` if none was left. Its space is free on return.
-    fn release_one(&self) -> bool {
-        let unlinked = self.parts().unlinked.pop();
-        let released = match unlinked {
+    ///
+    /// Deletes nothing if more than `releases` files were released. Many logs find the disk full at the same time, and
+    /// one file has space for all of them.
+    fn release_one(&self, releases: u64) -> bool {
+        let mut parts = self.parts();
+        if self.releases.load(Ordering::SeqCst) > releases {
+            return true;
+        }
+        let released = match parts.unlinked.pop() {
             Some(part) => {
                 // If truncating fails, closing the file still frees its space.
                 let _ = part.set_len(0);
@@ -173,7 +183,17 @@ impl ReservedSpace {
             // A crash may have left a partly created file under the temporary name.
             None => [TEMP_NAME].iter().chain(&NAMES).any(|name| self.disk.remove(name).is_ok()),
         };
-        released && self.disk.sync_dir().is_ok()
+        let is_free = released && self.disk.sync_dir().is_ok();
+        self.releases.fetch_add(u64::from(is_free), Ordering::SeqCst);
+        is_free
+    }
+}
+
+/// Deletes the filler files in `disk`, if it has any.
+pub(super) fn remove_files(disk: &dyn Disk) {
+    for name in NAMES.into_iter().chain([TEMP_NAME]) {
+        // A file that remains only wastes space.
+        let _ = disk.remove(name);
     }
 }
 

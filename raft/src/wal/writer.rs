@@ -17,7 +17,7 @@ use super::names::TMP_SUFFIX;
 use super::options::Options;
 use super::reader::{Reader, Shared};
 use super::repair::Repairer;
-use super::reserved_space::ReservedSpace;
+use super::resources::Resources;
 use super::segment::{PreviousSegment, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
 use super::sidecar::{self, SegmentSummary};
 use super::walk::Predecessor;
@@ -29,7 +29,7 @@ const BATCH_BYTES_MAX: u64 = SEGMENT_BYTES_MAX - SEGMENT_HEADER_BYTES as u64;
 /// The only writer of a log. Dropping it releases the directory lock without syncing.
 pub struct Writer {
     pub(super) disk: Arc<dyn Disk>,
-    reserved_space: Arc<ReservedSpace>,
+    resources: Resources,
     pub(super) options: Options,
     pub(super) shared: Arc<Shared>,
     pub(super) reader: Reader,
@@ -65,7 +65,7 @@ impl fmt::Debug for Writer {
 
 pub(super) struct WriterParts {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) reserved_space: Arc<ReservedSpace>,
+    pub(super) resources: Resources,
     pub(super) options: Options,
     pub(super) shared: Arc<Shared>,
     pub(super) meta: Meta,
@@ -83,7 +83,7 @@ impl Writer {
         Self {
             repairs: Repairer::new(parts.shared.clone(), parts.options.index_every_bytes),
             disk: parts.disk,
-            reserved_space: parts.reserved_space,
+            resources: parts.resources,
             options: parts.options,
             reader: Reader::new(parts.shared.clone()),
             shared: parts.shared,
@@ -131,7 +131,14 @@ impl Writer {
     /// # Errors
     /// Any I/O error. The writer stays usable.
     pub fn keep_ballast(&self, bytes: u64, recreate: bool) -> std::io::Result<bool> {
-        self.reserved_space.ensure(bytes, recreate)
+        self.resources.reserve(bytes, recreate)
+    }
+
+    /// Returns the reserved space and the cache of open segments that this log uses.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resources(&self) -> &Resources {
+        &self.resources
     }
 
     /// Writes a batch. Its log id, hard state, `suspect` position and truncation are durable on return. Its entries are
@@ -151,7 +158,7 @@ impl Writer {
         self.check_alive()?;
         let plan = self.check(batch)?;
         let prepared = if batch.is_control_only() {
-            let reserved_space = self.reserved_space.clone();
+            let reserved_space = self.resources.reserved_space.clone();
             reserved_space.retry_releasing(|| self.prepare(&plan))
         } else {
             self.prepare(&plan)
@@ -178,7 +185,7 @@ impl Writer {
         let synced = if mutant!(FailedSyncRetried) { synced.or_else(|_| active.file.sync_data()) } else { synced };
         match synced.context("sync", &active.name) {
             Ok(()) => {
-                active.durable = active.end;
+                active.mark_durable();
                 active.durable_last = self.last;
                 Ok(())
             }
@@ -390,6 +397,7 @@ impl Writer {
             seq: header.seq,
             summary: SegmentSummary::new(header.base_index),
             sidecar_end: start,
+            mean_sync_bytes: self.active.as_ref().map_or(0, |active| active.mean_sync_bytes),
         };
         match active.grow(start + bytes.max(1), &self.options) {
             Err(Error::Io { source, .. }) => return Err(source).preparing(tmp),
@@ -541,7 +549,8 @@ impl Writer {
             Err(error) if disk::is_full(&error) => Err(error).preparing(&active.name),
             other => other.context("write", &active.name),
         };
-        let written = if batch.is_control_only() { self.reserved_space.retry_releasing(write) } else { write() };
+        let written =
+            if batch.is_control_only() { self.resources.reserved_space.retry_releasing(write) } else { write() };
         if let Err(error) = written {
             // The failed write may have left partial frames, and the next batch may be a different one. Mark this
             // segment as full. The next batch then starts a new segment, and the partial frames are cut off from this

@@ -251,7 +251,7 @@ impl RetentionState {
         is_due.then(|| now.0.clamp(clock.until_us, clock.limit(lease_clock_us)))
     }
 
-    fn has_stream_age(&self) -> bool {
+    pub(crate) fn has_stream_age(&self) -> bool {
         self.streams_with_age > 0
     }
 

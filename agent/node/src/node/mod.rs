@@ -77,7 +77,9 @@ pub use shard_io::ShardBoot;
 pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
 pub use shard_io::{Route, SUPERSEDED_SUFFIX};
 #[doc(hidden)]
-pub use shard_message::{CatalogDigest, ReplicaReport, ShardsMessage};
+#[cfg(any(test, feature = "sim"))]
+pub(crate) use shard_message::Declarations;
+pub use shard_message::{CatalogDigest, Pulse, ReplicaReport, ReportChanges, ShardsMessage};
 pub use signing_io::Signer;
 #[doc(hidden)]
 pub use signing_io::{
@@ -241,7 +243,7 @@ impl Node {
             Input::Stop => {
                 self.broadcast.withdraw_services(host, now);
                 self.operations.stop(host, cx, now);
-                self.shards.request_ticks(now);
+                self.shards.stopping(host, now);
             }
             Input::Shard { seed, input } => self.shard_input(now, seed, *input),
             Input::Signing(input) => self.signing_input(now, input),
@@ -309,6 +311,18 @@ impl Node {
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn key_refresh_time(&self) -> std::time::Duration {
         self.replica.cx.key_refresh_time()
+    }
+
+    /// Returns the term in which this node serves as the leader of the shard `seed`, without waking the shard.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn term_as_shard_leader(&self, seed: u64) -> Option<quorate_raft::Term> {
+        self.shards.replica(seed).filter(|replica| replica.cx.is_ready_leader()).map(|replica| replica.cx.raft.term())
+    }
+
+    /// Returns the lease clock of the shard `seed`, in microseconds, as a request at `now` would find it.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn shard_lease_clock_us(&mut self, seed: u64, now: Now) -> Option<u64> {
+        self.shards.current_replica(&self.host, now, seed).map(|replica| replica.cx.lease_clock.us())
     }
 
     /// Returns the lease clock, in microseconds: the total time during which the log had a leader.
@@ -415,7 +429,8 @@ impl Node {
         self.replica.tick_leadership(&self.host, now);
         self.process_pending(now);
         self.shards.tick(&mut self.host, &mut self.replica, now);
-        let is_idle = self.replica.is_idle() && self.shards.is_idle(&self.host, now);
+        let is_ending = self.host.lifecycle.is_stopping || self.host.lifecycle.is_drained;
+        let is_idle = is_ending && self.replica.is_idle() && self.shards.is_idle(&self.host, now);
         self.access.tick(&self.host, &mut self.replica.cx, now);
         self.host.access = self.access.table().cloned();
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
@@ -442,7 +457,7 @@ impl Node {
     /// Postpones the next tick of an agent that only gossips. Wakeups are most of its cost, and it sends no heartbeats.
     fn rest_if_quiet(&mut self) {
         let (host, cx) = (&self.host, &mut self.replica.cx);
-        let is_ordinary = host.members.is_sparse() && !cx.in_raft(host) && self.shards.poll_timeout().is_none();
+        let is_ordinary = host.members.is_sparse() && !cx.in_raft(host) && !self.shards.has_replicas();
         let may_rest = is_ordinary && cx.reachable_leader(host).is_some() && !cx.has_leader_hint;
         self.quiet_ticks = if may_rest { self.quiet_ticks.saturating_add(1) } else { 0 };
         if self.quiet_ticks >= QUIET_TICKS {

@@ -207,7 +207,7 @@ impl Node {
             Input::Peer { node, message } => {
                 return self.shards.handle_log_message(&self.host, now, node, seed, message);
             }
-            Input::FramesLost { node } => return self.shards.entries_dropped(now, seed, node),
+            Input::FramesLost { node } => return self.shards.entries_dropped(&self.host, now, seed, node),
             input => return self.shards.handle_storage(&self.host, now, seed, input),
         };
         let (id, deadline) = (request.id, request.deadline);
@@ -332,7 +332,7 @@ impl Node {
     fn request_topics(&mut self, now: Now, (id, deadline): (u64, Mono), request: TopicRequest) {
         if let TopicRequest::List { filter, from_leader: false } = &request {
             let (host, cx) = (&self.host, &self.replica.cx);
-            let catalog = std::cmp::max_by_key(&host.shards.catalog, &cx.state.catalog, |catalog| catalog.version());
+            let catalog = std::cmp::max_by_key(host.shards.catalog(), &cx.state.catalog, |catalog| catalog.version());
             let listed = report::topics(host, catalog.content(), filter);
             // The leader may know a topic that was just created. In a large cluster, only it gets all reports.
             let mut shards = listed.iter().flat_map(|it| &it.topics).flat_map(|it| &it.shards);

@@ -6,8 +6,8 @@
 use super::options::Boot;
 use super::stored_catalog::StoredCatalog;
 use crate::checkpoint::Written;
-use quorate_protocol::topics::SHARD_REPLICAS_MAX_DEFAULT;
-use quorate_raft::wal::{Batch, Start};
+use quorate_protocol::topics::ShardLimits;
+use quorate_raft::wal::{Batch, Space, Start};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -75,7 +75,7 @@ impl Default for ShardBoot {
         Self {
             catalog: CatalogFile::Absent,
             folders: BTreeSet::new(),
-            replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
+            replicas_max: ShardLimits::MANY.replicas_default,
             offered: BTreeMap::new(),
             set_aside: BTreeSet::new(),
             rejoins: None,
@@ -121,6 +121,8 @@ pub enum ShardInput {
     SetAside(ShardKey, Result<(), String>),
     /// The size of an open shard on disk, in bytes. It may be reported at any time.
     Size(ShardKey, u64),
+    /// The space on the file system of all shards has changed. Each open log must first have reported `Input::Space`.
+    Space(Space),
 }
 
 /// An operation on the folder of a shard or on the catalog file.

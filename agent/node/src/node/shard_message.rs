@@ -4,6 +4,7 @@
 use crate::machine::catalog_command::Placement;
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
+use quorate_raft::{Term, Wall};
 use serde::{Deserialize, Serialize};
 
 /// A message about shards in general.
@@ -26,6 +27,47 @@ pub enum ShardsMessage {
     GetVersion,
     /// The response to `GetVersion`, from a leader that has applied all entries of earlier leaders.
     Version(u64),
+    /// Replaces the heartbeats of the shards that rest. Needs feature level 12.
+    Pulse(Pulse),
+    /// The changes to the sender's report. Needs feature level 12.
+    Changes(ReportChanges),
+    /// Requests the whole report, because `Changes` were lost.
+    GetReport,
+}
+
+/// Confirms that the sender still leads, or still follows the recipient, in the shards that it has declared.
+///
+/// It is encoded as an array, because idle agents send little else.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pulse(pub(crate) Wall, pub(crate) PulseVersion, pub(crate) Declarations, pub(crate) WantsAll);
+
+/// The version of the sender's declarations after a pulse. It starts at a random number, and rises with each pulse that
+/// has changes.
+pub(crate) type PulseVersion = u64;
+/// Whether the sender of a pulse requests all declarations of the recipient.
+pub(crate) type WantsAll = bool;
+
+/// Shards by their seeds, each with the term in which the sender leads or follows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Declarations {
+    Same,
+    /// A shard without a term is withdrawn.
+    Changed(Vec<(u64, Option<Term>)>),
+    All(Vec<(u64, Term)>),
+}
+
+/// A report, as far as it differs from an earlier one.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportChanges {
+    /// The sequence number of the earlier report, or `None` if `report` is complete.
+    pub(crate) base: Option<u64>,
+    pub(crate) sequence: u64,
+    /// The new report, without the led shards that are unchanged.
+    pub(crate) report: ReplicaReport,
+    /// The seeds of the shards that the agent no longer leads.
+    pub(crate) no_longer_led: Vec<u64>,
 }
 
 /// Identifies one version of the catalog.
@@ -48,7 +90,10 @@ pub struct ReplicaReport {
     pub(crate) replicas_max: u32,
     /// The number of further empty replicas that fit on the agent's disk.
     pub(crate) disk_slots: u32,
-    /// The shards that the agent leads.
+    /// The disk space for further replicas, in MiB. It is absent while the agent reports the limits below feature level 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spare_mib: Option<u32>,
+    /// The shards that the agent leads, sorted by seed.
     pub(crate) led: Vec<LedShard>,
     /// The seeds of the replicas that the agent must delete, and whose folders are gone.
     pub(crate) released: Vec<u64>,
@@ -70,6 +115,19 @@ pub struct ReplicaReport {
 }
 
 impl ReplicaReport {
+    /// The unit of `disk_slots` below feature level 12, in MiB.
+    pub(crate) const OLD_SLOT_MIB: u32 = 17;
+
+    /// Returns the disk space for further replicas, in MiB.
+    pub(crate) fn space_mib(&self) -> u32 {
+        let of_slots = self.disk_slots.saturating_mul(Self::OLD_SLOT_MIB);
+        self.spare_mib.filter(|_| self.disk_slots > 0).map_or(of_slots, |spare| spare.max(1))
+    }
+
+    pub(crate) fn led(&self, seed: u64) -> Option<&LedShard> {
+        self.led.binary_search_by_key(&seed, |led| led.seed).ok().map(|at| &self.led[at])
+    }
+
     /// Returns whether the report concerns other agents than the leader of the main log.
     pub(crate) fn has_content(&self) -> bool {
         !self.led.is_empty() || !self.problems.is_empty() || !self.log_problems.is_empty() || self.appends > 0
@@ -107,6 +165,14 @@ pub(crate) struct LedShard {
     pub(crate) progress: Option<MoveProgress>,
     #[serde(default, skip_serializing_if = "DownLinks::is_empty")]
     pub(crate) down_links: DownLinks,
+}
+
+impl LedShard {
+    /// Returns everything except offsets, sizes and the progress of a move.
+    pub(crate) fn health(&self) -> impl PartialEq {
+        let members = [&self.voters, &self.learners, &self.impaired, &self.silent];
+        ([self.seed, self.term, self.placement.version], self.progress.is_some(), members, &self.down_links)
+    }
 }
 
 /// The links between the running members of a log that are down.

@@ -83,6 +83,7 @@ impl Machine {
             tick_began_at: Mono(0),
             reading_until: 0,
             peer_boots: BTreeMap::new(),
+            declared: BTreeMap::new(),
             deferred_events: VecDeque::new(),
             requests: BTreeMap::new(),
             next_request: 0,

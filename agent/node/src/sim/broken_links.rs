@@ -178,13 +178,13 @@ impl World {
         });
     }
 
-    fn commits(&mut self, machine: usize, log: LogName, timeout_us: u64) -> bool {
+    pub(super) fn commits(&mut self, machine: usize, log: LogName, timeout_us: u64) -> bool {
         let append = OperationKind::Append { first: self.next_value, count: 1 };
         self.next_value += 1;
         self.succeeds(machine, log, append, timeout_us)
     }
 
-    fn succeeds(&mut self, machine: usize, log: LogName, kind: OperationKind, timeout_us: u64) -> bool {
+    pub(super) fn succeeds(&mut self, machine: usize, log: LogName, kind: OperationKind, timeout_us: u64) -> bool {
         let Some(operation) = self.send_to_log(machine, log, kind, timeout_us) else { return false };
         self.run_until(timeout_us + SECOND, |w| w.operations[operation].outcome.is_some());
         matches!(self.operations[operation].outcome, Some(OperationOutcome::Answered(Ok(_))))

@@ -274,6 +274,16 @@ impl Counters {
                 "operations beside cut links",
                 "refusals beside cut links",
             ],
+            Faults::Rest => vec![
+                "requests to resting shards",
+                "kills at rest",
+                "crashes at rest",
+                "pauses at rest",
+                "partitions at rest",
+                "one-way partitions at rest",
+                "pulses lost",
+                "leader changes at rest",
+            ],
             Faults::Fleet => vec![
                 "pause",
                 "unplug",

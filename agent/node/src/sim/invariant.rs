@@ -252,6 +252,14 @@ invariants! {
     CommitsConditional = "commits-conditional",
     /// The log records the last record that trims have deleted from each stream.
     DeletionsKnown = "deletions-known",
+    /// A connected majority of a resting shard elects a leader within six seconds, also after lost pulses and in a one-way
+    /// partition.
+    RestingShardElects = "resting-shard-elects",
+    /// Without faults, rest causes no election, and delays no request.
+    RestIsHarmless = "rest-is-harmless",
+    /// A shard's lease clock never runs faster than real time, and advances at rest. A change of the leader loses at most
+    /// two seconds beyond the time without a leader.
+    LeaseClockTrue = "lease-clock-true",
 }
 
 impl fmt::Display for Invariant {

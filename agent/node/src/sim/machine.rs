@@ -15,7 +15,7 @@ use crate::node::{Gate, KnownPeer, Node, ShardKey, StoredCatalog};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::wal::Disk;
 use quorate_raft::wal::sim::SimDisk;
-use quorate_raft::{Mono, NodeId, Now, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Now, Term, Wall, mutant};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -146,6 +146,8 @@ pub(super) struct Process {
     /// For each peer, the newest start of that peer that this process has seen. The values are the boot epoch (count of
     /// starts), the boot ID that identifies this start, and the time of first contact.
     pub(super) peer_boots: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// For each peer, the shards that its pulses have declared, by seed, and their terms.
+    pub(super) declared: BTreeMap<u64, BTreeMap<u64, Term>>,
     /// The events that arrived while the process was suspended.
     pub(super) deferred_events: VecDeque<Event>,
     /// Maps the ID of each pending request to the index of its operation.

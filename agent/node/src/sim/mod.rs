@@ -10,6 +10,7 @@
 //! | `access_plan` | generates plans with an own authority |
 //! | `slow_plan`, `slow_progress` | generates plans whose disks or links stay slow; their progress checks |
 //! | `broken_links` | cuts links between followers for good, and checks the reported fault tolerance |
+//! | `resting` | lets shards rest between single faults, and checks their elections and lease clocks |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
@@ -141,6 +142,7 @@ mod replay;
 mod report;
 mod requests;
 mod resolver;
+mod resting;
 mod script;
 mod shard_files;
 mod shard_storage;

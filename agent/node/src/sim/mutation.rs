@@ -47,6 +47,8 @@ pub enum Harness {
     Fences,
     /// Long generated runs with events and services, restarts, pauses and reused addresses.
     Fleet,
+    /// Generated runs in which shards rest between single faults.
+    Rest,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -253,6 +255,15 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::DelayedEventLooksNew => Harness::Tales("events_and_restarts::event_that_waited_for_a_paused_agent"),
         Mutant::SummaryOmitsSkippedEvents => Harness::Tales("events_and_restarts::rolling_upgrade"),
         Mutant::EvictedEventAwaited => Harness::Tales("events_and_restarts::backlog_beyond_the_size_limit"),
+        // The simulator has no threads.
+        Mutant::BusyLogKeepsWriter => Harness::Tales("disk::tests::more_busy_logs_than_threads"),
+        Mutant::SilenceIgnored
+        | Mutant::LostPulseIgnored
+        | Mutant::RestWithoutQuorum
+        | Mutant::PulseIsNoContact
+        | Mutant::RestNotCredited
+        | Mutant::FollowerRestNotCredited
+        | Mutant::RestCreditedTwice => Harness::Rest,
         Mutant::HoldersNotPinned => Harness::Large,
         // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
         Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
@@ -300,6 +311,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Links) => Faults::Links,
         Some(Harness::Fences) => Faults::Fences,
         Some(Harness::Fleet) => Faults::Fleet,
+        Some(Harness::Rest) => Faults::Rest,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);
@@ -359,6 +371,23 @@ mod tests {
         ] {
             assert_eq!(hunt(mutant, 0..8).map(|(_, by)| by), Some(invariant), "{mutant:?}");
         }
+    }
+
+    #[test]
+    #[ignore = "`.ci/full-tests` runs it"]
+    fn deliberate_bugs_in_rest_are_caught() {
+        let expected = [
+            (Mutant::SilenceIgnored, Some(Invariant::RestingShardElects)),
+            (Mutant::LostPulseIgnored, Some(Invariant::RestingShardElects)),
+            (Mutant::RestWithoutQuorum, Some(Invariant::LeaderHearsQuorum)),
+            (Mutant::PulseIsNoContact, Some(Invariant::RestIsHarmless)),
+            (Mutant::RestNotCredited, Some(Invariant::LeaseClockTrue)),
+            (Mutant::FollowerRestNotCredited, Some(Invariant::LeaseClockTrue)),
+            (Mutant::RestCreditedTwice, Some(Invariant::LeaseClockTrue)),
+        ];
+        let caught = expected.map(|(mutant, _)| (mutant, hunt(mutant, 0..40)));
+        println!("{caught:?}");
+        assert_eq!(caught.map(|(mutant, caught)| (mutant, caught.map(|(_, by)| by))), expected);
     }
 
     #[test]

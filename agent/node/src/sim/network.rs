@@ -4,7 +4,7 @@
 
 use super::plan::{Knobs, SECOND};
 use super::random::Random;
-use crate::node::Class;
+use crate::node::{Class, Declarations, PeerMessage, Pulse, ShardsMessage};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -62,6 +62,10 @@ pub(super) struct Network {
     pub(super) breaking: BTreeSet<usize>,
     /// The gossip packets recorded for replay, by sender and receiver.
     pub(super) recorded_gossip: BTreeMap<(usize, usize), VecDeque<RecordedGossip>>,
+    /// The number of further pulses and reports with changes that are dropped, as if their queues were full.
+    pub(super) lost_changes: u64,
+    /// Whether the requests for real votes in shards are dropped.
+    pub(super) loses_votes: bool,
     pub(super) loss: u64,
     pub(super) duplicate: u64,
     pub(super) reorder: u64,
@@ -109,6 +113,8 @@ impl Network {
             not_reading: BTreeSet::new(),
             breaking: BTreeSet::new(),
             recorded_gossip: BTreeMap::new(),
+            lost_changes: 0,
+            loses_votes: false,
             loss: knobs.loss,
             duplicate: knobs.duplicate,
             reorder: knobs.reorder,
@@ -116,6 +122,24 @@ impl Network {
             delay_us_max: knobs.delay_us_max,
             bytes_per_second: None,
         }
+    }
+
+    /// Decides whether a test drops `message`, and returns the name of the counter if so.
+    pub(super) fn drops(&mut self, message: &PeerMessage) -> Option<&'static str> {
+        let counter = match message {
+            PeerMessage::Shard { message, .. } if self.loses_votes => {
+                return matches!(&**message, PeerMessage::Raft(raft) if raft.message.kind() == "vote")
+                    .then_some("votes lost");
+            }
+            PeerMessage::Shards(message) => match **message {
+                ShardsMessage::Pulse(Pulse(_, _, Declarations::Changed(_), _)) => "pulses lost",
+                ShardsMessage::Changes(_) => "reports lost",
+                _ => return None,
+            },
+            _ => return None,
+        };
+        self.lost_changes = self.lost_changes.checked_sub(1)?;
+        Some(counter)
     }
 
     /// Returns a random one-way packet delay.

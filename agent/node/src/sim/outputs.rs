@@ -9,7 +9,7 @@ use super::logs::LogName;
 use super::machine::Machine;
 use super::plan::letter;
 use super::world::World;
-use crate::node::{Class, Input, Output, PeerMessage, RaftMessage, never_sent};
+use crate::node::{Class, Declarations, Input, Output, PeerMessage, Pulse, RaftMessage, ShardsMessage, never_sent};
 use crate::wire::{decode_peer, encode_peer};
 use bytes::Bytes;
 
@@ -172,6 +172,9 @@ impl World {
             self.counters.count("sends without a connection");
             return self.inbox.extend(refusal_of(message).map(|message| (machine, Input::Peer { node, message })));
         };
+        if let Some(counter) = self.network.drops(message) {
+            return self.counters.count(counter);
+        }
         let waiting = self.network.links.get(&link).map_or(0, |l| l.stalled[to].len() as u64);
         if waiting >= self.plan.knobs.queue_frames {
             self.counters.count("queue full");
@@ -250,11 +253,40 @@ impl World {
                     let at = self.at;
                     self.check_log(log, |checker, machines| checker.on_raft_receive(machine, machines, node, at));
                 }
+                if let PeerMessage::Shards(message) = &message
+                    && let ShardsMessage::Pulse(pulse) = &**message
+                {
+                    self.observe_pulse(machine, node, pulse);
+                }
                 self.feed(machine, Input::Peer { node, message });
             }
             Err(error) => self
                 .checker
                 .report_violation(Invariant::Decodes, format!("cannot decode a frame from {}: {error}", letter(from))),
+        }
+    }
+
+    /// Counts a pulse from `node` as contact, but only for the shards that `node` has declared in the recipient's term.
+    fn observe_pulse(&mut self, machine: usize, node: u64, Pulse(_, _, declarations, _): &Pulse) {
+        let Some(process) = &mut self.machines[machine].process else { return };
+        let declared = process.declared.entry(node).or_default();
+        match declarations {
+            Declarations::Same => {}
+            Declarations::All(all) => *declared = all.iter().copied().collect(),
+            Declarations::Changed(changes) => {
+                for (seed, term) in changes {
+                    declared.remove(seed);
+                    declared.extend(term.map(|term| (*seed, term)));
+                }
+            }
+        }
+        let declared: Vec<_> =
+            process.shards.keys().filter_map(|key| Some((*key, *declared.get(&key.seed)?))).collect();
+        for (key, term) in declared {
+            let (log, at) = (LogName::Shard(key), self.at);
+            if self.machines[machine].stored(log).is_some_and(|stored| stored.durable.hard_state.term == term) {
+                self.check_log(log, |checker, machines| checker.on_raft_receive(machine, machines, node, at));
+            }
         }
     }
 

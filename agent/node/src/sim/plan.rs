@@ -39,6 +39,8 @@ pub enum Faults {
     Fences,
     /// Long runs with events and services, in which agents restart, pause for over ten minutes and take over addresses.
     Fleet,
+    /// Shards that rest between single faults.
+    Rest,
 }
 
 /// The description of one simulation run.
@@ -194,6 +196,9 @@ pub struct Knobs {
     /// How long failed and left members are listed, in microseconds. With 0, the real limit applies.
     #[serde(default)]
     pub tombstone_us: u64,
+    /// Whether the run ends with shards that rest between single faults, instead of the usual final checks.
+    #[serde(default)]
+    pub rests: bool,
 }
 
 fn replicas_max() -> usize {
@@ -253,6 +258,7 @@ impl Knobs {
             fences_us: 0,
             is_fleet: false,
             tombstone_us: 0,
+            rests: false,
         }
     }
 

@@ -24,6 +24,8 @@ const LINK_SEEDS: Range<u64> = 2005..2025;
 const FENCE_SEEDS: Range<u64> = 0..3;
 /// The seeds of the long runs with events and services: a mesh and a large cluster.
 const FLEET_SEEDS: Range<u64> = 0..2;
+/// The seeds of the runs in which shards rest.
+const REST_SEEDS: Range<u64> = 0..20;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -205,6 +207,21 @@ fn simulations_of_fleets_violate_no_invariant() {
     for kind in ["take-address", "members dropped", "quiet periods checked"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn simulations_with_resting_shards_violate_no_invariant() {
+    let seeds = selected_seeds(REST_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Rest, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    if totals.failed > 0 && totals.worlds == 1 {
+        let report = run(Plan::draw_with(all.seeds.start, Faults::Rest), true);
+        println!("{}\n{}", report.plan, report.trace.join("\n"));
+    }
+    assert_eq!(totals.failures, [], "run `simulate --faults rest --seed N`");
+    assert_eq!(totals.counters.rarer_than_for(Faults::Rest, 1), [""; 0], "never happened");
 }
 
 #[test]

@@ -172,7 +172,8 @@ impl ShardCase {
     }
 }
 
-fn is_notice(problem: &LogProblem) -> bool {
+/// Returns whether `problem` leaves its log healthy.
+pub fn is_notice(problem: &LogProblem) -> bool {
     NOTICES.contains(&cause_of(problem.code.as_deref()))
 }
 

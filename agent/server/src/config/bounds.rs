@@ -8,7 +8,7 @@ use super::{
 use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::limits;
 use quorate_protocol::services::SERVICES_MAX;
-use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
+use quorate_protocol::topics::ShardLimits;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -169,8 +169,9 @@ impl Config {
         }
         check_range("scrub_mib_per_second", self.scrub_mib_per_second, 0..=SCRUB_MIB_PER_SECOND_MAX)?;
         check_range("disk_reserve_bytes", self.disk_reserve_bytes, 0..=DISK_RESERVE_BYTES_MAX)?;
-        if self.shard_replicas_max > SHARD_REPLICAS_MAX_CEILING {
-            let why = format!("it must be 0 to {SHARD_REPLICAS_MAX_CEILING}, not {}", self.shard_replicas_max);
+        let ceiling = ShardLimits::MANY.replicas_ceiling;
+        if self.shard_replicas_max > ceiling {
+            let why = format!("it must be 0 to {ceiling}, not {}", self.shard_replicas_max);
             return bad("shard_replicas_max", why, "add agents to hold more shards");
         }
         if let Some(level) = self.feature_level_max.filter(|level| *level < FEATURE_LEVEL_MIN) {

@@ -69,7 +69,7 @@ fn values_at_limit_are_accepted_and_beyond_limit_rejected() {
         ("scrub_mib_per_second = 0", "scrub_mib_per_second = -1"),
         ("voters_target = 1", "voters_target = 2"),
         ("disk_reserve_bytes = 0", "disk_reserve_bytes = -1"),
-        ("shard_replicas_max = 128", "shard_replicas_max = 129"),
+        ("shard_replicas_max = 4096", "shard_replicas_max = 4097"),
         ("shard_replicas_max = 0", "shard_replicas_max = -1"),
         ("feature_level_max = 2", "feature_level_max = 1"),
         ("disk_reserve_bytes = 1099511627776", "disk_reserve_bytes = 1099511627777"),

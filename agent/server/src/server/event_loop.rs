@@ -156,7 +156,12 @@ impl EventLoop {
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut fires_at = Instant::now();
         let exit = loop {
-            if let Some(at) = self.arm_timer(timer.as_mut()) {
+            let deadline = self.node.poll_timeout().unwrap_or(Mono(u64::MAX));
+            // Replicas wait to run. The timer would fire at once, and the connections on this thread would starve.
+            if deadline == Mono(0) {
+                tokio::task::yield_now().await;
+            }
+            if let Some(at) = self.arm_timer(timer.as_mut(), deadline) {
                 fires_at = at;
             }
             tokio::select! {
@@ -202,8 +207,8 @@ impl EventLoop {
     ///
     /// A timer that would fire too early is reset only if the deadline has moved far, as it does on an idle agent. Under
     /// load it moves with nearly every message, and resetting the timer costs more than an occasional spurious wakeup.
-    fn arm_timer(&self, mut timer: Pin<&mut tokio::time::Sleep>) -> Option<Instant> {
-        let at = self.clock.instant(self.node.poll_timeout().unwrap_or(Mono(u64::MAX)));
+    fn arm_timer(&self, mut timer: Pin<&mut tokio::time::Sleep>, deadline: Mono) -> Option<Instant> {
+        let at = self.clock.instant(deadline);
         if !timer.is_elapsed() && (timer.deadline()..timer.deadline() + TIMER_SLACK).contains(&at) {
             return None;
         }

@@ -1,9 +1,10 @@
 //! The I/O handles of one open log, which is the main log or a shard. Executes the node's outputs for that log.
 
+use super::disk::Disk;
 use super::disk::checkpoints::CheckpointCommand;
 use super::disk::completion::DiskEvent;
 use super::disk::readers::Fetch;
-use super::disk::{Disk, WriteJob};
+use super::disk::writer::WriteJob;
 use super::feed::Feeder;
 use super::rpc::diagnostics::leader_status::LeaderStatusCache;
 use quorate_node::node::{Input, Output, Published};

@@ -5,7 +5,9 @@
 use super::data_dir::catalog_file::CatalogStore;
 use super::data_dir::shard_folders::ShardFolders;
 use super::disk::completion::{Completions, DiskEvent};
+use super::disk::pool::WriterPool;
 use super::disk::workers::{Pace, Workers};
+use super::disk::writer::Ended;
 use super::disk::{Disk, LogFiles};
 use super::error::Error;
 use super::open_files::reserve_open_files;
@@ -15,16 +17,21 @@ use super::rpc::shard_table::{self, LocalShard, Opening, ShardTable};
 use quorate_node::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
 use quorate_protocol::api::Failure;
 use quorate_protocol::topics::Bind;
+use quorate_raft::wal::Resources;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
 
-/// Maximum number of folders that are created or opened at once, and of those that are deleted at once. More would
-/// delay the syncs of the logs that are already serving.
-const CONCURRENT_OPERATIONS_MAX: usize = 2;
+/// Maximum number of folders that are created or opened at once. More would delay the syncs of the logs that are already
+/// serving.
+const OPENINGS_MAX: usize = 12;
+/// Maximum number of further ones for which a client is waiting.
+const URGENT_OPENINGS_MAX: usize = 4;
+/// Maximum number of folders that are deleted at once. Freeing a large log occupies the file system's journal.
+const DELETIONS_MAX: usize = 2;
 
 /// A notification from a thread that works on this agent's storage.
 #[derive(Debug)]
@@ -53,7 +60,36 @@ impl From<ShardInput> for ShardEvent {
 struct OpenReplica {
     opening: Arc<Opening>,
     replica: Replica,
-    writer: JoinHandle<()>,
+    writer: Ended,
+}
+
+/// The threads that all shards share.
+struct Threads {
+    workers: Workers,
+    writers: WriterPool,
+    handles: Vec<JoinHandle<()>>,
+}
+
+/// The queue in which an operation waits for its turn.
+struct Turn {
+    permits: Arc<Semaphore>,
+    /// A notification that a client waits for the result, and the further permits that the operation may then use.
+    urgent: Option<(Arc<Notify>, Arc<Semaphore>)>,
+}
+
+impl Turn {
+    fn of(permits: &Arc<Semaphore>) -> Self {
+        Self { permits: Arc::clone(permits), urgent: None }
+    }
+
+    /// Waits for a permit. Returns `None` if the agent stops.
+    async fn wait(&self) -> Option<SemaphorePermit<'_>> {
+        let Some((requested, urgent)) = &self.urgent else { return self.permits.acquire().await.ok() };
+        tokio::select! {
+            permit = self.permits.acquire() => permit.ok(),
+            permit = async { requested.notified().await; urgent.acquire().await } => permit.ok(),
+        }
+    }
 }
 
 /// The shards of one agent.
@@ -63,14 +99,15 @@ pub(super) struct Shards {
     /// The main log, whose metadata records that a catalog was stored.
     main: Disk,
     pace: Arc<Pace>,
-    /// The threads that all shards share, once the first one is open.
-    workers: Option<(Workers, Vec<JoinHandle<()>>)>,
+    /// Started when the first shard is open.
+    threads: Option<Threads>,
     /// The open replicas by seed.
     open: BTreeMap<u64, OpenReplica>,
     table: watch::Sender<ShardTable>,
     events: mpsc::UnboundedSender<StorageEvent>,
     operations: JoinSet<()>,
     open_permits: Arc<Semaphore>,
+    urgent_permits: Arc<Semaphore>,
     delete_permits: Arc<Semaphore>,
     save_permit: Arc<Semaphore>,
 }
@@ -88,13 +125,14 @@ impl Shards {
             catalog: Arc::new(Mutex::new(catalog)),
             main,
             pace,
-            workers: None,
+            threads: None,
             open: BTreeMap::new(),
             table: watch::Sender::default(),
             events,
             operations: JoinSet::new(),
-            open_permits: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
-            delete_permits: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
+            open_permits: Arc::new(Semaphore::new(OPENINGS_MAX)),
+            urgent_permits: Arc::new(Semaphore::new(URGENT_OPENINGS_MAX)),
+            delete_permits: Arc::new(Semaphore::new(DELETIONS_MAX)),
             save_permit: Arc::new(Semaphore::new(1)),
         }
     }
@@ -116,23 +154,23 @@ impl Shards {
             ShardOutput::SaveCatalog(content) => {
                 let (catalog, main) = (Arc::clone(&self.catalog), self.main.clone());
                 let halted = || Error::Stopped("its main log accepts no more writes".into());
-                self.spawn(Arc::clone(&self.save_permit), None, move || {
+                self.spawn(Turn::of(&self.save_permit), None, move || {
                     let mark = || main.set_has_shards().then_some(()).ok_or_else(halted);
                     let saved = catalog.lock().unwrap_or_else(PoisonError::into_inner).save(&content, mark);
                     ShardInput::CatalogSaved(saved.map_err(cause)).into()
                 });
             }
             ShardOutput::Create(key, batch) => {
-                self.set_pending(key, true);
-                self.spawn(Arc::clone(&self.open_permits), None, move || {
+                let turn = self.begin_opening(key);
+                self.spawn(turn, None, move || {
                     ShardInput::Created(key, folders.create(key, &batch).map_err(cause)).into()
                 });
             }
             ShardOutput::Open { key, log_id, reset } => {
-                reserve_open_files();
+                reserve_open_files(self.folders.replicas_max());
                 let closing = self.remove(key, shard_table::restarting(key.number));
-                self.set_pending(key, true);
-                self.spawn(Arc::clone(&self.open_permits), closing, move || match folders.open(key, log_id, reset) {
+                let turn = self.begin_opening(key);
+                self.spawn(turn, closing, move || match folders.open(key, log_id, reset) {
                     Ok(opened) => ShardEvent::Opened(key, log_id, Box::new(opened)),
                     Err(error) => ShardInput::Opened(key, Err(cause(error))).into(),
                 });
@@ -141,15 +179,15 @@ impl Shards {
                 let why =
                     if matches!(output, ShardOutput::Delete(_)) { shard_table::deleted } else { shard_table::moved };
                 let closing = self.remove(key, why(key.number));
-                self.set_pending(key, false);
-                self.spawn(Arc::clone(&self.delete_permits), closing, move || {
+                self.end_opening(key);
+                self.spawn(Turn::of(&self.delete_permits), closing, move || {
                     ShardInput::Deleted(key, folders.delete(key).map_err(cause)).into()
                 });
             }
             ShardOutput::SetAside(key) => {
                 let closing = self.remove(key, shard_table::superseded(key.number));
-                self.set_pending(key, false);
-                self.spawn(Arc::clone(&self.delete_permits), closing, move || {
+                self.end_opening(key);
+                self.spawn(Turn::of(&self.delete_permits), closing, move || {
                     ShardInput::SetAside(key, folders.set_aside(key).map_err(cause)).into()
                 });
             }
@@ -161,19 +199,19 @@ impl Shards {
         }
     }
 
-    /// Closes the log `closing`, and then runs `operation` with one of the `permits`. If the agent stops before a permit
-    /// is free, only the log is closed.
+    /// Closes the log `closing`, and then runs `operation` in its `turn`. If the agent stops before that,
+    /// only the log is closed.
     fn spawn(
         &mut self,
-        permits: Arc<Semaphore>,
-        closing: Option<(Disk, JoinHandle<()>)>,
+        turn: Turn,
+        closing: Option<(Disk, Ended)>,
         operation: impl FnOnce() -> ShardEvent + Send + 'static,
     ) {
         while self.operations.try_join_next().is_some() {}
         let events = self.events.clone();
         self.operations.spawn(async move {
-            let permit = permits.acquire().await;
-            let is_permitted = permit.is_ok();
+            let permit = turn.wait().await;
+            let is_permitted = permit.is_some();
             let work = move || {
                 if let Some((disk, writer)) = closing {
                     disk.close(writer);
@@ -187,7 +225,7 @@ impl Shards {
     }
 
     /// Ends the streams and the events of a replica, if it is open. Returns its log, which the caller must close.
-    fn remove(&mut self, key: ShardKey, why: Failure) -> Option<(Disk, JoinHandle<()>)> {
+    fn remove(&mut self, key: ShardKey, why: Failure) -> Option<(Disk, Ended)> {
         // A folder that the catalog lacks may have the seed of an open replica, but another number.
         self.open.get(&key.seed).filter(|open| open.opening.key == key)?;
         let OpenReplica { opening, replica, writer } = self.open.remove(&key.seed)?;
@@ -198,9 +236,15 @@ impl Shards {
         Some((replica.disk, writer))
     }
 
-    fn set_pending(&self, key: ShardKey, is_pending: bool) {
-        self.table
-            .send_if_modified(|table| if is_pending { table.pending.insert(key) } else { table.pending.remove(&key) });
+    /// Lists a folder as being created or opened, and returns the turn for that operation.
+    fn begin_opening(&self, key: ShardKey) -> Turn {
+        let requested = self.table.borrow().pending.get(&key).cloned().unwrap_or_default();
+        self.table.send_if_modified(|table| table.pending.insert(key, Arc::clone(&requested)).is_none());
+        Turn { urgent: Some((requested, Arc::clone(&self.urgent_permits))), ..Turn::of(&self.open_permits) }
+    }
+
+    fn end_opening(&self, key: ShardKey) {
+        self.table.send_if_modified(|table| table.pending.remove(&key).is_some());
     }
 
     /// Processes an event, and returns the input for the node, if there is one.
@@ -220,21 +264,30 @@ impl Shards {
             ShardEvent::Finished(input) => *input,
         };
         if let ShardInput::Opened(key, _) | ShardInput::Created(key, Err(_)) = &input {
-            self.set_pending(*key, false);
+            self.end_opening(*key);
         }
         Some(Input::Shards(input))
     }
 
-    /// Starts the threads of an opened log, and lets streams bind to it.
+    fn start_threads(&self, resources: Resources) -> std::io::Result<Threads> {
+        let (workers, mut handles) = Workers::start(&self.pace, "s-")?;
+        let events = self.events.clone();
+        let report = move |space| drop(events.send(StorageEvent::Shard(ShardInput::Space(space).into())));
+        let (writers, last_thread) = WriterPool::start(resources, Arc::clone(&self.pace), report)?;
+        handles.push(last_thread);
+        Ok(Threads { workers, writers, handles })
+    }
+
+    /// Starts to write an opened log, and lets streams bind to it.
     fn start(&mut self, key: ShardKey, log_id: [u8; 16], files: LogFiles) -> std::io::Result<()> {
-        let workers = self.workers.take().map_or_else(|| Workers::start(&self.pace, "s-"), Ok)?;
-        let workers = self.workers.insert(workers).0.clone();
+        let threads = self.threads.take().map_or_else(|| self.start_threads(files.writer.resources().clone()), Ok)?;
+        let threads = self.threads.insert(threads);
         let opening = Arc::new(Opening::new(key, log_id));
         let (events, source) = (self.events.clone(), Arc::clone(&opening));
         let done = Completions::new(move |event| {
             let _ = events.send(StorageEvent::Shard(ShardEvent::Disk(Arc::clone(&source), event)));
         });
-        let (disk, writer) = Disk::start(files, Some(key.number), workers, done)?;
+        let (disk, writer) = Disk::start_in(&threads.writers, files, key.number, threads.workers.clone(), done);
         let bind = Bind { shard: key.number, log_id, relayed_for: None };
         let replica = Replica::new(disk.clone(), LeaderStatusCache::of_shard(bind));
         let local = LocalShard::new(Arc::clone(&opening), replica.published.subscribe(), disk, replica.feeder.feed());
@@ -246,19 +299,15 @@ impl Shards {
 
     /// Ends the streams of all shards, and cancels the operations that have not started.
     pub(super) fn stop(self) -> StoppedShards {
-        let Self { workers, open, table, operations, open_permits, delete_permits, save_permit, .. } = self;
-        for permits in [open_permits, delete_permits, save_permit] {
+        for permits in [self.open_permits, self.urgent_permits, self.delete_permits, self.save_permit] {
             permits.close();
         }
-        table.send_modify(|table| table.open.clear());
-        let mut threads = Vec::new();
-        for OpenReplica { opening, replica, writer } in open.into_values() {
+        self.table.send_modify(|table| table.open.clear());
+        for OpenReplica { opening, replica, .. } in self.open.into_values() {
             opening.stop();
             replica.disk.stop();
-            threads.push(writer);
         }
-        threads.extend(workers.into_iter().flat_map(|(_, threads)| threads));
-        StoppedShards { operations, threads }
+        StoppedShards { operations: self.operations, threads: self.threads.map(|it| it.handles).unwrap_or_default() }
     }
 }
 

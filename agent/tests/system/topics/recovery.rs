@@ -52,10 +52,11 @@ fn is_whole(shard: &ShardInfo) -> bool {
     shard.state == TopicState::Ready && shard.voters.len() == 3 && shard.moving.is_none()
 }
 
-/// Returns the names in the directory `shards` of the agent `name`.
+/// Returns the names in the directory `shards` of the agent `name`, except those of the reserved space.
 fn folder_names(cluster: &Cluster, name: &str) -> Vec<String> {
     let entries = fs::read_dir(cluster.data(name).join("shards")).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
+    names.retain(|name| !name.starts_with("ballast"));
     names.sort();
     names
 }

@@ -211,9 +211,9 @@ fn agent_starts_only_with_enough_open_files_for_its_replicas() {
     let mut cluster = cluster_of(1);
     let topic = create_topic(&cluster, "orders", 12);
     cluster.stop("n1");
-    assert_eq!(start_with_open_files(&mut cluster, 183), Err(78));
-    cluster.wait_log("n1", &["the limit of 183 open files", "at least 184", "ulimit -n"]);
-    start_with_open_files(&mut cluster, 184).unwrap();
+    assert_eq!(start_with_open_files(&mut cluster, 135), Err(78));
+    cluster.wait_log("n1", &["the limit of 135 open files", "at least 136", "ulimit -n"]);
+    start_with_open_files(&mut cluster, 136).unwrap();
     for shard in &topic.shards {
         let log = shard_client(&cluster, "n1", shard.shard);
         append(&cluster, &log, "served");
@@ -230,7 +230,7 @@ fn topic_that_exceeds_the_limit_on_open_files_is_refused() {
     create_topic(&cluster, "small", 1);
     let options = quorate::topics::TopicOptions::new(48);
     let refusal = cluster.block_on(cluster.client("n1").create_topic("large", options)).unwrap_err().to_string();
-    assert!(refusal.contains("n1 can take 1") && refusal.contains("ulimit"), "{refusal}");
+    assert!(refusal.contains("n1 can take 4") && refusal.contains("ulimit"), "{refusal}");
 }
 
 #[cfg(target_os = "linux")]
@@ -250,11 +250,12 @@ fn topic_that_fills_the_disk_can_be_deleted() {
     let client = cluster.client("n1");
     append(&cluster, &client, "the main log has space");
     cluster.block_on(client.delete_topic("orders")).unwrap();
-    assert_eq!(fs::read_dir(disk.outside().join("shards")).unwrap().count(), 0);
+    let entries = fs::read_dir(disk.outside().join("shards")).unwrap().flatten();
+    assert_eq!(entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with("ballast")).count(), 0);
     wait_until("the agent has closed the deleted files", || {
         let files = fs::read_dir(format!("/proc/{}/fd", cluster.pid("n1"))).unwrap().flatten();
         let mut targets = files.filter_map(|file| fs::read_link(file.path()).ok());
-        targets.all(|target| !target.to_string_lossy().contains("/shards/")).then_some(())
+        targets.all(|target| !target.to_string_lossy().contains(&format!("/shards/{}-", shard.shard))).then_some(())
     });
 }
 

@@ -15,6 +15,7 @@ mod model;
 mod real;
 mod recovery;
 mod repair;
+mod shared;
 mod sidecars;
 mod trim;
 mod truncation;

@@ -131,7 +131,7 @@ impl LocalCopy {
     fn save(&mut self, host: &Host, cx: &mut Context, now: Mono) {
         let Some(copy) = self.current.as_ref().filter(|copy| self.saved != Some(stamp(copy))) else { return };
         // An empty table needs a file only if the agent must serve shards after a restart without the main log.
-        let needs_file = copy.table.version() > 0 || self.has_file || host.shards.catalog.is_enabled();
+        let needs_file = copy.table.version() > 0 || self.has_file || host.shards.catalog().is_enabled();
         if needs_file && self.saving.is_none() && self.retry_at.is_none_or(|at| at <= now) {
             (self.saving, self.has_file) = (Some(stamp(copy)), true);
             let may_append = self.may_append || cx.state.registry.level() >= LEVEL_APPENDED_CHANGES;

@@ -76,6 +76,13 @@ impl Clocks {
         self.readings.insert(node, Reading { offset: theirs.0.saturating_sub(micros(at)), at });
     }
 
+    /// Records a peer's wall clock from a pulse that arrived at `at`, unless a message has arrived since.
+    pub(crate) fn record_unless_older(&mut self, node: u64, theirs: Wall, at: Mono) {
+        if self.readings.get(&node).is_none_or(|reading| reading.at < at) {
+            self.record(node, theirs, at);
+        }
+    }
+
     /// Discards the reading of a disconnected peer.
     pub(crate) fn forget(&mut self, node: u64) {
         self.readings.remove(&node);

@@ -33,12 +33,18 @@ const TRIM_BYTES: u64 = 1 << 20;
 const SNAPSHOT_SHARE: u64 = 2;
 /// The space that a shard may still fill after the disk was found to be full: its limit on uncommitted entries.
 const REPLICA_MARGIN_BYTES: u64 = 8 << 20;
-/// The size of an empty replica on disk.
-const EMPTY_REPLICA_BYTES: u64 = 9 << 20;
-/// The unit in which agents report the space for further replicas.
-pub(crate) const REPLICA_SLOT_BYTES: u64 = EMPTY_REPLICA_BYTES + REPLICA_MARGIN_BYTES;
+/// The limit of that space for all shards together. It allows for their shared budget of uncommitted entries, and as much
+/// again from other agents.
+const MARGIN_BYTES_MAX: u64 = 128 << 20;
+/// The size of an empty replica on disk, with its part of the space that is reserved for votes.
+const EMPTY_REPLICA_BYTES: u64 = 128 << 10;
 /// How long the leader relies on a [`SnapshotSpace`].
 const SNAPSHOT_SPACE_TTL: Duration = Duration::from_secs(1);
+
+/// Returns the space that `replicas` shards may still fill after the disk was found to be full.
+fn margin(replicas: u64) -> u64 {
+    (replicas * REPLICA_MARGIN_BYTES).min(MARGIN_BYTES_MAX)
+}
 
 /// A member's report of the space that its full disk has left for the snapshots of users' state machines.
 #[derive(Clone, Copy, Debug)]
@@ -124,14 +130,24 @@ impl DiskUsage {
 
     /// Returns how many more replicas of shards fit on this disk beside the `held` ones, and could still accept entries.
     pub(crate) fn replica_slots(&self, reserve: u64, held: u64) -> u64 {
-        let Some(space) = self.space else { return u64::MAX };
-        let reserved = self.high(reserve) + self.configured(reserve) + held * REPLICA_MARGIN_BYTES;
-        space.free.saturating_sub(reserved) / REPLICA_SLOT_BYTES
+        let spare = |replicas| self.spare_bytes(reserve, replicas);
+        // Only the first replicas raise the margin.
+        (spare(held) / (EMPTY_REPLICA_BYTES + REPLICA_MARGIN_BYTES)).max(spare(u32::MAX.into()) / EMPTY_REPLICA_BYTES)
+    }
+
+    /// Returns how many more bytes could be stored on this disk, if it had `replicas` replicas of shards.
+    pub(crate) fn spare_bytes(&self, reserve: u64, replicas: u64) -> u64 {
+        let reserved = self.high(reserve) + self.configured(reserve) + margin(replicas);
+        self.space.map_or(u64::MAX, |space| space.free.saturating_sub(reserved))
+    }
+
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.is_write_blocked
     }
 
     /// Returns the space that a shard leaves for the other logs on this disk.
     fn left_for_others(&self, reserve: u64) -> u64 {
-        self.replicas.map_or(0, |replicas| self.configured(reserve) + replicas * REPLICA_MARGIN_BYTES)
+        self.replicas.map_or(0, |replicas| self.configured(reserve) + margin(replicas))
     }
 
     /// If the disk counts as full only because its reserve was larger at the last [`update`](Self::update), returns the

@@ -2,7 +2,7 @@
 
 use crate::bootstrap::Proposal;
 use crate::node::io::Output;
-use crate::node::message::{LeaderRequest, LeaderResponse};
+use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
 use quorate_protocol::api::Failure;
 use quorate_raft::{LogIndex, Mono, NodeId, Outcome};
 use std::collections::{BTreeSet, VecDeque};
@@ -121,6 +121,11 @@ impl Effects {
 
     pub(crate) fn next_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    /// Returns whether a Raft message of this log is about to be sent.
+    pub(crate) fn has_raft_message(&self) -> bool {
+        self.outputs.iter().any(|output| matches!(output, Output::Send { message: PeerMessage::Raft(_), .. }))
     }
 
     #[inline]

@@ -20,7 +20,14 @@ pub(crate) struct LeaseClock {
 impl LeaseClock {
     /// Advances the clock by the time since the last tick, if this agent is serving as the leader.
     pub(crate) fn tick(&mut self, now: Mono, is_leader: bool) {
-        let elapsed = self.last_tick.map_or(Duration::ZERO, |before| now.since(before)).min(TICK_ELAPSED_MAX);
+        self.tick_after_rest(now, is_leader, Duration::ZERO);
+    }
+
+    /// Like [`tick`](Self::tick), for a leader that is known to have been in contact with a quorum for the time `confirmed`
+    /// since the last tick.
+    pub(crate) fn tick_after_rest(&mut self, now: Mono, is_leader: bool, confirmed: Duration) {
+        let elapsed = self.last_tick.map_or(Duration::ZERO, |before| now.since(before));
+        let elapsed = elapsed.min(TICK_ELAPSED_MAX.max(confirmed));
         self.last_tick = Some(now);
         if is_leader {
             self.us = self.us.saturating_add(elapsed.as_micros() as u64);

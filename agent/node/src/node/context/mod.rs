@@ -23,7 +23,7 @@ mod timers;
 pub(crate) use clock_observations::ClockWatch;
 pub(crate) use clocks::{Clocks, format_skew, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
-pub(crate) use disk_usage::{DiskUsage, REPLICA_SLOT_BYTES, SnapshotSpace};
+pub(crate) use disk_usage::{DiskUsage, SnapshotSpace};
 pub(crate) use effects::{Effects, Requester, Signal, Transfer};
 pub(crate) use lease_clock::LeaseClock;
 pub(crate) use log_limiter::{LOG_REPEAT_INTERVAL, LogLimiter};
@@ -82,6 +82,8 @@ pub(crate) struct Context {
     /// Written by `log`.
     pub(crate) clock_watch: ClockWatch,
     pub(crate) disk: DiskUsage,
+    /// The size of the uncommitted entries at which the leader proposes no further records. Written by `shards`.
+    pub(crate) uncommitted_bytes_max: u64,
     pub(crate) lease_clock: LeaseClock,
     /// The leader's own state about leases. Written by `commands`.
     pub(crate) leases: Leases,
@@ -122,6 +124,26 @@ pub(crate) struct Applied {
     pub(crate) results: Vec<(Position, Vec<u8>)>,
 }
 
+/// Whether a leader may start a transfer that nobody has requested. The shards of an agent take turns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum TransferTurn {
+    #[default]
+    Granted,
+    Withheld,
+    /// It is withheld, and the leader wants to transfer.
+    Awaited,
+}
+
+impl TransferTurn {
+    /// Returns whether a transfer may start now, and otherwise records that one is waiting.
+    pub(crate) fn claim(&mut self) -> bool {
+        if *self == Self::Withheld {
+            *self = Self::Awaited;
+        }
+        *self == Self::Granted
+    }
+}
+
 /// The state that this agent tracks while it is the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderState {
@@ -133,6 +155,7 @@ pub(crate) struct LeaderState {
     /// The time since which each learner has been in the configuration.
     pub(crate) learners_since: BTreeMap<NodeId, Mono>,
     pub(crate) is_transferring: bool,
+    pub(crate) transfer_turn: TransferTurn,
     /// The error for rejected appends. Set while the leader's own disk is full and no quorum of the other voters has
     /// free space.
     pub(crate) no_space: Option<Failure>,

@@ -71,10 +71,21 @@ impl Timers {
 
     /// Postpones the next periodic tick, unless a component has requested an earlier one.
     pub(crate) fn rest(&mut self) {
+        self.set_periodic_tick(None, Some(self.last_tick.after(REST_INTERVAL)));
+    }
+
+    /// Moves the next periodic tick from `previous` to `at`, unless a component has requested an earlier one. `None` means
+    /// the regular time.
+    pub(crate) fn set_periodic_tick(&mut self, previous: Option<Mono>, at: Option<Mono>) {
+        let regular = self.last_tick.after(TICK_INTERVAL);
         let due = &mut self.due[Timer::Tick as usize];
-        if *due == Some(self.last_tick.after(TICK_INTERVAL)) {
-            *due = Some(self.last_tick.after(REST_INTERVAL));
+        if *due == Some(previous.unwrap_or(regular)) {
+            *due = Some(at.unwrap_or(regular));
         }
+    }
+
+    pub(crate) fn last_tick(&self) -> Mono {
+        self.last_tick
     }
 
     /// Re-arms a timer during a tick. The deadline is moved to at least one millisecond after that tick.

@@ -40,6 +40,11 @@ impl Group<'_> {
         self.down_links_broken_after(BROKEN_AFTER)
     }
 
+    /// Returns whether a link is down, but did not count as broken at the last tick.
+    pub(crate) fn has_link_about_to_break(&self) -> bool {
+        self.links_down_since.values().any(|since| self.timers.last_tick().since(*since) < BROKEN_AFTER)
+    }
+
     pub(crate) fn down_links_broken_after(&self, time: Duration) -> DownLinks {
         let broken = self.links_down_since.iter().filter(|(_, since)| self.now.mono.since(**since) >= time);
         DownLinks {

@@ -3,13 +3,15 @@
 use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
 use quorate_protocol::capacity::TableUsage;
-use quorate_protocol::topics::LogProblem;
+use quorate_protocol::topics::{LEVEL_MANY_SHARDS, LogProblem};
 use std::collections::BTreeMap;
 
 /// The catalog that this agent acts on, and the latest reports. Written by `shards`.
 #[derive(Debug, Default)]
 pub(crate) struct ShardDirectory {
-    pub(crate) catalog: Catalog,
+    catalog: Catalog,
+    /// The number of replicas that the catalog gives to each agent.
+    held: BTreeMap<u64, u32>,
     /// Whether the disk had a catalog or shards at startup. If so, the agent belongs to a cluster even if it does not have
     /// the main log, and must not bootstrap another.
     pub(crate) was_on_disk: bool,
@@ -17,6 +19,8 @@ pub(crate) struct ShardDirectory {
     pub(crate) rejoins: Option<[u8; 16]>,
     /// The reports of this agent and of the connected ones, by node id.
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
+    /// Rises whenever a report changes in more than offsets and sizes.
+    pub(crate) reports_version: u64,
     /// The notices of the main log, which clients receive along with those of the shards.
     pub(crate) main_notices: Vec<LogProblem>,
     /// The use of the main log's tables, if this agent has that log.
@@ -31,6 +35,29 @@ impl ShardDirectory {
     /// Iterates over the use of all tables except those of shards.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &TableUsage> {
         self.cluster_tables.iter().chain(&self.main_tables)
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Sets the catalog that this agent acts on, and returns the previous one.
+    pub(crate) fn replace_catalog(&mut self, catalog: Catalog) -> Catalog {
+        self.held.clear();
+        for node in catalog.content().live_shards().flat_map(|(_, shard)| &shard.holders) {
+            *self.held.entry(*node).or_default() += 1;
+        }
+        std::mem::replace(&mut self.catalog, catalog)
+    }
+
+    /// Returns the number of replicas that `node` holds, without tombstones.
+    pub(crate) fn held_by(&self, node: u64) -> u32 {
+        self.held.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Returns whether the feature level allows shards to rest, and agents to hold many.
+    pub(crate) fn has_many_shards_level(&self) -> bool {
+        self.content().level >= LEVEL_MANY_SHARDS
     }
 
     pub(crate) fn content(&self) -> &Content {
@@ -54,7 +81,7 @@ impl ShardDirectory {
     /// this catalog is older than the shard's last move.
     pub(crate) fn leader_of(&self, shard: &Shard) -> Option<(u64, &LedShard)> {
         let seed = shard.seed();
-        let claim = |node: &u64| Some((*node, self.reports.get(node)?.led.iter().find(|led| led.seed == seed)?));
+        let claim = |node: &u64| Some((*node, self.reports.get(node)?.led(seed)?));
         let by_holder = shard.holders.iter().filter_map(claim).max_by_key(|(_, led)| led.term);
         by_holder.or_else(|| self.reports.keys().filter_map(claim).max_by_key(|(_, led)| led.term))
     }

@@ -264,8 +264,8 @@ fn is_removed(host: &Host, cx: &Context) -> bool {
     leader_says_departed || (cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me.get()))
 }
 
-fn replicas_held(host: &Host) -> usize {
-    host.shards.content().held_by(host.me.get()).count()
+fn replicas_held(host: &Host) -> u32 {
+    host.shards.held_by(host.me.get())
 }
 
 /// Returns whether this agent's departure waits for its replicas to move.

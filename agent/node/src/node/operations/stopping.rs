@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The interval between checks for unfinished requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The time that a shutdown may take longer for each replica of a shard. Leaderships are transferred a few at a time.
+const TIME_PER_REPLICA: Duration = Duration::from_millis(4);
 
 /// The progress of a graceful shutdown.
 #[derive(Debug, Default)]
@@ -37,7 +39,9 @@ impl Stopping {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, is_idle: bool) {
         let Some(since) = self.since.filter(|_| !self.is_finished) else { return };
         let raft = &host.options.raft;
-        let (linger, until) = (raft.heartbeat, since.after(raft.election_timeout_max + raft.heartbeat * 2));
+        let for_shards = TIME_PER_REPLICA * host.shards.held_by(host.me.get());
+        let (linger, until) =
+            (raft.heartbeat, since.after(raft.election_timeout_max + raft.heartbeat * 2 + for_shards));
         cx.timers.wake(Timer::Shutdown, now.mono.after(POLL_INTERVAL));
         if cx.raft.is_leader() && !self.has_transferred && !cx.leading.is_transferring {
             self.has_transferred = true;

@@ -1,11 +1,17 @@
 //! The input and output of the placement rules. Agents, zones, topics and shards are referred to by index.
 
+/// An agent receives at most this many replicas at a time, with at most this total size. A larger replica moves alone.
+pub(super) const BATCH_REPLICAS: u32 = 32;
+pub(super) const BATCH_MIB: u32 = 256;
+
 /// The agents and the shards of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) agents: Vec<Agent>,
     /// The shards of one topic are adjacent.
     pub(super) shards: Vec<Shard>,
+    /// The number of replicas that an agent may receive at a time.
+    pub(super) batch_max: u32,
     /// Whether new agents are about to become available, so that balancing should wait.
     pub(super) awaits_agents: bool,
 }
@@ -34,7 +40,7 @@ pub(super) struct Agent {
     /// The number of replicas that it has, including those that are arriving or leaving.
     pub(super) held: u32,
     pub(super) replicas_max: u32,
-    /// Its free disk space, in the unit of [`Shard::size`].
+    /// Its free disk space, in MiB.
     pub(super) space: u32,
 }
 
@@ -45,6 +51,7 @@ pub(super) struct Shard {
     pub(super) topic: usize,
     /// The number of replicas that it should have.
     pub(super) replicas: usize,
+    /// The size of a replica, in MiB.
     pub(super) size: u32,
     pub(super) target: Vec<usize>,
     /// The members before the current move. Empty if the shard is not moving.

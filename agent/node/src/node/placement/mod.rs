@@ -33,8 +33,12 @@ use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The interval at which the cluster is surveyed while the catalog does not change.
+/// The interval at which the cluster is surveyed while nothing changes. It is longer with many shards.
 const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL_PER_SHARD: Duration = Duration::from_millis(4);
+/// The shortest time between two surveys or steps of moves. Each passes over all shards, and the steps of a batch of moves
+/// share one change of the catalog.
+const GAP_PER_SHARD: Duration = Duration::from_micros(200);
 /// How long a move may make no progress before it gets another target. The agent is then avoided for as long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long balancing waits at most for new agents to become stable. Starting without them would move replicas twice.
@@ -45,8 +49,9 @@ const DESCRIBED_MAX: usize = 3;
 /// Decides the main leader's changes to the placement of shards.
 #[derive(Debug, Default)]
 pub(super) struct Planner {
-    /// The version of the catalog at the last survey, and when the next one is due.
-    surveyed: (u64, Mono),
+    /// The versions of the catalog and of the reports at the last survey, and when the next one is due without a change.
+    surveyed: ([u64; 2], Mono),
+    not_before: Mono,
     /// The last layout that needed no change.
     settled: Option<Layout>,
     /// The agents on which a move has stalled, and until when they get no replica.
@@ -65,16 +70,25 @@ impl Planner {
         }
         let group = Group::new(host, cx, now);
         let adoption = self.adoptions.next_command(&group);
-        let (command, why) = adoption.or_else(|| progress::reported(&group)).or_else(|| self.plan(&group))?;
+        let (command, why) = adoption.or_else(|| progress::ready(&group)).or_else(|| self.step(&group))?;
         Some((Command::Catalog(command), why))
     }
 
-    fn plan(&mut self, group: &Group<'_>) -> Option<(CatalogCommand, String)> {
-        let (version, now) = (group.state.catalog.version(), group.now.mono);
-        if version == self.surveyed.0 && now < self.surveyed.1 {
+    /// Returns the next step of the moves, or new moves, unless it is too early to look for them.
+    fn step(&mut self, group: &Group<'_>) -> Option<(CatalogCommand, String)> {
+        let (catalog, now) = (&group.state.catalog, group.now.mono);
+        let (versions, shards) =
+            ([catalog.version(), group.host.shards.reports_version], catalog.content().shards.len());
+        if now < self.not_before || versions == self.surveyed.0 && now < self.surveyed.1 {
             return None;
         }
-        self.surveyed = (version, now.after(INTERVAL));
+        self.not_before = now.after(GAP_PER_SHARD * shards as u32);
+        self.surveyed = (versions, now.after(INTERVAL.max(INTERVAL_PER_SHARD * shards as u32)));
+        progress::reported(group).or_else(|| self.plan(group))
+    }
+
+    fn plan(&mut self, group: &Group<'_>) -> Option<(CatalogCommand, String)> {
+        let now = group.now.mono;
         self.avoided.retain(|_, until| *until > now);
         self.avoided.extend(survey::stalled_agents(group, STALL_TIMEOUT).map(|node| (node, now.after(STALL_TIMEOUT))));
         let mut layout = survey::layout(group, |node| self.avoided.contains_key(&node), STALL_TIMEOUT);

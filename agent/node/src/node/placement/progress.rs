@@ -3,14 +3,15 @@
 use crate::machine::catalog::{Phase, Shard, Topic};
 use crate::machine::catalog_command::CatalogCommand;
 use crate::node::group::Group;
+use std::collections::BTreeSet;
 
-/// Returns the next command that records what the agents have reported, with a description for operators.
+/// Returns the next command that records what the agents have reported about moves and deletions, with a description for operators.
 pub(super) fn reported(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
-    ready(group).or_else(|| released(group)).or_else(|| moved(group)).or_else(|| unlisted(group))
+    released(group).or_else(|| moved(group)).or_else(|| unlisted(group))
 }
 
 /// Marks a new topic as ready once each of its shards has a leader.
-fn ready(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
+pub(super) fn ready(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
     let (catalog, directory) = (group.state.catalog.content(), &group.host.shards);
     let is_led = |topic: &Topic| catalog.shards.range(topic.shards()).all(|(_, it)| directory.leader_of(it).is_some());
     let (name, topic) = catalog.topics.iter().find(|(_, it)| it.phase == Phase::Creating && is_led(it))?;
@@ -23,7 +24,8 @@ fn released(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
     let (catalog, reports) = (group.state.catalog.content(), &group.host.shards.reports);
     reports.iter().filter(|(_, report)| !report.released.is_empty()).find_map(|(&node, report)| {
         let must_go = |shard: &Shard| shard.former.contains(&node) || shard.is_deleted && shard.holders.contains(&node);
-        let released = catalog.shards.iter().filter(|(_, it)| must_go(it) && report.released.contains(&it.seed()));
+        let seeds: BTreeSet<u64> = report.released.iter().copied().collect();
+        let released = catalog.shards.iter().filter(|(_, it)| must_go(it) && seeds.contains(&it.seed()));
         let shards: Vec<u32> = released.map(|(number, _)| *number).collect();
         let why = format!("{} has deleted its {}", group.name_of(node), replicas_of(&shards));
         (!shards.is_empty()).then_some((CatalogCommand::Released { node, shards }, why))
@@ -61,7 +63,8 @@ fn unlisted(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
             });
             is_current && !shard.holders.contains(&node) && !shard.former.contains(&node)
         };
-        let unused = catalog.live_shards().filter(|(_, it)| report.unlisted.contains(&it.seed()) && is_unused(it));
+        let seeds: BTreeSet<u64> = report.unlisted.iter().copied().collect();
+        let unused = catalog.live_shards().filter(|(_, it)| seeds.contains(&it.seed()) && is_unused(it));
         let shards: Vec<u32> = unused.map(|(number, _)| number).collect();
         let why = format!("{} must delete its unused {}", group.name_of(node), replicas_of(&shards));
         (!shards.is_empty()).then_some((CatalogCommand::Evict { node, shards }, why))

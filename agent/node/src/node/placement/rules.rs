@@ -10,19 +10,26 @@
 //!
 //! Balancing ends, because each move improves one of those three measures and worsens no earlier one.
 
-use super::layout::{Availability, Change, Counts, Layout, Reason, Shard};
+use super::layout::{Availability, BATCH_MIB, Change, Counts, Layout, Reason, Shard};
 use super::leaders;
 use std::cmp::Reverse;
 
-/// Returns the changes that should start now, at most one for each shard. An agent receives one replica at a time.
+/// Balancing stops at this number of changes. It bounds the time for planning, and a later plan continues.
+const CHANGES_MAX: usize = 64;
+
+/// Returns the changes that should start now, at most one for each shard. An agent receives one batch of replicas at a time.
 pub(super) fn plan(layout: &Layout) -> Vec<Change> {
     // A move that cannot finish as planned must not keep its new members from other shards.
     let advances = |shard: &Shard| shard.is_led && !shard.failed.iter().any(|member| shard.is_newcomer(*member));
-    let receives = |agent| layout.shards.iter().any(|shard| shard.is_newcomer(agent) && advances(shard));
+    let mut batches = vec![Batch::default(); layout.agents.len()];
+    for shard in layout.shards.iter().filter(|shard| shard.is_moving() && advances(shard)) {
+        shard.target.iter().filter(|agent| shard.is_newcomer(**agent)).for_each(|agent| batches[*agent].add(shard));
+    }
     let mut plan = Plan {
         layout,
         counts: Counts::new(layout, usize::MAX),
-        is_receiving: (0..layout.agents.len()).map(receives).collect(),
+        leads: Counts::new(layout, 1),
+        batches,
         is_changed: vec![false; layout.shards.len()],
         is_waiting: false,
         changes: Vec::new(),
@@ -51,14 +58,39 @@ pub(super) fn plan(layout: &Layout) -> Vec<Change> {
 struct Plan<'a> {
     layout: &'a Layout,
     counts: Counts,
-    is_receiving: Vec<bool>,
+    leads: Counts,
+    batches: Vec<Batch>,
     is_changed: Vec<bool>,
-    /// Whether a necessary move waits for an agent that is receiving another replica.
+    /// Whether a necessary move waits for an agent whose batch is full.
     is_waiting: bool,
     changes: Vec<Change>,
 }
 
+/// The replicas that an agent receives.
+#[derive(Clone, Copy, Debug, Default)]
+struct Batch {
+    replicas: u32,
+    size: u32,
+    /// The number of those that this plan adds.
+    planned: u32,
+}
+
+impl Batch {
+    fn add(&mut self, shard: &Shard) {
+        (self.replicas, self.size) = (self.replicas + 1, self.size.saturating_add(shard.size));
+    }
+}
+
 impl Plan<'_> {
+    /// Returns whether `agent` can receive `shard` only after the replicas that it is receiving.
+    fn is_busy(&self, agent: usize, shard: &Shard) -> bool {
+        let (batch, agent) = (self.batches[agent], &self.layout.agents[agent]);
+        let fits = batch.replicas < self.layout.batch_max
+            && batch.size.saturating_add(shard.size) <= BATCH_MIB.min(agent.space)
+            && agent.held + batch.planned < agent.replicas_max;
+        batch.replicas > 0 && !fits
+    }
+
     fn replace(&mut self, at: usize) {
         for &member in &self.layout.shards[at].failed {
             let may_drop = self.layout.agents[member].availability == Availability::Gone;
@@ -91,14 +123,14 @@ impl Plan<'_> {
         let others: Vec<usize> = shard.target.iter().copied().filter(|other| *other != member).collect();
         let best = self.takers(shard, Availability::Now).min_by_key(|agent| {
             // A repair uses any free agent in the best zone. Other moves wait for the best agent, and then move only once.
-            let delays_repair = reason == Reason::Replace && self.is_receiving[*agent];
+            let delays_repair = reason == Reason::Replace && self.is_busy(*agent, shard);
             let changes_zone = agents[*agent].zone != agents[member].zone;
             (
                 self.in_zone(&others, *agent),
                 delays_repair,
                 changes_zone,
                 self.load(shard, *agent),
-                self.is_receiving[*agent],
+                self.is_busy(*agent, shard),
             )
         });
         let is_expected = |agent: &usize| {
@@ -111,7 +143,7 @@ impl Plan<'_> {
         let keeps_majority = has_majority(&others);
         let needs_previous = reason == Reason::Replace && !has_majority(&shard.target) && has_majority(&shard.previous);
         match best {
-            Some(agent) if self.is_receiving[agent] && !shard.previous.contains(&agent) => self.is_waiting = true,
+            Some(agent) if self.is_busy(agent, shard) && !shard.previous.contains(&agent) => self.is_waiting = true,
             Some(agent) => self.change(at, swapped(&shard.target, member, agent), reason),
             None if shard.is_newcomer(member) || needs_previous => {
                 self.change(at, previous_target(shard), Reason::Cancel)
@@ -135,11 +167,11 @@ impl Plan<'_> {
         while target.len() < wanted {
             let takers = self.takers(shard, Availability::Now).filter(|agent| !target.contains(agent));
             let key =
-                |agent: &usize| (self.in_zone(&target, *agent), self.is_receiving[*agent], self.load(shard, *agent));
+                |agent: &usize| (self.in_zone(&target, *agent), self.is_busy(*agent, shard), self.load(shard, *agent));
             let Some(best) = takers.min_by_key(key) else { return };
             target.push(best);
         }
-        if target[shard.target.len()..].iter().any(|agent| self.is_receiving[*agent]) {
+        if target[shard.target.len()..].iter().any(|agent| self.is_busy(*agent, shard)) {
             self.is_waiting = true;
         } else {
             self.change(at, target, Reason::Fill);
@@ -151,22 +183,25 @@ impl Plan<'_> {
     fn spread(&mut self) {
         let mut agents: Vec<usize> = (0..self.layout.agents.len()).collect();
         agents.retain(|agent| self.layout.agents[*agent].availability == Availability::Now);
-        agents.sort_by_key(|agent| self.counts.total(*agent));
-        let (leads, mut limit) = (Counts::new(self.layout, 1), i32::MAX);
-        for to in agents {
-            if self.counts.total(to) > limit {
-                continue;
+        let mut limit = i32::MAX;
+        while self.changes.len() < CHANGES_MAX
+            && let Some(position) = (0..agents.len()).min_by_key(|position| self.counts.total(agents[*position]))
+        {
+            let to = agents[position];
+            match (self.counts.total(to) <= limit).then(|| self.best_move(to)).flatten() {
+                Some((at, from)) if !self.is_busy(to, &self.layout.shards[at]) => {
+                    self.change(at, swapped(&self.layout.shards[at].target, from, to), Reason::Spread);
+                    continue;
+                }
+                Some(_) => limit = limit.min(self.counts.total(to)),
+                None => {}
             }
-            let Some((at, from)) = self.best_move(to, &leads) else { continue };
-            if !self.is_receiving[to] {
-                self.change(at, swapped(&self.layout.shards[at].target, from, to), Reason::Spread);
-            }
-            limit = limit.min(self.counts.total(to));
+            agents.remove(position);
         }
     }
 
     /// Returns the shard and the member whose move to `to` improves the balance most, if any does.
-    fn best_move(&self, to: usize, leads: &Counts) -> Option<(usize, usize)> {
+    fn best_move(&self, to: usize) -> Option<(usize, usize)> {
         let is_movable = |(at, shard): &(usize, &Shard)| {
             let is_healthy = shard.is_led && shard.impaired.iter().all(|member| shard.full.contains(member));
             is_healthy && !shard.is_moving() && !self.is_changed[*at] && self.can_take(shard, to)
@@ -183,7 +218,7 @@ impl Plan<'_> {
             let in_topic = self.counts.in_topic(shard.topic, from) - self.counts.in_topic(shard.topic, to);
             let gain = (zone_gain, in_topic - 1, self.counts.total(from) - self.counts.total(to) - 1);
             // The new member inherits the leadership, so a move can also balance the leaders, or leave them alone.
-            let should_lead = leads.in_topic(shard.topic, from) > leads.in_topic(shard.topic, to) + 1;
+            let should_lead = self.leads.in_topic(shard.topic, from) > self.leads.in_topic(shard.topic, to) + 1;
             let suits_leaders = (shard.target[0] == from) == should_lead;
             (gain > (0, 0, 0)).then_some(((gain, suits_leaders, Reverse(shard.size)), at, from))
         };
@@ -221,8 +256,13 @@ impl Plan<'_> {
         shard.target.iter().for_each(|agent| self.counts.add(shard.topic, *agent, -1));
         for &agent in &target {
             self.counts.add(shard.topic, agent, 1);
-            self.is_receiving[agent] |= !shard.target.contains(&agent) && !shard.previous.contains(&agent);
+            if !shard.target.contains(&agent) && !shard.previous.contains(&agent) {
+                self.batches[agent].add(shard);
+                self.batches[agent].planned += 1;
+            }
         }
+        self.leads.add(shard.topic, shard.target[0], -1);
+        target.first().into_iter().for_each(|leader| self.leads.add(shard.topic, *leader, 1));
         self.is_changed[at] = true;
         self.changes.push(Change { shard: at, target, reason });
     }

@@ -1,10 +1,9 @@
 //! Describes the cluster for the placement rules, from the catalog, the registry, gossip and the agents' reports.
 
-use super::layout::{Agent, Availability, Layout, Shard};
+use super::layout::{Agent, Availability, BATCH_MIB, BATCH_REPLICAS, Layout, Shard};
 use crate::machine::catalog;
-use crate::node::context::REPLICA_SLOT_BYTES;
 use crate::node::group::Group;
-use quorate_protocol::topics::{HOLDERS_MAX, ReplicaProblemKind};
+use quorate_protocol::topics::{HOLDERS_MAX, LEVEL_MANY_SHARDS, ReplicaProblemKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -36,8 +35,8 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
     };
     let shards: Vec<Shard> =
         catalog.topics.values().enumerate().flat_map(shards_of).filter(|it| !it.target.is_empty()).collect();
-    // Space beyond the largest shard makes no difference, and would make every layout differ from the last one.
-    let space_max = shards.iter().map(|shard| shard.size).max().unwrap_or(1);
+    // Space beyond the largest shard or batch makes no difference, and would make every layout differ from the last one.
+    let space_max = shards.iter().map(|shard| shard.size).fold(BATCH_MIB, u32::max);
     let mut zones: BTreeMap<String, usize> = BTreeMap::new();
     let agent = |node: u64| {
         let (report, next_zone) = (group.host.shards.reports.get(&node), zones.len());
@@ -47,10 +46,11 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
             availability: availability(node),
             held: held.get(&node).copied().unwrap_or(0),
             replicas_max: report.map_or(u32::MAX, |report| report.replicas_max),
-            space: report.map_or(space_max, |report| report.disk_slots.min(space_max)),
+            space: report.map_or(space_max, |report| report.space_mib().min(space_max)),
         }
     };
-    Layout { agents: nodes.into_iter().map(agent).collect(), shards, awaits_agents: false }
+    let batch_max = if catalog.level >= LEVEL_MANY_SHARDS { BATCH_REPLICAS } else { 1 };
+    Layout { agents: nodes.into_iter().map(agent).collect(), shards, batch_max, awaits_agents: false }
 }
 
 fn availability(group: &Group<'_>, node: u64) -> Availability {
@@ -78,15 +78,14 @@ fn may_rejoin(group: &Group<'_>, node: u64) -> bool {
 
 /// Returns whether `node` takes further replicas now, or is expected to soon.
 pub(in crate::node) fn may_take(group: &Group<'_>, node: u64) -> bool {
-    let held = || group.state.catalog.content().held_by(node).count() as u32;
     let report = group.host.shards.reports.get(&node);
     matches!(availability(group, node), Availability::Now | Availability::Soon)
-        && report.is_none_or(|report| report.disk_slots > 0 && report.replicas_max > 0 && report.replicas_max > held())
+        && report.is_none_or(|report| report.disk_slots > 0 && report.replicas_max > group.host.shards.held_by(node))
 }
 
 /// Returns whether a copy of `shard` fits on the disk of `node`, or might fit because the agent has not reported.
 pub(in crate::node) fn has_space(group: &Group<'_>, shard: &catalog::Shard, node: u64) -> bool {
-    group.host.shards.reports.get(&node).is_none_or(|report| report.disk_slots >= size(group, shard))
+    group.host.shards.reports.get(&node).is_none_or(|report| report.space_mib() >= size(group, shard))
 }
 
 /// Returns whether the replica on `node` works, but accepts no appends because its disk is full.
@@ -100,10 +99,10 @@ pub(in crate::node) fn is_full(group: &Group<'_>, shard: &catalog::Shard, node: 
         && !directory.has_problem(shard, node)
 }
 
-/// Returns the number of disk slots that a replica of `shard` needs.
+/// Returns the disk space that a replica of `shard` needs, in MiB.
 fn size(group: &Group<'_>, shard: &catalog::Shard) -> u32 {
     let bytes = group.host.shards.leader_of(shard).map_or(0, |(_, led)| led.bytes);
-    u32::try_from(bytes / REPLICA_SLOT_BYTES).unwrap_or(u32::MAX).saturating_add(1)
+    u32::try_from(bytes >> 20).unwrap_or(u32::MAX).saturating_add(1)
 }
 
 fn shard(

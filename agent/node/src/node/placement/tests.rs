@@ -1,7 +1,7 @@
 //! Tests the placement rules on a model cluster in which moves finish in random order.
 
 use super::initial::{Candidate, place};
-use super::layout::{Agent, Availability, Counts, Layout, Reason, Shard};
+use super::layout::{Agent, Availability, BATCH_MIB, BATCH_REPLICAS, Counts, Layout, Reason, Shard};
 use super::rules::plan;
 use std::collections::BTreeSet;
 
@@ -66,7 +66,8 @@ impl Cluster {
             shard.failed.retain(|agent| change.target.contains(agent));
         }
         for agent in 0..self.layout.agents.len() {
-            assert!(self.layout.shards.iter().filter(|shard| shard.is_newcomer(agent)).count() <= 1);
+            let receiving = self.layout.shards.iter().filter(|shard| shard.is_newcomer(agent)).count();
+            assert!(receiving <= self.layout.batch_max.max(1) as usize);
         }
         changes.iter().map(|change| change.reason).collect()
     }
@@ -271,4 +272,18 @@ fn shard_without_a_leader_never_moves() {
     (0..3).for_each(|agent| cluster.fail(agent, Availability::Gone));
     cluster.layout.shards.iter_mut().for_each(|shard| shard.is_led = false);
     assert_eq!(cluster.settle(), 0);
+}
+
+#[test]
+fn new_agent_receives_small_replicas_in_batches_and_large_ones_singly() {
+    for (size, batch) in [(1, BATCH_REPLICAS), (BATCH_MIB / 4, 4), (BATCH_MIB + 1, 1)] {
+        let mut cluster = Cluster::new(3, &[100, 60], 3);
+        cluster.add(&[None]);
+        cluster.layout.batch_max = BATCH_REPLICAS;
+        cluster.layout.agents.iter_mut().for_each(|agent| agent.space = 1 << 20);
+        cluster.layout.shards.iter_mut().for_each(|shard| shard.size = size);
+        assert_eq!(cluster.start(), vec![Reason::Spread; batch as usize]);
+        assert_eq!(cluster.settle(), 120);
+        cluster.assert_balanced();
+    }
 }

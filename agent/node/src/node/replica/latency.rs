@@ -13,29 +13,30 @@ const LONGEST_US: u64 = 60_000_000;
 const DIGITS: u8 = 2;
 
 /// Latency samples of the current and the previous window.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Latency {
-    now: Histogram<u32>,
-    previous: Histogram<u32>,
+    /// A window is allocated with its first sample, because an agent may have thousands of idle logs.
+    now: Option<Box<Histogram<u32>>>,
+    previous: Option<Box<Histogram<u32>>>,
     /// The start of the current window.
     since: Mono,
     /// The cumulative histogram since the agent started.
     all: Lasting,
 }
 
-impl Default for Latency {
-    fn default() -> Self {
-        let empty =
-            || Histogram::new_with_bounds(1, LONGEST_US, DIGITS).expect("the histogram bounds are valid constants");
-        Self { now: empty(), previous: empty(), since: Mono(0), all: Lasting::default() }
-    }
+fn empty_window() -> Box<Histogram<u32>> {
+    Box::new(Histogram::new_with_bounds(1, LONGEST_US, DIGITS).expect("the histogram bounds are valid constants"))
 }
 
 impl Latency {
     pub(crate) fn add(&mut self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.now.saturating_record(took_us);
+        self.now.get_or_insert_with(empty_window).saturating_record(took_us);
         self.all.add(took_us);
+    }
+
+    pub(crate) fn clear_windows(&mut self) {
+        (self.now, self.previous) = (None, None);
     }
 
     pub(crate) fn histogram(&self) -> &Lasting {
@@ -46,15 +47,16 @@ impl Latency {
     pub(crate) fn tick(&mut self, now: Mono) {
         if now.since(self.since) >= WINDOW {
             self.since = now;
-            std::mem::swap(&mut self.now, &mut self.previous);
-            self.now.reset();
+            self.previous = self.now.take();
         }
     }
 
     pub(crate) fn summary(&self) -> Picture {
-        let mut both = self.previous.clone();
-        // Merging cannot fail, because both histograms have the same bounds.
-        let _ = both.add(&self.now);
+        let mut both = empty_window();
+        for window in self.previous.iter().chain(&self.now) {
+            // Merging cannot fail, because all histograms have the same bounds.
+            let _ = both.add(&**window);
+        }
         let at = |q: f64| both.value_at_quantile(q);
         let max = if both.is_empty() { 0 } else { both.max() };
         Picture { count: both.len(), p50_us: at(0.5), p90_us: at(0.9), p99_us: at(0.99), max_us: max }

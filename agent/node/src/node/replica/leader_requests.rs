@@ -85,6 +85,11 @@ pub(crate) struct LeaderRequests {
 }
 
 impl LeaderRequests {
+    /// Returns whether all pending requests wait for an offset, which an input or their deadline ends.
+    pub(super) fn only_await_offsets(&self) -> bool {
+        self.leaderless.is_empty() && self.reading.is_empty() && self.forwarded.is_empty()
+    }
+
     /// Registers a pending request. If a limit is reached, rejects the request and returns `None`.
     fn register(&mut self, cx: &mut Context, requester: Requester, deadline: Mono) -> Option<PendingRequest> {
         let agent_count = match requester {

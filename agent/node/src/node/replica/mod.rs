@@ -11,6 +11,7 @@
 //! | `commands` | all other requests that change or query the replicated state |
 //! | `confirmations` | the requests that wait for a quorum to confirm the leader |
 //! | `leader_requests` | linearizable reads, and requests that were forwarded to the leader |
+//! | `rest` | how often an idle shard must tick |
 //! | `leadership` | whether this agent is fit to lead, and leadership transfers |
 
 pub(super) mod appends;
@@ -24,6 +25,7 @@ pub(super) mod log;
 pub(super) mod raft_handle;
 pub(super) mod recent_events;
 mod requests;
+pub(super) mod rest;
 mod route;
 pub(super) mod shares;
 pub(super) mod tolerance;
@@ -52,7 +54,7 @@ use recent_events::RecentEvents;
 use std::collections::BTreeSet;
 use tolerance::Tolerance;
 
-/// The limit on a shard's uncommitted entries, in bytes. An agent may have a hundred shards.
+/// The limit on a shard's uncommitted entries, in bytes. The shards of an agent also share a budget.
 const SHARD_UNCOMMITTED_BYTES_MAX: u64 = 8 << 20;
 
 /// This agent's replica of one log.
@@ -96,6 +98,7 @@ impl Replica {
             clocks: Clocks::new(options.raft.election_timeout_max),
             disk: DiskUsage::default(),
             clock_watch: ClockWatch::default(),
+            uncommitted_bytes_max: u64::MAX,
             lease_clock: LeaseClock::default(),
             leases: Default::default(),
             awaiting_snapshot: Default::default(),
@@ -107,7 +110,7 @@ impl Replica {
             counts: Counters::new(now.mono),
         };
         let mut replica = Self {
-            log: Log::new(boot.recovered.start, boot.recovered.last, cx.shard.is_some()),
+            log: Log::new(boot.recovered.start, boot.recovered.last),
             appends: Appends::default(),
             keys: KeyRequests::default(),
             commands: Commands::default(),

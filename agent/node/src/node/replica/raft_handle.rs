@@ -1,6 +1,6 @@
 //! A wrapper that lets only the `replica` module pass inputs to the Raft core and take its outputs.
 
-use quorate_raft::{Input, NodeId, Now, Output, Position, Raft};
+use quorate_raft::{Contact, Input, Mono, NodeId, Now, Output, Position, Raft};
 use std::ops::Deref;
 
 /// A Raft core that the whole node can read, and that only the replica can drive.
@@ -28,6 +28,14 @@ impl RaftHandle {
 
     pub(super) fn inherit_vote_floor(&mut self, at: Position) {
         self.0.inherit_vote_floor(at);
+    }
+
+    pub(super) fn update_contacts(&mut self, now: Mono, contact: impl Fn(NodeId) -> Contact) {
+        self.0.update_contacts(now, contact);
+    }
+
+    pub(super) fn send_heartbeats(&mut self) {
+        self.0.send_heartbeats();
     }
 
     pub(super) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {

@@ -7,6 +7,7 @@
 use super::unreachable::UnreachableVoters;
 use crate::node::context::Context;
 use crate::node::group::Group;
+use crate::node::host::Host;
 use quorate_protocol::quorum;
 use quorate_raft::{LogIndex, Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -64,6 +65,11 @@ impl Tolerance {
         for node in late {
             self.behind.entry(node).or_insert(now.mono);
         }
+    }
+
+    /// On the leader, returns whether a connected voter is about to count as lagging, or does.
+    pub(super) fn has_lagging_voter(&self, host: &Host) -> bool {
+        self.behind.keys().any(|voter| host.peers.is_up(voter.get()))
     }
 
     /// On the leader, returns the connected voters that lack entries committed long ago. Unresponsive voters and those

@@ -16,12 +16,23 @@ use std::time::Duration;
 
 /// The interval at which a member repeats a report that is not empty.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a report is valid. The report that ends a failure is sent only once, and may be lost.
+/// How long a report is valid. The report that ends a failure may be lost.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
+/// The lifetime in a shard that may rest, and then ticks only once a minute.
+const RESTING_REPORT_LIFETIME: Duration = Duration::from_secs(150);
 
-/// The latest report of each member of the group, including this agent, unless it was empty.
+fn lifetime(host: &Host, cx: &Context) -> Duration {
+    if cx.shard.is_some() && host.shards.has_many_shards_level() { RESTING_REPORT_LIFETIME } else { REPORT_LIFETIME }
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct UnreachableVoters(BTreeMap<u64, Report>);
+pub(crate) struct UnreachableVoters {
+    /// The latest report of each member of the group, including this agent, unless it was empty.
+    reports: BTreeMap<u64, Report>,
+    sent_at: Mono,
+    /// Until when an empty report is repeated, because a peer may still rely on an earlier one.
+    retracts_until: Mono,
+}
 
 #[derive(Debug)]
 struct Report {
@@ -34,7 +45,11 @@ struct Report {
 impl UnreachableVoters {
     /// Sends this member's report if it has changed or is due, and updates the links that are down.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        self.0.retain(|_, report| now.mono.since(report.at) < REPORT_LIFETIME);
+        let lifetime = lifetime(host, cx);
+        // A disconnected member cannot retract its report.
+        let lifetime_of =
+            |node| if node == host.me.get() || host.peers.is_up(node) { lifetime } else { REPORT_LIFETIME };
+        self.reports.retain(|node, report| now.mono.since(report.at) < lifetime_of(*node));
         self.send(host, cx, now);
         cx.links_down_since = self.links_down_since(&Group::new(host, cx, now));
     }
@@ -43,16 +58,22 @@ impl UnreachableVoters {
         // The peers of a former leader may not know yet that its reports are those of a follower.
         let Some(seed) = cx.log_seed().filter(|_| cx.raft.leader().is_some()) else { return };
         let voters = Group::new(host, cx, now).unreachable_voters();
-        let is_due = match self.0.get(&host.me.get()) {
-            Some(last) => last.voters != voters || now.mono.since(last.at) >= REPORT_INTERVAL,
-            None => !voters.is_empty(),
+        let is_repeat_due = now.mono.since(self.sent_at) >= REPORT_INTERVAL;
+        let is_due = match self.reports.get(&host.me.get()) {
+            Some(last) => last.voters != voters || is_repeat_due,
+            None => !voters.is_empty() || is_repeat_due && now.mono < self.retracts_until,
         };
         if !is_due || !cx.raft.is_leader() && mutant!(FollowerLinksUnreported) {
             return;
         }
+        self.sent_at = now.mono;
+        if !voters.is_empty() && lifetime(host, cx) > REPORT_LIFETIME {
+            self.retracts_until = now.mono.after(RESTING_REPORT_LIFETIME);
+        }
         let recipients = host.peers.up().filter(|peer| peer.supports >= LEVEL_UNREACHABLE_VOTERS);
         for peer in recipients {
-            if !cx.is_of_another_log(host, peer.node) {
+            // Only the reports of the main log concern agents outside the group.
+            if !cx.is_of_another_log(host, peer.node) && (cx.shard.is_none() || cx.is_in_configuration(peer.node)) {
                 let message = Box::new(StateMessage::Unreachable { voters: voters.clone() });
                 cx.send(peer.node, Class::Peer, PeerMessage::State { seed, message });
             }
@@ -61,18 +82,21 @@ impl UnreachableVoters {
     }
 
     /// Stores a report from `node`, if that is a member of the group.
-    pub(crate) fn received(&mut self, host: &Host, cx: &Context, now: Now, node: u64, voters: BTreeSet<NodeId>) {
+    pub(crate) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, voters: BTreeSet<NodeId>) {
         let (group, is_from_leader) = (cx.group(host), cx.followed_leader(host) == Some(node));
         if (is_from_leader || group.0.contains(&node) || group.1.contains(&node)) && voters.len() <= MISSED_MAX {
+            if self.reports.get(&node).map_or(!voters.is_empty(), |last| last.voters != voters) {
+                cx.timers.wake_soon(now.mono);
+            }
             self.store(node, Report { is_from_leader, voters, at: now.mono });
         }
     }
 
     fn store(&mut self, node: u64, report: Report) {
         if report.voters.is_empty() {
-            self.0.remove(&node);
+            self.reports.remove(&node);
         } else {
-            self.0.insert(node, report);
+            self.reports.insert(node, report);
         }
     }
 
@@ -85,7 +109,7 @@ impl UnreachableVoters {
             let is_connected = host.peers.is_up(node) && group.in_raft(host);
             is_connected || is_listed && !self.contains(group, node) || mutant!(DowntimeBreaksLinks)
         };
-        for (&from, report) in &self.0 {
+        for (&from, report) in &self.reports {
             let voters = group.group(host).0;
             for to in
                 report.voters.iter().map(|to| to.get()).filter(|to| *to != from && voters.contains(to) && runs(*to))
@@ -103,8 +127,9 @@ impl UnreachableVoters {
         if group.raft.is_leader() {
             return group.is_unreachable(voter);
         }
-        group.leader(group.host).and_then(|leader| self.0.get(&leader)).is_some_and(|report| {
-            report.is_from_leader && group.now.mono.since(report.at) < REPORT_LIFETIME && report.voters.contains(&voter)
+        group.leader(group.host).and_then(|leader| self.reports.get(&leader)).is_some_and(|report| {
+            let is_valid = group.now.mono.since(report.at) < lifetime(group.host, group);
+            report.is_from_leader && is_valid && report.voters.contains(&voter)
         })
     }
 }

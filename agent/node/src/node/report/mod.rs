@@ -31,4 +31,4 @@ pub(crate) use parts::ReportSources;
 pub(crate) use problems::is_permanently_removed;
 pub(crate) use published::Publisher;
 pub(crate) use status::status;
-pub(crate) use topics::{routes, topics, unknown_topic};
+pub(crate) use topics::{cut_list, routes, topics, unknown_topic};

@@ -5,6 +5,7 @@ use crate::node::host::Host;
 use crate::node::shard_io::{Route, Routes};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::diagnosis::Cause;
+use quorate_protocol::diagnosis::shards::is_notice;
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_protocol::quorum;
@@ -16,6 +17,16 @@ use std::net::SocketAddr;
 
 /// The maximum number of problems in one response.
 const PROBLEMS_MAX: usize = 512;
+
+/// Truncates `list` to `len` items. The text of the last one then begins with the number of those that are omitted.
+pub(crate) fn cut_list<T>(list: &mut Vec<T>, len: usize, text: impl FnOnce(&mut T) -> &mut String) {
+    let omitted = list.len().saturating_sub(len);
+    list.truncate(len);
+    list.shrink_to(len);
+    if let Some(last) = list.last_mut().filter(|_| omitted > 0) {
+        text(last).insert_str(0, &format!("({omitted} further problems are not listed) "));
+    }
+}
 
 /// Lists the topics of `catalog` that `filter` selects. Fails if it names a topic or shard that does not exist.
 pub(crate) fn topics(host: &Host, catalog: &Content, filter: &TopicFilter) -> Result<TopicResponse, Failure> {
@@ -131,14 +142,17 @@ fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
         kind: problem.kind,
         what: problem.what.clone(),
     };
-    response.problems = all.take(PROBLEMS_MAX).map(describe).collect();
+    response.problems = all.map(describe).collect();
+    cut_list(&mut response.problems, PROBLEMS_MAX, |problem| &mut problem.what);
     response.reported.clone_from(&host.shards.main_notices);
     for (node, report) in &host.shards.reports {
         let agent = name_of(host, catalog, *node);
-        let reported = report.log_problems.iter().take(PROBLEMS_MAX.saturating_sub(response.reported.len()));
+        let reported = report.log_problems.iter();
         response.reported.extend(reported.map(|problem| LogProblem { agent: agent.clone(), ..problem.clone() }));
         response.appends.extend((report.appends > 0).then_some((agent, report.appends)));
     }
+    response.reported.sort_by_key(is_notice);
+    cut_list(&mut response.reported, PROBLEMS_MAX, |problem| &mut problem.text);
     response.access_notices.clone_from(&host.shards.access_notices);
     let of_shards = host.shards.reports.values().flat_map(|report| &report.nearly_full);
     let nearly_full = host.shards.tables().filter(|usage| usage.is_nearly_full()).chain(of_shards);

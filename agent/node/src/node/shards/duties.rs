@@ -39,8 +39,8 @@ impl Duties {
         if cx.leading.is_transferring {
             self.transferring_at = Some(now.mono);
         } else if cx.raft.is_leader() && host.lifecycle.is_stopping {
-            if !std::mem::replace(&mut self.has_transferred_to_stop, true) {
-                self.transferring_at = Some(now.mono);
+            if !self.has_transferred_to_stop && cx.leading.transfer_turn.claim() {
+                (self.has_transferred_to_stop, self.transferring_at) = (true, Some(now.mono));
                 cx.signal(Signal::Transfer(Transfer::Stopping));
             }
         } else if cx.is_ready_leader() && self.proposed.is_none() {
@@ -51,10 +51,14 @@ impl Duties {
             if now.mono >= self.preferred_not_before
                 && let Some(preferred) = preferred_successor(&group, is_planned)
             {
-                self.preferred_not_before = now.mono.after(preferred_interval(&group));
-                cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
+                let next_attempt = now.mono.after(preferred_interval(&group));
+                if cx.leading.transfer_turn.claim() {
+                    self.preferred_not_before = next_attempt;
+                    cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
+                }
             } else if now.mono >= self.moving_not_before
                 && let Some(successor) = moves::successor_of_moving_leader(&group)
+                && cx.leading.transfer_turn.claim()
             {
                 self.moving_not_before = now.mono.after(MOVING_INTERVAL);
                 cx.signal(Signal::TransferToOneOf([successor].into(), Transfer::Moving));
@@ -65,8 +69,16 @@ impl Duties {
     /// Returns whether the agent may stop. After a transfer, the others need a heartbeat to learn of the new leader.
     pub(super) fn is_settled(&self, host: &Host, replica: &Replica, now: Mono) -> bool {
         let must_transfer = replica.cx.raft.is_leader() && host.lifecycle.is_stopping && !self.has_transferred_to_stop;
-        let has_lingered = self.transferring_at.is_none_or(|at| now.since(at) >= host.options.raft.heartbeat);
-        has_lingered && !must_transfer && !replica.cx.leading.is_transferring
+        self.has_lingered(host, now) && !must_transfer && !replica.cx.leading.is_transferring
+    }
+
+    fn has_lingered(&self, host: &Host, now: Mono) -> bool {
+        self.transferring_at.is_none_or(|at| now.since(at) >= host.options.raft.heartbeat)
+    }
+
+    /// Returns whether no entry that was proposed here is uncommitted, and no transfer has just ended.
+    pub(super) fn is_idle(&self, host: &Host, now: Mono) -> bool {
+        self.proposed.is_none() && self.has_lingered(host, now)
     }
 
     /// Proposes the entry that raises the level, the next step of a move, or a checkpoint marker, if one is due.

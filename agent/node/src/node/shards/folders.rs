@@ -105,10 +105,9 @@ impl Folders {
                 Some(Folder::Failed { operation, .. }) => Some(*operation),
                 Some(Folder::Open | Folder::Closed) | None => None,
             };
-            let (was_created, kept) =
-                (store.durable().created.contains(&key.seed), store.durable().kept.get(&key.seed));
+            let (was_created, kept) = (store.was_created(key.seed), store.durable().kept.get(&key.seed));
             // Once the file is about to list a folder, deleting it without a kept vote would make it count as lost.
-            let is_listed = store.latest().created.contains(&key.seed);
+            let is_listed = store.is_listed(key.seed);
             let output = if shard.is_deleted {
                 (!mutant!(TombstoneIgnored)).then_some(ShardOutput::Delete(key))
             } else if store.is_saving_vote(key.seed) {
@@ -186,7 +185,7 @@ impl Folders {
         let (stored, content) = (store.durable(), store.durable().catalog.content());
         let problem = |key: ShardKey, kind, what| FolderProblem { shard: key.number, seed: key.seed, kind, what };
         let held = content.held_by(me).map(|(number, shard)| key_of(number, shard));
-        let has_forgotten = |seed: &u64| stored.created.contains(seed) && !stored.kept.contains_key(seed);
+        let has_forgotten = |seed: &u64| store.was_created(*seed) && !stored.kept.contains_key(seed);
         let missing = held.filter(|key| !self.all.contains_key(key) && has_forgotten(&key.seed));
         let missing =
             missing.map(|key| problem(key, ReplicaProblemKind::Lost, format!("the folder shards/{key} is gone")));

@@ -6,24 +6,31 @@
 //! | `store` | the catalog file |
 //! | `folders` | creating, opening and deleting the folders of replicas |
 //! | `replicas` | running the open replicas, each an `open_shard` with its leader's `duties` |
+//! | `schedule`, `budget` | which replica runs next, and the memory that it may use |
+//! | `pulses`, `rest`, `holders` | the contact between agents while replicas rest, and the changes that wake them |
 //! | `moves` | the membership changes with which a leader follows the catalog |
 //! | `offers` | offering recovered logs to the catalog |
 //! | `window` | the send window that the replicas share |
 //! | `reporting` | reports on the replicas, for other agents |
 
+mod budget;
 mod distribution;
 mod duties;
 mod folders;
+mod holders;
 mod leaderless;
 mod moves;
 mod offers;
 mod open_shard;
+mod pulses;
 mod replicas;
 mod reporting;
+mod rest;
+mod schedule;
 mod store;
 mod window;
 
-use super::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity};
+use super::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity, Timer};
 use super::failures::not_applied;
 use super::host::Host;
 use super::io::{Class, Input, Level, Output, Request};
@@ -32,14 +39,16 @@ use super::replica::Replica;
 use super::report;
 use super::shard_io::{CatalogFile, OpenedShard, Routes, ShardBoot, ShardInput, ShardKey, ShardOutput};
 use super::shard_message::{ReplicaReport, ShardsMessage};
-use crate::machine::catalog::Catalog;
+use crate::machine::catalog::{Catalog, Content, Shard};
 use distribution::Distribution;
 use folders::{Folders, Operation};
+use holders::HolderWatch;
 use leaderless::Leaderless;
 use offers::Offers;
 use open_shard::{Closing, OpenShard};
 use quorate_protocol::api::{Code, RequestKind, ShardMetrics};
 use quorate_protocol::capacity::TableUsage;
+use quorate_protocol::topics::few_replicas_max;
 use quorate_raft::{Mono, Now, mutant};
 use replicas::Replicas;
 use reporting::Reporting;
@@ -51,6 +60,10 @@ use store::CatalogStore;
 const ROUTES_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which digests and reports are repeated. A full send queue drops messages without notice.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// A pass over all shards takes time in proportion to their number, and so do its intervals: the shortest one, and the
+/// one without a known change.
+const PASS_GAP_PER_SHARD: Duration = Duration::from_micros(200);
+const PASS_INTERVAL_PER_SHARD: Duration = Duration::from_millis(2);
 
 /// The replicas of shards on this agent, and its copy of the catalog.
 #[derive(Debug)]
@@ -64,6 +77,10 @@ pub(super) struct Shards {
     reporting: Reporting,
     main_notices: report::LogProblems,
     leaderless: Leaderless,
+    holders: HolderWatch,
+    /// When the last pass over all shards began, and whether something has changed since.
+    passed_at: Mono,
+    has_changed: bool,
     routes: Arc<Routes>,
     routes_due: Mono,
     repeat_at: Mono,
@@ -78,7 +95,7 @@ impl Shards {
         host.has_seen_log |= host.shards.was_on_disk;
         host.shards.rejoins = boot.rejoins;
         let store = CatalogStore::new(boot.catalog);
-        host.shards.catalog = store.durable().catalog.clone();
+        host.shards.replace_catalog(store.durable().catalog.clone());
         Self {
             replicas_max: boot.replicas_max,
             distribution: Distribution::default(),
@@ -89,6 +106,9 @@ impl Shards {
             reporting: Reporting::default(),
             main_notices: report::LogProblems::default(),
             leaderless: Leaderless::default(),
+            holders: HolderWatch::default(),
+            passed_at: Mono(0),
+            has_changed: true,
             routes: Arc::default(),
             routes_due: Mono(0),
             repeat_at: Mono(0),
@@ -100,8 +120,15 @@ impl Shards {
         self.replicas.get(seed).map(|shard| &shard.replica)
     }
 
+    /// Like [`replica`](Self::replica), after the replica has accounted for its rest.
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn current_replica(&mut self, host: &Host, now: Now, seed: u64) -> Option<&Replica> {
+        self.replicas.get_mut(host, now, seed).map(|shard| &shard.replica)
+    }
+
     /// Returns the metrics of the open replicas, by shard number.
-    pub(super) fn metrics(&self, host: &Host, now: Now) -> Vec<ShardMetrics> {
+    pub(super) fn metrics(&mut self, host: &Host, now: Now) -> Vec<ShardMetrics> {
+        self.replicas.catch_up(host, now);
         let mut all: Vec<ShardMetrics> = self.replicas.iter().map(|shard| shard.metrics(host, now)).collect();
         all.sort_by_key(|metrics| metrics.shard);
         all
@@ -115,6 +142,10 @@ impl Shards {
     /// Returns whether no replica has a pending request or an unfinished leadership transfer.
     pub(super) fn is_idle(&self, host: &Host, now: Now) -> bool {
         self.replicas.iter().all(|shard| shard.is_idle(host, now.mono))
+    }
+
+    pub(super) fn has_replicas(&self) -> bool {
+        !self.replicas.is_empty()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Mono> {
@@ -132,7 +163,7 @@ impl Shards {
         seed: u64,
         request: Request,
     ) -> Option<RequestKind> {
-        if let Some(shard) = self.replicas.get_mut(seed) {
+        if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             return shard.request(host, now, request);
         }
         let is_deleted = host.shards.content().shards.values().any(|shard| shard.is_deleted && shard.seed() == seed);
@@ -147,21 +178,21 @@ impl Shards {
 
     /// Handles the result of a disk operation of the shard `seed`.
     pub(super) fn handle_storage(&mut self, host: &Host, now: Now, seed: u64, input: Input) {
-        if let Some(shard) = self.replicas.get_mut(seed) {
-            shard.replica.handle_storage(host, now, input);
+        if let Some(shard) = self.replicas.get_mut(host, now, seed) {
+            shard.handle_storage(host, now, input);
         }
     }
 
     /// Makes the shard `seed` send its entries to `node` again, because they did not fit into the send queue.
-    pub(super) fn entries_dropped(&mut self, now: Now, seed: u64, node: u64) {
-        if let Some(shard) = self.replicas.get_mut(seed) {
+    pub(super) fn entries_dropped(&mut self, host: &Host, now: Now, seed: u64, node: u64) {
+        if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             shard.entries_dropped(now.mono, node);
         }
     }
 
     /// Handles a message about the log `seed`. The sender's catalog may be newer or older, so an unknown log is no error.
     pub(super) fn handle_log_message(&mut self, host: &Host, now: Now, node: u64, seed: u64, message: PeerMessage) {
-        if let Some(shard) = self.replicas.get_mut(seed) {
+        if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             shard.message(host, now, node, message);
         }
     }
@@ -180,6 +211,14 @@ impl Shards {
         match message {
             ShardsMessage::Probe(id) => return distribution::send(main, node, Class::Peer, ShardsMessage::Probed(id)),
             ShardsMessage::Probed(id) => return self.replicas.probed(now.mono, node, id),
+            ShardsMessage::Pulse(pulse) => return self.replicas.handle_pulse(host, now, node, pulse),
+            ShardsMessage::GetReport => self.reporting.on_request(node),
+            ShardsMessage::Changes(changes) => {
+                let Some(report) = self.reporting.on_changes(host, main, node, changes) else { return };
+                if !self.store_report(host, node, report) {
+                    return;
+                }
+            }
             ShardsMessage::Fetch => return self.distribution.on_fetch(main, now.mono, node),
             ShardsMessage::GetVersion => return distribution::send_version(main, node),
             ShardsMessage::Version(version) => self.distribution.on_version(host, main, node, version),
@@ -191,7 +230,13 @@ impl Shards {
                 }
             }
         }
-        main.request_tick(now);
+        self.request_pass(main, now.mono);
+    }
+
+    /// Schedules a pass over all shards, because something has changed.
+    fn request_pass(&mut self, main: &mut Context, now: Mono) {
+        self.has_changed = true;
+        main.timers.wake(Timer::Tick, self.replicas.changes_due.max(now));
     }
 
     /// Stores an agent's report. Returns whether it differs from the last one in more than offsets and sizes.
@@ -200,6 +245,7 @@ impl Shards {
         host.shards.reports.insert(node, report);
         if is_new {
             self.routes_due = Mono(0);
+            host.shards.reports_version += 1;
         }
         is_new
     }
@@ -208,8 +254,13 @@ impl Shards {
     pub(super) fn handle_input(&mut self, host: &Host, main: &mut Context, now: Now, input: ShardInput) {
         let (key, operation, error) = match input {
             ShardInput::Size(key, bytes) => {
-                return self.replicas.get_mut(key.seed).into_iter().for_each(|shard| shard.bytes = bytes);
+                return self
+                    .replicas
+                    .get_mut(host, now, key.seed)
+                    .into_iter()
+                    .for_each(|it| it.set_size(now.mono, bytes));
             }
+            ShardInput::Space(space) => return self.replicas.handle_space(host, now, space),
             ShardInput::CatalogSaved(result) => {
                 self.store.saved(now.mono, result.is_ok());
                 if let Err(error) = result
@@ -217,7 +268,7 @@ impl Shards {
                 {
                     main.note(Level::Error, format!("cannot store the catalog, so changes of topics wait: {error}"));
                 }
-                return main.request_tick(now);
+                return self.request_pass(main, now.mono);
             }
             ShardInput::Created(key, result) => (key, Operation::Create, result.err()),
             ShardInput::Deleted(key, result) => (key, Operation::Delete, result.err()),
@@ -237,7 +288,7 @@ impl Shards {
         if self.folders.finished(now.mono, key, operation, error.as_deref()) {
             main.note(Level::Error, format!("the folder shards/{key} is not usable: {}", error.unwrap_or_default()));
         }
-        main.request_tick(now);
+        self.request_pass(main, now.mono);
     }
 
     /// Starts the replica of an opened folder, unless its topic was deleted meanwhile.
@@ -252,37 +303,43 @@ impl Shards {
         let random = [host.options.seed, host.boot(), key.seed, self.openings].map(u64::to_le_bytes);
         let seed = xxhash_rust::xxh3::xxh3_64(random.as_flattened());
         let inherited_floor = self.store.inherited_floor(key.seed);
-        self.replicas.insert(OpenShard::new(host, key, identity, opened, inherited_floor, seed, now), now.mono);
+        self.replicas.insert(OpenShard::new(host, key, identity, opened, inherited_floor, seed, now));
     }
 
     pub(super) fn peer_up(&mut self, host: &Host, now: Now, node: u64) {
         self.repeat_to(node);
-        self.replicas.for_each(|shard| shard.replica.handle_peer_up(host, now, node));
+        self.replicas
+            .connection_changed(host, now, (node, false), |shard| shard.replica.handle_peer_up(host, now, node));
     }
 
     pub(super) fn peer_down(&mut self, host: &mut Host, now: Now, node: u64) {
         host.shards.reports.remove(&node);
-        self.routes_due = Mono(0);
+        host.shards.reports_version += 1;
+        (self.routes_due, self.has_changed) = (Mono(0), true);
         self.distribution.peer_down(node);
         self.reporting.peer_down(node);
-        self.replicas.peer_down(node);
-        self.replicas.for_each(|shard| shard.replica.handle_peer_down(host, now, node));
+        self.replicas.forget_window(node);
+        self.replicas
+            .connection_changed(host, now, (node, false), |shard| shard.replica.handle_peer_down(host, now, node));
     }
 
     pub(super) fn frames_lost(&mut self, host: &Host, now: Now, node: u64) {
         self.repeat_to(node);
-        self.replicas.for_each(|shard| shard.replica.handle_frames_lost(host, now, node));
+        self.replicas
+            .connection_changed(host, now, (node, true), |shard| shard.replica.handle_frames_lost(host, now, node));
     }
 
     /// Makes the next tick send this agent's digest and report to `node` again.
     fn repeat_to(&mut self, node: u64) {
         self.distribution.frames_lost(node);
         self.reporting.frames_lost(node);
+        self.has_changed = true;
     }
 
-    /// Makes every replica tick now, because state that they read from the host has changed.
-    pub(super) fn request_ticks(&mut self, now: Now) {
-        self.replicas.for_each(|shard| shard.replica.cx.request_tick(now));
+    /// Makes every replica tick, because the agent stops. The leaders come first, since they must hand over.
+    pub(super) fn stopping(&mut self, host: &Host, now: Now) {
+        self.replicas.wake(host, now, |shard| shard.replica.cx.raft.is_leader());
+        self.replicas.wake(host, now, |_| true);
     }
 
     /// Starts a checkpoint of each replica before the agent stops.
@@ -295,24 +352,24 @@ impl Shards {
     /// Runs the replicas that have had an input or are due.
     #[inline]
     pub(super) fn pump(&mut self, host: &Host, main: &mut Context, now: Now) {
-        if !self.replicas.is_due(now.mono) {
+        if !self.replicas.is_due(host, main, now.mono) {
             return;
         }
         for (key, reset) in self.replicas.run(host, main, now) {
-            self.replicas.close(main, key.seed, Closing::Reset);
+            self.replicas.close(host, main, now.mono, key.seed, Closing::Reset);
             self.folders.reopening(key);
             main.emit(Output::Shards(ShardOutput::Open { key, log_id: reset.log_id, reset: Some(reset.start) }));
         }
     }
 
-    /// Brings the catalog, the folders, the report and the routes up to date.
+    /// Brings the catalog up to date, and passes over all shards if that is due.
     pub(super) fn tick(&mut self, host: &mut Host, main: &mut Replica, now: Now) {
         if self.main_notices.tick(host, main, now) {
             host.shards.main_notices.clone_from(&self.main_notices.found);
             host.shards.main_tables.clone_from(&self.main_notices.tables);
         }
-        self.leaderless.tick(host, &mut main.cx, &self.replicas, now.mono);
-        let is_enabled = main.cx.state.catalog.is_enabled() || host.shards.catalog.is_enabled();
+        self.leaderless.update_main_log(host, &mut main.cx);
+        let is_enabled = main.cx.state.catalog.is_enabled() || host.shards.catalog().is_enabled();
         if !is_enabled && !self.distribution.has_digests() && self.folders.is_empty() {
             return;
         }
@@ -321,17 +378,35 @@ impl Shards {
             host.peers.up().for_each(|peer| self.repeat_to(peer.node));
         }
         self.update_catalog(host, main, now);
-        let (main, me) = (&mut main.cx, host.me.get());
+        let changed = self.holders.changed(host, &main.cx, now);
+        if !changed.is_empty() {
+            self.replicas.wake(host, now, |shard| changed.iter().any(|node| shard.depends_on(*node)));
+        }
+        self.has_changed |= self.replicas.take_changed() || !changed.is_empty() || self.store.needs_save(now.mono);
+        let shards = host.shards.content().shards.len() as u32;
+        if self.has_changed && now.mono < self.replicas.changes_due {
+            self.request_pass(&mut main.cx, now.mono);
+        } else if self.has_changed || now.mono.since(self.passed_at) >= PASS_INTERVAL_PER_SHARD * shards {
+            (self.passed_at, self.has_changed) = (now.mono, false);
+            self.replicas.changes_due = now.mono.after(PASS_GAP_PER_SHARD * shards);
+            self.pass_over_shards(host, &mut main.cx, now);
+        }
+    }
+
+    /// Brings the folders, the catalog file, the report and the routes up to date.
+    fn pass_over_shards(&mut self, host: &mut Host, main: &mut Context, now: Now) {
+        let me = host.me.get();
+        self.leaderless.update_shards(host, main, &self.replicas);
         if !host.lifecycle.is_stopping {
             self.close_moved(host, main, now.mono);
             self.offers.tick(&self.folders, &mut self.store);
             for key in self.folders.next_superseded(self.store.durable().catalog.content(), now.mono) {
-                self.replicas.close(main, key.seed, Closing::Superseded);
+                self.replicas.close(host, main, now.mono, key.seed, Closing::Superseded);
                 main.emit(Output::Shards(ShardOutput::SetAside(key)));
             }
             for output in self.folders.next_operations(me, &mut self.store, now.mono) {
                 if let ShardOutput::Delete(key) = output {
-                    self.replicas.close(main, key.seed, Closing::Deleted);
+                    self.replicas.close(host, main, now.mono, key.seed, Closing::Deleted);
                 }
                 main.emit(Output::Shards(output));
             }
@@ -342,7 +417,7 @@ impl Shards {
             main.emit(Output::Shards(ShardOutput::SaveCatalog(stored)));
         }
         let report = self.own_report(host, main, now.mono);
-        if host.shards.catalog.is_enabled() {
+        if host.shards.catalog().is_enabled() {
             self.reporting.tick(host, main, now.mono, &report);
         }
         self.store_report(host, me, report);
@@ -367,7 +442,7 @@ impl Shards {
         for (key, vote) in self.replicas.iter().filter_map(releasable).collect::<Vec<_>>() {
             main.note(Level::Info, format!("shard {} has moved away, so this agent deletes its replica", key.number));
             self.store.keep_vote(key.seed, vote);
-            self.replicas.close(main, key.seed, Closing::Moved);
+            self.replicas.close(host, main, now, key.seed, Closing::Moved);
             self.folders.closed(key);
         }
     }
@@ -396,19 +471,28 @@ impl Shards {
         let stored = self.store.durable();
         let unconfirmed = self.distribution.unconfirmed(host, main, stored).filter(|_| self.folders.is_empty());
         let catalog = unconfirmed.unwrap_or(&stored.catalog);
-        if catalog.version() != host.shards.catalog.version() {
-            (host.shards.catalog, self.routes_due) = (catalog.clone(), Mono(0));
-            self.request_ticks(now);
+        if catalog.version() != host.shards.catalog().version() {
+            let previous = host.shards.replace_catalog(catalog.clone());
+            (self.routes_due, self.has_changed) = (Mono(0), true);
+            for seed in concerned_shards(previous.content(), host.shards.content()) {
+                self.replicas.request_tick(now, seed);
+            }
         }
     }
 
     fn own_report(&self, host: &Host, main: &Context, now: Mono) -> ReplicaReport {
         let (me, catalog) = (host.me.get(), self.store.durable().catalog.content());
-        let held = catalog.held_by(me).count() as u64;
-        let disk_slots = main.disk.replica_slots(host.options.disk_reserve_bytes, held);
+        let (held, reserve) = (catalog.held_by(me).count() as u64, host.options.disk_reserve_bytes);
+        let clamp = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        let spare_mib = clamp(main.disk.spare_bytes(reserve, held + 1) >> 20);
+        let (replicas_max, disk_slots) = match host.shards.has_many_shards_level() {
+            true => (self.replicas_max, clamp(main.disk.replica_slots(reserve, held))),
+            false => (few_replicas_max(self.replicas_max), spare_mib / ReplicaReport::OLD_SLOT_MIB),
+        };
         let mut report = ReplicaReport {
-            replicas_max: self.replicas_max,
-            disk_slots: u32::try_from(disk_slots).unwrap_or(u32::MAX),
+            replicas_max,
+            disk_slots,
+            spare_mib: host.shards.has_many_shards_level().then_some(spare_mib),
             led: self.replicas.iter().filter_map(|shard| shard.led.clone()).collect(),
             released: self.folders.released(me, catalog),
             unlisted: self.folders.unlisted(me, catalog),
@@ -421,4 +505,14 @@ impl Shards {
         self.offers.add_to(&mut report, &self.store);
         reporting::bounded(report)
     }
+}
+
+/// Returns the seeds of the shards whose replicas must tick after the catalog has changed from `old` to `new`.
+fn concerned_shards<'a>(old: &'a Content, new: &'a Content) -> impl Iterator<Item = u64> + 'a {
+    let concerns_all = old.level != new.level || old.settings != new.settings;
+    let is_concerned = move |(number, shard): &(&u32, &Shard)| {
+        let has_changed_holder = || shard.holders.iter().any(|node| old.holders.get(node) != new.holders.get(node));
+        concerns_all || old.shards.get(number) != Some(shard) || has_changed_holder()
+    };
+    new.shards.iter().filter(is_concerned).map(|(_, shard)| shard.seed())
 }

@@ -40,14 +40,19 @@ impl Offers {
     /// Adds the offers and the folders that were set aside to this agent's report.
     pub(super) fn add_to(&self, report: &mut ReplicaReport, store: &CatalogStore) {
         let stored = store.durable();
+        let mut offered = BTreeSet::new();
         for (key, log_id) in &self.marked {
             if !stored.catalog.content().shards.get(&key.number).is_some_and(|shard| shard.may_adopt(log_id)) {
                 continue;
             }
-            if stored.created.contains(&key.seed) {
+            if store.was_created(key.seed) {
                 report.offers.push(OfferedLog { shard: key.number, log_id: *log_id });
             }
-            if let Some(unknown) = report.problems.iter_mut().find(|problem| problem.seed == key.seed) {
+            offered.insert(*key);
+        }
+        for unknown in &mut report.problems {
+            let key = ShardKey { number: unknown.shard, seed: unknown.seed };
+            if offered.contains(&key) {
                 unknown.kind = ReplicaProblemKind::Offered;
                 unknown.what = format!("the folder shards/{key} waits for the leader of the main log to adopt it");
             }

@@ -2,19 +2,24 @@
 
 use super::duties::Duties;
 use super::moves;
-use crate::node::context::{Requester, ShardIdentity, Signal};
+use super::pulses::Pulses;
+use super::rest::{Pace, Rest};
+use super::schedule::{Deadlines, NEVER};
+use crate::node::context::{Requester, ShardIdentity, Signal, TransferTurn};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::io::{Output, Request, RequestBody};
+use crate::node::io::{Input, Output, Request, RequestBody};
 use crate::node::message::PeerMessage;
 use crate::node::replica::Replica;
 use crate::node::report::{LogProblems, Publisher, largest_lags};
 use crate::node::shard_io::{OpenedShard, ShardKey};
 use crate::node::shard_message::LedShard;
+use crate::node::state_message::StateMessage;
 use crate::node::stored_catalog::KeptVote;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, ShardMetrics};
 use quorate_protocol::hints::for_shard;
+use quorate_raft::wal::Space;
 use quorate_raft::{Mono, NodeId, Now, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,10 +35,9 @@ pub(super) struct OpenShard {
     pub(super) key: ShardKey,
     pub(super) identity: ShardIdentity,
     pub(super) replica: Replica,
-    /// Whether the replica has had an input since it last ran.
-    pub(super) has_input: bool,
+    pub(super) rest: Rest,
     /// The size on disk, in bytes.
-    pub(super) bytes: u64,
+    bytes: u64,
     /// What the last tick found, if this agent leads.
     pub(super) led: Option<LedShard>,
     pub(super) problems: LogProblems,
@@ -49,6 +53,9 @@ pub(super) struct OpenShard {
     member_at: Mono,
     /// The last leader that this replica has known.
     leader: Option<NodeId>,
+    /// The leader after the last run, and whether a client has sent a request since.
+    current_leader: Option<NodeId>,
+    has_request: bool,
 }
 
 /// Why a replica is closed.
@@ -64,14 +71,25 @@ pub(super) enum Closing {
     Deleted,
 }
 
-/// When a replica must run next.
+/// What the other replicas allow one that runs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Deadlines {
-    /// Work that is ready, the deadline of a request, or an election timeout. Rounding would answer a client after it has
-    /// stopped waiting, and make the voters campaign together.
-    pub(super) exact: Mono,
-    /// A heartbeat or a periodic tick, which may wait for those of other shards.
-    pub(super) shared: Mono,
+pub(super) struct Turn {
+    /// Whether it may start an election although it is idle, or the agent is crowded.
+    pub(super) may_campaign: bool,
+    pub(super) may_transfer: bool,
+    pub(super) busy_replicas: u32,
+}
+
+/// The result of running a replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ran {
+    /// Whether its leader, its health or its problems have changed.
+    pub(super) has_changed: bool,
+    /// Whether its election timer has expired, but the election must wait for its turn.
+    pub(super) awaits_election: bool,
+    pub(super) awaits_transfer: bool,
+    /// Whether it is in use, or has just got a request.
+    pub(super) is_wanted: bool,
 }
 
 impl OpenShard {
@@ -102,7 +120,7 @@ impl OpenShard {
             key,
             identity,
             replica,
-            has_input: true,
+            rest: Rest::new(key.seed, now.mono),
             bytes: 0,
             led: None,
             problems: LogProblems::default(),
@@ -113,6 +131,8 @@ impl OpenShard {
             placed_at_open,
             member_at: now.mono,
             leader: None,
+            current_leader: None,
+            has_request: false,
         };
         shard.update_membership(host, now.mono);
         shard
@@ -149,6 +169,7 @@ impl OpenShard {
 
     /// Serves a client's request. Returns it if it does not concern the log, or asks for a report.
     pub(super) fn request(&mut self, host: &Host, now: Now, request: Request) -> Option<RequestKind> {
+        self.has_request = true;
         let is_read = matches!(request.what, RequestBody::Ask(RequestKind::Barrier | RequestKind::Await { .. }));
         let other = self.replica.request(host, now, (request.id, request.deadline), request.what);
         if other.is_none() {
@@ -159,6 +180,14 @@ impl OpenShard {
 
     /// Handles a message from the agent `node`. Messages that concern only the main log are ignored.
     pub(super) fn message(&mut self, host: &Host, now: Now, node: u64, message: PeerMessage) {
+        match &message {
+            PeerMessage::Raft(_) if self.replica.cx.raft.leader().is_none_or(|leader| leader.get() == node) => {
+                self.rest.heard_from_leader(now.mono);
+            }
+            PeerMessage::State { message, .. } if !is_periodic(message) => self.rest.mark_active(now.mono),
+            PeerMessage::RepairRequest { .. } | PeerMessage::RepairReply { .. } => self.rest.mark_active(now.mono),
+            _ => {}
+        }
         match message {
             PeerMessage::Ask { id, timeout_ms, ask } => {
                 if self.replica.handle_peer_request(host, now, (node, id, timeout_ms), ask).is_some() {
@@ -191,19 +220,55 @@ impl OpenShard {
         self.resend_at.entry(node).or_insert(now.after(RESEND_DELAY));
     }
 
-    /// Drives the Raft core, applies committed entries, and runs the tick if it is due. Returns whether the replica has
-    /// gained or lost leadership, or has finished a move.
-    pub(super) fn run(&mut self, host: &Host, now: Now) -> bool {
-        self.has_input = false;
-        self.replica.handle_timeout(now);
+    /// Handles the result of a disk operation.
+    pub(super) fn handle_storage(&mut self, host: &Host, now: Now, input: Input) {
+        self.rest.mark_active(now.mono);
+        self.replica.handle_storage(host, now, input);
+    }
+
+    /// Handles a change of the disk's space. Returns whether the replica has started or stopped accepting entries.
+    pub(super) fn handle_space(&mut self, host: &Host, now: Now, Space { free, total }: Space) -> bool {
+        let (was_low, waits) = (self.replica.cx.disk.is_low(), self.replica.cx.disk.is_write_blocked());
+        self.replica.handle_storage(host, now, Input::Space { free, total, waits });
+        self.replica.cx.disk.is_low() != was_low
+    }
+
+    /// Records the size on disk. The next tick reports it.
+    pub(super) fn set_size(&mut self, now: Mono, bytes: u64) {
+        self.bytes = bytes;
+        self.replica.cx.timers.wake_soon(now);
+    }
+
+    pub(super) fn catch_up(&mut self, host: &Host, pulses: &Pulses, now: Now) {
+        self.rest.catch_up(host, pulses, &mut self.replica, now);
+    }
+
+    /// Returns whether a change of the agent `node` may concern this replica.
+    pub(super) fn depends_on(&self, node: u64) -> bool {
+        let cx = &self.replica.cx;
+        let is_leader = self.leader.or(cx.raft.leader()).is_some_and(|leader| leader.get() == node);
+        is_leader || cx.is_in_configuration(node) || self.rest.pace() == Pace::Busy
+    }
+
+    /// Drives the Raft core, applies committed entries, and runs the tick if it is due.
+    pub(super) fn run(&mut self, host: &Host, pulses: &mut Pulses, now: Now, turn: Turn) -> Ran {
+        self.catch_up(host, pulses, now);
+        self.rest.set_busy_replicas(turn.busy_replicas);
+        let cx = &mut self.replica.cx;
+        cx.leading.transfer_turn = if turn.may_transfer { TransferTurn::Granted } else { TransferTurn::Withheld };
+        let is_wanted = std::mem::take(&mut self.has_request) || self.rest.is_in_use(now.mono);
+        // A candidate has had its turn, and gives it up when its election times out.
+        let has_turn = turn.may_campaign || cx.raft.is_being_elected();
+        if cx.raft.is_leader() || has_turn || is_wanted && !self.rest.is_crowded() {
+            self.replica.handle_timeout(now);
+        }
         self.process_pending(host, now);
         self.replica.apply(host, now);
         self.process_pending(host, now);
-        let phase = |led: &LedShard| (led.term, led.placement.version, led.progress.is_some());
-        let (is_tick_due, before) = (self.replica.cx.timers.is_due(now.mono), self.led.as_ref().map(phase));
+        let (is_tick_due, mut has_changed) = (self.replica.cx.timers.is_due(now.mono), false);
         if is_tick_due {
             self.replica.cx.timers.begin_tick(now.mono);
-            self.tick(host, now);
+            has_changed = self.tick(host, now);
         }
         self.replica.serve_keys(host, now);
         self.replica.propose_appends(host, now);
@@ -212,10 +277,25 @@ impl OpenShard {
         if let Some(published) = self.publisher.next(host, &self.replica, now, is_tick_due) {
             self.replica.cx.emit(self.publisher.publish(published));
         }
-        before != self.led.as_ref().map(phase)
+        let has_work = !self.resend_at.is_empty() || self.is_moving() || !self.duties.is_idle(host, now.mono);
+        self.rest.update(host, pulses, &mut self.replica, now, has_work);
+        let leader = self.replica.cx.raft.leader();
+        Ran {
+            has_changed: has_changed | (std::mem::replace(&mut self.current_leader, leader) != leader),
+            awaits_election: self.election_deadline(host).is_some_and(|at| at <= now.mono)
+                && (self.rest.is_crowded() || !self.rest.is_in_use(now.mono)),
+            awaits_transfer: self.replica.cx.leading.transfer_turn == TransferTurn::Awaited,
+            is_wanted,
+        }
     }
 
-    fn tick(&mut self, host: &Host, now: Now) {
+    fn is_moving(&self) -> bool {
+        self.led.as_ref().is_some_and(|led| led.progress.is_some())
+    }
+
+    /// Runs the tick. Returns whether the health or the problems in this agent's report have changed.
+    fn tick(&mut self, host: &Host, now: Now) -> bool {
+        self.rest.tick(&mut self.replica, now.mono);
         self.resend_at.retain(|node, at| {
             if *at <= now.mono && host.peers.is_up(*node) {
                 self.replica.restart_replication(host, now, *node);
@@ -235,13 +315,17 @@ impl OpenShard {
         self.process_pending(host, now);
         self.replica.tick_requests(host, now);
         self.process_pending(host, now);
-        self.led = self.describe(host, now);
+        let led = self.describe(host, now);
+        let has_changed = led.as_ref().map(LedShard::health) != self.led.as_ref().map(LedShard::health);
+        self.led = led;
+        let problems = self.problems.found.len();
         self.problems.tick(host, &self.replica, now);
         if let Some(leader) = self.replica.cx.raft.leader()
             && self.leader.replace(leader) != Some(leader)
         {
             self.replica.cx.counts.leader_changed();
         }
+        has_changed || self.problems.found.len() != problems
     }
 
     pub(super) fn metrics(&self, host: &Host, now: Now) -> ShardMetrics {
@@ -302,15 +386,35 @@ impl OpenShard {
         })
     }
 
-    pub(super) fn deadlines(&self, now: Mono) -> Deadlines {
-        const NEVER: Mono = Mono(u64::MAX);
+    /// Returns when a follower must run to campaign. An idle one does not while pulses watch its leader, or while too few
+    /// voters are connected. Both conditions end with a wake-up.
+    fn election_deadline(&self, host: &Host) -> Option<Mono> {
+        let raft = &self.replica.cx.raft;
+        let is_connected = |voter: NodeId| voter == host.me || host.peers.is_up(voter.get());
+        let is_hopeless = || raft.leader().is_none() && !raft.configuration().is_true_of_a_quorum(is_connected);
+        if raft.is_leader() || self.rest.relies_on_pulses() || self.rest.pace() != Pace::Busy && is_hopeless() {
+            return None;
+        }
+        raft.poll_timeout()
+    }
+
+    /// Returns when the replica must run next. Heartbeats and ticks are delayed to a multiple of `round`.
+    pub(super) fn deadlines(&self, host: &Host, now: Mono, round: Duration, awaits_election: bool) -> Deadlines {
         let cx = &self.replica.cx;
-        let next = self.replica.poll_timeout().unwrap_or(NEVER);
-        let election = cx.raft.poll_timeout().filter(|_| !cx.raft.is_leader()).unwrap_or(NEVER);
-        let deadline = cx.timers.next_deadline().unwrap_or(NEVER);
-        let is_ready =
-            self.has_input || self.replica.log().apply.has_more() || cx.timers.next().is_some_and(|at| at <= now);
-        Deadlines { exact: if is_ready { now } else { election.min(deadline) }, shared: next }
+        let rounded = |at: Option<Mono>| {
+            at.map_or(NEVER, |at| Mono(at.0.max(now.0 + 1).next_multiple_of((round.as_micros() as u64).max(1))))
+        };
+        if self.replica.log().apply.has_more() || cx.timers.next().is_some_and(|at| at <= now) || cx.raft.has_output() {
+            return Deadlines { urgent: now, routine: NEVER };
+        }
+        // Rounding these would answer a client after it has stopped waiting, and make the voters campaign together.
+        let election = self.election_deadline(host).filter(|_| !awaits_election);
+        let exact = election.into_iter().chain(cx.timers.next_deadline()).min().unwrap_or(NEVER);
+        let urgent = exact.min(rounded(cx.raft.poll_timeout().filter(|_| cx.raft.is_leader())));
+        match rounded(cx.timers.next()) {
+            tick if self.rest.is_in_use(now) => Deadlines { urgent: urgent.min(tick), routine: NEVER },
+            routine => Deadlines { urgent, routine },
+        }
     }
 
     /// Returns whether no request is pending, and no leadership transfer is in progress or due.
@@ -359,4 +463,9 @@ impl OpenShard {
         let garbage = crate::node::io::Garbage::State(Box::new(replica.cx.state));
         requests.into_iter().map(answer).chain([Output::Free(garbage)])
     }
+}
+
+/// Returns whether an idle shard sends `message` too.
+fn is_periodic(message: &StateMessage) -> bool {
+    matches!(message, StateMessage::Running { .. } | StateMessage::Unreachable { .. })
 }

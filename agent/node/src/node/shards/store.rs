@@ -19,6 +19,9 @@ pub(super) struct CatalogStore {
     durable: StoredCatalog,
     /// The content with all changes.
     latest: StoredCatalog,
+    /// The seeds in `created` of `durable` and of `latest`.
+    durably_created: BTreeSet<u64>,
+    created: BTreeSet<u64>,
     is_changed: bool,
     saving: Option<StoredCatalog>,
     retry_at: Mono,
@@ -31,7 +34,16 @@ impl CatalogStore {
         match file {
             CatalogFile::Absent => Self::default(),
             CatalogFile::Lost => Self { is_lost: true, ..Self::default() },
-            CatalogFile::Found(stored) => Self { durable: stored.clone(), latest: stored, ..Self::default() },
+            CatalogFile::Found(stored) => {
+                let created: BTreeSet<u64> = stored.created.iter().copied().collect();
+                Self {
+                    durable: stored.clone(),
+                    latest: stored,
+                    durably_created: created.clone(),
+                    created,
+                    ..Self::default()
+                }
+            }
         }
     }
 
@@ -42,6 +54,16 @@ impl CatalogStore {
 
     pub(super) fn latest(&self) -> &StoredCatalog {
         &self.latest
+    }
+
+    /// Returns whether the content that the agent may act on says that this disk has had a folder for the log `seed`.
+    pub(super) fn was_created(&self, seed: u64) -> bool {
+        if mutant!(CatalogUsedBeforeSaved) { &self.created } else { &self.durably_created }.contains(&seed)
+    }
+
+    /// Like [`was_created`](Self::was_created), with the changes that are not durable yet.
+    pub(super) fn is_listed(&self, seed: u64) -> bool {
+        self.created.contains(&seed)
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -67,11 +89,12 @@ impl CatalogStore {
             excess -= usize::from(is_dropped);
             !is_dropped
         });
+        self.created = self.latest.created.iter().copied().collect();
     }
 
     /// Records that this disk has a folder for the log `seed`.
     pub(super) fn note_created(&mut self, seed: u64) {
-        if !self.latest.created.contains(&seed) {
+        if self.created.insert(seed) {
             self.latest.created.push(seed);
             self.is_changed = true;
         }
@@ -109,9 +132,13 @@ impl CatalogStore {
         self.saving.iter().chain([&self.latest]).any(|content| content.kept.get(&seed) != durable)
     }
 
+    pub(super) fn needs_save(&self, now: Mono) -> bool {
+        self.is_changed && self.saving.is_none() && now >= self.retry_at
+    }
+
     /// Returns the content to save, if a save is due.
     pub(super) fn next_save(&mut self, now: Mono) -> Option<StoredCatalog> {
-        if !self.is_changed || self.saving.is_some() || now < self.retry_at {
+        if !self.needs_save(now) {
             return None;
         }
         self.is_changed = false;
@@ -121,7 +148,10 @@ impl CatalogStore {
     /// Handles the end of a save.
     pub(super) fn saved(&mut self, now: Mono, is_durable: bool) {
         match self.saving.take() {
-            Some(saved) if is_durable => self.durable = saved,
+            Some(saved) if is_durable => {
+                self.durably_created = saved.created.iter().copied().collect();
+                self.durable = saved;
+            }
             Some(_) => (self.is_changed, self.retry_at) = (true, now.after(RETRY_DELAY)),
             None => {}
         }

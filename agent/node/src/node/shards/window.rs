@@ -125,16 +125,13 @@ impl SharedWindow {
         (std::mem::replace(&mut self.share, share) != share).then_some(share)
     }
 
-    /// Makes `changed_share` return the share again, because a new leader does not know it.
-    pub(super) fn repeat_share(&mut self) {
-        self.share = 0;
+    /// Iterates over the seeds of the shards that have sent entries recently.
+    pub(super) fn busy(&self) -> impl Iterator<Item = u64> {
+        self.senders.keys().copied()
     }
 
-    pub(super) fn is_busy(&self, seed: u64) -> bool {
-        self.senders.contains_key(&seed)
-    }
-
-    fn current_share(&self) -> u64 {
+    /// Returns the number of bytes that each shard may have in flight.
+    pub(super) fn current_share(&self) -> u64 {
         (self.bytes / self.senders.len().max(1) as u64).max(SHARE_MIN_BYTES)
     }
 }

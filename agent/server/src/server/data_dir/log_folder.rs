@@ -72,7 +72,7 @@ pub(super) fn refuse_lost_state(
 /// Replaces the log with an empty one that starts at a snapshot.
 ///
 /// The node's identity, term and vote are preserved. The term and vote are copied from the old log, which is up to date
-/// because it is closed. Fails without changes if the old log is still open for writing.
+/// because it is closed.
 pub(super) fn reset(folder: &Path, reset: &LogReset) -> Result<(), Error> {
     let (log, staged) = (folder.join(LOG), folder.join(LOG_RESET_STAGING));
     let old_disk = OsDisk::open_read_only(&log).map_err(at("open", &log))?;

@@ -4,6 +4,7 @@
 //! shards/NUMBER-SEED/           a replica, with `log/`, `checkpoints/` and `streams/` as for the main log
 //! shards/NUMBER-SEED.new/       a folder that is being created
 //! shards/NUMBER-SEED.deleted/   a folder that is being deleted
+//! shards/ballast.N              the space that all replicas have reserved for votes
 //! ```
 //!
 //! A folder gets and loses its final name by a rename, so a crash never leaves part of a replica under that name.
@@ -14,24 +15,22 @@ use super::keys::fill_random;
 use super::log_folder;
 use crate::server::disk::LogFiles;
 use crate::server::error::Error;
+use crate::server::open_files::open_segments_max;
 use quorate_node::node::{LogReset, OpenedShard, SUPERSEDED_SUFFIX, ShardKey};
 use quorate_node::start::RecoveredStorage;
 use quorate_protocol::log;
 use quorate_raft::NodeId;
-use quorate_raft::wal::{self, Batch, Disk, Meta, OsDisk, Start};
+use quorate_raft::wal::{self, Batch, Disk, Meta, OsDisk, Resources, Start};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-use std::{fs, io, thread};
+use std::sync::{Arc, OnceLock};
+use std::{fs, io};
 
 pub(in crate::server) const NEW_SUFFIX: &str = ".new";
 const DELETED_SUFFIX: &str = ".deleted";
 /// The bytes at the end of a shard's log that are verified when it opens. This is less than for the main log, because
 /// an agent opens many shards, and several times what a shard may have uncommitted.
 const VERIFY_AT_OPEN_BYTES: u64 = 32 << 20;
-const LOCK_RETRIES_MAX: usize = 100;
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the path of a shard's folder in the data directory `data`.
 pub(in crate::server) fn path(data: &Path, key: ShardKey) -> PathBuf {
@@ -58,11 +57,34 @@ pub(in crate::server) struct ShardFolders {
     data: PathBuf,
     cluster: [u8; 16],
     node: NodeId,
+    /// The number of replicas for which open files are set aside.
+    replicas_max: u32,
+    /// What the open logs share. Created with the first one.
+    resources: OnceLock<Resources>,
 }
 
 impl ShardFolders {
     pub(in crate::server) fn new(data: &Path, cluster: [u8; 16], node: NodeId) -> Self {
-        Self { data: data.into(), cluster, node }
+        Self { data: data.into(), cluster, node, replicas_max: 0, resources: OnceLock::new() }
+    }
+
+    /// Sets the number of replicas for which open files are set aside.
+    pub(in crate::server) fn for_replicas(self, replicas_max: u32) -> Self {
+        Self { replicas_max, ..self }
+    }
+
+    pub(in crate::server) fn replicas_max(&self) -> u32 {
+        self.replicas_max
+    }
+
+    fn resources(&self) -> Result<&Resources, Error> {
+        if let Some(resources) = self.resources.get() {
+            return Ok(resources);
+        }
+        let dir = self.data.join(SHARDS);
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(&dir).map_err(at("open", &dir))?);
+        let resources = Resources::shared(&disk, open_segments_max(self.replicas_max)).map_err(at("list", &dir))?;
+        Ok(self.resources.get_or_init(|| resources))
     }
 
     /// Removes the temporary folders that a crash has left, and lists the others. Errors are only logged, because the
@@ -115,8 +137,7 @@ impl ShardFolders {
     fn build(&self, folder: &Path, batch: &Batch) -> Result<(), Error> {
         let log = folder.join(LOG);
         create_dir(&log).map_err(at("create", &log))?;
-        // The data directory lock already excludes other processes.
-        let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(&log).map_err(at("open", &log))?.guarded_otherwise());
+        let disk = log_disk(&log)?;
         let options = wal_options(disk.as_ref())?;
         let write = || {
             wal::create(&disk, Meta::new(self.cluster, self.node))?;
@@ -134,22 +155,6 @@ impl ShardFolders {
         log_id: [u8; 16],
         reset: Option<Start>,
     ) -> Result<(OpenedShard, LogFiles), Error> {
-        // Between its fork and its exec, a child process still holds the lock of a log that this agent has just closed.
-        for _ in 0..LOCK_RETRIES_MAX {
-            match self.try_open(key, log_id, reset) {
-                Err(Error::InUse { .. }) => thread::sleep(LOCK_RETRY_INTERVAL),
-                result => return result,
-            }
-        }
-        self.try_open(key, log_id, reset)
-    }
-
-    fn try_open(
-        &self,
-        key: ShardKey,
-        log_id: [u8; 16],
-        reset: Option<Start>,
-    ) -> Result<(OpenedShard, LogFiles), Error> {
         let folder = path(&self.data, key);
         let log = folder.join(LOG);
         if exists(&folder.join(BEGUN))? {
@@ -159,9 +164,9 @@ impl ShardFolders {
         if let Some(start) = reset {
             log_folder::reset(&folder, &LogReset { log_id, start })?;
         }
-        let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(&log).map_err(at("open", &log))?);
+        let disk = log_disk(&log)?;
         let options = wal_options(disk.as_ref())?;
-        let opened = wal::open(disk, options).map_err(|error| Error::from_wal(&log, error))?;
+        let opened = self.resources()?.open(disk, options).map_err(|error| Error::from_wal(&log, error))?;
         for (file, what) in &opened.recovered.mended {
             log::warn!(shard = key.number, "{} was damaged and has been repaired: {what}", log.join(file).display());
         }
@@ -219,6 +224,12 @@ impl ShardFolders {
         remove(&deleted)?;
         self.sync()
     }
+}
+
+/// Opens the directory of a log without a lock of its own, which would cost an open file for each replica. The lock of
+/// the data directory excludes other processes, and this one closes a log before it opens that log again.
+fn log_disk(log: &Path) -> Result<Arc<dyn Disk>, Error> {
+    Ok(Arc::new(OsDisk::open(log).map_err(at("open", log))?.guarded_otherwise()))
 }
 
 fn wal_options(disk: &dyn Disk) -> Result<wal::Options, Error> {

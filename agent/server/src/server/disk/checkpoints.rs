@@ -33,6 +33,8 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// A checkpoint file stays open during a snapshot transfer, and is closed after no member has read it for this long.
 /// Otherwise removing the file would not free its space.
 const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The shortest interval between two passes over the checkpoints of all logs.
+const MAINTENANCE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The stored checkpoints of one log.
 pub(super) struct Checkpoints {
@@ -63,9 +65,13 @@ pub(super) enum CheckpointJob {
 /// enables periodic scrubbing.
 pub(super) fn serve(jobs: &mpsc::Receiver<CheckpointJob>, pace: &RateLimiter, scrubs: bool) {
     let mut maintained: Vec<Weak<Checkpoints>> = Vec::new();
+    let mut maintained_at = Instant::now();
     loop {
-        maintained.retain(|checkpoints| checkpoints.strong_count() > 0);
-        maintained.iter().filter_map(Weak::upgrade).for_each(|checkpoints| checkpoints.maintain(scrubs));
+        if maintained_at.elapsed() >= MAINTENANCE_INTERVAL_MIN {
+            maintained.retain(|checkpoints| checkpoints.strong_count() > 0);
+            maintained.iter().filter_map(Weak::upgrade).for_each(|checkpoints| checkpoints.maintain(scrubs));
+            maintained_at = Instant::now();
+        }
         match jobs.recv_timeout(TRANSFER_IDLE_TIMEOUT) {
             Ok(CheckpointJob::Maintain(checkpoints)) => maintained.push(checkpoints),
             Ok(CheckpointJob::Execute(checkpoints, command)) => {

@@ -1,8 +1,9 @@
-//! Tests of the writer thread on a corrupt log.
+//! Tests of the writers of logs: on a corrupt log, and in a pool.
 
 use super::*;
-use quorate_raft::LogIndex;
-use quorate_raft::wal::{self, CHAIN_GENESIS, DamagedRange, EntryFields, EntryHeader, EntryKind, Meta, OsDisk};
+use completion::DiskEvent;
+use quorate_raft::wal::{self, Batch, CHAIN_GENESIS, DamagedRange, EntryFields, EntryHeader, EntryKind, Meta, OsDisk};
+use quorate_raft::{LogIndex, PersistTicket};
 use quorate_raft::{NodeId, Position, Term, Wall};
 use tokio::sync::mpsc as async_mpsc;
 use workers::Pace;
@@ -64,7 +65,7 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     let streams = StreamIndex::open(directory.path().join("streams"), 1);
     let files = LogFiles { writer: opened.writer, reader: opened.reader, store: Err("no checkpoints".into()), streams };
     let completions = Completions::new(move |event| drop(sender.send(event)));
-    let (disk, writer) = Disk::start(files, None, workers, completions).expect("a thread");
+    let (disk, writer) = Disk::start(files, workers, completions).expect("a thread");
     threads.push(writer);
     let batch = Batch { truncate_from: Some(LogIndex(3)), ..Batch::default() };
     disk.write(WriteJob { ticket: PersistTicket(1), batch });
@@ -79,4 +80,53 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     let opened = wal::open(os, wal::Options::default()).expect("it opens");
     let last = opened.recovered.last.map(|last| last.position());
     assert_eq!(last, Some(Position { index: LogIndex(2), term: Term(1) }));
+}
+
+/// Each log gets its next write while its writer still reports the last, so it is never idle.
+#[test]
+fn more_busy_logs_than_threads_all_make_progress_in_order() {
+    const WRITES: u64 = 5;
+    let directory = tempfile::tempdir().expect("a directory");
+    let open = |path: &std::path::Path| -> Arc<dyn wal::Disk> { Arc::new(OsDisk::open(path).expect("it opens")) };
+    let (resources, pace) = (wal::Resources::shared(&open(directory.path()), 4).expect("it lists"), Pace::new(0));
+    let (pool, last_thread) = WriterPool::start(resources.clone(), Arc::clone(&pace), drop).expect("threads");
+    let (workers, _) = Workers::start(&pace, "").expect("threads");
+    let write_next = |disk: &Disk, last: &mut Option<Entry>| {
+        let next = last.insert(entry(last.as_ref().map(Entry::header), 1)).clone();
+        let ticket = PersistTicket(next.header().index.0);
+        disk.write(WriteJob { ticket, batch: Batch { log_id: Some([3; 16]), append: vec![next], ..Batch::default() } });
+    };
+    let (has_progressed, progressed) = mpsc::channel();
+    let start_log = |number: u32| {
+        let folder = directory.path().join(number.to_string());
+        std::fs::create_dir(&folder).expect("a directory");
+        wal::create(&open(&folder), Meta::new([1; 16], NodeId::new(9).expect("not zero"))).expect("a log");
+        let opened = resources.open(open(&folder), wal::Options::default()).expect("it opens");
+        let streams = StreamIndex::open(folder.join("streams"), 1);
+        let files = LogFiles { writer: opened.writer, reader: opened.reader, store: Err("none".into()), streams };
+        let log = Arc::new(Mutex::new((None::<Disk>, None::<Entry>)));
+        let (shared, has_progressed) = (Arc::clone(&log), has_progressed.clone());
+        let completions = Completions::new(move |event| {
+            if let Some(Input::Written { ticket }) = crate::server::replica::input(event)
+                && let (Some(disk), last) = &mut *shared.lock().unwrap()
+            {
+                assert_eq!(Some(ticket.0), last.as_ref().map(|entry| entry.header().index.0));
+                if ticket.0 == WRITES {
+                    has_progressed.send(()).unwrap();
+                }
+                write_next(disk, last);
+            }
+        });
+        let (disk, ended) = Disk::start_in(&pool, files, number, workers.clone(), completions);
+        let (slot, last) = &mut *log.lock().unwrap();
+        write_next(slot.insert(disk), last);
+        (Arc::clone(&log), ended)
+    };
+    let logs: Vec<_> = (1..=pool::THREADS_MAX as u32 + 4).map(start_log).collect();
+    let count = logs.iter().take_while(|_| progressed.recv_timeout(std::time::Duration::from_secs(30)).is_ok()).count();
+    let disks: Vec<_> = logs.into_iter().map(|(log, ended)| (log.lock().unwrap().0.take().unwrap(), ended)).collect();
+    assert_eq!(count, disks.len(), "the other logs starved");
+    disks.into_iter().for_each(|(disk, ended)| disk.close(ended));
+    drop(pool);
+    last_thread.join().expect("it ends");
 }

@@ -31,7 +31,7 @@ use quorate_protocol::api::{RequestKind, ResponseKind};
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
-use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
+use quorate_protocol::topics::ShardLimits;
 use quorate_protocol::wire::rpc::Response;
 use quorate_transport::{Code, Endpoint, Refused};
 use std::collections::BTreeMap;
@@ -150,8 +150,8 @@ impl RunningAgent {
         // of starts (its boot epoch).
         let advertise = network::resolve_advertised(options.advertise.as_deref())?;
         network::check_bindable(options.bind)?;
-        let replicas_max = extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT);
-        let replicas_max = replicas_max.min(SHARD_REPLICAS_MAX_CEILING);
+        let replicas_max = extras.shard_replicas_max.unwrap_or(ShardLimits::MANY.replicas_default);
+        let replicas_max = replicas_max.min(ShardLimits::MANY.replicas_ceiling);
         let ports = Ports::bind(extras, &options, &identity, replicas_max, &mut across_boots.port_state)?;
         options.tags.extend(ports.tags.iter().cloned());
 

@@ -113,7 +113,7 @@ fn start_main_disk(
 ) -> io::Result<(Disk, Vec<thread::JoinHandle<()>>)> {
     let (workers, mut threads) = Workers::start(pace, "")?;
     let done = Completions::new(move |event| drop(events.send(StorageEvent::Main(event))));
-    let (disk, writer) = Disk::start(files, None, workers, done)?;
+    let (disk, writer) = Disk::start(files, workers, done)?;
     threads.push(writer);
     Ok((disk, threads))
 }

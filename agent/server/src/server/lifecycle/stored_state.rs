@@ -56,12 +56,14 @@ impl StoredState {
         let shard_folders = ShardFolders::new(data.path(), cluster.to_bytes(), data.node()?);
         let folders = shard_folders.recover();
         check_open_files(folders.len())?;
+        let replicas_max = within_open_files(replicas_max, gateway_files);
+        let shard_folders = shard_folders.for_replicas(replicas_max.max(folders.len() as u32));
         let offered = folders.iter().filter_map(|key| Some((*key, recovered_shards::offered_log(data.path(), *key)?)));
         let shards = ShardBoot {
             catalog,
             offered: offered.collect(),
             folders,
-            replicas_max: within_open_files(replicas_max, gateway_files),
+            replicas_max,
             set_aside: recovered_shards::list_superseded(data.path()),
             rejoins: rejoin_file::read(data.path())?,
         };

@@ -43,7 +43,7 @@ fn look_up(table: &ShardTable, bind: &Bind) -> (Result<Target, Failure>, bool) {
     if let Some(local) = table.open.get(&key).filter(|local| local.opening.log_id == *log_id && local.is_member()) {
         return (Ok(Target::Local(local.clone())), true);
     }
-    let is_pending = table.pending.contains(&key);
+    let is_pending = table.pending.get(&key).inspect(|requested| requested.notify_one()).is_some();
     match table.routes.shards.get(shard).filter(|route: &&Route| is_same_shard(&route.log_id, log_id)) {
         Some(route) if route.superseded.contains(&key.seed) => (Err(shard_table::superseded(*shard)), true),
         Some(route) if route.log_id != *log_id => {

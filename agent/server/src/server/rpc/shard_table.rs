@@ -6,7 +6,7 @@ use quorate_node::node::{Published, Routes, ShardKey};
 use quorate_protocol::api::{Code, Failure, Reason, not_applied};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// This agent's knowledge of shards. Only the event loop changes it.
@@ -14,8 +14,8 @@ use tokio::time::Instant;
 pub(in crate::server) struct ShardTable {
     pub(in crate::server) routes: Arc<Routes>,
     pub(in crate::server) open: BTreeMap<ShardKey, LocalShard>,
-    /// The replicas that are being created or opened.
-    pub(in crate::server) pending: BTreeSet<ShardKey>,
+    /// The replicas that are being created or opened. A notification moves that work ahead of others.
+    pub(in crate::server) pending: BTreeMap<ShardKey, Arc<Notify>>,
     /// The time since which each log has had no leader, by shard number.
     pub(in crate::server) leaderless: watch::Sender<BTreeMap<u32, Instant>>,
     /// The highest number of a shard. It changes when a topic is created.

@@ -12,9 +12,7 @@ use quorate_membership::State;
 use quorate_protocol::api::Code;
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{
-    CLUSTER_SHARDS_MAX, HOLDERS_MAX, TOMBSTONES_MAX, TopicFilter, TopicOptions, TopicResponse, TopicState,
-};
+use quorate_protocol::topics::{HOLDERS_MAX, ShardLimits, TopicFilter, TopicOptions, TopicResponse, TopicState};
 use quorate_raft::{Mono, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,11 +49,12 @@ pub(in super::super) fn create(
         return write(CatalogCommand::Enable, "enabling topics".into());
     }
     let live = catalog.live_shards().count();
-    if live + options.shards as usize > CLUSTER_SHARDS_MAX as usize {
-        let what = format!("the cluster has {live} shards, and can have at most {CLUSTER_SHARDS_MAX}");
-        return Verdict::refused(what, "choose fewer shards, or delete a topic");
+    let limits = ShardLimits::at(catalog.level);
+    if live + options.shards as usize > limits.cluster_shards as usize {
+        let what = format!("the cluster has {live} shards, and can have at most {}", limits.cluster_shards);
+        return Verdict::refused(what, format!("choose fewer shards, or delete a topic{}", upgrade_hint(group)));
     }
-    if catalog.shards.len() - live >= TOMBSTONES_MAX {
+    if catalog.shards.len() - live >= limits.tombstones {
         let holders = catalog.shards.values().filter(|shard| shard.is_deleted).flat_map(|shard| &shard.holders);
         let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
         return Verdict::refused(what, "start those agents, or remove them with `quorate remove`");
@@ -73,6 +72,12 @@ pub(in super::super) fn create(
     write(CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement }, why)
 }
 
+/// Returns the end of a hint about limits, if an upgrade would raise them.
+fn upgrade_hint(group: &Group<'_>) -> &'static str {
+    let is_limited = ShardLimits::at(group.state.catalog.content().level) != ShardLimits::MANY;
+    if is_limited { "; the limits rise once all agents are upgraded" } else { "" }
+}
+
 fn has_reported(group: &Group<'_>, node: u64) -> bool {
     group.state.registry.node(node).is_some() && group.host.shards.reports.contains_key(&node)
 }
@@ -86,8 +91,12 @@ fn await_slow_agents(group: &Group<'_>) -> Option<Verdict> {
         return Some(Verdict::Wait(format!("{} to answer", first_names(group, suspected))));
     }
     let mut silent = group.expected_agents();
+    let has_many_shards = ShardLimits::at(group.state.catalog.content().level) == ShardLimits::MANY;
+    let reports = &group.host.shards.reports;
+    let has_old_limits = |node: &u64| has_many_shards && reports.get(node).is_some_and(|it| it.spare_mib.is_none());
     silent.retain(|node| {
-        group.is_present(*node) && !has_reported(group, *node) && !group.leading.not_admitted.contains_key(node)
+        let is_awaited = !has_reported(group, *node) || has_old_limits(node);
+        group.is_present(*node) && is_awaited && !group.leading.not_admitted.contains_key(node)
     });
     (!silent.is_empty()).then(|| {
         Verdict::Wait(format!("{} to report their capacity, for which they write to disk", first_names(group, silent)))
@@ -160,7 +169,7 @@ fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Verd
             obstacles.join(", ")
         );
         let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
-        Verdict::refused(what, hint)
+        Verdict::refused(what, format!("{hint}{}", upgrade_hint(group)))
     })
 }
 

@@ -121,6 +121,10 @@ impl Appends {
         is_idle && self.proposed.is_empty() && self.forwarded.is_empty()
     }
 
+    pub(super) fn clear_latency_windows(&mut self) {
+        [&mut self.queue, &mut self.replicate, &mut self.total].into_iter().for_each(Latency::clear_windows);
+    }
+
     // Admission of new appends.
 
     pub(crate) fn accept(
@@ -693,7 +697,7 @@ pub(crate) fn is_window_full(host: &Host, cx: &Context) -> bool {
 
 fn is_pipeline_full(host: &Host, cx: &Context, limits: SendLimits) -> bool {
     let window = limits.window_bytes.min(host.options.raft.window_bytes.into());
-    cx.raft.bytes_after(cx.raft.committed()) >= UNCOMMITTED_WINDOWS_MAX * window
+    cx.raft.bytes_after(cx.raft.committed()) >= cx.uncommitted_bytes_max.min(UNCOMMITTED_WINDOWS_MAX * window)
 }
 
 fn too_many_uncommitted() -> Failure {

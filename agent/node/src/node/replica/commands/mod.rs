@@ -141,6 +141,10 @@ pub(crate) struct Commands {
 }
 
 impl Commands {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.in_flight.is_none()
+    }
+
     /// Queues a request, or answers it at once if it is invalid or needs neither an entry nor a quorum.
     pub(super) fn admit(&mut self, host: &Host, cx: &mut Context, now: Now, who: (Requester, Mono), request: Request) {
         let (requester, deadline) = who;

@@ -91,6 +91,11 @@ impl Fitness {
         }
     }
 
+    /// Returns whether this agent is unfit to lead, or may be about to become so.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.is_reluctant || self.clock_off.is_some()
+    }
+
     /// Returns whether this disk is stalled on entries that the other voters have already committed.
     pub(super) fn is_disk_behind(&self) -> bool {
         self.is_disk_behind

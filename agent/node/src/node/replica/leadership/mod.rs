@@ -175,7 +175,7 @@ impl Leadership {
     /// members may be able to read.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, is_damaged: bool) {
         if cx.shard.is_some() && !mutant!(ShardsUseWholeDisk) {
-            let replicas = host.shards.content().held_by(host.me.get()).count() as u64;
+            let replicas = host.shards.held_by(host.me.get()).into();
             if let Some((space, is_write_blocked)) = cx.disk.share_with_main_log(replicas) {
                 self.on_space_report(host, cx, now, space, is_write_blocked);
             }

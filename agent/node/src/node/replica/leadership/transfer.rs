@@ -132,6 +132,7 @@ impl Transfers {
             }
         };
         match successor {
+            Some(_) if !cx.leading.transfer_turn.claim() => {}
             Some(successor) => self.begin(host, cx, now, successor, why, None),
             None if why == Transfer::Disk => step_down(cx, now),
             // No voter would be a better leader, so this one stays. `quorate status` reports the problem.

@@ -143,6 +143,15 @@ impl Checkpoints {
         self.capture(host, cx).filter(|_| has_state).ok_or_else(none)
     }
 
+    /// Returns whether a captured checkpoint waits for its turn to be saved.
+    pub(super) fn has_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.save_error.is_some()
+    }
+
     /// Returns the last entry index of each checkpoint on disk, in ascending order.
     pub(crate) fn retained(&self) -> &[LogIndex] {
         &self.retained

@@ -51,6 +51,12 @@ impl DivergenceCheck {
         self.applied.push_back(ChainPoint { index: header.index, term: header.term, chain: header.chain });
     }
 
+    /// Forgets all hashes but the last. In an idle log, every member compares that one.
+    pub(crate) fn release_memory(&mut self) {
+        self.applied.drain(..self.applied.len().saturating_sub(1));
+        self.applied.shrink_to_fit();
+    }
+
     fn hash_at(&self, index: LogIndex) -> Option<ChainPoint> {
         let first = self.applied.front()?.index.0;
         let at = usize::try_from(index.0.checked_sub(first)?).ok()?;

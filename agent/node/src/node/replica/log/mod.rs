@@ -68,9 +68,9 @@ pub(crate) struct Log {
 
 impl Log {
     /// Creates the component for a recovered log. `start` is the position before the first retained entry.
-    pub(crate) fn new(start: Position, last: Option<EntryHeader>, is_shard: bool) -> Self {
+    pub(crate) fn new(start: Position, last: Option<EntryHeader>) -> Self {
         Self {
-            replication: Replication::new(last, is_shard),
+            replication: Replication::new(last),
             apply: Apply::default(),
             checkpoints: Checkpoints::default(),
             repair: Repair::default(),
@@ -112,6 +112,17 @@ impl Log {
     /// Returns the first offset that readers of this agent may request.
     pub(crate) fn first_offset(&self, cx: &Context) -> u64 {
         self.trimming.first_offset(cx)
+    }
+
+    /// Returns whether a checkpoint or a repair is in progress.
+    pub(super) fn has_work(&self) -> bool {
+        self.checkpoints.has_pending() || self.repair.is_active()
+    }
+
+    /// Returns whether a component waits for the time to retry, or for a timeout.
+    pub(super) fn needs_watching(&self) -> bool {
+        let waits = self.checkpoints.has_failed() || self.repair.has_damage() || self.resets.has_candidate();
+        waits || self.trimming.waits_for_member()
     }
 
     /// Processes the pending outputs of the Raft core.

@@ -148,6 +148,14 @@ impl ActiveRepair {
 }
 
 impl Repair {
+    pub(super) fn is_active(&self) -> bool {
+        self.current.is_some()
+    }
+
+    pub(super) fn has_damage(&self) -> bool {
+        !self.damaged.is_empty()
+    }
+
     /// Returns whether the log is damaged and other members may be able to supply the entries.
     pub(crate) fn is_reparable(&self) -> bool {
         !self.damaged.is_empty() && !self.is_irreparable

@@ -25,9 +25,8 @@ use quorate_raft::{
 };
 use std::collections::BTreeMap;
 
-/// The size of the in-memory cache of the newest entries, for the main log and for each shard.
+/// The size of the in-memory cache of the newest entries. A shard gets its part of a budget instead.
 const TAIL_CACHE_BYTES: usize = 16 << 20;
-const SHARD_TAIL_CACHE_BYTES: usize = 4 << 20;
 /// The maximum size of one disk read for a peer that is far behind.
 const FETCH_BYTES: usize = 256 << 10;
 /// The maximum number of concurrent disk reads per peer, equal to the Raft core's limit on unacknowledged append
@@ -83,9 +82,9 @@ pub(crate) struct Replication {
 
 impl Replication {
     /// Creates the adapter for a log whose last entry has the header `last`.
-    pub(crate) fn new(last: Option<EntryHeader>, is_shard: bool) -> Self {
+    pub(crate) fn new(last: Option<EntryHeader>) -> Self {
         Self {
-            tail: TailCache::new(last, if is_shard { SHARD_TAIL_CACHE_BYTES } else { TAIL_CACHE_BYTES }),
+            tail: TailCache::new(last, TAIL_CACHE_BYTES),
             writes: Writes::default(),
             incoming: Vec::new(),
             staged: None,

@@ -52,6 +52,10 @@ struct Candidate {
 }
 
 impl LogResets {
+    pub(super) fn has_candidate(&self) -> bool {
+        self.candidate.is_some()
+    }
+
     /// Resends the announcements of a trim point (the start of a new log) and the requests to confirm one. Resets the
     /// local log once the trim point is confirmed. `last_trimmed` is the last entry trimmed from this disk.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, last_trimmed: LogIndex) {

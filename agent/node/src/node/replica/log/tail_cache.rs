@@ -28,6 +28,22 @@ impl TailCache {
         self.last.as_ref()
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// Evicts all entries except those above `keep_above`, and frees the space for them.
+    pub(crate) fn release(&mut self, keep_above: LogIndex) {
+        let bytes_max = std::mem::take(&mut self.bytes_max);
+        self.trim(keep_above);
+        self.bytes_max = bytes_max;
+        self.entries.shrink_to_fit();
+    }
+
     fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|e| e.header().index.0)
     }

@@ -38,9 +38,15 @@ pub(crate) struct Trimming {
     /// The first readable offset as announced by the leader. Used if this disk is too full to receive the log entry
     /// that sets that offset.
     announced_first: u64,
+    /// Whether a member that lacks entries limited the last attempt to trim.
+    waits_for_member: bool,
 }
 
 impl Trimming {
+    pub(super) fn waits_for_member(&self) -> bool {
+        self.waits_for_member
+    }
+
     /// Creates the state for a log that starts after the entry `last_trimmed`.
     pub(crate) fn new(last_trimmed: LogIndex) -> Self {
         Self {
@@ -49,6 +55,7 @@ impl Trimming {
             member_progress: BTreeMap::new(),
             restarting: BTreeMap::new(),
             announced_first: 0,
+            waits_for_member: false,
         }
     }
 
@@ -102,6 +109,7 @@ impl Trimming {
         };
         let waits = !is_overridden(cx, now, HolderKind::Member);
         let member_trim_limit = if waits { self.member_trim_limit(host, cx, now) } else { LogIndex(u64::MAX) };
+        self.waits_for_member = member_trim_limit < checkpoint_index;
         let durable = cx.raft.durable().min(cx.raft.committed());
         let can_trim_to = |last_trimmed: LogIndex| {
             last_trimmed < checkpoint_index && last_trimmed <= member_trim_limit && last_trimmed <= durable

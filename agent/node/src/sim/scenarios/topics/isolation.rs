@@ -56,7 +56,9 @@ fn shard_answers_at_the_deadline_of_a_request_and_not_in_the_next_round() {
 fn trimmed_shard_resets_one_replica_and_no_other_log_notices() {
     let (mut w, shards) = cluster_with_topic(3, 2);
     let (trimmed, log) = (shards[0], LogName::Shard(shards[0]));
-    let (leader, behind) = (w.holders_of(trimmed)[0], w.holders_of(trimmed)[1]);
+    // The preferred leader of the other shard would take it back when it returns.
+    let (leader, other_leader) = (w.holders_of(trimmed)[0], w.holders_of(shards[1])[0]);
+    let behind = (0..3).find(|agent| ![leader, other_leader].contains(agent)).unwrap();
     w.hold_down(behind);
     let end = w.machines[behind].shards[&trimmed].log.durable.log.len() as u64;
     w.wait_for("the shard is trimmed beyond the stopped replica", 60 * SECOND, |w| {

@@ -8,6 +8,7 @@ mod leadership;
 mod lost_files;
 mod moves;
 mod placement;
+mod rest;
 
 use super::plan;
 use crate::node::{Reply, ShardKey};

@@ -1,0 +1,90 @@
+//! What a replica offers to the scheduler of shards: how soon it needs its next tick, and how much memory it uses.
+
+use super::Replica;
+use crate::node::group::Group;
+use crate::node::host::Host;
+use quorate_raft::{Contact, Mono, NodeId, Now};
+use std::time::Duration;
+
+/// An age limit is checked this many times within its length.
+const CHECKS_PER_AGE_LIMIT: u64 = 128;
+
+/// The bytes of entries that a replica has in memory, or may have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EntryBytes {
+    pub(crate) cached: u64,
+    pub(crate) uncommitted: u64,
+}
+
+impl Replica {
+    /// Returns whether work is in progress that needs ticks at their regular interval.
+    pub(crate) fn has_work(&self) -> bool {
+        let (cx, last) = (&self.cx, self.cx.raft.last().index);
+        let has_requests = !self.is_idle() || !self.commands.is_empty() || !self.leader_requests.only_await_offsets();
+        // The clock of locks and keys is written to the log several times a second at first.
+        let has_leases = || cx.state.locks.held() > 0 || cx.state.keys.has_deadlines();
+        let has_leader_work = || cx.raft.committed() < last || has_leases();
+        has_requests
+            || cx.leading.is_transferring
+            || cx.raft.durable() < last
+            || cx.raft.is_leader() && has_leader_work()
+            || cx.disk.is_low() && cx.state.pins.has_machines()
+            || self.log.has_work()
+    }
+
+    /// Returns whether the replica waits for something that no input announces, and so must tick every second.
+    pub(crate) fn needs_watching(&self, host: &Host, now: Now) -> bool {
+        let (cx, retention) = (&self.cx, &self.cx.state.keep);
+        let leader_waits = || {
+            cx.raft.poll_timeout().is_some()
+                || self.leadership.fitness.is_in_doubt()
+                || cx.preferred_leader(host).is_some_and(|node| host.peers.is_up(node))
+                || !cx.awaiting_snapshot.is_empty()
+                || !cx.leading.damaged.is_empty()
+                || !retention.timeline.is_accurate()
+                || retention.deletions.unreported.is_some()
+                || retention.holds().any(|hold| hold.until_us > cx.lease_clock.us())
+                || self.tolerance.has_lagging_voter(host)
+                || Group::new(host, cx, now).has_link_about_to_break()
+        };
+        !cx.is_applied()
+            || cx.applied.lacks_state
+            || retention.has_stream_age()
+            || self.log.needs_watching()
+            || cx.raft.is_leader() && leader_waits()
+    }
+
+    /// On the leader, returns the longest interval between ticks with which records expire in time.
+    pub(crate) fn expiry_interval(&self) -> Option<Duration> {
+        let age_us = self.cx.state.keep.policy().age_us.filter(|_| self.cx.raft.is_leader())?;
+        Some(Duration::from_micros(age_us / CHECKS_PER_AGE_LIMIT))
+    }
+
+    pub(crate) fn update_contacts(&mut self, now: Mono, contact: impl Fn(NodeId) -> Contact) {
+        self.cx.raft.update_contacts(now, contact);
+    }
+
+    /// On the leader, sends a heartbeat to the followers that rest.
+    pub(crate) fn send_heartbeats(&mut self) {
+        self.cx.raft.send_heartbeats();
+    }
+
+    pub(crate) fn entry_bytes(&self) -> EntryBytes {
+        let raft = &self.cx.raft;
+        let uncommitted = if raft.is_leader() { raft.bytes_after(raft.committed()) } else { 0 };
+        EntryBytes { cached: self.log.replication.tail.bytes() as u64, uncommitted }
+    }
+
+    pub(crate) fn limit_entry_bytes(&mut self, limits: EntryBytes) {
+        self.cx.uncommitted_bytes_max = limits.uncommitted;
+        self.log.replication.tail.set_bytes_max(limits.cached as usize);
+    }
+
+    /// Frees the memory that only a busy log needs.
+    pub(crate) fn release_memory(&mut self) {
+        self.log.replication.tail.release(self.cx.raft.durable().min(self.cx.applied.index));
+        self.log.divergence.release_memory();
+        self.log.replication.writes.latency.clear_windows();
+        self.appends.clear_latency_windows();
+    }
+}
