@@ -23,7 +23,7 @@ fn connect(testbed: &Testbed, shards: &[&ShardInfo], value: &str) -> Vec<Client>
 
 /// Appends `value` once to each shard, all at the same time. Returns the time from `since` until each acknowledgement,
 /// sorted.
-fn append_to_all(shards: &[Client], value: &str, since: Instant) -> Vec<Duration> {
+pub(super) fn append_to_all(shards: &[Client], value: &str, since: Instant) -> Vec<Duration> {
     let append = |shard: &Client| {
         let (shard, value) = (shard.clone(), value.to_owned());
         async move {

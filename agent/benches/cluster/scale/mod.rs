@@ -8,21 +8,21 @@
 //! | `agents` | 12 shards at 3 Mbit/s on 3, 6 and 12 agents |
 //! | `overload` | 12 shards on 3 agents at 10 Mbit/s: 512 appends in flight for each shard, and smaller loads |
 //! | `single` | one shard and the main log, without a rate limit |
-//! | `idle` | the CPU time and memory of agents with 64 idle replicas, and with none |
+//! | `thousand` | three agents with 1,000 replicas each: idle costs, busy shards beside them, failover, restarts and growth |
 //! | `failover` | the time until 20 shards serve again after `kill -9` of their leader |
 //! | `main-down` | whether the shards of nine agents serve without the voters of the main log |
 //! | `workers` | a group of 4 workers and of 1, and the pauses after a join, a clean stop and `kill -9` |
 //! | `grow` | the moves, pauses and records while 12 shards go from 3 agents to 6 and back |
 //! | `heal` | the moves after restarts, and the time until the replicas of a dead agent are replaced |
 //!
-//! `grow` and `heal` run on the loopback interface, with data in the temporary directory, and need no namespaces.
+//! `thousand`, `grow` and `heal` run on the loopback interface, with data in the temporary directory, and need no namespaces.
+//! `QUORATE_SHARDS` and `QUORATE_RESTARTS` change the size of `thousand`.
 //!
 //! `--seconds N` sets the length of each measurement: for `grow` the quiet period (600), and for `heal` the setting
 //! `replace_after` (30). `QUORATE_TEST_BINARY` selects the binary that runs the agents and generates the load, so the
 //! benchmark itself can be built without optimisation (`--profile dev`).
 
 mod availability;
-mod idle;
 #[path = "../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
 mod moves;
@@ -31,7 +31,9 @@ mod network;
 #[path = "../../../src/cli/tools/spread.rs"]
 mod spread;
 mod testbed;
+mod thousand;
 mod throughput;
+mod usage;
 mod workers;
 
 use crate::settings::{pick, refuse, select};
@@ -44,7 +46,7 @@ const CASES: [(&str, Case); 9] = [
     ("agents", throughput::agents),
     ("overload", throughput::overload),
     ("single", throughput::single),
-    ("idle", idle::measure),
+    ("thousand", thousand::measure),
     ("failover", availability::failover),
     ("main-down", availability::main_down),
     ("workers", workers::measure),
@@ -52,7 +54,7 @@ const CASES: [(&str, Case); 9] = [
     ("heal", moves::heal),
 ];
 /// The cases that need no namespaces.
-const ON_LOOPBACK: [&str; 2] = ["grow", "heal"];
+const ON_LOOPBACK: [&str; 3] = ["thousand", "grow", "heal"];
 
 pub(crate) fn run(args: &[String]) {
     if let Ok(target) = std::env::var(workers::WORKER_VARIABLE) {

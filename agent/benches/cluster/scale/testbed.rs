@@ -76,6 +76,19 @@ impl Testbed {
         self.fleet.kill(&name(machine));
     }
 
+    /// Ends an agent with SIGTERM.
+    pub(crate) fn stop(&mut self, machine: usize) {
+        self.fleet.end(&name(machine), "TERM");
+    }
+
+    /// Returns the disk space that an agent uses for its shards, except for the first `skipped`.
+    pub(crate) fn idle_shard_bytes(&self, machine: usize, skipped: u32) -> u64 {
+        let mut du = std::process::Command::new("du");
+        du.args(["-s", "-k"]).args((1..=skipped).map(|number| format!("--exclude={number}-*")));
+        let output = du.arg(self.fleet.data(&name(machine)).join("shards")).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
+    }
+
     pub(crate) fn addrs(&self) -> Vec<String> {
         self.running().into_iter().map(|machine| self.fleet.addrs[&name(machine)].clone()).collect()
     }

@@ -11,8 +11,8 @@ const SHARDS: u32 = 12;
 const SECONDS_DEFAULT: Duration = Duration::from_secs(15);
 
 /// The result of one run of `quorate bench`.
-struct Run {
-    records_per_s: f64,
+pub(super) struct Run {
+    pub(super) records_per_s: f64,
     /// The lowest and the highest rate of a shard.
     shard_rates: (f64, f64),
     p50_ms: f64,
@@ -42,7 +42,7 @@ impl Run {
     }
 
     /// Loads all shards of the topic `t` with records of 1 KiB. Counts the elections of the main log too.
-    fn of_topic(testbed: &Testbed, in_flight: u32, duration: Duration) -> Self {
+    pub(super) fn of_topic(testbed: &Testbed, in_flight: u32, duration: Duration) -> Self {
         let main_term = || testbed.run("status")["term"].as_u64().unwrap();
         let before = main_term();
         let run = Self::measure(testbed, &format!("--topic t --size 1024 --in-flight {in_flight}"), duration);

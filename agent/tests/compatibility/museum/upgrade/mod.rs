@@ -2,12 +2,15 @@
 //! these tests; without a released binary they are skipped with a message.
 
 mod features;
+#[path = "../../../../src/cli/tools/keyed_load.rs"]
+mod keyed_load;
 mod keys;
 mod level10;
 mod level11;
 mod level9;
 mod load;
 mod machines;
+mod many_shards;
 mod own_authority;
 mod replica;
 mod topics;
