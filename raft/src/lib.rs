@@ -147,11 +147,11 @@ pub(crate) use log::Log;
 pub use message::Message;
 pub use options::Options;
 pub use raft::Raft;
-#[doc(hidden)]
-pub use rest::{Activity, Contact};
 pub use status::{PeerStatus, Role, Status};
 pub use types::*;
 pub use window::SendLimits;
+#[doc(hidden)]
+pub use {progress::Contact, rest::Activity};
 
 #[cfg(feature = "wal")]
 pub mod wal;

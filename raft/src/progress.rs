@@ -7,7 +7,20 @@ use core::time::Duration;
 
 use crate::peer_delays::PeerDelays;
 use crate::window::{SendLimits, Window};
-use crate::{Contact, LogIndex, Mono, mutant};
+use crate::{LogIndex, Mono, mutant};
+
+/// How a node stays in contact with a peer.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Contact {
+    /// By the group's own heartbeats.
+    #[default]
+    Heartbeats,
+    /// By pulses, of which the last arrived at this time.
+    Pulses(Mono),
+    /// Not at all. The caller will report when the peer's host can be reached again.
+    Unreachable,
+}
 
 /// With this many appends in flight, the leader sends another only if enough unsent bytes have accumulated for a large
 /// append. A limit of two allows one append to be in transit while the peer fsyncs the previous one.

@@ -4,21 +4,9 @@
 //! of a heartbeat on the election timer, on leader stickiness and on check-quorum. It never confirms a read and never
 //! commits an entry, so rest affects only liveness.
 
+use crate::progress::Contact;
 use crate::role::{Follower, RoleState};
 use crate::{LogIndex, Mono, NodeId, Raft, Term, mutant};
-
-/// How a node stays in contact with a peer.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Contact {
-    /// By the group's own heartbeats.
-    #[default]
-    Heartbeats,
-    /// By pulses, of which the last arrived at this time.
-    Pulses(Mono),
-    /// Not at all. The caller will report when the peer's host can be reached again.
-    Unreachable,
-}
 
 /// A summary that changes whenever a group makes progress, or has a new leader.
 #[doc(hidden)]

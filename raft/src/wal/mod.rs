@@ -245,6 +245,17 @@ pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<Opened, Error> {
     open_with(disk, &resources, options)
 }
 
+impl Resources {
+    /// Opens a log that uses these resources, and frees any space that the log has reserved for itself.
+    ///
+    /// # Errors
+    /// The errors of [`open`].
+    pub fn open(&self, disk: Arc<dyn Disk>, options: Options) -> Result<Opened, Error> {
+        reserved_space::remove_files(disk.as_ref());
+        open_with(disk, self, options)
+    }
+}
+
 fn open_with(disk: Arc<dyn Disk>, resources: &Resources, options: Options) -> Result<Opened, Error> {
     let mut lock = Some(lock(disk.as_ref())?);
     let options = options.clamped();

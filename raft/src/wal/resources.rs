@@ -5,8 +5,7 @@ use std::{fmt, io};
 
 use super::disk::{Disk, Space};
 use super::open_segments::SegmentCache;
-use super::reserved_space::{self, ReservedSpace};
-use super::{Error, Opened, Options};
+use super::reserved_space::ReservedSpace;
 
 /// The number of segment files that the readers of a single log keep open. A lagging follower reads segments in order, so
 /// a few suffice.
@@ -47,15 +46,6 @@ impl Resources {
     fn new(disk: &Arc<dyn Disk>, open_segments_max: usize) -> Self {
         let (reserved_space, segment_cache) = (ReservedSpace::new(disk), SegmentCache::new(open_segments_max));
         Self { disk: disk.clone(), reserved_space, segment_cache }
-    }
-
-    /// Opens a log that uses these resources, and frees any space that the log has reserved for itself.
-    ///
-    /// # Errors
-    /// The errors of [`open`](super::open).
-    pub fn open(&self, disk: Arc<dyn Disk>, options: Options) -> Result<Opened, Error> {
-        reserved_space::remove_files(disk.as_ref());
-        super::open_with(disk, self, options)
     }
 
     /// Reserves space like [`Writer::keep_ballast`](super::Writer::keep_ballast).

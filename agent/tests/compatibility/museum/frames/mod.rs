@@ -111,8 +111,20 @@ const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 /// Enum variants that need feature level 11.
 const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
 /// Enum variants that no release knows. They need feature level 12.
-const LEVEL_12: [&str; 7] =
-    ["CarryDated", "Clock", "Completeness", "ListUpTo", "MemberListing", "RecordAbsences", "ServiceListing"];
+const LEVEL_12: [&str; 12] = [
+    "CarryDated",
+    "Changed",
+    "Changes",
+    "Clock",
+    "Completeness",
+    "GetReport",
+    "ListUpTo",
+    "MemberListing",
+    "Pulse",
+    "RecordAbsences",
+    "Same",
+    "ServiceListing",
+];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {

@@ -12,13 +12,20 @@ use quorate::config::{Config, GossipProfile, LogFormat};
 use quorate_certs::Role;
 use serde_json::json;
 
+/// Returns the defaults of the releases with topics. Only their `shard_replicas_max` was lower than it is now.
+fn released_defaults() -> Config {
+    let mut config = Config::default();
+    config.shard_replicas_max = 64;
+    config
+}
+
 /// The sample configuration of each release spells out every default, and must still equal the default configuration.
 #[test]
 fn released_sample_configs_parse_to_defaults() {
     assert_eq!(Config::parse(include_str!("config.toml"), "config.toml"), Ok(Config::default()));
     assert_eq!(Config::parse(include_str!("b22d19c/config.toml"), "config.toml"), Ok(Config::default()));
-    assert_eq!(Config::parse(include_str!("9d7fa16c/config.toml"), "config.toml"), Ok(Config::default()));
-    assert_eq!(Config::parse(include_str!("39347720/config.toml"), "config.toml"), Ok(Config::default()));
+    assert_eq!(Config::parse(include_str!("9d7fa16c/config.toml"), "config.toml"), Ok(released_defaults()));
+    assert_eq!(Config::parse(include_str!("39347720/config.toml"), "config.toml"), Ok(released_defaults()));
     assert_eq!(Config::parse(include_str!("e4e76a3a/config.toml"), "config.toml"), Ok(Config::default()));
 }
 
@@ -29,7 +36,7 @@ fn settings_in_comments_of_released_sample_config_are_the_defaults() {
     let is_default = |line: &&str| line.starts_with(char::is_alphabetic) && !line.ends_with("# example");
     let defaults: Vec<&str> = settings.filter(is_default).collect();
     assert!(defaults.len() > 10, "{defaults:?}");
-    assert_eq!(Config::parse(&defaults.join("\n"), "config.toml"), Ok(Config::default()));
+    assert_eq!(Config::parse(&defaults.join("\n"), "config.toml"), Ok(released_defaults()));
 }
 
 /// Starts an agent with a file that sets every released key to a distinct value.
