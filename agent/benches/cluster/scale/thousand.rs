@@ -44,15 +44,14 @@ impl Trial {
         self.wait_for(since, "all shards are ready", |all| all.iter().all(|topic| topic.state == TopicState::Ready))
     }
 
-    /// Returns clients for the shards of the idle topics that `leader` leads.
-    fn shards_led_by(&self, leader: &str) -> Vec<Client> {
-        let mut clients = Vec::new();
-        for info in self.topics().into_iter().filter(|topic| topic.name != "t") {
-            let topic = RUNTIME.block_on(self.client.topic(&info.name)).unwrap();
-            let shards = info.shards.iter().zip(topic.shards());
-            clients.extend(shards.filter(|(it, _)| it.leader.as_deref() == Some(leader)).map(|(_, log)| log.clone()));
-        }
-        clients
+    /// Returns clients for `count` shards of the idle topics that `leader` leads.
+    fn shards_led_by(&self, leader: &str, count: usize) -> Vec<Client> {
+        let numbers = wait_until("the agent leads enough shards", || {
+            let idle = self.topics().into_iter().filter(|topic| topic.name != "t").flat_map(|topic| topic.shards);
+            let led = idle.filter(|shard| shard.leader.as_deref() == Some(leader));
+            Some(led.map(|shard| shard.shard).take(count).collect::<Vec<_>>()).filter(|led| led.len() == count)
+        });
+        numbers.into_iter().map(|number| RUNTIME.block_on(self.client.shard(number)).unwrap()).collect()
     }
 
     fn measure_idle(&self, label: &str) {
@@ -74,7 +73,7 @@ impl Trial {
     }
 
     fn measure_first_appends(&self) {
-        let shards = &self.shards_led_by(&name(0))[..pick(50, 1)];
+        let shards = &self.shards_led_by(&name(0), pick(50, 1));
         append_to_all(shards, "connect", Instant::now());
         sleep(pause(REST_AFTER));
         let (mut resting, mut busy) = (Samples::default(), Samples::default());
@@ -103,7 +102,7 @@ impl Trial {
     }
 
     fn measure_failover(&mut self, machine: usize) {
-        let waiting = &self.shards_led_by(&name(machine))[..pick(10, 1)];
+        let waiting = &self.shards_led_by(&name(machine), pick(10, 1));
         append_to_all(waiting, "before", Instant::now());
         sleep(pause(REST_AFTER));
         let killed = Instant::now();

@@ -14,9 +14,7 @@ use serde_json::json;
 
 /// Returns the defaults of the releases with topics. Only their `shard_replicas_max` was lower than it is now.
 fn released_defaults() -> Config {
-    let mut config = Config::default();
-    config.shard_replicas_max = 64;
-    config
+    Config { shard_replicas_max: 64, ..Config::default() }
 }
 
 /// The sample configuration of each release spells out every default, and must still equal the default configuration.
