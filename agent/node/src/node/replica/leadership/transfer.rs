@@ -7,9 +7,10 @@ use crate::node::context::{Context, Requester, Timer, Transfer};
 use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::io::Level;
-use crate::node::message::LeaderResponse;
+use crate::node::io::{Class, Level};
+use crate::node::message::{LeaderResponse, PeerMessage};
 use crate::node::replica::appends::notify_forwarders;
+use crate::node::state_message::StateMessage;
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_raft::{Input, Mono, NodeId, Now, Outcome, Reject, Ticket};
 use std::time::Duration;
@@ -106,6 +107,11 @@ impl Transfers {
         let name = cx.name_of(host, successor.get());
         cx.note(Level::Info, format!("handing leadership over to {name}: {}", why.text()));
         self.current = Some(ActiveTransfer { ticket, successor, since: now.mono, why, requester });
+        // A preferred leader that has just returned may not have had a report of the lease clock yet.
+        if let Some(seed) = cx.log_seed().filter(|_| cx.shard.is_some() && cx.is_ready_leader()) {
+            let message = Box::new(StateMessage::Running { us: cx.lease_clock.us() });
+            cx.send(successor.get(), Class::Peer, PeerMessage::State { seed, message });
+        }
         cx.leading.is_transferring = true;
         notify_forwarders(host, cx);
         cx.raft.handle(now, Input::Transfer { ticket: Ticket(ticket), to: Some(successor) });

@@ -76,3 +76,10 @@ fn agents_with_hundreds_of_busy_shards_replace_a_dead_leader() {
         shards.iter().all(|shard| w.shard_leader_among(*shard, None).is_some())
     });
 }
+
+/// In this run, leadership returns to an agent 50 ms after its partition has healed.
+#[test]
+fn preferred_leader_learns_the_lease_clock_before_it_takes_over() {
+    let report = crate::sim::run(Plan::draw_with(377, crate::sim::Faults::Rest), false);
+    assert_eq!(report.violation, None);
+}
