@@ -26,7 +26,7 @@ pub(super) async fn sleep_until_round(duration: Duration) {
 /// Whether a shard is probed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// The probe stands for other shards. Report its success with [`ProbeBudget::confirm`].
+    /// The probe also covers other shards. Report its success with [`ProbeBudget::confirm`].
     Sample,
     Alone,
     Skip,

@@ -124,7 +124,7 @@ pub(crate) struct Applied {
     pub(crate) results: Vec<(Position, Vec<u8>)>,
 }
 
-/// Whether a leader may start a transfer that nobody has requested. The shards of an agent take turns.
+/// Whether a leader may start an automatic transfer. The shards of an agent take turns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum TransferTurn {
     #[default]

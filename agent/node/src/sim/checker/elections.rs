@@ -18,7 +18,7 @@ const SILENT_TIMEOUTS_MAX: u32 = 3;
 const PAUSE_GRACE_US: u64 = 2_000_000;
 
 impl InvariantChecker {
-    /// Records that `machine` received a Raft message from node `from`, or a pulse that stands for one.
+    /// Records that `machine` received a Raft message from node `from`, or a pulse that replaces one.
     pub(in super::super) fn on_raft_receive(&mut self, machine: usize, machines: &[Machine], from: u64, at: u64) {
         let Some(process) = &machines[machine].process else { return };
         let received = self.elections.last_received.entry((machine, process.run_id)).or_default();

@@ -200,7 +200,7 @@ impl Shared {
 
     /// Fires the timers of the logs and watches the free space, until the pool has ended. Then joins the other threads.
     fn run_timers(self: Arc<Self>) {
-        // The logs of an earlier version give up their own reserves when they are opened, so the shared one is urgent.
+        // Opening a log of an earlier version deletes its own reserve, so the shared one is created at once.
         let mut check_at = Instant::now();
         let mut state = self.state();
         while !state.has_ended() {
