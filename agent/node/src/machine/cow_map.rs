@@ -43,13 +43,14 @@ impl Key for u128 {
 /// A bucketed copy-on-write map. In its methods, `Q` is the borrowed form of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CowMap<K: Ord, V> {
+    /// An empty map has none. They take 8 KiB, and most maps of a thousand shards are empty.
     buckets: Vec<Arc<BTreeMap<K, V>>>,
     len: usize,
 }
 
 impl<K: Ord, V> Default for CowMap<K, V> {
     fn default() -> Self {
-        Self { buckets: vec![Arc::default(); BUCKETS], len: 0 }
+        Self { buckets: Vec::new(), len: 0 }
     }
 }
 
@@ -81,7 +82,10 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some(bucket) = self.buckets.get_mut(bucket_index(key.borrow())) else { return };
+        if self.buckets.is_empty() {
+            self.buckets = vec![Arc::default(); BUCKETS];
+        }
+        let bucket = &mut self.buckets[bucket_index(key.borrow())];
         if Arc::make_mut(bucket).insert(key, value).is_none() {
             self.len += 1;
         }
@@ -93,6 +97,9 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     {
         let removed = Arc::make_mut(self.buckets.get_mut(bucket_index(key))?).remove(key);
         self.len -= usize::from(removed.is_some());
+        if self.len == 0 {
+            self.buckets = Vec::new();
+        }
         removed
     }
 
@@ -106,8 +113,9 @@ impl<V> CowMap<u128, V> {
     /// Iterates over the values whose keys have these lowest bits. They are all in one bucket.
     pub(super) fn ending_with(&self, bits: u16) -> impl Iterator<Item = &V> {
         const { assert!((1_usize << u16::BITS).is_multiple_of(BUCKETS)) };
-        let bucket = &self.buckets[bucket_index(&u128::from(bits))];
-        bucket.iter().filter(move |(key, _)| **key as u16 == bits).map(|(_, value)| value)
+        let bucket = self.buckets.get(bucket_index(&u128::from(bits)));
+        let entries = bucket.into_iter().flat_map(|bucket| bucket.iter());
+        entries.filter(move |(key, _)| **key as u16 == bits).map(|(_, value)| value)
     }
 }
 
