@@ -84,7 +84,7 @@ impl WriterPool {
         state.next_id += 1;
         let id = state.next_id;
         state.logs.insert(id, Slot { writer: Some(Box::new(writer)), is_due: false, timer: None });
-        self.0.schedule(&mut state, id);
+        self.0.schedule(state, id);
         Registration { pool: Arc::clone(&self.0), id }
     }
 }
@@ -99,7 +99,7 @@ impl Drop for WriterPool {
 impl Registration {
     /// Schedules a step of the log, because it has a new command.
     pub(super) fn wake(&self) {
-        self.pool.schedule(&mut self.pool.state(), self.id);
+        self.pool.schedule(self.pool.state(), self.id);
     }
 }
 
@@ -131,7 +131,7 @@ impl Shared {
         self.timers_changed.notify_all();
     }
 
-    fn schedule(self: &Arc<Self>, state: &mut State, id: u64) {
+    fn schedule(self: &Arc<Self>, mut state: MutexGuard<'_, State>, id: u64) {
         let Some(slot) = state.logs.get_mut(&id) else { return };
         // A thread that has the writer queues it again afterwards.
         if std::mem::replace(&mut slot.is_due, true) || slot.writer.is_none() {
@@ -139,9 +139,11 @@ impl Shared {
         }
         state.ready.push_back(id);
         if state.ready.len() <= state.idle_threads {
+            // The woken thread often preempts this one, and would then block on the mutex at once.
+            drop(state);
             self.has_work.notify_one();
         } else if state.threads.len() < THREADS_MAX
-            && let Err(error) = self.start_thread(state)
+            && let Err(error) = self.start_thread(&mut state)
         {
             log::debug!("cannot start another thread for the logs of shards: {error}");
         }
@@ -209,7 +211,8 @@ impl Shared {
             if let Some((at, id)) = timer.filter(|(at, _)| *at <= now) {
                 state.timers.remove(&(at, id));
                 state.logs.entry(id).and_modify(|slot| slot.timer = None);
-                self.schedule(&mut state, id);
+                self.schedule(state, id);
+                state = self.state();
             } else if check_at <= now {
                 drop(state);
                 self.space.check(false);
