@@ -149,6 +149,12 @@ pub(crate) fn is_skewed(ahead_us: i64) -> bool {
     ahead_us.saturating_abs() >= CLOCK_SKEW_MAX_US
 }
 
+/// Returns whether a wall clock has made a step between two readings, each with the local time at which it was taken.
+pub(crate) fn has_stepped(before: (Mono, Wall), after: (Mono, Wall)) -> bool {
+    let offset = |(at, wall): (Mono, Wall)| wall.0.saturating_sub(micros(at));
+    is_skewed(offset(after).saturating_sub(offset(before)))
+}
+
 /// Formats a clock skew, for example as `31 s ahead of`.
 pub(crate) fn format_skew(ahead_us: i64) -> String {
     let span = whole_units(ahead_us.unsigned_abs() / 1_000, [0, 600, 600, 2_400]);

@@ -21,7 +21,7 @@ mod time;
 mod timers;
 
 pub(crate) use clock_observations::ClockWatch;
-pub(crate) use clocks::{Clocks, format_skew, is_skewed, log_ahead_warning};
+pub(crate) use clocks::{Clocks, format_skew, has_stepped, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
 pub(crate) use disk_usage::{DiskUsage, SnapshotSpace};
 pub(crate) use effects::{Effects, Requester, Signal, Transfer};

@@ -30,7 +30,7 @@ mod schedule;
 mod store;
 mod window;
 
-use super::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity, Timer};
+use super::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity, Timer, has_stepped};
 use super::failures::not_applied;
 use super::host::Host;
 use super::io::{Class, Input, Level, Output, Request};
@@ -49,7 +49,7 @@ use open_shard::{Closing, OpenShard};
 use quorate_protocol::api::{Code, RequestKind, ShardMetrics};
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::topics::few_replicas_max;
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, Now, Wall, mutant};
 use replicas::Replicas;
 use reporting::Reporting;
 use std::sync::Arc;
@@ -78,6 +78,8 @@ pub(super) struct Shards {
     main_notices: report::LogProblems,
     leaderless: Leaderless,
     holders: HolderWatch,
+    /// The clocks at the last tick.
+    clocks: Option<(Mono, Wall)>,
     /// When the last pass over all shards began, and whether something has changed since.
     passed_at: Mono,
     has_changed: bool,
@@ -107,6 +109,7 @@ impl Shards {
             main_notices: report::LogProblems::default(),
             leaderless: Leaderless::default(),
             holders: HolderWatch::default(),
+            clocks: None,
             passed_at: Mono(0),
             has_changed: true,
             routes: Arc::default(),
@@ -378,6 +381,11 @@ impl Shards {
             host.peers.up().for_each(|peer| self.repeat_to(peer.node));
         }
         self.update_catalog(host, main, now);
+        // A step that a shard has not reported in its log would count as downtime after a crash, and expire its records.
+        let clocks = (now.mono, now.wall);
+        if self.clocks.replace(clocks).is_some_and(|before| has_stepped(before, clocks)) {
+            self.replicas.wake(host, now, |_| true);
+        }
         let changed = self.holders.changed(host, &main.cx, now);
         if !changed.is_empty() {
             self.replicas.wake(host, now, |shard| changed.iter().any(|node| shard.depends_on(*node)));

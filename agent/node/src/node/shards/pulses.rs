@@ -5,7 +5,7 @@
 //! peer has sent all its declarations again.
 
 use super::distribution::send;
-use crate::node::context::Context;
+use crate::node::context::{Context, has_stepped};
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::shard_message::{Declarations, Pulse, ShardsMessage};
@@ -135,7 +135,7 @@ impl Pulses {
         }
     }
 
-    /// Handles a pulse from `peer`. Returns whether it ends a silence.
+    /// Handles a pulse from `peer`. Returns whether it ends a silence, or shows a step of the peer's clock.
     pub(super) fn receive(&mut self, host: &Host, now: Mono, peer: u64, pulse: Pulse) -> bool {
         self.due.get_or_insert(now);
         let link = self.link_mut(host, now, peer);
@@ -159,8 +159,8 @@ impl Pulses {
         if gap <= host.options.raft.election_timeout_max * SILENCE_TIMEOUTS {
             link.contact_time += gap;
         }
-        link.last = (now, wall);
-        std::mem::take(&mut link.is_silent)
+        let before = std::mem::replace(&mut link.last, (now, wall));
+        std::mem::take(&mut link.is_silent) || before != Link::default().last && has_stepped(before, link.last)
     }
 
     /// Forgets the declarations of `peer`, whose connection has ended or begun.

@@ -233,6 +233,20 @@ fn clocks_that_are_corrected_during_a_leader_change_do_not_count_as_downtime() {
 }
 
 #[test]
+fn step_of_the_clocks_while_a_shard_rests_does_not_count_as_downtime() {
+    for voters in [1, 3] {
+        let mut trial = Trial::new(voters);
+        trial.limit(Some(7200 * SECOND), None);
+        trial.write_for(3 * SECOND);
+        trial.idle_for(15 * SECOND);
+        trial.shift(&[0, 1, 2][..voters], DAYS_US);
+        trial.idle_for(3 * SECOND);
+        trial.restart(SECOND);
+        trial.idle_for(600 * SECOND);
+    }
+}
+
+#[test]
 fn downtime_counts_also_after_clocks_were_wrong() {
     for (voters, by_us) in [(1, 0), (3, 0), (1, -DAYS_US), (3, -DAYS_US)] {
         let (mut trial, all) = (Trial::with_records(voters), &[0, 1, 2][..voters]);
