@@ -135,7 +135,9 @@ impl Checkpoints {
                 let file =
                     open_transfers.remove(&index).map(|(file, _)| file).or_else(|| store.ok()?.open(index).ok()?);
                 let chunk = file.as_ref().and_then(|file| read_range(file.as_ref(), at, bytes_max).ok());
-                open_transfers.extend(file.map(|file| (index, (file, Instant::now()))));
+                // A thousand shards may each have a transfer, so the last chunk closes the file.
+                let has_more = chunk.as_ref().is_some_and(|(len, bytes)| at + (bytes.len() as u64) < *len);
+                open_transfers.extend(file.filter(|_| has_more).map(|file| (index, (file, Instant::now()))));
                 Some(Input::StateRead { token, found: chunk })
             }
             CheckpointCommand::Validate { id, bytes } => Some(Input::StateChecked { id, result: check(&bytes) }),
