@@ -118,6 +118,16 @@ fn lost_folder_is_never_created_again_and_unknown_folder_stays() {
 }
 
 #[test]
+fn offline_tool_refuses_the_shard_folder_of_a_running_agent() {
+    let cluster = cluster_of(1);
+    let shard = create_topic(&cluster, "orders", 1).shards[0].shard;
+    let verify = |path: &Path| cluster.run(&["verify", "--data", path.to_str().unwrap()]).code;
+    let refusal = verify(&cluster.data("n1"));
+    assert_ne!(refusal, 0);
+    assert_eq!(verify(&shard_folders(&cluster, "n1")[&shard]), refusal);
+}
+
+#[test]
 fn holder_that_was_offline_deletes_the_old_topic_and_resets_only_a_trimmed_replica() {
     let mut cluster = cluster_of(3);
     let old = create_topic(&cluster, "reused", 1).shards.remove(0);

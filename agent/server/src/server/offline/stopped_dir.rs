@@ -3,7 +3,7 @@
 use crate::server::access::signing_key;
 use crate::server::data_dir::access_file;
 use crate::server::data_dir::archive::{
-    ACCESS, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LOCK, LOG, RECOVERED, RECOVERING, finish_recovery,
+    ACCESS, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LOCK, LOG, RECOVERED, RECOVERING, SHARDS, finish_recovery,
     refuse_unfinished_restore, remove_dir,
 };
 use crate::server::data_dir::files::{at, read, sync_dir, write};
@@ -38,6 +38,13 @@ fn lock_shared(lock: &File, path: &Path) -> Result<bool, Error> {
     }
 }
 
+/// Returns the lock that protects `path`. The folder of a shard is protected by that of its data directory.
+fn lock_of(path: &Path) -> PathBuf {
+    let absolute = path.canonicalize().unwrap_or_default();
+    let data = absolute.parent().filter(|parent| parent.ends_with(SHARDS)).and_then(Path::parent);
+    data.map(|data| data.join(LOCK)).filter(|lock| lock.exists()).unwrap_or_else(|| path.join(LOCK))
+}
+
 /// Returns whether an agent has locked this data directory.
 pub fn is_in_use(data: &Path) -> bool {
     // The shared lock is released when the file is closed.
@@ -60,7 +67,7 @@ impl OfflineDataDir {
 
     /// Like [`open`](Self::open), for reading the log and the checkpoints in `folder`, which may be that of a shard.
     pub fn open_folder(path: &Path, folder: &Path) -> Result<Option<Self>, Error> {
-        let lock_path = path.join(LOCK);
+        let lock_path = lock_of(path);
         // Open for writing although nothing is written: NFS requires that for the exclusive lock taken later.
         let lock = match File::options().read(true).write(true).open(&lock_path).or_else(|_| File::open(&lock_path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
