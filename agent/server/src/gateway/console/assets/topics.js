@@ -77,9 +77,9 @@ export function topicsPage(params, signal) {
     const topic = chosen();
     const links = ["Records", "Streams", "Consumers"].map((it) => h("a", { href: href(it.toLowerCase(), { topic }) }, it));
     return [
+      topic && card(`Shards of ${topic}`, links, loaded(detail, shardTable)),
       card("All topics", topics.data && plural(topics.data.length, "topic"),
         loaded(topics, (rows) => (rows.length ? topicTable(rows) : none))),
-      topic && card(`Shards of ${topic}`, links, loaded(detail, shardTable)),
     ];
   };
 }
