@@ -25,9 +25,11 @@ def check_creation() -> None:
             found = [len(cluster.shards(name)), len(cluster.tail("--topic", name))]
             found.append(len(cluster.tail("--stream", f"{name}.stream")))
             expect_equal(f"the shards and records of {library}", found, [3, 1, 1])
-            start(cluster, library, "delete", [name], token=token).finish()
+            for topic in (name, f"{name}.stream"):
+                start(cluster, library, "delete", [topic], token=token).finish()
+            expect_equal(f"the native records of {library}", [len(cluster.tail("--stream", f"{name}.stream"))], [1])
             wait_for(f"the topic of {library} is deleted", lambda: not cluster.json("topic", "list")["topics"])
-        print(f"{', '.join(ADMINISTRATORS)} created a topic and a stream, wrote to both, and deleted the topic")
+        print(f"{', '.join(ADMINISTRATORS)} created a topic and a stream, wrote to both, and deleted both")
 
 
 def expect_refusal(cluster: Cluster, token: str, library: str, cause: str, command: str, *settings: str) -> None:

@@ -22,8 +22,8 @@ class Record(NamedTuple):
 class Cluster:
     """Agents that keep their Kafka ports when they are restarted."""
 
-    def __init__(self, fleet: Fleet, voters: int = 3) -> None:
-        self.voters = voters
+    def __init__(self, fleet: Fleet, voters: int = 3, topics: str = "streams") -> None:
+        self.voters, self.topics = voters, topics
         self.fleet, self.ca = fleet, f"{fleet.home}/pki/admin/ca.pem"
         self.ports: dict[str, int] = {}
         fleet.quorate("certs", "issue", "api", "broker", "--ip", "127.0.0.1", "--out", f"{fleet.home}/pki")
@@ -34,7 +34,9 @@ class Cluster:
 
     def start(self, name: str) -> None:
         port = self.ports.setdefault(name, free_port())
-        self.fleet.agent(name, "--kafka", str(port), "--api-certs", f"{self.fleet.home}/pki/broker")
+        # Older releases lack the option.
+        mode = [] if self.topics == "streams" else ["--kafka-topics", self.topics]
+        self.fleet.agent(name, *mode, "--kafka", str(port), "--api-certs", f"{self.fleet.home}/pki/broker")
 
     def running(self) -> list[str]:
         return [name for name in self.ports if name in self.fleet.started]
@@ -104,6 +106,6 @@ class Cluster:
 
 
 @contextmanager
-def three_agents() -> Iterator[Cluster]:
+def three_agents(topics: str = "streams") -> Iterator[Cluster]:
     with Fleet() as fleet:
-        yield Cluster(fleet)
+        yield Cluster(fleet, topics=topics)

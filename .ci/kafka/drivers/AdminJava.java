@@ -2,11 +2,15 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ExecutionException;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
+import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.admin.RecordsToDelete;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.common.KafkaFuture;
 import org.apache.kafka.common.TopicPartition;
@@ -44,6 +48,17 @@ public class AdminJava {
                 var topic = new ConfigResource(ConfigResource.Type.TOPIC, name);
                 yield Stream.of(admin.describeConfigs(List.of(topic)).all().get().get(topic).get(words[2]).value());
             }
+            case "set" -> {
+                var topic = new ConfigResource(ConfigResource.Type.TOPIC, name);
+                var change = new AlterConfigOp(new ConfigEntry(words[2], words[3]), AlterConfigOp.OpType.SET);
+                yield done(admin.incrementalAlterConfigs(Map.of(topic, List.of(change))).all());
+            }
+            case "trim" -> {
+                var partition = new TopicPartition(name, 0);
+                var result = admin.deleteRecords(Map.of(partition, RecordsToDelete.beforeOffset(Long.parseLong(words[2]))));
+                yield Stream.of(result.lowWatermarks().get(partition).get().lowWatermark());
+            }
+            case "forget" -> done(admin.deleteConsumerGroupOffsets(name, Set.of(new TopicPartition(words[2], 0))).all());
             case "delete" -> done(admin.deleteTopics(List.of(name)).all());
             case "groups" -> admin.listGroups().all().get().stream().map(it -> it.groupId());
             case "group" -> {

@@ -17,7 +17,7 @@ import org.apache.kafka.common.errors.RebalanceInProgressException;
 import org.apache.kafka.common.errors.RetriableException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
-/** A Java client in a history. `checks/history/workload.py` describes the commands. */
+/** A Java client in a history. `checks/history/recorder.py` describes the commands. */
 public class HistoryJava implements ConsumerRebalanceListener {
     private static final TopicPartition NONE = new TopicPartition("-", -1);
 
@@ -90,14 +90,18 @@ public class HistoryJava implements ConsumerRebalanceListener {
         try (var producer = WithJava.producer(config)) {
             while (!state.equals("stop")) {
                 for (var it : partitions.keySet()) {
-                    for (var count = 0; count < records; count++) {
+                    for (var count = 0; count < records && !state.equals("hold"); count++) {
                         var began = now();
                         var value = name + ":" + number++;
-                        producer.send(new ProducerRecord<>(it.topic(), it.partition(), null, value), (stored, error) -> {
+                        var record = it.partition() < 0
+                            ? new ProducerRecord<>(it.topic(), value, value)
+                            : new ProducerRecord<String, String>(it.topic(), it.partition(), null, value);
+                        producer.send(record, (stored, error) -> {
                             if (error != null) {
                                 System.err.println(value + " " + error);
                             }
-                            emit(began, error == null ? "acked" : "failed", it, stored.offset(), value);
+                            var chosen = new TopicPartition(it.topic(), stored.partition());
+                            emit(began, error == null ? "acked" : "failed", chosen, stored.offset(), value);
                         });
                     }
                 }

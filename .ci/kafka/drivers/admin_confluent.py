@@ -5,7 +5,12 @@ import sys
 from collections.abc import Iterator
 
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource  # type: ignore[attr-defined]
+from confluent_kafka.admin import (  # type: ignore[attr-defined]
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+)
 from confluent_kafka.cimpl import NewTopic
 
 admin = AdminClient(json.loads(sys.argv[1]))
@@ -25,6 +30,16 @@ def answer(words: list[str]) -> Iterator[object]:
         case ["setting", topic, key]:
             resource = ConfigResource("topic", topic)
             yield admin.describe_configs([resource])[resource].result()[key].value
+        case ["alter", topic, key, value]:
+            resource = ConfigResource("topic", topic, set_config={key: value})
+            admin.alter_configs([resource])[resource].result()
+        case ["set", topic, key, value]:
+            change = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+            resource = ConfigResource("topic", topic, incremental_configs=[change])
+            admin.incremental_alter_configs([resource])[resource].result()
+        case ["trim", topic, offset]:
+            (deletion,) = admin.delete_records([TopicPartition(topic, 0, int(offset))]).values()
+            yield deletion.result().low_watermark
         case ["delete", topic]:
             admin.delete_topics([topic])[topic].result()
         case ["groups"]:

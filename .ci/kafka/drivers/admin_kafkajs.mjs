@@ -24,6 +24,16 @@ const requests = {
     const described = await admin.describeConfigs({ resources, includeSynonyms: false });
     return described.resources[0].configEntries.map((it) => it.configValue);
   },
+  alter: async (topic, name, value) => {
+    const resources = [{ type: kafkajs.ConfigResourceTypes.TOPIC, name: topic, configEntries: [{ name, value }] }];
+    await admin.alterConfigs({ resources, validateOnly: false });
+  },
+  trim: async (topic, offset) => {
+    // `deleteTopicRecords` looks for the leader only in the cached metadata.
+    await admin.fetchTopicOffsets(topic);
+    await admin.deleteTopicRecords({ topic, partitions: [{ partition: 0, offset }] });
+    return (await admin.fetchTopicOffsets(topic)).filter((it) => it.partition === 0).map((it) => it.low);
+  },
   delete: (topic) => admin.deleteTopics({ topics: [topic], timeout: 30000 }),
   groups: async () => (await admin.listGroups()).groups.map((it) => it.groupId),
   group: async (group) => {
@@ -43,7 +53,8 @@ const requests = {
 };
 
 /** @type {(error: any) => number | undefined} */
-const codeOf = (error) => error && (error.code ?? codeOf(error.errors?.[0] ?? error.groups?.[0].error ?? error.cause));
+const codeOf = (error) =>
+  error && (error.code ?? codeOf(error.errors?.[0] ?? (error.groups ?? error.partitions)?.[0].error ?? error.cause));
 
 await admin.connect();
 for await (const line of createInterface(process.stdin)) {

@@ -1,7 +1,9 @@
-"""librdkafka's clients in a history. `checks/history/workload.py` describes the commands."""
+"""librdkafka's clients in a history. `checks/history/recorder.py` describes the commands."""
 
 import itertools
+import logging
 import os
+import re
 import sys
 import threading
 import time
@@ -12,6 +14,8 @@ from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
+UNKNOWN = {KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION}
+
 
 def position(record: Message) -> TopicPartition:
     offset = record.offset()
@@ -20,7 +24,7 @@ def position(record: Message) -> TopicPartition:
 
 class Client:
     def __init__(self, name: str, token: str, partitions: str, *settings: str) -> None:
-        self.name, self.state = name, "resume"
+        self.name = name
         fields = (it.split(":") for it in partitions.split(","))
         self.partitions = [TopicPartition(topic, int(number), int(offset)) for topic, number, offset in fields]
         self.config: dict[str, Any] = {
@@ -33,6 +37,7 @@ class Client:
             "client.id": name,
             **dict(it.split("=") for it in settings),
         }
+        self.state: str = self.config.pop("state", "resume")
 
     def emit(self, kind: str, partitions: list[TopicPartition], began: float = 0, value: str = "-") -> None:
         now = time.monotonic()
@@ -52,15 +57,28 @@ class Client:
         def report(began: float, value: str, error: KafkaError | None, record: Message) -> None:
             if error:
                 print(value, error, file=sys.stderr)
+                # librdkafka destroys the records that it was about to retry when their partition vanishes.
+                if error.code() in (*UNKNOWN, KafkaError._DESTROY):
+                    self.emit("unknown", [position(record)], began, value)
             self.emit("failed" if error else "acked", [position(record)], began, value)
 
         period, records = int(self.config.pop("period.ms")) / 1000, int(self.config.pop("records"))
         producer, numbers = Producer(self.config), itertools.count()
         while self.state != "stop":
             began = time.monotonic()
-            for it in self.partitions * records:
+            partitions = [] if self.state == "hold" else self.partitions
+            if partitions and self.state == "once":
+                self.state = "hold"
+            for it in partitions * records:
                 value = f"{self.name}:{next(numbers)}"
-                producer.produce(it.topic, value, partition=it.partition, on_delivery=partial(report, began, value))
+                key = value if it.partition < 0 else None
+                try:
+                    producer.produce(it.topic, value, key, it.partition, on_delivery=partial(report, began, value))
+                except KafkaException as error:
+                    if error.args[0].code() not in UNKNOWN:
+                        raise
+                    self.emit("unknown", [it], began, value)
+                    self.emit("failed", [TopicPartition(it.topic, it.partition)], began, value)
             while (left := began + period - time.monotonic()) > 0.001:
                 producer.poll(left)
         producer.flush()
@@ -77,6 +95,8 @@ class Client:
             raise KafkaException(error)
         else:
             print(self.name, error, file=sys.stderr)
+            if error.code() in UNKNOWN:
+                self.emit("unknown", [position(record)])
             return None
         return position(record)
 
@@ -92,18 +112,33 @@ class Client:
             self.emit("uncertain" if it.error else "committed", [it], began)
         return not any(it.error for it in results)
 
+    def observe_log(self, line: logging.LogRecord) -> bool:
+        """If a fetch reveals that the topic is deleted, librdkafka only logs that, and keeps its position."""
+        if deleted := re.search(r"Topic (\S+) .*partition count changed from \d+ to 0", line.getMessage()):
+            self.emit("unknown", [TopicPartition(deleted[1])])
+        return True
+
     def consume(self) -> None:
         uncommitted: dict[tuple[str, int], int] = {}
+        paused: list[TopicPartition] = []
         period = int(self.config.pop("period.ms")) / 1000
 
         def change(kind: str, _: Consumer, partitions: list[TopicPartition]) -> None:
             uncommitted.clear()
             self.emit(kind, partitions)
 
-        with closing(Consumer({**self.config, "partition.assignment.strategy": "range"})) as consumer:
+        logger = logging.Logger(self.name)
+        logger.addHandler(logging.StreamHandler())
+        logger.addFilter(self.observe_log)
+        with closing(Consumer({**self.config, "partition.assignment.strategy": "range", "logger": logger})) as consumer:
             topics = sorted({it.topic for it in self.partitions})
             consumer.subscribe(topics, on_assign=partial(change, "assigned"), on_revoke=partial(change, "revoked"))
             for turn in itertools.takewhile(lambda _: self.state != "stop", itertools.count()):
+                if self.state == "pause" and not paused:
+                    consumer.pause(paused := consumer.assignment())
+                elif self.state != "pause" and paused:
+                    consumer.resume(paused)
+                    paused = []
                 if self.state != "hold":
                     deadline = time.monotonic() + 0.1
                     while time.monotonic() < deadline and (read := self.poll(consumer)):

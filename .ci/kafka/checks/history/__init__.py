@@ -12,6 +12,6 @@ def check(program: str, *args: str) -> None:
         raise SystemExit("the history has anomalies or is incomplete")
 
 
-def check_analysis() -> None:
-    if subprocess.run([sys.executable, "-m", "unittest", "-q", f"{__name__}.test_analysis"]).returncode:
+def check_analysis(module: str) -> None:
+    if subprocess.run([sys.executable, "-m", "unittest", "-q", f"{__name__}.test_{module}"]).returncode:
         raise SystemExit("a test of the analysis failed")

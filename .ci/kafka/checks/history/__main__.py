@@ -8,14 +8,18 @@ import subprocess
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 
 from local_agents import Fleet
 
 from .agents import Agents
-from .analysis import analyse
+from .analysis import Anomaly, analyse
 from .events import Event
 from .nemesis import Nemesis
+from .recreation import Recreation
+from .recreation_analysis import ALLOWED, NAME, analyse_recreation
+from .survivors import Survivors
 from .workload import Workload
 
 SHORT = ["trim", "drain", "stall", "majority"]
@@ -24,23 +28,31 @@ AFTER_UPGRADE = ["drain", "kill-leader", "trim"]
 UNFENCED = {"two owners", "backward commit", "wrong offset"}
 
 
-def report(history: list[Event], fenced_since: float) -> bool:
+def report(history: list[Event], anomalies: Iterable[Anomaly], fenced_since: float = 0) -> bool:
     """Prints the first anomalies of each kind, and returns whether there is none."""
     found: Counter[str] = Counter()
-    for it in sorted(analyse(history), key=lambda it: it.event.ended):
+    for it in sorted(anomalies, key=lambda it: it.event.ended):
         if it.kind not in UNFENCED or it.event.began >= fenced_since:
             found[it.kind] += 1
             if found[it.kind] <= 3:
                 print(f"{it.kind}: {it.event}; {it.detail}")
     counts = Counter(it.kind for it in history)
-    kinds = ("fault", "acked", "failed", "read", "assigned", "committed", "found", "reset")
-    print("events:", ", ".join(f"{it} {counts[it]:,}" for it in kinds))
+    kinds = ("fault", "deleted", "acked", "failed", "read", "assigned", "committed", "found", "reset")
+    print("events:", ", ".join(f"{it} {counts[it]:,}" for it in kinds if counts[it]))
     print("anomalies:", ", ".join(f"{it} {count:,}" for it, count in found.items()) or "none")
     return not found
 
 
-def run(load: Workload, args: argparse.Namespace) -> bool:
-    nemesis, is_complete = Nemesis(load, args.seed, args.short), True
+def report_recreation(history: list[Event]) -> bool:
+    print(f"the topic {NAME}, which was deleted and created:")
+    findings = list(analyse_recreation(history))
+    allowed = Counter(it.kind for it in findings if it.kind in ALLOWED)
+    print("as in Kafka:", ", ".join(f"{it} {allowed[it]:,}" for it in ALLOWED))
+    return report(history, (it for it in findings if it.kind not in ALLOWED))
+
+
+def run(nemesis: Nemesis, args: argparse.Namespace) -> bool:
+    load, is_complete = nemesis.load, True
     faults = args.fault or (AFTER_UPGRADE if args.released else SHORT if args.short else list(nemesis.faults))
     if unknown := set(faults) - set(nemesis.faults):
         raise SystemExit(f"there is no fault {unknown.pop()}; the faults are {', '.join(nemesis.faults)}")
@@ -48,8 +60,13 @@ def run(load: Workload, args: argparse.Namespace) -> bool:
     try:
         load.wait_for_progress()
         if args.released:
+            survivors = Survivors(load.agents)
             nemesis.upgrade(args.program)
             fenced_since = time.monotonic()
+            survivors.check_and_delete()
+        if not args.short:
+            nemesis.recreation = Recreation(load.agents, args.seed)
+            nemesis.recreation.begin()
         end = time.monotonic() + 60 * args.minutes
         for fault in faults:
             nemesis.inject(fault)
@@ -57,22 +74,31 @@ def run(load: Workload, args: argparse.Namespace) -> bool:
             for fault in nemesis.random.sample(faults, len(faults)):
                 if time.monotonic() < end:
                     nemesis.inject(fault)
+        if nemesis.recreation:
+            nemesis.recreation.finish()
         if not args.short:
             # Restarted agents and new leaders must know what was deleted.
             nemesis.probe_trims()
         load.finish()
+        if args.released:
+            survivors.check_after_restart()
     except SystemExit as failure:
-        print(f"no progress: {failure}")
+        print(f"incomplete: {failure}")
         is_complete = False
         for name in set(load.agents.ports) - set(load.agents.running()):
             load.agents.start(name)
     load.note_stored()
-    return report(load.history, fenced_since) and is_complete
+    is_valid = report(load.history, analyse(load.history), fenced_since)
+    if nemesis.recreation:
+        is_valid &= report_recreation(nemesis.recreation.history)
+    return is_valid and is_complete
 
 
-def save(fleet: Fleet, history: list[Event]) -> None:
+def save(fleet: Fleet, nemesis: Nemesis) -> None:
     folder = Path(tempfile.mkdtemp(prefix="kafka-history-"))
-    (folder / "history").write_text("".join(f"{it}\n" for it in sorted(history, key=lambda it: it.ended)))
+    for name, recorder in (("history", nemesis.load), ("recreation", nemesis.recreation)):
+        if recorder:
+            (folder / name).write_text("".join(f"{it}\n" for it in sorted(recorder.history, key=lambda it: it.ended)))
     for log in Path(fleet.home).glob("*.log"):
         shutil.copy(log, folder)
     print(f"the history and the logs are in {folder}")
@@ -82,6 +108,7 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("program")
     parser.add_argument("--released", help="start with this program, and upgrade")
+    parser.add_argument("--topics", choices=["streams", "own"], default="streams")
     parser.add_argument("--short", action="store_true")
     parser.add_argument("--minutes", type=float, default=0)
     parser.add_argument("--fault", action="append")
@@ -93,12 +120,13 @@ def main() -> None:
     print(f"seed {args.seed}", flush=True)
     with Fleet() as fleet:
         fleet.program = args.released or args.program
-        load, is_valid = Workload(Agents(fleet), args.short), False
+        load = Workload(Agents(fleet, args.topics), args.short)
+        nemesis, is_valid = Nemesis(load, args.seed, args.short), False
         try:
-            is_valid = run(load, args)
+            is_valid = run(nemesis, args)
         finally:
             if not is_valid:
-                save(fleet, load.history)
+                save(fleet, nemesis)
     raise SystemExit(not is_valid)
 
 

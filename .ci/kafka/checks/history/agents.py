@@ -25,8 +25,8 @@ def dropping(*matches: str) -> Iterator[None]:
 
 
 class Agents(Cluster):
-    def __init__(self, fleet: Fleet) -> None:
-        super().__init__(fleet, voters=5)
+    def __init__(self, fleet: Fleet, topics: str) -> None:
+        super().__init__(fleet, voters=5, topics=topics)
         self.tokens = {"admin": self.create_token("ops", "admin"), "team": self.create_token("team/app", "append")}
         self.ask("topic", "create", TOPIC, "--shards", str(SHARDS))
         self.shard_numbers: list[int] = [it["shard"] for it in self.shards()]
@@ -38,6 +38,14 @@ class Agents(Cluster):
             with Path(self.fleet.home, f"{name}.earlier.log").open("a") as earlier:
                 earlier.write(self.fleet.log(name))
         super().start(name)
+
+    def restart_all(self) -> None:
+        """Kills all agents, and starts them again from their disks."""
+        for name in self.ports:
+            self.fleet.kill(name)
+        for name in self.ports:
+            self.start(name)
+        self.wait_until_replicated()
 
     def wait_until_replicated(self) -> None:
         self.wait_until_healthy()

@@ -16,6 +16,11 @@ identity form a group. A record's value is `CLIENT:NUMBER`. Unused fields are `-
 | stored               | `quorate tail` has read this record                                       |
 | trimmed              | the records below this offset are being deleted                           |
 | healthy              | during this time the partition had a leader, and another one had none     |
+| unknown              | librdkafka has reported an unknown topic or partition, if only in its log |
+| copied               | a new consumer has read the partition up to this offset, as `stored`      |
+| deleted              | an admin has deleted the topic; if `repeated`, perhaps a revival too      |
+| created              | an admin has created the topic, or found it `revived` by a client         |
+| calm                 | during this time no fault was injected                                    |
 | fault                | the fault in the value begins                                             |
 """
 

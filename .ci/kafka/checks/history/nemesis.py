@@ -5,22 +5,29 @@ import random
 import signal
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 
 from local_agents import wait_for
 
 from ..cluster import TOPIC
 from .analysis import DELAY_SECONDS, select
 from .events import EARLIEST, Event
-from .workload import COMMANDS, GROUP, STREAMS, Workload, partitions
+from .recorder import COMMANDS
+from .recreation import Recreation
+from .workload import GROUP, STREAMS, Workload, partitions
 
 GROUPS = [GROUP, f"team/{GROUP}"]
+# During all other faults, an admin deletes and creates a topic.
+EXCLUSIVE = ["recreate", "trim"]
 
 
 class Nemesis:
     def __init__(self, load: Workload, seed: int, is_short: bool) -> None:
         self.load, self.agents, self.fleet = load, load.agents, load.agents.fleet
         self.random, self.is_short = random.Random(seed), is_short
+        self.recreation: Recreation | None = None
         self.faults: dict[str, Callable[[], None]] = {
+            "recreate": self.recreate,
             "trim": self.trim,
             "drain": lambda: self.drain(self.coordinator()),
             "stall": lambda: self.pause(self.coordinator(), 0),
@@ -36,8 +43,9 @@ class Nemesis:
 
     def inject(self, fault: str) -> None:
         began = time.monotonic()
-        self.faults[fault]()
-        self.agents.wait_until_replicated()
+        with self.recreation.repeating() if self.recreation and fault not in EXCLUSIVE else nullcontext():
+            self.faults[fault]()
+            self.agents.wait_until_replicated()
         self.agents.spread_leaders()
         self.load.wait_for_progress()
         print(f"  recovered after {time.monotonic() - began:.0f} s", flush=True)
@@ -51,6 +59,12 @@ class Nemesis:
 
     def one_member_of_each_group(self) -> list[str]:
         return [f"{it}.{self.random.choice(list(COMMANDS))}.member" for it in STREAMS]
+
+    def recreate(self) -> None:
+        if self.recreation is None:
+            raise SystemExit("the fault recreate is not available with --short")
+        self.announce("recreate")
+        self.recreation.replace_slowly()
 
     def rebalance(self) -> None:
         members = self.one_member_of_each_group()
@@ -133,6 +147,8 @@ class Nemesis:
         self.load.note_stored()
         for shard, own in self.load.logs().items():
             first = min(offset for (_, it), offset in self.load.committed.items() if it in own)
+            if shard == 0 and self.recreation:
+                first = min(first, self.recreation.main_log_needed_from)
             for it in own:
                 self.load.note("trimmed", it, first)
             self.agents.ask("log", "trim", "--shard", str(shard), "--before", str(first), "--yes")

@@ -1,41 +1,16 @@
-"""Producers, groups and readers of both libraries, for an admin and a team, on a stream and a topic.
-
-One driver for each library runs its clients as threads, prints their events, and obeys the lines of its stdin:
-
-| line                                       | what the client does                                                  |
-|--------------------------------------------|-----------------------------------------------------------------------|
-| produce CLIENT TOKEN PARTITIONS SETTING... | sends `records` numbered records to each partition every `period.ms`  |
-| consume CLIENT TOKEN PARTITIONS SETTING... | joins a group, polls and commits every `period.ms`, fetches offsets   |
-| probe CLIENT TOKEN PARTITIONS SETTING...   | reads until each partition has returned a record or an error          |
-| hold CLIENT, resume CLIENT                 | a member stops polling and committing, as if it were busy; or goes on |
-| stop CLIENT                                | waits for its reports or leaves its group, and ends                   |
-
-PARTITIONS is a list of `TOPIC:PARTITION:OFFSET`, separated by commas. Only `probe` uses the offsets.
-"""
+"""Producers, groups and readers of both libraries, for an admin and a team, on a stream and a topic."""
 
 import itertools
-import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 
-from local_agents import wait_for
-
-from ..clients import DRIVERS, JAVA, Process
 from ..cluster import TOPIC
 from .agents import SHARDS, Agents
 from .events import SESSION_SECONDS, Event, Partition
+from .recorder import COMMANDS, Recorder
 
 STREAMS = {"admin": "orders", "team": "invoices"}
 GROUP = "billing"
-PATIENCE_SECONDS = 120
-COMMANDS = {"confluent": [sys.executable, f"{DRIVERS}/history_confluent.py"], "java": [*JAVA, "HistoryJava"]}
-# With these settings, clients leave an unresponsive broker within seconds.
-CONNECTION = "socket.connection.setup.timeout.ms=2000 reconnect.backoff.max.ms=1000"
-LIBRARIES = {
-    "confluent": "topic.metadata.refresh.interval.ms=2000 metadata.max.age.ms=900000 socket.timeout.ms=4000",
-    "java": "metadata.max.age.ms=2000 socket.connection.setup.timeout.max.ms=2000 request.timeout.ms=4000",
-}
 PRODUCERS = {
     # It never begins a new epoch. A batch has two records, because librdkafka counts offsets up from the first.
     "patient": "delivery.timeout.ms=600000 period.ms=500 records=2",
@@ -57,13 +32,12 @@ def partitions(client: str) -> list[Partition]:
     return [(STREAMS[client.split(".")[0]], 0), *((TOPIC, it) for it in range(SHARDS))]
 
 
-class Workload:
+class Workload(Recorder):
     def __init__(self, agents: Agents, is_short: bool) -> None:
-        self.agents = agents
-        self.drivers = {it: Process(agents.fleet, it, line, agents.environment()) for it, line in COMMANDS.items()}
-        self.parsed_bytes = dict.fromkeys(self.drivers, 0)
-        self.history: list[Event] = []
-        self.ended: set[str] = set()
+        super().__init__(agents)
+        if agents.topics == "own":
+            # In this mode, a stream exists only once it has had a record.
+            agents.ask("append", "native:0", "--stream", STREAMS["admin"])
         # By producer, when it sent its last acknowledged record. By identity, the offsets. By member, its share.
         self.sent: dict[tuple[str, Partition], float] = {}
         self.acked: dict[tuple[str, Partition], int] = {}
@@ -80,32 +54,14 @@ class Workload:
         for it in self.members:
             self.start("consume", it, self.member_settings)
 
-    def send(self, command: str, client: str, *args: str) -> None:
-        self.drivers[client.split(".")[1]].send([" ".join([command, client, *args])])
-
     def start(self, command: str, client: str, settings: str, offsets: Mapping[Partition, int] | None = None) -> None:
-        identity, library, _ = client.split(".")
-        listed = ",".join(f"{it[0]}:{it[1]}:{offsets[it] if offsets else 0}" for it in partitions(client))
-        self.ended.discard(client)
-        self.send(command, client, self.agents.tokens[identity], listed, CONNECTION, LIBRARIES[library], settings)
-
-    def stop(self, clients: Sequence[str]) -> None:
-        for it in clients:
-            self.send("stop", it)
-        self.wait_until_ended(clients)
+        token = self.agents.tokens[client.split(".")[0]]
+        self.launch(command, client, token, offsets or dict.fromkeys(partitions(client), 0), settings)
 
     def restart(self, members: Sequence[str]) -> None:
         self.stop(members)
         for it in members:
             self.start("consume", it, self.member_settings)
-
-    @contextmanager
-    def holding(self, members: Sequence[str]) -> Iterator[None]:
-        for it in members:
-            self.send("hold", it)
-        yield
-        for it in members:
-            self.send("resume", it)
 
     def probe(self, identity: str, offsets: Mapping[Partition, int]) -> list[str]:
         """Starts a reader of each library at these offsets, and returns their names."""
@@ -116,49 +72,17 @@ class Workload:
             self.start("probe", reader, "enable.auto.commit=false max.partition.fetch.bytes=1000", offsets)
         return readers
 
-    def note(
-        self, kind: str, partition: Partition = ("-", -1), offset: int = -1, value: str = "-", client: str = "-"
-    ) -> None:
-        now = time.monotonic()
-        self.history.append(Event(now, now, client, kind, *partition, offset, value))
-
-    def collect(self) -> None:
-        """Adds the drivers' new events to the history."""
-        for library, driver in self.drivers.items():
-            with driver.output.open("rb") as output:
-                output.seek(self.parsed_bytes[library])
-                lines = output.read().split(b"\n")[:-1]
-            for line in lines:
-                self.parsed_bytes[library] += len(line) + 1
-                self.history.append(it := Event.parse(line.decode()))
-                key = it.identity, it.partition
-                if it.kind == "acked":
-                    self.sent[it.client, it.partition] = it.began
-                    self.acked[key] = max(self.acked.get(key, 0), it.offset)
-                elif it.kind == "committed":
-                    self.committed[key] = max(self.committed.get(key, 0), it.offset)
-                elif it.kind == "assigned":
-                    self.owned.setdefault(it.client, set()).add(it.partition)
-                elif it.kind == "revoked":
-                    self.owned.setdefault(it.client, set()).discard(it.partition)
-                elif it.kind in ("closed", "crashed"):
-                    self.ended.add(it.client)
-
-    def wait(self, what: str, missing: Callable[[], Sequence[object]]) -> None:
-        def is_done() -> bool:
-            self.collect()
-            for it in self.drivers.values():
-                if it.process.poll() is not None:
-                    raise SystemExit(f"{it.name} exited with {it.process.returncode}")
-            return not missing()
-
-        try:
-            wait_for(what, is_done, PATIENCE_SECONDS)
-        except SystemExit as failure:
-            raise SystemExit(f"{failure}; missing: {missing()}") from None
-
-    def wait_until_ended(self, clients: Sequence[str]) -> None:
-        self.wait("the clients end", lambda: [it for it in clients if it not in self.ended])
+    def observe(self, it: Event) -> None:
+        key = it.identity, it.partition
+        if it.kind == "acked":
+            self.sent[it.client, it.partition] = it.began
+            self.acked[key] = max(self.acked.get(key, 0), it.offset)
+        elif it.kind == "committed":
+            self.committed[key] = max(self.committed.get(key, 0), it.offset)
+        elif it.kind == "assigned":
+            self.owned.setdefault(it.client, set()).add(it.partition)
+        elif it.kind == "revoked":
+            self.owned.setdefault(it.client, set()).discard(it.partition)
 
     def wait_for_commits(self) -> None:
         due = dict(self.acked)

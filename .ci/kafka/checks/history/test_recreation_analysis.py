@@ -1,0 +1,95 @@
+"""Each anomaly around a deletion is found in a small history, and the similar history that Kafka allows is accepted."""
+
+import unittest
+
+from .events import Event
+from .recreation_analysis import ALLOWED, NAME, NOTICE_SECONDS, analyse_recreation
+
+PRODUCER, MEMBER = "admin.confluent.patient", "admin.confluent.member"
+
+
+def at(time: float, client: str, kind: str, offset: int = -1, value: str = "-") -> Event:
+    return Event(time, time, client, kind, NAME, 0, offset, value)
+
+
+def record(time: float, kind: str, offset: int, number: int) -> Event:
+    return at(time, MEMBER if kind == "read" else PRODUCER, kind, offset, f"{PRODUCER}:{number}")
+
+
+def copy(time: float, *numbers: int) -> list[Event]:
+    stored = [record(time, "stored", offset, it) for offset, it in enumerate(numbers)]
+    return [*stored, at(time, "-", "copied", len(numbers))]
+
+
+# The member has read and committed the only record. The topic is copied at 5, and deleted from 9 to 10.
+BEFORE = [
+    at(0, MEMBER, "assigned"),
+    record(1, "acked", 0, 0),
+    record(2, "read", 0, 0),
+    at(3, MEMBER, "committed", 1),
+    *copy(5, 0),
+]
+DELETION = at(10, "-", "deleted")._replace(began=9)
+CALM = at(99, "-", "calm")._replace(began=0)
+LATE = 10 + NOTICE_SECONDS
+
+
+class RecreationAnalysis(unittest.TestCase):
+    def expect(self, kind: str | None, *events: Event, created: float = 11, deletion: Event = DELETION) -> None:
+        history = [*BEFORE, deletion, at(created, "-", "created"), *events]
+        self.assertEqual({it.kind for it in analyse_recreation(history)} - set(ALLOWED), {kind} - {None})
+
+    def test_only_records_between_copy_and_deletion_may_be_missing(self) -> None:
+        self.expect(None, record(6, "acked", 1, 1), *copy(90))
+        self.expect("lost write", record(6, "acked", 1, 1), record(7, "acked", 1, 2), *copy(90))
+        for time in (4, 10.5, 12):
+            self.expect("lost write", record(time, "acked", 1, 1), *copy(90))
+
+    def test_batch_is_no_duplicate_of_the_deleted_topic(self) -> None:
+        self.expect("lost write", record(12, "acked", 0, 1)._replace(began=8), *copy(90))
+        self.expect("lost write", record(12, "acked", -1, 1), *copy(90))
+
+    def test_repeated_deletion_may_hit_a_revived_stream(self) -> None:
+        repeated = DELETION._replace(value="repeated")
+        self.expect(None, record(9.5, "acked", 0, 1), *copy(90), deletion=repeated)
+        self.expect("lost write", record(12, "acked", 0, 1), *copy(90), deletion=repeated)
+
+    def test_successor_stores_a_retry_once_at_the_reported_offset(self) -> None:
+        retry = record(12, "acked", 0, 1)._replace(began=8)
+        self.expect(None, record(9, "read", 1, 1), retry, *copy(90, 1))
+        self.expect("doubled write", retry, *copy(90, 1, 1))
+        self.expect("wrong offset", retry._replace(offset=1), *copy(90, 1))
+        self.expect("wrong offset", record(12, "acked", 1, 1), *copy(90, 1))
+
+    def test_deletion_removes_records_and_offsets(self) -> None:
+        self.expect("surviving record", *copy(90, 0))
+        self.expect("surviving commit", at(12, MEMBER, "found", 1))
+        self.expect(None, at(12, MEMBER, "found", 1)._replace(began=9))
+        self.expect(None, at(12, MEMBER, "committed", 1), at(13, MEMBER, "found", 1))
+
+    def test_member_may_continue_only_at_its_old_position(self) -> None:
+        self.expect(None, CALM, record(30, "read", 1, 2), *copy(90, 1, 2, 3))
+        self.expect("skipped record", record(30, "read", 2, 3), *copy(90, 1, 2, 3))
+        rejoined = [at(20, MEMBER, "assigned"), record(30, "read", 1, 2), *copy(90, 1, 2)]
+        self.expect("skipped record", *rejoined)
+        self.expect(None, at(12, MEMBER, "committed", 1), *rejoined)
+
+    def test_member_notices_a_lasting_invalid_position(self) -> None:
+        skip = [record(30, "read", 1, 2), *copy(90, 1, 2)]
+        self.expect("skipped record", CALM, *skip, created=LATE)
+        self.expect("skipped record", CALM, record(LATE, "acked", 0, 1), *skip)
+        self.expect(None, CALM, at(12, MEMBER, "unknown"), *skip, created=LATE)
+        self.expect(None, *skip, created=LATE)
+
+    def test_successor_is_read_in_order(self) -> None:
+        start = [record(20, "read", 0, 1), *copy(90, 1, 2, 3)]
+        self.expect(None, *start, record(21, "read", 1, 2))
+        self.expect("skipped record", *start, record(21, "read", 2, 3))
+        self.expect("repeated read", *start, record(21, "read", 0, 1))
+        self.expect("wrong read", *start, record(21, "read", 0, 2))
+
+    def test_patient_producer_fails_only_until_it_finds_the_successor(self) -> None:
+        failure = [record(14, "unknown", -1, 2), record(14, "failed", -1, 2)]
+        self.expect(None, *failure)
+        self.expect("final error", failure[1])
+        self.expect("final error", record(12, "acked", 0, 1), *failure, *copy(90, 1))
