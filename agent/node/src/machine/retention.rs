@@ -160,6 +160,13 @@ impl RetentionState {
         Self { timeline: original.timeline.until(last, lease_clock_us), deletions, ..self }
     }
 
+    /// Adopts the policies of `original`. The time since then counts as downtime.
+    #[doc(hidden)]
+    pub fn with_policies_of(self, original: &Self) -> Self {
+        let &Self { policy, age_cutoff, clock, streams_with_age, .. } = original;
+        Self { policy, age_cutoff, clock, streams: Arc::clone(&original.streams), streams_with_age, ..self }
+    }
+
     /// Returns the lease clock as recorded in the log: the total time during which the log had a leader, in
     /// microseconds.
     #[must_use]

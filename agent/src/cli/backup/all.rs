@@ -273,7 +273,7 @@ pub(super) fn chains(dirs: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError>
 pub(in crate::cli) fn logs(dirs: &[PathBuf]) -> Result<BTreeMap<u32, LogBackup>, CliError> {
     let backup = |(shard, chain): (u32, Chain)| {
         let (files, listed) = chain.into_iter().map(|(file, contents)| (file, contents.sha256)).unzip();
-        (shard, LogBackup { files, listed })
+        (shard, LogBackup { files, listed, with_retention: false })
     };
     Ok(chains(dirs)?.into_iter().map(backup).collect())
 }

@@ -52,6 +52,9 @@ pub(crate) struct RestoreArgs {
     /// The name of the restored agent, if the cluster has its own authority [default: the name of this host]
     #[arg(long, value_name = "NAME", value_parser = super::name)]
     name: Option<String>,
+    /// Also restore the retention policies. They then delete the records that have expired since the backup
+    #[arg(long)]
+    with_retention: bool,
 }
 
 impl RestoreArgs {
@@ -83,6 +86,7 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
 /// Decides which backup becomes which log. `is_agent` says whether the data directory belongs to an agent with topics.
 fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, CliError> {
     let mut sources = RestoreSources::default();
+    let with_retention = args.with_retention;
     let is_dir = |path: &PathBuf| named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why));
     if args
         .files
@@ -97,15 +101,16 @@ fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, 
             return Err(CliError::new(Exit::Corrupt, "the manifest lists no main log", hint));
         }
         logs.values().try_for_each(|log| input::check_listed_exist(&log.files))?;
+        logs.values_mut().for_each(|log| log.with_retention = with_retention);
         sources.main = logs.remove(&0);
         sources.shards = logs.into_values().collect();
     } else if args.shards.is_some() {
         let what = "--shards selects logs from the directories of `backup --all`";
         return Err(CliError::new(Exit::Usage, what, "give only directories, or omit it"));
     } else if is_agent {
-        sources.shards.push(LogBackup { files: args.files.clone(), listed: Vec::new() });
+        sources.shards.push(LogBackup { files: args.files.clone(), listed: Vec::new(), with_retention });
     } else {
-        sources.main = Some(LogBackup { files: args.files.clone(), listed: Vec::new() });
+        sources.main = Some(LogBackup { files: args.files.clone(), listed: Vec::new(), with_retention });
     }
     if is_agent && sources.main.is_some() {
         let what = format!("{} is not empty, so it cannot get the main log", args.data_name());

@@ -40,6 +40,8 @@ fn damaged(path: &Path, why: impl Into<String>) -> UnusableBackup {
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct LogBackup {
+    /// Whether the restored log gets the retention policies of the old one.
+    pub with_retention: bool,
     pub files: Vec<PathBuf>,
     /// The SHA-256 of each file in hexadecimal, if a manifest lists them.
     pub listed: Vec<String>,

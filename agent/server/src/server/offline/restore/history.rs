@@ -115,7 +115,7 @@ impl<'a> RestoredLogWriter<'a> {
     }
 
     /// Appends the cluster settings, syncs the log, and saves its checkpoint.
-    pub(super) fn finish(mut self, contents: &BackupContents) -> Result<(), Error> {
+    pub(super) fn finish(mut self, contents: &BackupContents, with_retention: bool) -> Result<(), Error> {
         if contents.level > self.registry.level() && self.has_markers {
             self.append_command(&Command::RaiseLevel { level: contents.level })?;
         }
@@ -134,6 +134,7 @@ impl<'a> RestoredLogWriter<'a> {
         self.append_marker(self.first, contents.state.lease_clock_us())?;
         self.log.finish(self.last.term)?;
         let keep = self.retention.restored(&contents.state.keep, self.last.time);
+        let keep = if with_retention { keep.with_policies_of(&contents.state.keep) } else { keep };
         let mut state = State { registry: self.registry, keep, ..contents.state.clone() };
         state.once.producers.invalidate_tokens();
         state.consumers.invalidate_tokens();

@@ -72,10 +72,9 @@ pub struct RestoredLog {
     pub machines: u64,
     /// The number of restored named pins.
     pub pins: u64,
-    /// The retention policy of the old log. It is not restored, because it could delete restored records.
+    /// The retention policy of the old log, unless it was restored. It could delete restored records.
     pub policy: Policy,
-    /// The per-stream retention policies of the old log. They are not restored, because they could hide restored
-    /// records.
+    /// The per-stream retention policies of the old log, unless they were restored.
     pub stream_policies: BTreeMap<String, Policy>,
     /// The shard that the backup was made of, or `None` for a main log.
     pub origin: Option<ShardOrigin>,
@@ -209,7 +208,7 @@ fn write_log(
     let has_topics = !contents.state.catalog.content().topics.is_empty();
     let owner = (ids.cluster, ids.node.get());
     let access = access::restore(&mut contents.state.access, access, (folder, ids.log_id), owner, has_topics)?;
-    log_writer.finish(&contents)?;
+    log_writer.finish(&contents, backup.with_retention)?;
     let facts = contents.facts.as_ref().map(|facts| facts.iter().count());
     if let Some(facts) = contents.facts.filter(|_| facts > Some(0)) {
         write_facts(folder, facts)?;
@@ -227,8 +226,8 @@ fn write_log(
         keys: contents.state.keys.len() as u64,
         machines: contents.state.pins.machines(&view, "").count() as u64,
         pins: contents.state.pins.named(&view, "").count() as u64,
-        policy: retention.policy(),
-        stream_policies: BTreeMap::clone(retention.streams()),
+        policy: if backup.with_retention { Policy::default() } else { retention.policy() },
+        stream_policies: if backup.with_retention { BTreeMap::new() } else { BTreeMap::clone(retention.streams()) },
         origin: header.origin,
         topics: topics.map(|(name, topic)| (name.clone(), topic.shards())).collect(),
         access,
