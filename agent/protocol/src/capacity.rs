@@ -71,6 +71,8 @@ tables! {
         "start the agents that are down, or remove them: `quorate remove NAME`";
     SHARD_NUMBERS = "shard_numbers", "shard numbers",
         "create fewer topics: a number is never reused";
+    KAFKA_STREAMS = "kafka_streams", "streams that Kafka clients have created as topics",
+        "delete unused topics with a Kafka admin client";
     FACT_BYTES = "fact_bytes", "bytes of facts",
         "delete facts: `quorate facts delete KEY`";
     // Each agent has these.

@@ -4,6 +4,7 @@
 //! owners.
 
 use crate::has_fields::with_fields;
+use crate::kafka_settings::LEVEL_KAFKA_TOPICS;
 use crate::limits::Illegal;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -64,6 +65,22 @@ pub struct FencedCommit {
     pub number: u64,
     /// The name in the client's certificate. The agent fills it in.
     pub who: String,
+    /// Needs feature level 12. Without it, the commit has the encoding that older agents accept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<Box<CommitNote>>,
+}
+
+/// What a Kafka client stores with an offset. The log does not interpret it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitNote {
+    pub leader_epoch: i32,
+    pub metadata: String,
+}
+
+impl CommitNote {
+    /// The maximum size of the metadata, which is Kafka's default.
+    pub const METADATA_BYTES_MAX: usize = 4096;
 }
 
 /// A request to list, open or change consumers.
@@ -194,6 +211,7 @@ impl ConsumerRequest {
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
+            Self::FencedCommit(FencedCommit { note: Some(_), .. }) => LEVEL_KAFKA_TOPICS,
             Self::Fence { .. } | Self::FencedCommit(_) => LEVEL_FENCED_COMMITS,
             Self::OpenWithLease { .. } => LEVEL_LEASES,
             Self::ListUpTo { .. } => LEVEL_SHORT_PAGES,

@@ -3,6 +3,8 @@
 //! Released clients accept only DNS labels as the names of topics. A topic with any other Kafka name therefore gets a
 //! native name, and the catalog stores the Kafka name as its alias.
 
+use crate::access::check_team;
+use crate::api::failure::{Code, Failure, not_applied};
 use crate::limits::STREAM_BYTES_MAX;
 use crate::topics::check_topic_name;
 use std::borrow::Cow;
@@ -34,7 +36,8 @@ pub fn native(name: &str) -> Cow<'_, str> {
     format!("{stem}-{:08x}", xxh3_64(name.as_bytes()) >> 32).trim_start_matches('-').to_owned().into()
 }
 
-/// Returns the key in [`STORE`] that exists if a Kafka client has created `stream` as a topic with one partition.
+/// Returns the key in [`STORE`] that exists if a Kafka client has created `stream` as a topic with one partition,
+/// below feature level 12.
 pub fn created_key(stream: &str) -> String {
     format!("quorate/topics/{stream}")
 }
@@ -42,4 +45,15 @@ pub fn created_key(stream: &str) -> String {
 /// Returns the key in [`STORE`] that has the members of `group`.
 pub fn members_key(group: &str) -> String {
     format!("quorate/groups/{group}")
+}
+
+/// Splits the name of a team's stream into the team, and the name by which its Kafka clients know the stream.
+pub fn of_team(stream: &str) -> Option<(&str, &str)> {
+    stream.split_once('/').filter(|(team, _)| check_team(team).is_ok())
+}
+
+/// Refuses a topic that would hide a team's `stream`. Programs would ignore the error that the topic exists.
+pub fn would_hide(stream: &str) -> Failure {
+    let hint = "choose another name, or hide the stream on purpose with `quorate topic create`";
+    not_applied(Code::Refused, format!("the topic would hide the stream {stream}"), hint)
 }

@@ -21,6 +21,7 @@ pub mod has_fields;
 pub mod hints;
 pub mod history;
 pub mod kafka_names;
+pub mod kafka_settings;
 pub mod kv;
 pub mod limits;
 pub mod listing;

@@ -3,6 +3,7 @@
 //! Each epoch is a producer of its own, because its records are counted from zero. The log recognizes an epoch by its
 //! name and claim, so it also fences the requests of agents that do not know this rule.
 
+use std::borrow::Cow;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// One epoch of a Kafka producer in one topic.
@@ -12,7 +13,7 @@ pub struct ProducerEpoch<'a> {
     pub id: i64,
     /// The number of the epoch. The first is 0.
     pub epoch: i16,
-    /// The Kafka topic's name.
+    /// The Kafka topic's name, with its [incarnation](with_incarnation) if it is a stream.
     pub topic: &'a str,
 }
 
@@ -31,6 +32,18 @@ impl<'a> ProducerEpoch<'a> {
         let (epoch, topic) = rest.split_once('/')?;
         (claim == claim_of(name)).then_some(Self { id: id.parse().ok()?, epoch: epoch.parse().ok()?, topic })
     }
+}
+
+/// Returns what the names of producers have for a stream, so that a deletion of its name ends their state.
+#[must_use]
+pub fn with_incarnation(stream: &str, incarnation: u64) -> Cow<'_, str> {
+    if incarnation == 0 { stream.into() } else { format!("{stream}#{incarnation}").into() }
+}
+
+/// Reverses [`with_incarnation`].
+#[must_use]
+pub fn split_incarnation(topic: &str) -> (&str, u64) {
+    topic.split_once('#').and_then(|(stream, number)| Some((stream, number.parse().ok()?))).unwrap_or((topic, 0))
 }
 
 /// Returns the claim with which every agent opens the epoch `name`, so that all get the same fencing token.

@@ -153,6 +153,22 @@ impl fmt::Display for TopicState {
     }
 }
 
+/// How the Kafka port treats a topic. It is fixed at the creation, and is the default below feature level 12.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KafkaTraits {
+    /// Whether records have their producers' timestamps.
+    pub keeps_timestamps: bool,
+    /// Whether an earlier topic of this name was deleted. Its producers may continue their sequence numbers.
+    pub is_successor: bool,
+}
+
+impl KafkaTraits {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 with_fields!(
     /// A topic, as one agent sees it.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +186,9 @@ with_fields!(
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[doc(hidden)]
         pub alias: Option<String>,
+        #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
+        #[doc(hidden)]
+        pub kafka: KafkaTraits,
     }
 );
 
@@ -287,6 +306,35 @@ pub enum TopicRequest {
         /// The number of its first shard, so that a retry never deletes a newer topic of this name.
         first_shard: u32,
     },
+    /// A change of what Kafka clients see. Needs feature level 12.
+    Kafka(KafkaRequest),
+}
+
+/// An idempotent request about a Kafka name, which may mean a topic or a stream, or about the Kafka ports' settings.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KafkaRequest {
+    /// Creates a topic or a stream, unless the name exists as either. Waits for agents that are away.
+    Create(KafkaCreation),
+    /// Deletes the topic `name` and hides the records of that stream, unless the name has a later incarnation.
+    Delete { name: String, incarnation: u64 },
+    /// Changes settings.
+    Configure(Vec<(String, String)>),
+}
+
+/// The arguments of [`KafkaRequest::Create`].
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KafkaCreation {
+    pub name: String,
+    /// `None` creates a stream.
+    pub options: Option<TopicOptions>,
+    pub keeps_timestamps: bool,
+    /// Random bytes that identify a retry.
+    #[serde(with = "serde_bytes")]
+    pub nonce: [u8; 16],
+    /// If set, the leader only checks that the creation would succeed after that of this many other shards.
+    pub validate_after: Option<u32>,
 }
 
 /// Selects topics.

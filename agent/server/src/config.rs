@@ -27,6 +27,7 @@ pub use services::split_service;
 pub use services::{Check, CheckedService};
 
 use quorate_certs::CertsError;
+use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::limits;
 use quorate_protocol::topics::ShardLimits;
 use serde::{Deserialize, Serialize};
@@ -178,6 +179,8 @@ pub struct Config {
     /// The `HOST:PORT` at which Kafka clients reach this agent. Defaults to `kafka`, with this agent's IP address if that
     /// names all interfaces.
     pub kafka_advertise: Option<String>,
+    /// The Kafka setting `topics` of a cluster that this agent creates. With `expect`, give it to all initial members.
+    pub kafka_topics: Option<KafkaTopics>,
     /// Key-value labels that are visible to all members.
     pub tags: BTreeMap<String, String>,
 }
@@ -221,6 +224,7 @@ impl Default for Config {
             api_origin: Vec::new(),
             kafka: None,
             kafka_advertise: None,
+            kafka_topics: None,
             tags: BTreeMap::new(),
         }
     }

@@ -10,6 +10,7 @@ use super::unquoted::unquoted;
 use super::{Global, address, dev, logging, next_machine, switch};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
+use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_server::config::addresses::{self, Addresses};
 use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
 use quorate_server::config::{
@@ -115,6 +116,10 @@ pub(crate) struct AgentArgs {
         value_parser = unquoted(|text: &str| api::check_advertised(text).map(|()| text.to_owned()))
     )]
     kafka_advertise: Option<String>,
+    /// What Kafka topics are in a cluster that this agent creates: `own` as in Kafka, or `streams` that native clients
+    /// share [default: streams]
+    #[arg(long, env = "QUORATE_KAFKA_TOPICS", value_name = "MODE", value_parser = unquoted(str::parse::<KafkaTopics>))]
+    kafka_topics: Option<KafkaTopics>,
     /// The highest feature level (cluster-wide format version) that this agent advertises. While any agent keeps the
     /// cluster at the previous version's level, all agents can be rolled back to that version [default: the highest
     /// that the agent supports]
@@ -278,6 +283,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     }
     config.kafka = args.kafka.or(config.kafka);
     config.kafka_advertise = args.kafka_advertise.or(config.kafka_advertise);
+    config.kafka_topics = args.kafka_topics.or(config.kafka_topics);
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
     config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
     if !args.tag.is_empty() {

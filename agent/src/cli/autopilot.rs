@@ -12,7 +12,6 @@ use quorate_protocol::api::{AutopilotDecision, AutopilotMember, AutopilotState};
 use quorate_protocol::limits::{check_name, printable};
 use quorate_protocol::units::compact_duration;
 use serde::Serialize;
-use std::collections::BTreeMap;
 
 /// Subcommands of `quorate autopilot`.
 #[derive(Debug, Subcommand)]
@@ -44,12 +43,6 @@ pub(crate) struct ExplainArgs {
 /// Parses `key=value`. The value may be empty.
 fn assignment(text: &str) -> Result<(String, String), String> {
     super::pair(text)
-}
-
-#[derive(Serialize)]
-struct ConfigObject<'a> {
-    v: u32,
-    settings: BTreeMap<&'a str, &'a str>,
 }
 
 #[derive(Serialize)]
@@ -143,15 +136,7 @@ async fn config(global: &Global, args: ConfigArgs, ui: &Ui) -> Result<(), CliErr
         .await
         .map_err(|e| if writes { find::idempotent_error(e) } else { find::error(e, false) });
     let settings = if writes { ui.record_write(settings)? } else { settings? };
-    if ui.is_json() {
-        let settings = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        ui.json(&ConfigObject { v: 1, settings })?;
-    } else {
-        let widest = settings.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
-        for (key, value) in &settings {
-            ui.line(&format!("{key:widest$}  {}", printable(value)))?;
-        }
-    }
+    super::settings::print(&settings, ui)?;
     if sets_urgent && !is_urgent_in_effect(&settings) {
         ui.note(
             "replace_urgent_after has no effect now: it applies only while replace_after is 10m, and must be shorter",

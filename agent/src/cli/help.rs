@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("keys and locks", "kv lock locks unlock"),
     ("services and events", "services service event query watch facts"),
     ("access", "login revoke grant access ca certs"),
-    ("maintenance", "backup restore drain transfer promote demote autopilot log verify recover"),
+    ("maintenance", "backup restore drain transfer promote demote autopilot kafka log verify recover"),
     ("tools", "demo bench torture monitor reachability rtt generate"),
 ];
 

@@ -8,7 +8,6 @@ use quorate_client::client::{Client, ClientError, ConsumerLogs, IdleConsumer};
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::duration::written;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{TopicFilter, TopicState};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -54,7 +53,9 @@ impl Cleanup {
         }
         let command = async |logs| {
             let selected = match logs {
-                Logs::One(main) if target.is_default() => all_logs(main).await.map_err(|it| find::error(it, false))?,
+                Logs::One(main) if target.is_default() => {
+                    main.logs_with_consumers().await.map_err(|it| find::error(it, false))?
+                }
                 Logs::One(main) => vec![(None, main)],
                 Logs::Topic(shards) => vec![(target.topic.clone(), shards.clients()[0].clone())],
             };
@@ -137,17 +138,6 @@ impl Cleanup {
         ));
         Ok(())
     }
-}
-
-/// Returns the main log, and a shard of each topic that has replicas.
-async fn all_logs(main: Client) -> Result<Vec<(Option<String>, Client)>, ClientError> {
-    let mut all = vec![(None, main.clone())];
-    for topic in main.list_topics(TopicFilter::All, true).await?.topics {
-        if topic.state != TopicState::Deleting && topic.shards.iter().any(|it| it.state != TopicState::Restoring) {
-            all.push((Some(topic.name.clone()), main.listed_topic(topic)?.shards()[0].clone()));
-        }
-    }
-    Ok(all)
 }
 
 fn survey_error(topic: Option<&str>, error: ClientError) -> CliError {

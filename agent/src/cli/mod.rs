@@ -26,6 +26,7 @@ mod idle_consumers;
 mod inherited;
 #[cfg(unix)]
 mod init;
+mod kafka;
 mod keep;
 mod kv;
 mod leave;
@@ -53,6 +54,7 @@ mod restore;
 mod rtt;
 mod service;
 mod services;
+mod settings;
 mod shard_moves;
 mod status;
 mod stopped_log;
@@ -92,7 +94,7 @@ const AFTER_HELP: &str = "Without --addr a command asks an agent that you run on
 
 Most flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT. These have none: \
 --yes, --topic, --shard, --resume, --key-separator, --verify and --all of backup, --key of export, --type, --header and \
---correlation of tail, the flags of service, token, ca, revoke, grant and consumer drop, and those of kv and lock \
+--correlation of tail, the flags of service, token, ca, revoke, grant, kafka and consumer drop, and those of kv and lock \
 except --store.
 
 Exit codes:
@@ -201,6 +203,9 @@ enum Command {
     /// Show or change the settings of the autopilot, and show why each agent has its role
     #[command(subcommand)]
     Autopilot(autopilot::AutopilotCommand),
+    /// Show or change the settings of the Kafka port
+    #[command(subcommand)]
+    Kafka(kafka::KafkaCommand),
     /// Create a token for a new agent or client, or for HTTP
     #[command(subcommand)]
     Token(access::token::TokenCommand),
@@ -367,6 +372,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Promote(args) => promote::run(&global, &args, true, ui).await,
                 Command::Demote(args) => promote::run(&global, &args, false, ui).await,
                 Command::Autopilot(command) => autopilot::run(&global, command, ui).await,
+                Command::Kafka(command) => kafka::run(&global, command, ui).await,
                 Command::Token(command) => access::token::run(&global, &command, ui).await,
                 Command::Revoke(args) => access::revoke::run(&global, &args, ui).await,
                 Command::Grant(args) => access::grant::run(&global, &args, ui).await,
@@ -551,6 +557,7 @@ mod tests {
                 "promote",
                 "demote",
                 "autopilot",
+                "kafka",
                 "token",
                 "revoke",
                 "grant",

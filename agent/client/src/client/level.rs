@@ -42,12 +42,9 @@ impl RequiredLevel {
     }
 }
 
-/// Whether a log is known to have reached the level at which it fences producers and commits.
+/// The feature level that a log is known to have reached. A level is never lowered.
 #[derive(Clone, Copy, Default)]
-pub(super) enum Fencing {
-    #[default]
-    Unknown,
-    LowerAt(Instant),
-    /// This is final, because a level is never lowered.
-    Reached,
+pub(super) struct KnownLevel {
+    pub(super) level: u32,
+    pub(super) asked_at: Option<Instant>,
 }

@@ -18,7 +18,6 @@ mod entries;
 mod error;
 mod events;
 mod failover;
-mod fencing;
 pub mod gaps;
 mod group;
 mod health;
@@ -32,6 +31,7 @@ mod listing;
 pub mod local;
 mod lock;
 mod log_binding;
+mod log_level;
 mod machine;
 mod nonce;
 pub(crate) mod pins;
@@ -80,7 +80,7 @@ pub use kv::{Changes, Deduplicated};
 pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Acquire, LockFailure};
 pub use lock::{Lock, LockBuilder};
-pub use nonce::new_nonce;
+pub use nonce::{new_long_nonce, new_nonce};
 pub use quorate_protocol::api::{
     AppendOptions, Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict,
     ConsumerInfo, Effect, Expect, Failure, Idempotency, MachineInfo, Member, Operated, PinInfo, Policy, ReadLevel,
@@ -205,7 +205,7 @@ struct Shared {
     /// Set within this process, where one client serves many callers.
     status: Option<Box<shared_status::SharedStatus>>,
     replicas: replicas::Replicas,
-    fencing: Mutex<level::Fencing>,
+    log_level: Mutex<level::KnownLevel>,
 }
 
 /// The state that the clients of the main log and of all shards share.
@@ -303,7 +303,7 @@ impl Client {
             status: main.status.as_ref().map(|_| Box::default()),
             shard: Some(Shard { main, route }),
             replicas: replicas::Replicas::default(),
-            fencing: Mutex::default(),
+            log_level: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, ..*self })
     }
@@ -488,7 +488,7 @@ impl Shared {
             writes: WriteSession::new(nonce::new_nonce()?),
             status,
             replicas: replicas::Replicas::default(),
-            fencing: Mutex::default(),
+            log_level: Mutex::default(),
         })
     }
 

@@ -7,3 +7,9 @@ pub fn new_nonce() -> Result<u64, ClientError> {
     getrandom::u64()
         .map_err(|e| ClientError::Invalid { why: format!("the system random number generator failed: {e}") })
 }
+
+/// Returns 16 random bytes, which identify the creation of a topic.
+#[doc(hidden)]
+pub fn new_long_nonce() -> Result<[u8; 16], ClientError> {
+    Ok((u128::from(new_nonce()?) << 64 | u128::from(new_nonce()?)).to_le_bytes())
+}

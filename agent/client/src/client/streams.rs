@@ -6,8 +6,8 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Session;
 use super::{Client, unexpected};
-use quorate_protocol::access::check_team;
 use quorate_protocol::api::{ReadLevel, RequestKind, Start, StreamInfo, StreamsRequest, TailFrom};
+use quorate_protocol::kafka_names::of_team;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,18 +33,15 @@ impl Client {
     /// itself, and `TEAM/name` of any team. The result is linearizable.
     #[doc(hidden)]
     pub async fn streams_hidden_by(&self, name: &str) -> Result<Vec<String>, ClientError> {
-        fn split_team(stream: &str) -> Option<(&str, &str)> {
-            stream.split_once('/').filter(|(team, _)| check_team(team).is_ok())
-        }
         let (log, mut request, mut hidden) = (self.read_your_writes(), StreamsRequest::default(), Vec::new());
         loop {
             let page = log.streams(&request).await?;
             let names = page.iter().map(|stream| &stream.name);
-            hidden.extend(names.filter(|it| split_team(it).map_or(it.as_str(), |(_, rest)| rest) == name).cloned());
+            hidden.extend(names.filter(|it| of_team(it).map_or(it.as_str(), |(_, rest)| rest) == name).cloned());
             let Some(last) = page.get(request.page_size() as usize - 1) else { return Ok(hidden) };
             request.after.clone_from(&last.name);
             // Skip the other streams of this team. No name has a character above `~`.
-            if let Some((team, rest)) = split_team(&last.name) {
+            if let Some((team, rest)) = of_team(&last.name) {
                 if rest < name {
                     hidden.extend(log.stream_info(&format!("{team}/{name}")).await?.map(|stream| stream.name));
                 }

@@ -12,7 +12,7 @@ use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange}
 use super::registry::Registry;
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
-use quorate_protocol::topics::TopicOptions;
+use quorate_protocol::topics::{KafkaTraits, TopicOptions};
 use quorate_protocol::{codec, kafka_names};
 use quorate_raft::Wall;
 use quorate_raft::wal::Entry;
@@ -40,6 +40,9 @@ pub struct Topic {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub alias: Option<String>,
+    #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
+    #[doc(hidden)]
+    pub kafka: KafkaTraits,
 }
 
 impl Topic {
@@ -187,7 +190,7 @@ impl Content {
         match command {
             // Copying the level from the registry changes the empty catalog, which gives it a version.
             CatalogCommand::Enable => {}
-            CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement } => {
+            CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement, kafka } => {
                 let (name, alias) =
                     (kafka_names::native(&name).into_owned(), kafka_names::is_alias(&name).then_some(name));
                 let options = TopicOptions::new(placement.len() as u32).replicas(replicas);
@@ -199,7 +202,8 @@ impl Content {
                     return;
                 }
                 let first_shard = self.last_shard + 1;
-                let topic = Topic { first_shard, options, nonce, record_bytes_max, phase: Phase::Creating, alias };
+                let topic =
+                    Topic { first_shard, options, nonce, record_bytes_max, phase: Phase::Creating, alias, kafka };
                 let shards = topic.shards().zip(placement);
                 self.shards.extend(shards.map(|(number, target)| (number, new_shard(registry, nonce, number, target))));
                 self.topics.insert(name, topic);

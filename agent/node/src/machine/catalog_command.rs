@@ -1,5 +1,6 @@
 //! The commands that change the catalog of topics.
 
+use quorate_protocol::topics::KafkaTraits;
 use serde::{Deserialize, Serialize};
 
 /// A change of the catalog.
@@ -21,6 +22,9 @@ pub enum CatalogCommand {
         record_bytes_max: u64,
         /// The initial members of each shard. The first should lead.
         placement: Vec<Vec<u64>>,
+        /// Omitted below feature level 12, because older agents reject a further field.
+        #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
+        kafka: KafkaTraits,
     },
     /// Records that every shard of a topic has had a leader.
     Ready {

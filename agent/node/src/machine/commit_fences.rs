@@ -6,7 +6,7 @@
 use super::cow_map::CowMap;
 use super::sections::ExtraSection;
 use quorate_protocol::codec;
-use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::consumers::{CommitNote, FencedCommit};
 use quorate_raft::mutant;
 use serde::{Deserialize, Serialize};
 
@@ -55,12 +55,20 @@ impl Fence {
 
 /// The fences, by the id of their consumer. That consumer need not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CommitFences(CowMap<u128, Fence>);
+pub(crate) struct CommitFences {
+    fences: CowMap<u128, Fence>,
+    /// The note of each consumer's last commit, until a native client moves or opens the consumer.
+    notes: CowMap<u128, Box<CommitNote>>,
+}
 
 impl CommitFences {
     /// Returns a fence. A missing one admits no commit.
     pub(crate) fn get(&self, id: u128) -> Fence {
-        self.0.get(&id).copied().unwrap_or_default()
+        self.fences.get(&id).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn note(&self, id: u128) -> Option<Box<CommitNote>> {
+        self.notes.get(&id).cloned()
     }
 
     /// Begins `epoch` for the coordinator with `token`, unless that is deposed.
@@ -70,19 +78,19 @@ impl CommitFences {
         if token < before.token {
             return;
         }
-        if self.0.len() >= FENCES_MAX {
+        if self.fences.len() >= FENCES_MAX {
             self.evict();
         }
         // A coordinator that raises its own fence again must not readmit the commits that it has superseded.
         let counter = if token == before.token { before.counter } else { 0 };
-        self.0.set::<u128>(id, Fence { token, counter, epoch: Some(epoch), ..before });
-        assert!(self.0.len() <= FENCES_MAX, "at most half of the fences have a commit, so some can be evicted");
+        self.fences.set::<u128>(id, Fence { token, counter, epoch: Some(epoch), ..before });
+        assert!(self.fences.len() <= FENCES_MAX, "at most half of the fences have a commit, so some can be evicted");
     }
 
     /// Deletes the older half of the fences without a commit. Their coordinators raise them again before the next
     /// commit. Deleting many at once spreads the cost of the search over many new fences.
     fn evict(&mut self) {
-        let unused = self.0.iter().filter(|(_, fence)| !fence.has_commit);
+        let unused = self.fences.iter().filter(|(_, fence)| !fence.has_commit);
         let mut unused: Vec<_> = unused.map(|(id, fence)| (fence.epoch, *id)).collect();
         let half = unused.len() / 2;
         let (older, ..) = unused.select_nth_unstable(half);
@@ -91,32 +99,38 @@ impl CommitFences {
 
     /// Records `commit` if its fence admits it, and returns whether it does.
     pub(super) fn pass(&mut self, id: u128, commit: &FencedCommit) -> bool {
-        let fence = self.0.get_mut(&id).filter(|fence| fence.admission(commit) == Admission::Admitted);
+        let fence = self.fences.get_mut(&id).filter(|fence| fence.admission(commit) == Admission::Admitted);
         let Some(fence) = fence else { return false };
         let is_next = commit.token == fence.token && commit.counter > fence.counter;
         assert!(is_next || mutant!(StaleCommitAccepted), "commits are stored in the order of their coordinator");
         fence.token = commit.token;
         fence.counter = commit.counter;
         fence.has_commit = true;
+        match &commit.note {
+            Some(note) => self.notes.set::<u128>(id, note.clone()),
+            None => drop(self.notes.remove(&id)),
+        }
         true
     }
 
     /// Ends the epoch, because a native client has moved or opened the consumer. The token stays, so that a deposed
     /// coordinator cannot raise the fence again.
     pub(super) fn revoke(&mut self, id: u128) {
-        if let Some(fence) = self.0.get_mut(&id) {
+        if let Some(fence) = self.fences.get_mut(&id) {
             fence.epoch = None;
+            self.notes.remove(&id);
         }
     }
 
     pub(super) fn remove(&mut self, id: u128) {
-        self.0.remove(&id);
+        self.fences.remove(&id);
+        self.notes.remove(&id);
     }
 
     /// Keeps only the marks. The main log issues the tokens, and may be restored from an older backup than a shard.
     pub(super) fn invalidate_tokens(&mut self) {
-        for (id, _) in std::mem::take(&mut self.0).iter().filter(|(_, fence)| fence.has_commit) {
-            self.0.set::<u128>(*id, Fence { has_commit: true, ..Fence::default() });
+        for (id, _) in std::mem::take(&mut self.fences).iter().filter(|(_, fence)| fence.has_commit) {
+            self.fences.set::<u128>(*id, Fence { has_commit: true, ..Fence::default() });
         }
     }
 }
@@ -124,15 +138,31 @@ impl CommitFences {
 /// An item is a consumer's id and its fence, as MessagePack with names.
 impl ExtraSection<0x8010> for CommitFences {
     fn items(&self) -> usize {
-        self.0.len()
+        self.fences.len()
     }
 
     fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        self.0.iter().try_for_each(|item| sink(&codec::encode_named(&item)))
+        self.fences.iter().try_for_each(|item| sink(&codec::encode_named(&item)))
     }
 
     fn load(&mut self, item: &[u8]) -> Option<()> {
         let (id, fence) = codec::decode(item, "fence of a consumer").ok()?;
-        (self.0.len() < FENCES_MAX).then(|| self.0.set::<u128>(id, fence))
+        (self.fences.len() < FENCES_MAX).then(|| self.fences.set::<u128>(id, fence))
+    }
+}
+
+/// An item is a MessagePack pair: a consumer's id, and the note of its last commit.
+impl ExtraSection<0x8018> for CommitFences {
+    fn items(&self) -> usize {
+        self.notes.len()
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.notes.iter().try_for_each(|item| sink(&codec::encode(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        let (id, note) = codec::decode(item, "note of a commit").ok()?;
+        self.fences.get(&id).map(|_| self.notes.set::<u128>(id, note))
     }
 }

@@ -162,6 +162,18 @@ impl Consumers {
         }
     }
 
+    /// Returns whether a Kafka group has committed `consumer`, and no native client has opened it since.
+    pub(super) fn is_group_offset(&self, consumer: &Consumer) -> bool {
+        consumer.claim == 0 && self.fences.get(consumer.id).has_commit
+    }
+
+    /// Deletes the offsets of Kafka groups in `stream`.
+    pub(super) fn remove_group_offsets(&mut self, stream: &str) {
+        let readers = self.iter().filter(|consumer| consumer.stream.as_deref() == Some(stream));
+        let offsets = readers.filter(|consumer| self.is_group_offset(consumer)).map(|consumer| consumer.id);
+        Vec::from_iter(offsets).into_iter().for_each(|id| self.remove(id));
+    }
+
     pub(crate) fn named(&self, name: &str) -> Option<&Consumer> {
         self.get(id_of(name)).filter(|consumer| !consumer.name.is_empty())
     }

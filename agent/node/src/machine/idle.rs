@@ -62,6 +62,7 @@ fn consumer_usage(uses: Uses<'_>, now_us: u64, name: &str) -> Option<Usage> {
         idle_us: idle_us(uses, now_us, consumer.used_until_us().max(by_group_us)),
         is_protected: is_view || consumer.holds_back,
         epoch: uses.consumers.fences.get(id_of(name)).epoch,
+        is_native: !uses.consumers.is_group_offset(consumer),
     })
 }
 

@@ -27,6 +27,8 @@ mod group_use;
 pub mod hidden;
 pub(crate) mod idle;
 pub mod internal_command;
+pub mod kafka_command;
+pub(crate) mod kafka_names;
 pub mod keys;
 pub mod locks;
 pub mod log;
@@ -52,6 +54,7 @@ use dedup::DedupState;
 use entry_content::EntryContent;
 use group_use::GroupUse;
 use internal_command::InternalCommand;
+use kafka_names::{KafkaNames, Sources};
 use keys::Keys;
 use locks::Locks;
 use log::LogMachine;
@@ -94,6 +97,9 @@ pub struct State {
     /// The last use of each Kafka group. Only the main log has any.
     #[doc(hidden)]
     pub group_use: GroupUse,
+    /// The settings of the Kafka ports, and the deleted names. Only the main log has any.
+    #[doc(hidden)]
+    pub kafka: KafkaNames,
     /// An example state machine, used only in tests.
     #[cfg(test)]
     pub example: example::Tally,
@@ -123,7 +129,9 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8014, ExtraSection, registry.absences),
     section!(0x8015, ExtraSection, consumers), // their last use
     section!(0x8016, Machine, group_use),
-    section!(0x80FF, ExtraSection, registry), // see `unlisted_level.rs`
+    section!(0x8017, Machine, kafka),
+    section!(0x8018, ExtraSection, consumers.fences), // the notes of commits
+    section!(0x80FF, ExtraSection, registry),         // see `unlisted_level.rs`
     section!(0x8100, ExtraSection, registry),
     #[cfg(test)]
     section!(0xFFFF, Machine, example),
@@ -185,6 +193,10 @@ impl State {
         StateView::new(&self.log, &self.keep, now, lease_clock_us)
     }
 
+    pub(crate) fn name_sources(&self) -> Sources<'_> {
+        Sources { level: self.registry.level(), log: &self.log, keys: &self.keys, catalog: self.catalog.content() }
+    }
+
     pub(crate) fn uses(&self) -> idle::Uses<'_> {
         idle::Uses { consumers: &self.consumers, group_use: &self.group_use }
     }
@@ -220,8 +232,9 @@ impl State {
         if entry.header().kind == EntryKind::Registry {
             let command = codec::decode(&entry.payload(), "control entry").map_err(|why| why.to_string())?;
             self.access.apply_registry_command(entry.header().time, at.level, &command);
-            let command = if let registry::Command::Catalog(command) = command { Some(command) } else { None };
-            self.catalog.apply_registry_entry(&self.registry, entry.header().time, command);
+            let from = Sources { level: at.level, log: &self.log, keys: &self.keys, catalog: self.catalog.content() };
+            self.kafka.apply_registry_command(from, &mut self.consumers, &command);
+            self.catalog.apply_registry_entry(&self.registry, entry.header().time, command.into_catalog_change());
         }
         let EntryContent::Commands(lease_clock_us, commands) = entry_content::of(&at, entry, |_| false)? else {
             return Ok(Vec::new());
@@ -253,6 +266,7 @@ impl State {
             access,
             brokers,
             group_use,
+            kafka,
             #[cfg(test)]
             example,
         } = self;
@@ -268,6 +282,7 @@ impl State {
         access.apply(at, entry)?;
         brokers.apply(at, entry)?;
         group_use.apply(at, entry)?;
+        kafka.apply(at, entry)?;
         #[cfg(test)]
         example.apply(at, entry)?;
         Ok(())

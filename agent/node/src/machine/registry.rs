@@ -10,6 +10,7 @@ use super::access_command::AccessChange;
 use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
 use super::catalog_command::{CatalogCommand, Placement};
+use super::kafka_command::KafkaCommand;
 use super::settings::{AllSettings, LEVEL_URGENT, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
@@ -93,6 +94,23 @@ pub enum Command {
     /// Records which agents outside the Raft group have become absent or have returned. Requires feature level 12.
     #[doc(hidden)]
     RecordAbsences(AbsenceChanges),
+    /// Changes what Kafka clients see, and leaves the registry as it is. Requires feature level 12.
+    #[doc(hidden)]
+    Kafka(KafkaCommand),
+}
+
+impl Command {
+    /// Returns what this command changes in the catalog.
+    #[doc(hidden)]
+    pub fn into_catalog_change(self) -> Option<CatalogCommand> {
+        match self {
+            Self::Catalog(change) => Some(change),
+            Self::Kafka(KafkaCommand::BeginDeletion { first_shard: Some(first_shard), .. }) => {
+                Some(CatalogCommand::Delete { first_shard })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A Raft role that an operator has pinned. The autopilot does not change it.
@@ -312,7 +330,7 @@ impl Registry {
                     self.command(Command::Remove { node, name: name.to_owned(), heir: None });
                 }
             }
-            Command::Catalog(_) | Command::Place(_) => {}
+            Command::Catalog(_) | Command::Kafka(_) | Command::Place(_) => {}
         }
     }
 

@@ -68,6 +68,8 @@ pub struct ShardBoot {
     pub set_aside: BTreeSet<ShardKey>,
     /// The main log that `recover --rejoin` has named.
     pub rejoins: Option<[u8; 16]>,
+    /// Whether the agent has `--kafka-topics own`.
+    pub wants_own_kafka_topics: bool,
 }
 
 impl Default for ShardBoot {
@@ -79,6 +81,7 @@ impl Default for ShardBoot {
             offered: BTreeMap::new(),
             set_aside: BTreeSet::new(),
             rejoins: None,
+            wants_own_kafka_topics: false,
         }
     }
 }

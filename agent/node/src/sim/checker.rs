@@ -433,7 +433,7 @@ impl InvariantChecker {
                     self.on_departure(node);
                 }
             }
-            Ok(Command::Catalog(_)) => {}
+            Ok(Command::Catalog(_) | Command::Kafka(_)) => {}
             Ok(Command::Place(placement)) => self.on_placement(placement),
             Ok(Command::Configure(settings)) => self.settings = Some(settings),
             Ok(Command::ConfigureUrgent { settings, replace_urgent_after_ms }) => {

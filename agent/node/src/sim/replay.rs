@@ -6,6 +6,7 @@ use crate::checkpoint::Checkpoint;
 use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::dedup::LEVEL_DEDUP;
 use crate::machine::internal_command::{self, InternalCommand};
+use crate::machine::kafka_names::Sources;
 use crate::machine::registry::{Command, Registration};
 use crate::machine::{ApplyContext, Machine, State};
 use crate::node::Bootstrap;
@@ -91,7 +92,10 @@ impl ReplayState {
 
     fn apply_registry_command(&mut self, command: Command, time: Wall) {
         self.state.access.apply_registry_command(time, self.state.registry.level(), &command);
-        let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
+        let State { registry, log, keys, catalog, consumers, kafka, .. } = &mut self.state;
+        let from = Sources { level: registry.level(), log, keys, catalog: catalog.content() };
+        kafka.apply_registry_command(from, consumers, &command);
+        let change = command.clone().into_catalog_change();
         match command {
             Command::Register(registration) => self.register(registration),
             command => self.state.registry.command(command),

@@ -1,6 +1,8 @@
-//! The query for the consumers that a Kafka commit has marked.
+//! The queries for the consumers that a Kafka commit has marked.
 
 use super::{CONSUMERS_PAGE_MAX, MACHINE_BODY_BYTES_MAX};
+use crate::consumers::CommitNote;
+use crate::kafka_settings::LEVEL_KAFKA_TOPICS;
 use crate::limits::LABEL_BYTES_MAX;
 
 /// An upper bound for the encoded size of a name without its bytes, and likewise of an empty page.
@@ -21,6 +23,26 @@ impl super::QueryProtocol for GroupOffsetProtocol {
     /// The prefix of the names, and the name after which the page starts.
     type Query = (String, String);
     type Response = Vec<String>;
+}
+
+/// Reads the note of a consumer's last commit.
+#[derive(Debug)]
+pub struct CommitNoteProtocol;
+
+impl super::Protocol for CommitNoteProtocol {
+    const ID: u16 = 17;
+    const LEVEL: u32 = LEVEL_KAFKA_TOPICS;
+}
+
+impl super::QueryProtocol for CommitNoteProtocol {
+    /// The consumer's name.
+    type Query = String;
+    /// The consumer's position and its note, if the consumer exists.
+    type Response = Option<(u64, Option<Box<CommitNote>>)>;
+
+    fn response_bytes_max(_: &String) -> usize {
+        2 * CommitNote::METADATA_BYTES_MAX
+    }
 }
 
 /// Returns the first of `names` that fit into `stated_bytes`, the size that the request states for its response.

@@ -50,6 +50,8 @@ pub struct Usage {
     pub is_protected: bool,
     /// The epoch of the consumer's fence.
     pub epoch: Option<u64>,
+    /// Whether the consumer is a native client's, and not only the offset of a Kafka group.
+    pub is_native: bool,
 }
 
 impl Usage {

@@ -13,6 +13,7 @@ pub(crate) mod failure;
 pub mod group_admission;
 pub mod group_offsets;
 pub mod idle;
+pub mod kafka_lookup;
 mod level;
 pub mod log_id;
 mod machine;

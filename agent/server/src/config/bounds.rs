@@ -6,6 +6,7 @@ use super::{
     SCRUB_MIB_PER_SECOND_MAX, SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port,
 };
 use quorate_protocol::duration::{DURATION_MAX, written};
+use quorate_protocol::kafka_settings::{KafkaTopics, LEVEL_KAFKA_TOPICS};
 use quorate_protocol::limits;
 use quorate_protocol::services::SERVICES_MAX;
 use quorate_protocol::topics::ShardLimits;
@@ -118,6 +119,15 @@ impl Config {
         }
         if let Some(Err(why)) = self.kafka_advertise.as_deref().map(super::api::check_advertised) {
             return bad("kafka_advertise", why, "correct it");
+        }
+        if self.kafka_topics == Some(KafkaTopics::Own)
+            && self.feature_level_max.is_some_and(|max| max < LEVEL_KAFKA_TOPICS)
+        {
+            return bad(
+                "kafka_topics",
+                format!("`own` needs feature level {LEVEL_KAFKA_TOPICS}"),
+                "omit --feature-level-max",
+            );
         }
         self.validate_own_authority()?;
         self.validate_tunables()

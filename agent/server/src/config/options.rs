@@ -171,6 +171,7 @@ fn ignored_fields_warning(config: &Config) -> Option<String> {
         ("`dns`", config.dns.is_some()),
         ("`api`", config.api.is_some()),
         ("`kafka`", config.kafka.is_some()),
+        ("`kafka_topics`", config.kafka_topics.is_some()),
         ("`service`", !config.service.is_empty()),
         ("`handler`", !config.handler.is_empty()),
         ("`feature_level_max`", config.feature_level_max.is_some()),

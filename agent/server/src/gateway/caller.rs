@@ -5,6 +5,8 @@ use super::lags::LagCache;
 use super::leaders::Leaders;
 use super::logs::TopicCache;
 use super::quota::Quota;
+#[cfg(feature = "kafka")]
+use super::stream_cache::StreamCache;
 use quorate_certs::Role;
 use quorate_client::client::Client;
 use std::sync::Arc;
@@ -21,6 +23,8 @@ pub struct Caller {
     pub(super) lags: LagCache,
     #[cfg(feature = "kafka")]
     pub(super) leaders: Leaders,
+    #[cfg(feature = "kafka")]
+    pub(super) streams: StreamCache,
     /// The highest number of a shard. It changes when a topic is created.
     #[cfg(feature = "kafka")]
     pub(super) last_shard: watch::Sender<u32>,
@@ -41,6 +45,8 @@ impl Caller {
             lags,
             #[cfg(feature = "kafka")]
             leaders: Leaders::default(),
+            #[cfg(feature = "kafka")]
+            streams: StreamCache::default(),
             #[cfg(feature = "kafka")]
             last_shard: watch::Sender::default(),
             end: watch::Sender::new(None),

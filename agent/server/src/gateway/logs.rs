@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a topic's handle is used without checking that the name still means this topic.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = quorate_protocol::api::kafka_lookup::LOOKUP_TTL;
 /// How long an unused handle is kept. Its shards have open streams.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
@@ -53,9 +53,6 @@ impl Logs {
 #[derive(Default)]
 pub(super) struct TopicCache {
     handles: Mutex<BTreeMap<String, (Topic, Instant)>>,
-    /// The Kafka names that the leader has lately confirmed to be no topics, and when it was asked.
-    #[cfg(feature = "kafka")]
-    absent: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl TopicCache {
@@ -94,38 +91,13 @@ impl TopicCache {
         found.topics.pop().map(|topic| topic.name).ok_or_else(unknown)
     }
 
-    /// Returns the topic with the Kafka name `name`, or `None` if the leader has confirmed that there is none.
-    ///
-    /// A confirmation is used for a second, but this agent's own catalog is checked each time. Otherwise the first
-    /// records for a new topic could go to the stream of that name.
+    /// Returns the topic with the Kafka name `name`, if it was checked lately.
     #[cfg(feature = "kafka")]
-    pub(super) async fn find(
-        &self,
-        main: &Client,
-        name: &str,
-        ask_leader: impl Future<Output = Result<Vec<quorate_protocol::topics::TopicInfo>, ClientError>>,
-    ) -> Result<Option<Topic>, ClientError> {
-        let absent = || self.absent.lock().unwrap_or_else(PoisonError::into_inner);
-        let native = &*quorate_protocol::kafka_names::native(name);
-        let is_usable = |topic: &Topic| !topic.is_deleted() && topic.has_kafka_name(name);
-        let is_cached =
-            self.handles().get(native).is_some_and(|(it, at)| is_usable(it) && at.elapsed() < CHECK_INTERVAL);
-        let local = || main.list_topics(TopicFilter::Name(native.into()), false);
-        if !is_cached && !local().await.is_ok_and(|found| found.topics.iter().any(|it| it.kafka_name() == name)) {
-            let is_recent = |at: &Instant| at.elapsed() < CHECK_INTERVAL;
-            if absent().get(name).is_some_and(is_recent) {
-                return Ok(None);
-            }
-            let (requested_at, listed) = (Instant::now(), ask_leader.await?);
-            if !listed.iter().any(|topic| topic.kafka_name() == name) {
-                let mut absent = absent();
-                if absent.insert(name.into(), requested_at).is_none() && absent.len().is_power_of_two() {
-                    absent.retain(|_, at| is_recent(at));
-                }
-                return Ok(None);
-            }
-        }
-        self.get(main, native).await.map(Some)
+    pub(super) fn recent(&self, name: &str) -> Option<Topic> {
+        let handles = self.handles();
+        let (topic, checked_at) = handles.get(&*quorate_protocol::kafka_names::native(name))?;
+        let is_usable = !topic.is_deleted() && topic.has_kafka_name(name) && checked_at.elapsed() < CHECK_INTERVAL;
+        is_usable.then(|| topic.clone())
     }
 
     /// Drops the handles with the given Kafka `names`, or all, unless their topics are among the `current` ones. A deleted

@@ -11,7 +11,7 @@
 //! | `probes` | the health probes |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
 //! | `problem`, `response`, `reserved` | responses |
-//! | `kafka`, `leaders` | the Kafka port, which shares the listener, the callers and their limits |
+//! | `kafka`, `leaders`, `stream_cache` | the Kafka port, which shares the listener, the callers and their limits |
 
 mod auth;
 pub mod backend;
@@ -41,6 +41,8 @@ mod route_table;
 mod routes;
 mod selection;
 mod sse;
+#[cfg(feature = "kafka")]
+mod stream_cache;
 
 use axum::body::HttpBody;
 use axum::extract::Request;

@@ -2,6 +2,7 @@
 
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
+use quorate_protocol::kafka_settings::KafkaTopics;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,10 +33,12 @@ pub struct Extras {
     pub kafka: Option<SocketAddr>,
     /// The `HOST:PORT` at which Kafka clients reach this agent, if that differs from `kafka`.
     pub kafka_advertise: Option<String>,
+    /// The Kafka setting `topics` of a cluster that this agent creates.
+    pub kafka_topics: Option<KafkaTopics>,
     /// The highest feature level (cluster-wide format version) that the agent advertises. Defaults to the highest level
     /// that this release supports.
     pub feature_level_max: Option<u32>,
-    /// The maximum number of replicas of shards that the agent holds. Defaults to 64; values above 128 count as 128.
+    /// The maximum number of replicas of shards that the agent holds. Defaults to 1,024, and is at most 4,096.
     pub shard_replicas_max: Option<u32>,
     /// The join token. The agent reports a problem if it is of another cluster.
     pub(crate) token: Option<Arc<TokenSource>>,
@@ -55,6 +58,7 @@ impl Extras {
             api_origins: config.api_origin.clone(),
             kafka: config.kafka,
             kafka_advertise: config.kafka_advertise.clone(),
+            kafka_topics: config.kafka_topics,
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
             token: (!config.dev).then(|| Arc::clone(token)),

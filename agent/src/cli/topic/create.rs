@@ -6,6 +6,7 @@ use crate::cli::shards::number_range;
 use crate::cli::target::parse_topic;
 use clap::Args;
 use quorate_client::client::Client;
+use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol, Meaning};
 use quorate_protocol::kafka_names::{STORE, created_key};
 use quorate_protocol::topics::TopicOptions;
 use serde::Serialize;
@@ -45,6 +46,7 @@ struct CreatedObject<'a> {
 }
 
 pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(), CliError> {
+    let meaning = kafka_meaning(client, &args.name).await;
     let created =
         ui.record_write(client.create_topic(&args.name, args.options()).await.map_err(find::idempotent_error))?;
     let (name, replicas) = (&args.name, created.info.replicas);
@@ -57,7 +59,7 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
         ui.warn("fewer_replicas", &format!("{what}; {next}"));
     }
     if created.is_new {
-        warn_of_hidden_streams(client, name, ui).await;
+        warn_of_hidden_streams(client, name, meaning, ui).await;
     }
     if ui.is_json() {
         return ui.json(&CreatedObject { v: 1, name, shards, replicas, created: created.is_new });
@@ -69,13 +71,24 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
     })
 }
 
-async fn warn_of_hidden_streams(client: &Client, name: &str, ui: &Ui) {
-    let hidden = client.streams_hidden_by(name).await.unwrap_or_else(|error| {
+/// Returns what `name` means to Kafka clients, unless the leader is too old or does not answer at once.
+async fn kafka_meaning(client: &Client, name: &str) -> Option<Meaning> {
+    let client = client.with_timeout(LOOKUP_TTL.min(client.timeout() / 4));
+    client.query_machine::<LookupProtocol>(&vec![name.into()]).await.ok()?.meanings.pop()
+}
+
+async fn warn_of_hidden_streams(client: &Client, name: &str, meaning: Option<Meaning>, ui: &Ui) {
+    let mut hidden = client.streams_hidden_by(name).await.unwrap_or_else(|error| {
         let what = format!("the topic may hide streams named {name} or TEAM/{name} from Kafka clients");
         ui.warn("hides_stream", &format!("{what}; they could not be listed: {}", error.what()));
         Vec::new()
     });
-    if hidden.is_empty() && matches!(client.kv(STORE).get(created_key(name)).await, Ok(Some(_))) {
+    hidden.retain(|stream| stream != name || meaning != Some(Meaning::Absent));
+    let was_created = match meaning {
+        Some(meaning) => matches!(meaning, Meaning::Stream(view) if !view.is_implicit),
+        None => matches!(client.kv(STORE).get(created_key(name)).await, Ok(Some(_))),
+    };
+    if hidden.is_empty() && was_created {
         ui.warn("hides_stream", &format!("the topic hides the empty stream {name}, which a Kafka client has created"));
     }
     for stream in hidden {

@@ -87,7 +87,8 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs, ui: &Ui) -> Result<(
     let alias = topic.alias.as_ref().map(|alias| format!(" ({} in Kafka)", printable(alias))).unwrap_or_default();
     let what = format!("the topic {name}{alias}: {contents}");
     for stream in client.streams_hidden_by(topic.kafka_name()).await.unwrap_or_default() {
-        ui.warn("reveals_stream", &format!("without the topic, Kafka clients read the stream {stream} under its name"));
+        let what = format!("without the topic, Kafka clients read the stream {stream} under its name");
+        ui.warn("reveals_stream", &format!("{what}, apart from records that they have deleted"));
     }
     if args.dry_run {
         if ui.is_json() {

@@ -7,6 +7,8 @@ use std::io::Write;
 
 /// The attribute of a batch whose timestamps are those of the log.
 const LOG_APPEND_TIME: i16 = 1 << 3;
+/// The timestamp of produced records, unless a test chooses others.
+const BASE_TIME_MS: i64 = 1;
 /// The start of snappy's xerial framing: a magic number and two versions.
 pub(super) const XERIAL_HEADER: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 
@@ -97,10 +99,16 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn new(messages: &[Message]) -> Self {
+        Self::stamped(messages, |_| BASE_TIME_MS)
+    }
+
+    /// Creates a batch in which the record at each index has the timestamp `time_ms(index)`.
+    pub(super) fn stamped(messages: &[Message], time_ms: impl Fn(usize) -> i64) -> Self {
         let mut records = Vec::new();
         for (index, message) in messages.iter().enumerate() {
-            // The attributes and the timestamp's delta.
-            let mut record = vec![0, 0];
+            // The attributes.
+            let mut record = vec![0];
+            put_varint(&mut record, time_ms(index) - BASE_TIME_MS);
             put_varint(&mut record, index as i64);
             put_field(&mut record, message.key.as_deref());
             put_field(&mut record, message.value.as_deref());
@@ -131,9 +139,9 @@ impl Batch {
         let mut checked = Vec::new();
         checked.put_i16(self.attributes);
         checked.put_i32(self.count.wrapping_sub(1));
-        // The first and the greatest timestamp, which the log replaces.
-        checked.put_i64(1);
-        checked.put_i64(1);
+        // The first and the greatest timestamp. Brokers ignore the second.
+        checked.put_i64(BASE_TIME_MS);
+        checked.put_i64(BASE_TIME_MS);
         checked.put_i64(self.producer.0);
         checked.put_i16(self.producer.1);
         checked.put_i32(self.producer.2);
@@ -155,6 +163,8 @@ impl Batch {
 pub(super) struct Fetched {
     pub(super) offset: i64,
     pub(super) time_ms: i64,
+    /// Whether the time is marked as `LogAppendTime`.
+    pub(super) is_log_time: bool,
     pub(super) message: Message,
 }
 
@@ -169,22 +179,25 @@ pub(super) fn parse(mut bytes: Bytes) -> (Vec<Fetched>, Option<i64>) {
         let mut batch = bytes.split_to(length as usize);
         assert_eq!((batch.get_i32(), batch.get_i8()), (-1, 2), "the leader epoch and the format");
         batch.advance(4);
-        assert_eq!(batch.get_i16(), LOG_APPEND_TIME);
+        let attributes = batch.get_i16();
+        assert_eq!(attributes & !LOG_APPEND_TIME, 0);
+        let is_log_time = attributes == LOG_APPEND_TIME;
         next = Some(base + i64::from(batch.get_i32()) + 1);
-        let (first_time_ms, time_ms) = (batch.get_i64(), batch.get_i64());
+        let (first_time_ms, greatest_ms) = (batch.get_i64(), batch.get_i64());
         batch.advance(14);
         for _ in 0..batch.get_i32() {
             let mut record = get_field(&mut batch).unwrap();
             record.advance(1);
+            let time_ms = first_time_ms + get_varint(&mut record);
             // Some clients add the delta although the attribute tells them to use the batch's greatest timestamp.
-            assert_eq!(first_time_ms + get_varint(&mut record), time_ms);
+            assert!(time_ms == greatest_ms || time_ms < greatest_ms && !is_log_time);
             let offset = base + get_varint(&mut record);
             let (key, value) = (get_field(&mut record), get_field(&mut record));
             let headers = (0..get_varint(&mut record))
                 .map(|_| (String::from_utf8(get_field(&mut record).unwrap().into()).unwrap(), get_field(&mut record)))
                 .collect();
             assert!(record.is_empty() && Some(offset) < next);
-            records.push(Fetched { offset, time_ms, message: Message { key, value, headers } });
+            records.push(Fetched { offset, time_ms, is_log_time, message: Message { key, value, headers } });
         }
         assert!(batch.is_empty());
     }

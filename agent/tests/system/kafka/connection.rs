@@ -26,7 +26,7 @@ pub(super) trait Request: Encodable {
 macro_rules! served {
     ($($key:ident, $request:ident, $response:ident, $versions:expr;)*) => {
         /// The requests that the port serves, with their versions.
-        pub(super) const SERVED: [(ApiKey, RangeInclusive<i16>); 21] = [$((ApiKey::$key, $versions)),*];
+        pub(super) const SERVED: [(ApiKey, RangeInclusive<i16>); 25] = [$((ApiKey::$key, $versions)),*];
 
         $(impl Request for messages::$request {
             const KEY: i16 = ApiKey::$key as i16;
@@ -54,10 +54,14 @@ served! {
     ApiVersions, ApiVersionsRequest, ApiVersionsResponse, 0..=2;
     CreateTopics, CreateTopicsRequest, CreateTopicsResponse, 2..=4;
     DeleteTopics, DeleteTopicsRequest, DeleteTopicsResponse, 1..=5;
+    DeleteRecords, DeleteRecordsRequest, DeleteRecordsResponse, 0..=2;
     InitProducerId, InitProducerIdRequest, InitProducerIdResponse, 0..=1;
     DescribeConfigs, DescribeConfigsRequest, DescribeConfigsResponse, 1..=2;
+    AlterConfigs, AlterConfigsRequest, AlterConfigsResponse, 0..=2;
     SaslAuthenticate, SaslAuthenticateRequest, SaslAuthenticateResponse, 0..=1;
     DeleteGroups, DeleteGroupsRequest, DeleteGroupsResponse, 0..=1;
+    IncrementalAlterConfigs, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, 0..=1;
+    OffsetDelete, OffsetDeleteRequest, OffsetDeleteResponse, 0..=0;
 }
 
 /// The result of a request, or of one partition in it.

@@ -11,6 +11,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 /// The flags that make an agent serve the port on loopback.
 pub(super) const KAFKA: [&str; 2] = ["--kafka", "0"];
+/// Likewise, in a new cluster with `topics=own`.
+pub(super) const OWN: [&str; 4] = ["--kafka", "0", "--kafka-topics", "own"];
 
 /// Starts the development agent `n1`, which needs no token, and connects to it.
 #[track_caller]

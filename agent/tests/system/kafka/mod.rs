@@ -1,5 +1,6 @@
 //! Tests of the Kafka port, with real agent processes.
 
+mod admin;
 mod batch;
 mod connection;
 mod fixture;
@@ -7,6 +8,8 @@ mod requests;
 pub(crate) mod rows;
 
 mod access;
+mod creation;
+mod deletion;
 mod delivery;
 mod failures;
 mod group_admin;
@@ -15,12 +18,14 @@ mod idle;
 mod keys;
 mod limits;
 mod metrics;
+mod offset_admin;
 mod offsets;
 mod producers;
 mod reads;
 mod records;
 mod settings;
 mod shares;
+mod timestamps;
 mod topics;
 mod unsupported;
 mod versions;

@@ -1,5 +1,6 @@
 //! The Kafka rows of the table in [`crate::outcomes`]. Like a client, they repeat a request after a retriable error.
 
+use super::admin;
 use super::batch::Batch;
 use super::connection::{Connection, Outcome, SERVED, outcome};
 use super::fixture::log_in;
@@ -40,8 +41,13 @@ pub(crate) const ROWS: &[Row] = {
         row(&[ListOffsets, Fetch], read),
         row(&[FindCoordinator, JoinGroup, SyncGroup, Heartbeat, OffsetCommit, OffsetFetch, LeaveGroup], consume),
         row(&[DescribeConfigs], settings),
-        row(&[ListGroups, DescribeGroups, DeleteGroups], delete_group),
+        row(&[ListGroups, DescribeGroups, OffsetDelete, DeleteGroups], delete_group),
         Row { topics: &["Deleted"], no_team: Some("it needs the role admin"), ..row(&[DeleteTopics], delete) },
+        Row {
+            topics: &["events"],
+            no_team: Some("it needs the role admin"),
+            ..row(&[AlterConfigs, IncrementalAlterConfigs, DeleteRecords], change)
+        },
         Row { topics: &["kafka"], no_team: Some("it needs the role admin"), ..row(&[CreateTopics], create) },
     ]
 };
@@ -113,6 +119,13 @@ fn delete(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
     outcome(kafka.call(&request).responses[0].error_code)
 }
 
+/// Keeps all records, which other rows read.
+fn change(kafka: &mut Connection, partition @ (topic, _): Partition) -> Outcome<()> {
+    outcome(kafka.call(&admin::replace_settings(topic, "retention.ms", "86400000")).responses[0].error_code)?;
+    admin::alter(kafka, topic, "retention.ms", None)?;
+    admin::trim(kafka, partition, 0).map(drop)
+}
+
 fn settings(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
     let topic = DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text(topic));
     let result = kafka.call(&DescribeConfigsRequest::default().with_resources(vec![topic])).results.remove(0);
@@ -130,6 +143,7 @@ fn delete_group(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
         Err(ResponseError::RebalanceInProgress) => commit()?,
         result => result?,
     }
+    admin::delete_offset(kafka, group, ("unread", 0))?;
     // Another broker may be the one that lists the group.
     outcome(kafka.call(&ListGroupsRequest::default()).error_code)?;
     let described = kafka.call(&DescribeGroupsRequest::default().with_groups(vec![text(group)])).groups.remove(0);

@@ -1,44 +1,16 @@
 //! Tests the settings of topics and brokers, the ids of brokers, and the replicas of partitions.
 
-use super::connection::{Connection, Outcome, outcome};
-use super::fixture::{KAFKA, append, cluster_of, dev_agent, log_in, token};
-use super::requests::{self, create_topic, text};
+use super::admin::{BROKER, TOPIC, alter, change_setting, create, describe, replace_settings, retention};
+use super::connection::outcome;
+use super::fixture::{KAFKA, append, cluster_of, connect, dev_agent, log_in, token};
+use super::requests;
 use crate::harness::cluster::wait_until;
-use kafka_protocol::ResponseError::{InvalidConfig, InvalidRequest, InvalidTopicException, TopicAlreadyExists};
-use kafka_protocol::messages::DescribeConfigsRequest;
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::ResponseError::{
+    InvalidConfig, InvalidRequest, InvalidTopicException, PolicyViolation, TopicAlreadyExists,
+};
 use quorate::api::RetentionRequest;
 use quorate_protocol::api::brokers::preferred_id;
 use std::collections::BTreeMap;
-
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-
-fn create(kafka: &mut Connection, name: &str, partitions: i32, settings: &[(&str, &str)]) -> Outcome<()> {
-    let mut request = create_topic(name, partitions, 1);
-    for (key, value) in settings {
-        let config = CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)));
-        request.topics[0].configs.push(config);
-    }
-    let created = kafka.call(&request).topics.remove(0);
-    if outcome(created.error_code) == Err(InvalidConfig) {
-        assert!(created.error_message.as_deref().unwrap().contains(settings[0].0), "{created:?}");
-    }
-    outcome(created.error_code)
-}
-
-fn describe(kafka: &mut Connection, kind: i8, name: &str) -> Outcome<BTreeMap<String, String>> {
-    let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
-    let result = kafka.call(&DescribeConfigsRequest::default().with_resources(vec![resource])).results.remove(0);
-    outcome(result.error_code)?;
-    Ok(result.configs.into_iter().map(|it| (it.name.to_string(), it.value.unwrap().to_string())).collect())
-}
-
-fn retention(kafka: &mut Connection, name: &str) -> [i64; 2] {
-    let settings = describe(kafka, TOPIC, name).unwrap();
-    ["retention.ms", "retention.bytes"].map(|key| settings[key].parse().unwrap())
-}
 
 #[test]
 fn retention_becomes_the_policy_and_is_described_to_admins_and_teams() {
@@ -79,7 +51,7 @@ fn described_settings_are_accepted_and_others_are_refused_by_name() {
         ("retention.ms", "-2"),
         ("retention.ms", "soon"),
         ("max.message.bytes", "20000000"),
-        ("message.timestamp.type", "CreateTime"),
+        ("message.timestamp.type", "Never"),
         ("min.insync.replicas", "3"),
         ("unknown", "1"),
     ] {
@@ -87,6 +59,41 @@ fn described_settings_are_accepted_and_others_are_refused_by_name() {
     }
     assert_eq!(kafka.topic_names(), ["copy", "forever"]);
     assert_eq!(describe(&mut kafka, 8, "logger"), Err(InvalidRequest));
+}
+
+#[test]
+fn retention_of_a_topic_or_an_unwritten_stream_can_be_changed() {
+    let (cluster, mut kafka) = dev_agent();
+    create(&mut kafka, "sharded", 2, &[("retention.bytes", "5000000")]).unwrap();
+    assert_eq!(alter(&mut kafka, "sharded", "retention.ms", Some("60000")), Ok(()));
+    let validated = kafka.call(&change_setting("sharded", "retention.ms", Some("1")).with_validate_only(true));
+    assert_eq!(outcome(validated.responses[0].error_code), Ok(()));
+    for (key, value) in [("message.timestamp.type", "CreateTime"), ("cleanup.policy", "compact"), ("unknown", "1")] {
+        assert_eq!(alter(&mut kafka, "sharded", key, Some(value)), Err(InvalidConfig), "{key}");
+    }
+    assert_eq!(retention(&mut kafka, "sharded"), [60_000, 5_000_000]);
+    kafka.call(&replace_settings("sharded", "retention.ms", "70000"));
+    assert_eq!(retention(&mut kafka, "sharded"), [70_000, -1]);
+    assert_eq!(alter(&mut kafka, "sharded", "retention.ms", None), Ok(()));
+    assert_eq!(retention(&mut kafka, "sharded"), [-1, -1]);
+
+    assert_eq!(alter(&mut kafka, "single", "retention.ms", Some("60000")), Ok(()));
+    append(&cluster, &cluster.client("n1"), "single", &["value"]);
+    assert_eq!(alter(&mut kafka, "single", "retention.ms", Some("1")), Err(PolicyViolation));
+    assert_eq!(retention(&mut kafka, "single"), [60_000, -1]);
+}
+
+#[test]
+fn simultaneous_changes_of_different_settings_are_both_stored() {
+    let (cluster, mut kafka) = dev_agent();
+    create(&mut kafka, "sharded", 2, &[]).unwrap();
+    let mut other = connect(&cluster);
+    for value in 5_000_000..5_000_003 {
+        let pending = other.send(&change_setting("sharded", "retention.bytes", Some(&value.to_string())));
+        assert_eq!(alter(&mut kafka, "sharded", "retention.ms", Some(&value.to_string())), Ok(()));
+        assert_eq!(outcome(other.receive(pending).responses[0].error_code), Ok(()));
+        assert_eq!(retention(&mut kafka, "sharded"), [value; 2]);
+    }
 }
 
 #[test]

@@ -1,39 +1,28 @@
 //! Tests which names are topics and which are streams, the brokers in the metadata, CreateTopics and DeleteTopics.
 
+use super::admin::{self, TOPIC, delete, describe, look_up, partitions, retention};
 use super::batch::Batch;
 use super::connection::{Connection, Outcome, outcome};
 use super::fixture::{KAFKA, append, cluster_of, dev_agent, dev_agent_with, log_in, stored_values, token};
-use super::requests::{self, LONG_MS, Member, create_topic, retry, text, values};
+use super::requests::{self, Member, create_topic, retry, text, values};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::team_member::record;
 use kafka_protocol::ResponseError::{
     InvalidConfig, InvalidPartitions, InvalidReplicationFactor, InvalidTopicException, PolicyViolation,
     TopicAlreadyExists, TopicAuthorizationFailed, UnknownTopicOrPartition,
 };
+use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
-use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest};
 
 #[track_caller]
 fn create(kafka: &mut Connection, request: &CreateTopicsRequest) -> Outcome<()> {
     outcome(kafka.call(request).topics[0].error_code)
 }
 
-#[track_caller]
-fn delete(kafka: &mut Connection, name: &str) -> Outcome<()> {
-    let request = DeleteTopicsRequest::default().with_topic_names(vec![text(name)]).with_timeout_ms(LONG_MS);
-    outcome(kafka.call(&request).responses[0].error_code)
-}
-
 /// Returns the name and the numbers of shards and replicas of each native topic.
 fn native_topics(cluster: &Cluster) -> Vec<(String, usize, u32)> {
     let topics = cluster.block_on(cluster.client("n1").topics()).unwrap();
     topics.into_iter().map(|topic| (topic.name, topic.shards.len(), topic.replicas)).collect()
-}
-
-#[track_caller]
-fn partitions(kafka: &mut Connection, name: &str) -> Outcome<usize> {
-    let topic = kafka.call(&requests::metadata(&[name])).topics.remove(0);
-    outcome(topic.error_code).map(|()| topic.partitions.len())
 }
 
 #[test]
@@ -135,7 +124,6 @@ fn native_topic_hides_the_stream_of_its_name_until_it_is_deleted() {
     assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the topic"]);
     assert_eq!(kafka.topic_names(), ["orders"]);
 
-    assert_eq!(delete(&mut kafka, "orders"), Err(PolicyViolation));
     let deleted = cluster.run(&["topic", "delete", "orders", "--yes"]);
     assert!(deleted.code == 0 && deleted.err.contains("read the stream orders"), "{}", deleted.err);
     wait_until("the name means the stream", || (partitions(&mut kafka, "orders") == Ok(1)).then_some(()));
@@ -166,7 +154,7 @@ fn topic_that_would_hide_the_stream_of_a_team_is_refused_or_warns() {
 }
 
 #[test]
-fn only_admin_deletes_topics_and_names_of_empty_streams() {
+fn only_admin_deletes_topics() {
     let cluster = cluster_of(1);
     let [mut admin, mut writer, mut team] = [("root", "admin"), ("writer", "append"), ("red/app", "append")]
         .map(|(name, role)| log_in(&cluster, "n1", &token(&cluster, name, role)));
@@ -190,10 +178,9 @@ fn only_admin_deletes_topics_and_names_of_empty_streams() {
         assert_eq!([(); 2].map(|()| delete(&mut admin, name)), [Ok(()), Err(UnknownTopicOrPartition)], "{name}");
     }
     assert_eq!(delete(&mut admin, "a/b"), Err(InvalidTopicException));
-    assert_eq!(delete(&mut admin, "written"), Err(PolicyViolation));
-    cluster.wait_log("n1", &["written is a stream", "quorate stream"]);
     assert_eq!(admin.topic_names(), ["written"]);
 
+    assert_eq!(partitions(&mut writer, "empty"), Ok(1));
     writer.produce(("empty", 0), &Batch::of(&["value"])).unwrap();
     let stream = cluster.block_on(cluster.client("n1").read_your_writes().stream_info("empty")).unwrap().unwrap();
     assert_eq!(stream.policy, Default::default());
@@ -202,12 +189,16 @@ fn only_admin_deletes_topics_and_names_of_empty_streams() {
 }
 
 #[test]
-fn kafka_names_survive_backup_and_restore() {
+fn kafka_names_and_settings_survive_backup_and_restore() {
     const NAME: &str = "shop.public.Orders";
     let mut cluster = cluster_of(1);
     let mut kafka = log_in(&cluster, "n1", &token(&cluster, "before", "admin"));
-    create(&mut kafka, &create_topic(NAME, 6, 1)).unwrap();
-    create(&mut kafka, &create_topic("empty", 1, 1)).unwrap();
+    admin::create(&mut kafka, NAME, 6, &[("retention.ms", "7200000"), ("message.timestamp.type", "CreateTime")])
+        .unwrap();
+    kafka.produce(("deleted", 0), &Batch::of(&["value"])).unwrap();
+    delete(&mut kafka, "deleted").unwrap();
+    let settings = cluster.run_via("n1", &["kafka", "config", "--set", "group_expiry=7d"]);
+    admin::create(&mut kafka, "empty", 1, &[("retention.ms", "60000")]).unwrap();
     for index in 0..6 {
         assert_eq!(kafka.produce((NAME, index), &Batch::of(&[&index.to_string()])), Ok(0));
     }
@@ -218,7 +209,7 @@ fn kafka_names_survive_backup_and_restore() {
     cluster.run_via("n1", &["backup", &backup, "--all"]).ok();
     cluster.kill("n1");
     std::fs::remove_dir_all(&data).unwrap();
-    cluster.run(&["restore", &backup, "--data", &data]).ok();
+    cluster.run(&["restore", &backup, "--data", &data, "--with-retention"]).ok();
     cluster.start("n1", &KAFKA);
     wait_until("the port is open", || (cluster.log("n1").matches("Kafka port is served").count() == 2).then_some(()));
 
@@ -230,6 +221,10 @@ fn kafka_names_survive_backup_and_restore() {
     assert_eq!(partitions(&mut kafka, NAME), Ok(6));
     assert_eq!(kafka.topic_names(), ["empty", NAME]);
     assert_eq!(create(&mut kafka, &create_topic(NAME, 6, 1)), Err(TopicAlreadyExists));
+    assert_eq!(look_up(&mut kafka, "deleted"), Err(UnknownTopicOrPartition));
+    assert_eq!([NAME, "empty"].map(|name| retention(&mut kafka, name)), [[7_200_000, -1], [60_000, -1]]);
+    assert_eq!(describe(&mut kafka, TOPIC, NAME).unwrap()["message.timestamp.type"], "CreateTime");
+    assert_eq!(cluster.run_via("n1", &["kafka", "config"]).ok(), settings.ok());
     // Stored catalogs depend on this name.
     let native = "shop-public-orders-b6eb2f96";
     let listed = &cluster.run_via("n1", &["topic", "list", "--format", "json"]).json()["topics"][0];

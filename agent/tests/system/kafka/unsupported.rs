@@ -5,10 +5,7 @@ use super::fixture::dev_agent;
 use super::requests::text;
 use kafka_protocol::ResponseError::UnsupportedVersion;
 use kafka_protocol::messages::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use kafka_protocol::messages::{
-    self, ApiKey, ResponseHeader, alter_configs_request as alter, incremental_alter_configs_request as incremental,
-};
+use kafka_protocol::messages::{self, ApiKey, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use std::ops::RangeInclusive;
 
@@ -50,7 +47,6 @@ fn check_errors_of_requests(kafka: &mut Connection) {
         DescribeLogDirs, DescribeLogDirsRequest, DescribeLogDirsResponse, 3..=5;
         AlterPartitionReassignments, AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, 0..=0;
         ListPartitionReassignments, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, 0..=0;
-        OffsetDelete, OffsetDeleteRequest, OffsetDeleteResponse, 0..=0;
     }
 }
 
@@ -58,14 +54,6 @@ fn check_errors_of_requests(kafka: &mut Connection) {
 fn check_errors_of_elements(kafka: &mut Connection) {
     let code = |it: messages::DescribeLogDirsResponse| it.results[0].error_code;
     assert_refused(kafka, ApiKey::DescribeLogDirs, 1..=2, messages::DescribeLogDirsRequest::default(), code);
-
-    let partition = DeleteRecordsPartition::default().with_partition_index(3).with_unknown_tagged_field(9, "x".into());
-    let topic = DeleteRecordsTopic::default().with_name(text("orders")).with_partitions(vec![partition]);
-    let request = messages::DeleteRecordsRequest::default().with_topics(vec![topic; 2]);
-    assert_refused(kafka, ApiKey::DeleteRecords, 0..=2, request, |it: messages::DeleteRecordsResponse| {
-        assert_eq!((it.topics[1].name.as_str(), it.topics[1].partitions[0].partition_index), ("orders", 3));
-        it.topics[1].partitions[0].error_code
-    });
 
     let brokers = CreatePartitionsAssignment::default().with_broker_ids(vec![1.into(), 2.into()]);
     for assignments in [None, Some(vec![brokers])] {
@@ -76,22 +64,5 @@ fn check_errors_of_elements(kafka: &mut Connection) {
             assert!(it.results[1].error_message.as_ref().unwrap().contains("quorate topic"));
             it.results[1].error_code
         });
-    }
-
-    macro_rules! check {
-        ($($module:ident, $key:ident, $request:ident, $response:ident, $versions:expr;)*) => {$(
-            let setting = $module::AlterableConfig::default().with_name(text("key")).with_value(Some(text("value")));
-            let topic = $module::AlterConfigsResource::default().with_resource_type(2).with_configs(vec![setting]);
-            let topics = vec![topic.with_resource_name(text("orders")); 2];
-            let request = messages::$request::default().with_resources(topics);
-            assert_refused(kafka, ApiKey::$key, $versions, request, |it: messages::$response| {
-                assert_eq!((it.responses[1].resource_type, &*it.responses[1].resource_name), (2, "orders"));
-                it.responses[1].error_code
-            });
-        )*};
-    }
-    check! {
-        alter, AlterConfigs, AlterConfigsRequest, AlterConfigsResponse, 0..=2;
-        incremental, IncrementalAlterConfigs, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, 0..=1;
     }
 }

@@ -1,18 +1,20 @@
 //! Tests the negotiation of versions, and every served version of every request against an independent codec.
 
+use super::admin;
 use super::batch::Batch;
 use super::connection::{Connection, Request, SERVED, encoded, frame, outcome};
 use super::fixture::{cluster_of, connect, dev_agent, kafka_addr, log_in, stored_values, token};
 use super::requests::{self, LATEST, Member, commit_outcome, committed, fetched, listed, produced, text, values};
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::ResponseError::{
-    MemberIdRequired, NonEmptyGroup, PolicyViolation, UnknownMemberId, UnsupportedVersion,
+    InvalidTopicException, MemberIdRequired, NonEmptyGroup, UnknownMemberId, UnsupportedVersion,
 };
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsRequest, ApiVersionsResponse, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
-    CreateTopicsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeConfigsRequest, DescribeGroupsRequest,
-    FetchRequest, FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest,
+    AlterConfigsRequest, ApiKey, ApiVersionsRequest, ApiVersionsResponse, ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse, CreateTopicsRequest, DeleteGroupsRequest, DeleteRecordsRequest,
+    DeleteTopicsRequest, DescribeConfigsRequest, DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest,
+    HeartbeatRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest,
     ListGroupsRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
     ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
 };
@@ -30,9 +32,15 @@ fn assert_lists_served_versions(response: &ApiVersionsResponse) {
         response.api_keys.iter().map(|api| (api.api_key, api.min_version, api.max_version)).collect();
     listed.sort_unstable();
     let expected = SERVED.map(|(key, versions)| {
-        // The independent codec lacks version 0 of the last two.
-        let has_0 =
-            matches!(key, ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::DeleteTopics | ApiKey::DescribeConfigs);
+        // The independent codec lacks version 0 of the last three.
+        let has_0 = matches!(
+            key,
+            ApiKey::Produce
+                | ApiKey::SaslHandshake
+                | ApiKey::CreateTopics
+                | ApiKey::DeleteTopics
+                | ApiKey::DescribeConfigs
+        );
         let min = if has_0 { 0 } else { *versions.start() };
         (key as i16, min, *versions.end())
     });
@@ -56,7 +64,7 @@ fn newer_api_versions_request_gets_the_ranges_in_version_0() {
 }
 
 #[test]
-fn advertised_old_versions_of_produce_and_sasl_handshake_are_refused() {
+fn advertised_old_versions_of_produce_are_refused() {
     let (cluster, mut kafka) = dev_agent();
     assert_lists_served_versions(&kafka.call(&ApiVersionsRequest::default()));
     // Before version 3, the request lacks the transactional id at its start.
@@ -69,11 +77,21 @@ fn advertised_old_versions_of_produce_and_sasl_handshake_are_refused() {
         assert!(matches!(refusal, None | Some(Err(_))), "version {version}");
     }
     assert!(stored_values(&cluster, "orders").is_empty());
+}
 
-    let mut kafka = connect(&cluster);
-    kafka.send_at(0, &SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
-    let refusal = kafka.read_frame().map(|response| outcome(response.slice(4..).get_i16()));
-    assert!(matches!(refusal, None | Some(Err(UnsupportedVersion))), "{refusal:?}");
+#[test]
+fn version_0_of_sasl_handshake_is_followed_by_a_bare_token() {
+    let cluster = cluster_of(1);
+    let token = token(&cluster, "app", "read");
+    log_in(&cluster, "n1", &token);
+    let log_in = |password: &str| {
+        let mut kafka = connect(&cluster);
+        outcome(kafka.call_at(0, &SaslHandshakeRequest::default().with_mechanism(text("PLAIN"))).error_code).unwrap();
+        let message = format!("\0user\0{password}");
+        kafka.write(&[&(message.len() as u32).to_be_bytes(), message.as_bytes()].concat());
+        kafka.read_frame().map(|answer| (answer.len(), kafka.list_offset(ORDERS, LATEST)))
+    };
+    assert_eq!([log_in(&token), log_in("wrong"), log_in(&"x".repeat(5000))], [Some((0, Ok(0))), None, None]);
 }
 
 #[test]
@@ -251,13 +269,34 @@ fn check_topic_administration(kafka: &mut Connection) {
         assert!(all.configs.len() > 1 && all.configs.contains(setting));
         assert!(invalid.error_code != 0 && invalid.configs.is_empty());
     }
+    // The second element of each request is found only if the first was read to its end.
+    for version in AlterConfigsRequest::SERVED {
+        let mut request = admin::replace_settings("topic-2", "retention.ms", "60000");
+        request.resources.extend_from_within(..);
+        let altered = kafka.call_at(version, &request).responses.remove(1);
+        assert_eq!((altered.error_code, altered.resource_type, &*altered.resource_name), (0, 2, "topic-2"));
+    }
+    for version in IncrementalAlterConfigsRequest::SERVED {
+        let mut request = admin::change_setting("topic-2", "retention.ms", None);
+        request.resources.extend_from_within(..);
+        let altered = kafka.call_at(version, &request).responses.remove(1);
+        assert_eq!((altered.error_code, altered.resource_type, &*altered.resource_name), (0, 2, "topic-2"));
+    }
+    for version in DeleteRecordsRequest::SERVED {
+        let offset = kafka.produce(("topic-2", 1), &Batch::of(&["value"])).unwrap();
+        let mut request = admin::delete_records(("topic-2", 1), -1);
+        request.topics[0].partitions[0].unknown_tagged_fields.insert(9, "x".into());
+        request.topics.extend_from_within(..);
+        let trimmed = kafka.call_at(version, &request).topics.remove(1).partitions.remove(0);
+        assert_eq!((trimmed.error_code, trimmed.partition_index, trimmed.low_watermark), (0, 1, offset + 1));
+    }
     for version in DeleteTopicsRequest::SERVED {
         assert_eq!(outcome(kafka.call(&requests::create_topic("empty", 1, 1)).topics[0].error_code), Ok(()));
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![text("empty"), text("orders")]);
+        let request = DeleteTopicsRequest::default().with_topic_names(vec![text("empty"), text("a/b")]);
         let results = kafka.call_at(version, &request.with_timeout_ms(requests::LONG_MS)).responses;
         let outcomes: Vec<_> = results.iter().map(|it| (it.name.clone(), outcome(it.error_code))).collect();
-        assert_eq!(outcomes, [(Some(text("empty")), Ok(())), (Some(text("orders")), Err(PolicyViolation))]);
-        assert!(version < 5 || results[1].error_message.as_ref().unwrap().contains("quorate stream"));
+        assert_eq!(outcomes, [(Some(text("empty")), Ok(())), (Some(text("a/b")), Err(InvalidTopicException))]);
+        assert!(version < 5 || results[1].error_message.as_ref().unwrap().contains("not valid"));
     }
 }
 

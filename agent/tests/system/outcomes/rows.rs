@@ -46,6 +46,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("grant added read --stream s", "Grant", "grants added").no_team(ADMIN),
     ],
     &[
+        row("kafka config --set partitions=2", "Configure", "kafka settings").no_team(ADMIN),
         row("kv put ~put 1", KEYS, "key put").also(Shard),
         row("kv create ~created 1", KEYS, "key created").also(Shard),
         row("kv delete ~deleted", KEYS, "key deleted").after(&["kv put ~deleted 1"]).also(Shard),

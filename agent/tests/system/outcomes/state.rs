@@ -2,6 +2,7 @@
 
 use quorate::api::StreamsRequest;
 use quorate::client::{Client, ClientError, RetentionRequest};
+use quorate_protocol::api::kafka_lookup::LookupProtocol;
 use std::collections::BTreeMap;
 
 /// A description of each thing, by the name that the rows use.
@@ -33,6 +34,7 @@ pub(crate) async fn read(leader: &Client) -> Result<State, ClientError> {
     let status = leader.status().await?;
     status.voters.iter().chain(&status.learners).for_each(|name| add(format!("member {name}"), &()));
     add("settings".into(), &leader.autopilot_config(Vec::new()).await?);
+    add("kafka settings".into(), &leader.query_machine::<LookupProtocol>(&Vec::new()).await?.settings);
     let access = leader.access_list().await?;
     access.grants.iter().for_each(|grant| add(format!("grants {}", grant.team), grant));
     access.credentials.iter().for_each(|it| add(format!("credentials {}", it.name), &(it.id, it.state)));

@@ -5,10 +5,12 @@ use crate::client::error::ClientError;
 use crate::client::retries::Retries;
 use crate::client::{Class, Client};
 use quorate_protocol::api::deletions::DeletionProtocol;
+use quorate_protocol::api::group_offsets::{FULL_PAGE_NAMES_MIN, GroupOffsetProtocol};
 use quorate_protocol::api::idle::{
     Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, StoredGroupProtocol, Usage,
 };
 use quorate_protocol::api::{Code, MACHINE_BODY_BYTES_MAX, WriteEffect};
+use quorate_protocol::topics::{TopicFilter, TopicState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -32,6 +34,33 @@ impl Client {
         let names: Vec<String> = names.into_iter().map(Into::into).collect();
         let usages = ConsumerLogs::of(self)?.survey(&names).await?;
         Ok(usages.into_iter().map(|(name, it)| (name, Duration::from_micros(it.combined.idle_us))).collect())
+    }
+
+    /// Returns the main log, and a shard of each topic that has replicas, with the topic's name.
+    #[doc(hidden)]
+    pub async fn logs_with_consumers(&self) -> Result<Vec<(Option<String>, Self)>, ClientError> {
+        let mut all = vec![(None, self.clone())];
+        for topic in self.list_topics(TopicFilter::All, true).await?.topics {
+            if topic.state != TopicState::Deleting && topic.shards.iter().any(|it| it.state != TopicState::Restoring) {
+                all.push((Some(topic.name.clone()), self.listed_topic(topic)?.shards()[0].clone()));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns the consumers with `prefix` that a Kafka commit has marked.
+    #[doc(hidden)]
+    pub async fn group_offsets(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
+        let mut names = Vec::<String>::new();
+        // Below that feature level, no consumer is marked.
+        let mut has_more = self.is_fencing().await?;
+        while has_more {
+            let query = (prefix.to_owned(), names.last().cloned().unwrap_or_default());
+            let page = self.query_machine::<GroupOffsetProtocol>(&query).await?;
+            has_more = page.len() >= FULL_PAGE_NAMES_MIN;
+            names.extend(page);
+        }
+        Ok(names)
     }
 
     /// Records that the Kafka group `group` is in use.
@@ -88,6 +117,8 @@ pub struct IdleConsumer {
     pub idle: Duration,
     /// Whether it is dropped only by name.
     pub is_protected: bool,
+    /// Whether it is a native client's in any log, and not only the offset of a Kafka group.
+    pub is_native: bool,
 }
 
 /// The use of a consumer in all its logs.
@@ -101,6 +132,7 @@ impl Surveyed {
     fn add(&mut self, shard: u32, usage: Usage) {
         self.combined.idle_us = self.combined.idle_us.min(usage.idle_us);
         self.combined.is_protected |= usage.is_protected;
+        self.combined.is_native |= usage.is_native;
         self.epochs.extend(usage.epoch.map(|epoch| (shard, epoch)));
     }
 }
@@ -189,6 +221,7 @@ impl ConsumerLogs {
             name,
             idle: Duration::from_micros(combined.idle_us),
             is_protected: combined.is_protected,
+            is_native: combined.is_native,
         });
         Ok(all.filter(|consumer| !consumer.idle.is_zero() && consumer.idle >= idle).collect())
     }

@@ -8,7 +8,7 @@ use crate::client::{Client, new_nonce, unexpected};
 use quorate_protocol::api::Appended;
 use quorate_protocol::limits::shown;
 use quorate_protocol::record::Record;
-use quorate_protocol::topics::{TopicFilter, TopicInfo, shard_index};
+use quorate_protocol::topics::{KafkaTraits, TopicFilter, TopicInfo, shard_index};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +54,7 @@ pub struct Topic(Arc<Inner>);
 
 struct Inner {
     name: String,
+    kafka: KafkaTraits,
     routes: Arc<Routes>,
     /// Never empty.
     shards: Vec<Client>,
@@ -105,7 +106,7 @@ impl Topic {
         let shards = shards.collect::<Result<_, _>>()?;
         // A random start spreads the records of programs that each append only once.
         let turn = AtomicUsize::new(new_nonce()? as usize);
-        Ok(Self(Arc::new(Inner { name: topic.name.clone(), routes, shards, turn })))
+        Ok(Self(Arc::new(Inner { name: topic.name.clone(), kafka: topic.kafka, routes, shards, turn })))
     }
 
     /// Returns the topic's name.
@@ -118,6 +119,11 @@ impl Topic {
     #[doc(hidden)]
     pub fn has_kafka_name(&self, name: &str) -> bool {
         self.0.routes.topic().kafka_name() == name
+    }
+
+    #[doc(hidden)]
+    pub fn kafka_traits(&self) -> KafkaTraits {
+        self.0.kafka
     }
 
     /// Returns the clients of all shards, in the order of [`shard_index`].

@@ -2,15 +2,17 @@
 
 use super::handle::Topic;
 use crate::client::error::ClientError;
+use crate::client::level::RequiredLevel;
 use crate::client::pool::{Link, first_success};
 use crate::client::retries::Retries;
 use crate::client::routes::{Route, Routes};
 use crate::client::session::Expectation;
 use crate::client::shard_stream::{REQUIRED_LEVEL, list};
-use crate::client::{Client, new_nonce, unexpected};
+use crate::client::{Client, new_long_nonce, unexpected};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
+use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::topics::{
-    TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name,
+    KafkaRequest, TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name,
 };
 use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
@@ -61,7 +63,7 @@ impl Client {
     /// Like [`create_topic`](Self::create_topic), but from feature level 11 on, `name` may be any Kafka name.
     #[doc(hidden)]
     pub async fn create_kafka_topic(&self, name: &str, options: TopicOptions) -> Result<CreatedTopic, ClientError> {
-        let nonce = (u128::from(new_nonce()?) << 64 | u128::from(new_nonce()?)).to_le_bytes();
+        let nonce = new_long_nonce()?;
         let mut response = self.change_topics(TopicRequest::Create { name: name.into(), options, nonce }).await?;
         let info = response.topics.pop().ok_or_else(|| unexpected("create topic"))?;
         Ok(CreatedTopic { info, is_new: response.is_created })
@@ -90,6 +92,12 @@ impl Client {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Creates or deletes a Kafka name, or changes the Kafka settings.
+    #[doc(hidden)]
+    pub async fn kafka_request(&self, request: KafkaRequest) -> Result<TopicResponse, ClientError> {
+        self.change_topics(TopicRequest::Kafka(request)).await
     }
 
     /// Returns all topics as the connected agent sees them, sorted by name. Works while the main log has no leader.
@@ -202,7 +210,11 @@ impl Client {
 
     async fn topic_request(&self, request: &TopicRequest, retries: Retries) -> Result<TopicResponse, ClientError> {
         let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
-        match self.request(retries.at_level(REQUIRED_LEVEL), kind).await? {
+        let level = match request {
+            TopicRequest::Kafka(_) => RequiredLevel { level: LEVEL_KAFKA_TOPICS.into(), what: "serve this request" },
+            _ => REQUIRED_LEVEL,
+        };
+        match self.request(retries.at_level(level), kind).await? {
             Response::Topics(response) => Ok(response),
             _ => Err(unexpected("topics")),
         }

@@ -4,9 +4,11 @@ use crate::machine::State;
 use crate::machine::absences::{Absence, AbsenceChanges};
 use crate::machine::access_command::{AccessChange, AccessCommand};
 use crate::machine::catalog_command::CatalogCommand;
+use crate::machine::consumers::id_of;
 use crate::machine::dedup::hash_of;
 use crate::machine::example::TallyProtocol;
 use crate::machine::internal_command::{self, DeletionReport, InternalCommand, MachineCommand, StreamRetention};
+use crate::machine::kafka_command::KafkaCommand;
 use crate::machine::log::InFlight;
 use crate::machine::registry::{Command, Registration};
 use crate::machine::settings::Settings;
@@ -18,6 +20,7 @@ use quorate_protocol::api::pins::{PinCommand, PinProtocol};
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::api::{CommandProtocol, ConsumerRequest, OpenProducerRequest, Policy};
 use quorate_protocol::codec;
+use quorate_protocol::consumers::CommitNote;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName, LockProtocol};
 use quorate_protocol::record::dedup_header::{DedupHeader, DedupSource, join_with_dedup_header};
 use quorate_protocol::record::kv_codec::KvRecord;
@@ -49,12 +52,16 @@ impl FullLog {
         log.submit::<BrokerIdProtocol>(&vec!["n1".into(), "n2".into()]);
         log.submit::<TallyProtocol>(&7);
         log.submit::<GroupUseProtocol>(&("group".into(), true));
+        log.change_registry(&Command::Kafka(KafkaCommand::BeginDeletion { name: "events".into(), first_shard: None }));
         log
     }
 
     /// Returns the state as it is served for a backup, which adds the sections with the feature level.
     pub(super) fn backup_state(mut self) -> State {
         self.state.registry.list_level_at_most(9);
+        // A commit would also change the released sections, which the golden file has.
+        let note = CommitNote { leader_epoch: 1, metadata: "note".into() };
+        self.state.load(0x8018, &codec::encode(&(id_of("group"), note))).unwrap();
         self.state
     }
 
@@ -77,6 +84,7 @@ impl FullLog {
             nonce: [7; 16],
             record_bytes_max: 1 << 20,
             placement: vec![vec![1, 2]],
+            kafka: Default::default(),
         }));
         let command = AccessCommand::Grant(Grant::new("red", Right::Read, Resource::Stream, "blue/"));
         self.change_registry(&Command::Access(Box::new(AccessChange { by: "admin".into(), now: 1, command })));

@@ -193,7 +193,7 @@ fn rule_of(command: &Command) -> Rule {
     match command {
         Command::Depart { .. } | Command::Forget { .. } => "removal",
         Command::Configure(_) | Command::ConfigureUrgent { .. } => "settings",
-        Command::Catalog(_) => "topics",
+        Command::Catalog(_) | Command::Kafka(_) => "topics",
         Command::Access(_) => "access",
         _ => "wish",
     }

@@ -5,8 +5,10 @@
 //! would endanger the quorum.
 
 use super::step::Step;
-use crate::machine::registry::Command;
+use crate::machine::kafka_command::KafkaCommand;
+use crate::machine::registry::{Command, LEVEL_BASE};
 use crate::node::group::{Group, Vacancy};
+use quorate_protocol::kafka_settings::{KafkaSettings, KafkaTopics, LEVEL_KAFKA_TOPICS};
 use quorate_raft::{Configuration, NodeId, mutant};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,6 +21,12 @@ pub(super) fn raise_level(group: &Group<'_>) -> Option<Step> {
         common = group.host.options.feature_level;
     }
     let level = Some(common).filter(|level| *level > group.state.registry.level())?;
+    // Only a new log has the base level. The setting precedes the raise, so that no change of leader loses it.
+    let is_new = group.state.registry.level() == LEVEL_BASE && level >= LEVEL_KAFKA_TOPICS;
+    if is_new && group.host.shards.wants_own_kafka_topics && !group.state.kafka.settings().has_own_topics() {
+        let command = KafkaCommand::Configure(KafkaSettings { topics: KafkaTopics::Own, ..KafkaSettings::default() });
+        return Some(Step::Registry(Command::Kafka(command), "the new cluster has --kafka-topics own".into()));
+    }
     Some(Step::Registry(Command::RaiseLevel { level }, format!("all members support feature level {level}")))
 }
 

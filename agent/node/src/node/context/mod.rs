@@ -147,6 +147,8 @@ impl TransferTurn {
 /// The state that this agent tracks while it is the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderState {
+    /// The Kafka name of the last topic whose creation this node has proposed, and the position of that entry.
+    pub(crate) proposed_topic: Option<(String, quorate_raft::Position)>,
     /// The term and time at which this leadership began. A peer's silence before that time is not evidence of a
     /// failure.
     pub(crate) since: Option<(Term, Mono)>,

@@ -17,6 +17,8 @@ pub(crate) struct ShardDirectory {
     pub(crate) was_on_disk: bool,
     /// The only main log that this agent may join while it has none. The node has set aside its votes in another one.
     pub(crate) rejoins: Option<[u8; 16]>,
+    /// Whether a new cluster gets the Kafka setting `topics=own` if this agent is its first leader.
+    pub(crate) wants_own_kafka_topics: bool,
     /// The reports of this agent and of the connected ones, by node id.
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
     /// Rises whenever a report changes in more than offsets and sizes.

@@ -26,11 +26,13 @@ use pending::PendingOperations;
 use quorate_protocol::api::{AutopilotRequest, Failure, TagsChange, Verb};
 use quorate_raft::{Mono, Now};
 use stopping::Stopping;
+use validators::kafka::Deletions;
 
 /// The components that handle operator requests and this agent's leave, drain and shutdown.
 #[derive(Debug)]
 pub(crate) struct Operations {
     pending: PendingOperations,
+    deletions: Deletions,
     forwarded: ForwardedCommands,
     leaving: Leaving,
     draining: Draining,
@@ -42,6 +44,7 @@ impl Operations {
     pub(crate) fn new(tags: OwnTags) -> Self {
         Self {
             pending: PendingOperations::default(),
+            deletions: Deletions::default(),
             forwarded: ForwardedCommands::default(),
             leaving: Leaving::default(),
             draining: Draining::default(),
@@ -142,10 +145,11 @@ impl Operations {
         self.pending.leadership_lost(host, cx);
     }
 
-    /// Returns the next member registry command to propose for a pending operation or for an agent whose replicas have moved, with a
-    /// description for operators.
+    /// Returns the next member registry command to propose for a deleted Kafka name, a pending operation or an agent whose
+    /// replicas have moved, with a description for operators.
     pub(crate) fn next_command(&mut self, host: &Host, cx: &Context, now: Now) -> Option<(Command, String)> {
-        self.pending.next_command().or_else(|| validators::retirement::next_departure(&Group::new(host, cx, now)))
+        let command = self.deletions.next_command(&cx.state.kafka, now.mono).or_else(|| self.pending.next_command());
+        command.or_else(|| validators::retirement::next_departure(&Group::new(host, cx, now)))
     }
 
     // Responses and connection events.

@@ -5,7 +5,7 @@ use crate::node::group::QuorumShortfall;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Verdict;
 use quorate_protocol::api::{Code, Verb};
-use quorate_protocol::topics::TopicOptions;
+use quorate_protocol::topics::{KafkaRequest, TopicOptions};
 use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
@@ -31,6 +31,8 @@ pub(super) enum OperationKind {
     CreateTopic { name: String, options: TopicOptions, nonce: [u8; 16] },
     /// An operator deletes the topic that begins with this shard.
     DeleteTopic { name: String, first_shard: u32 },
+    /// A client creates or deletes a Kafka name, or changes the Kafka settings.
+    Kafka(KafkaRequest),
 }
 
 impl Verdict {

@@ -5,7 +5,7 @@
 //! response once the operation is complete.
 
 use super::operation::{Operation, OperationKind};
-use super::validators::{drain, forget, leave, remove, roles, settings, topics};
+use super::validators::{drain, forget, kafka, leave, remove, roles, settings, topics};
 use crate::machine::catalog::Phase;
 use crate::machine::registry::Command;
 use crate::node::context::{Context, Requester, Timer};
@@ -21,12 +21,13 @@ use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
 use quorate_protocol::api::{Code, Effect, Failure, LEVEL_FENCING, Operated, Verb};
 use quorate_protocol::kafka_names;
+use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{LEVEL_TOPICS, TopicRequest};
+use quorate_protocol::topics::{KafkaCreation, KafkaRequest, LEVEL_TOPICS, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 
-/// The maximum number of pending operations on the leader. Leave requests are exempt.
+/// The maximum number of pending operations on the leader, and that of Kafka clients' requests. Leave requests are exempt.
 const PENDING_MAX: usize = 64;
 /// The maximum number of settings that one request may change.
 const SET_MAX: usize = 64;
@@ -44,7 +45,12 @@ impl PendingOperations {
     fn add(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), kind: Result<OperationKind, Failure>) {
         self.queue.add(cx, now, from, |queue, cx| {
             let kind = kind?;
-            if queue.len() >= PENDING_MAX && !matches!(kind, OperationKind::Leave { .. }) {
+            // Creations may wait for an agent that is down, and must not keep an operator from removing it.
+            let is_kafka = |kind: &OperationKind| {
+                matches!(kind, OperationKind::Kafka(KafkaRequest::Create(_) | KafkaRequest::Delete { .. }))
+            };
+            let similar = queue.iter().filter(|other| is_kafka(&other.request.kind) == is_kafka(&kind));
+            if similar.count() >= PENDING_MAX && !matches!(kind, OperationKind::Leave { .. }) {
                 return Err(not_applied(
                     Code::Busy,
                     "too many operator commands are pending at the leader",
@@ -147,6 +153,10 @@ impl PendingOperations {
                 checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
             }
             TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
+            TopicRequest::Kafka(request) => {
+                let checked = kafka::precheck(&request).and_then(|()| cx.needs_level(host, LEVEL_KAFKA_TOPICS));
+                checked.map(|()| OperationKind::Kafka(request))
+            }
         };
         self.add(cx, now, from, kind);
     }
@@ -196,6 +206,7 @@ impl PendingOperations {
                 return topics::create(group, (name, *options, *nonce), operation.since);
             }
             OperationKind::DeleteTopic { name, first_shard } => return topics::delete(group, name, *first_shard),
+            OperationKind::Kafka(request) => return kafka::validate(group, request, operation.since),
             OperationKind::Operate { name, node, verb } => (name.as_str(), *node, verb),
         };
         // An operation that may remove a voter needs up-to-date health information: each voter must have responded
@@ -242,7 +253,7 @@ impl PendingOperations {
             _ => None,
         });
         self.queue.leadership_lost(cx, |operation| match operation.kind {
-            OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } => {
+            OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } | OperationKind::Kafka(_) => {
                 unknown_outcome("the main log lost its leader before the command was finished", REPEAT_HINT)
             }
             _ => Failure { effect: Effect::Unknown, ..not_leading() },
@@ -301,11 +312,13 @@ fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: u
 fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
     let name = match &operation.request.kind {
         OperationKind::Operate { name, .. } => name,
-        OperationKind::CreateTopic { name, .. } | OperationKind::DeleteTopic { name, .. } => {
+        OperationKind::CreateTopic { name, .. }
+        | OperationKind::DeleteTopic { name, .. }
+        | OperationKind::Kafka(KafkaRequest::Create(KafkaCreation { name, .. }) | KafkaRequest::Delete { name, .. }) => {
             return topic_timeout(cx, operation, &kafka_names::native(name));
         }
         OperationKind::Leave { .. } | OperationKind::Forget { .. } => return still_pending(),
-        OperationKind::Configure { .. } => {
+        OperationKind::Configure { .. } | OperationKind::Kafka(KafkaRequest::Configure(_)) => {
             return not_committed(cx.leading.no_space.as_ref(), "the change of the settings");
         }
     };

@@ -40,6 +40,7 @@ use super::context::{
 use super::host::Host;
 use super::options::Boot;
 use crate::checkpoint::{Checkpoint, Written};
+use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::{internal_command, registry};
 use appends::Appends;
 use commands::Commands;
@@ -302,7 +303,10 @@ impl Replica {
 
     pub(super) fn propose_registry(&mut self, host: &Host, now: Now, ticket: u64, command: &registry::Command) {
         let entry = (EntryKind::Registry, quorate_protocol::codec::encode(command).into(), 0);
-        self.log.propose(host, &mut self.cx, now, ticket, entry);
+        let header = self.log.propose(host, &mut self.cx, now, ticket, entry);
+        if let registry::Command::Catalog(CatalogCommand::Create { name, .. }) = command {
+            self.cx.leading.proposed_topic = header.map(|header| (name.clone(), header.position()));
+        }
     }
 
     pub(super) fn propose_configuration(

@@ -16,9 +16,10 @@ use crate::node::message::{LeaderRequest, LeaderResponse};
 use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::api::progress::LEVEL_PROGRESS;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
+use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::kv::request::KeysRequest;
 use quorate_protocol::kv::{LEVEL_KEYS, LEVEL_STRICT_IDS};
-use quorate_protocol::topics::LEVEL_TOPICS;
+use quorate_protocol::topics::{LEVEL_TOPICS, TopicRequest};
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
 
@@ -204,6 +205,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Keys(request) if request.has_id_for_prefix() => Some(LEVEL_STRICT_IDS),
         LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
         LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
+        LeaderRequest::Topics(TopicRequest::Kafka(_)) => Some(LEVEL_KAFKA_TOPICS),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),
         LeaderRequest::Enrol(_) => Some(LEVEL_ACCESS),

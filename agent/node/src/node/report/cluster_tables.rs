@@ -1,5 +1,6 @@
 //! Measures the bounded state of which the cluster or the agent has only one.
 
+use crate::machine::kafka_names::CREATED_MAX;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::access::{DNS_NAMES_MAX, REVOCATIONS_MAX, ROWS_MAX};
@@ -24,6 +25,7 @@ pub(super) fn measure(
         Table::SHARDS.usage(shards as u64, limits.cluster_shards.into()),
         Table::DELETED_SHARDS.usage((catalog.shards.len() - shards) as u64, limits.tombstones as u64),
         Table::SHARD_NUMBERS.usage(catalog.last_shard.into(), u64::from(u32::MAX - 1)),
+        Table::KAFKA_STREAMS.usage(main.state.kafka.created_count(), CREATED_MAX),
         Table::FACT_BYTES.usage(facts.bytes() as u64, FACTS_BYTES_MAX as u64),
         Table::SERVICES.usage(own_services as u64, SERVICES_MAX as u64),
     ];

@@ -69,7 +69,7 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
     let shards: Vec<ShardInfo> = topic.shards().map(info).collect();
     let state = shards.iter().map(|shard| shard.state).max().unwrap_or(TopicState::Ready);
     let (replicas, alias) = (topic.options.replicas, topic.alias.clone());
-    fields::TopicInfo { name: name.to_owned(), state, replicas, shards, alias }.build()
+    fields::TopicInfo { name: name.to_owned(), state, replicas, shards, alias, kafka: topic.kafka }.build()
 }
 
 fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard: &Shard) -> ShardInfo {

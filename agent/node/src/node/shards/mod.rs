@@ -96,6 +96,7 @@ impl Shards {
         host.shards.was_on_disk = has_shards && !mutant!(HolderBootstraps);
         host.has_seen_log |= host.shards.was_on_disk;
         host.shards.rejoins = boot.rejoins;
+        host.shards.wants_own_kafka_topics = boot.wants_own_kafka_topics;
         let store = CatalogStore::new(boot.catalog);
         host.shards.replace_catalog(store.durable().catalog.clone());
         Self {

@@ -69,7 +69,7 @@ impl InvariantChecker {
             return;
         }
         let Ok(command) = codec::decode::<Command>(&entry.payload(), "registry") else { return };
-        let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
+        let change = command.clone().into_catalog_change();
         if let Some(CatalogCommand::Delete { first_shard }) = change {
             let of_topic = topics.shards.values_mut().filter(|shard| shard.topic.start == first_shard);
             of_topic.for_each(|shard| shard.is_deleted = true);

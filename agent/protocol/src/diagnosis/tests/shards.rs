@@ -28,7 +28,14 @@ pub(super) fn topic(states: &[TopicState]) -> ShardCase {
     };
     let (state, shards) = (*states.iter().max().unwrap(), (1..).zip(states).map(shard).collect());
     ShardCase {
-        topics: vec![TopicInfo { name: "t".into(), state, replicas: 3, shards, alias: None }],
+        topics: vec![TopicInfo {
+            name: "t".into(),
+            state,
+            replicas: 3,
+            shards,
+            alias: None,
+            kafka: Default::default(),
+        }],
         ..ShardCase::default()
     }
 }

@@ -7,8 +7,10 @@ use quorate_client::client::{Client, Failure};
 /// Something that a caller may be allowed to do.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Privilege<'a> {
-    /// To create and delete topics.
+    /// To create, change and delete topics.
     ManageTopics,
+    /// To make a deleted name a stream again.
+    ReviveStreams,
     ListConsumers,
     /// To change the position of the consumer with this name.
     MoveConsumer(&'a str),

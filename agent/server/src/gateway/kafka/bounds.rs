@@ -6,6 +6,7 @@
 use super::codec::response::Position;
 use super::error::{Error, ErrorCode};
 use super::partition::Partition;
+use super::time_index::{TimeIndexes, Wanted};
 use quorate_client::client::{ClientError, ReadLevel, RecordFilter, Start, TailFrom};
 use quorate_protocol::api::deletions::{DeletedEnd, DeletionProtocol};
 use std::time::Duration;
@@ -20,25 +21,24 @@ impl Partition {
     pub(super) async fn high_watermark(&self, log_end: u64) -> Result<u64, ClientError> {
         let Some(stream) = &self.stream else { return Ok(log_end) };
         let info = self.log.stream_info(stream).await?;
-        Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)))
+        Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)).max(self.view.start))
     }
 
     /// Serves ListOffsets for this partition. The result is linearizable.
-    pub(super) async fn offset_at(&self, time_ms: i64) -> Result<Position, Error> {
+    pub(super) async fn offset_at(&self, time_ms: i64, indexes: &TimeIndexes) -> Result<Position, Error> {
         const LATEST: i64 = -1;
         const EARLIEST: i64 = -2;
-        if time_ms >= 0 {
-            let start = Start::Time(time_ms.saturating_mul(1000));
-            let found = self.log.first_from(start, self.stream.as_deref()).await.map_err(Error::of_read)?;
-            return Ok(found.map_or(Position::NONE, |item| Position::new(item.offset, item.time)));
+        const LATEST_TIMESTAMP: i64 = -3;
+        match time_ms {
+            LATEST_TIMESTAMP if self.traits.keeps_timestamps => return indexes.search(self, Wanted::Latest).await,
+            0.. if self.traits.keeps_timestamps => return indexes.search(self, Wanted::From(time_ms)).await,
+            0.. => return self.first_appended_from(time_ms).await.map_err(Error::of_read),
+            _ => {}
         }
-        // The stream's state may come from another replica than the barrier, so it needs its own.
-        let current = Self { log: self.log.read_your_writes(), ..self.clone() };
-        let log_end = self.log.barrier().await.map_err(Error::of_read)?;
-        let end = current.high_watermark(log_end).await.map_err(Error::of_read)?;
+        let (_, end) = self.confirmed_ends().await.map_err(Error::of_read)?;
         let offset = match time_ms {
             LATEST => end,
-            EARLIEST => self.earliest().await.map_err(Error::of_read)?.map_or(end, |earliest| earliest.min(end)),
+            EARLIEST => self.earliest().await.map_err(Error::of_read)?.map_or(end, |it| it.clamp(self.view.start, end)),
             _ => {
                 return Err(Error::new(
                     ErrorCode::UnsupportedVersion,
@@ -47,6 +47,38 @@ impl Partition {
             }
         };
         Ok(Position { offset: offset as i64, ..Position::NONE })
+    }
+
+    async fn first_appended_from(&self, time_ms: i64) -> Result<Position, ClientError> {
+        let stream = self.stream.as_deref();
+        let mut found = self.log.first_from(Start::Time(time_ms.saturating_mul(1000)), stream).await?;
+        if found.as_ref().is_some_and(|item| item.offset < self.view.start) {
+            found = self.log.first_from(Start::Offset(self.view.start), stream).await?;
+        }
+        Ok(found.map_or(Position::NONE, |item| Position::new(item.offset, item.time)))
+    }
+
+    /// Returns the high watermark for a reader that starts at `offset`, or `None` if that is beyond the partition's end.
+    pub(super) async fn end_from(&self, offset: u64) -> Result<Option<u64>, ClientError> {
+        // A native seek may put a group anywhere in the main log. After a topic with shards, such an offset may also be
+        // one of those shards, and would skip the records before it.
+        let is_within = |log_end: u64, end: u64| offset <= if self.view.follows_shards { end } else { log_end };
+        let log_end = self.log.wait_for(0).await?;
+        let end = self.high_watermark(log_end).await?;
+        if is_within(log_end, end) {
+            return Ok(Some(end));
+        }
+        // `OFFSET_OUT_OF_RANGE` makes the client skip or repeat everything, so it must not come from a lagging replica.
+        let (log_end, end) = self.confirmed_ends().await?;
+        Ok(is_within(log_end, end).then_some(end))
+    }
+
+    /// Returns the end of the log and the high watermark. The result is linearizable.
+    async fn confirmed_ends(&self) -> Result<(u64, u64), ClientError> {
+        // The stream's state may come from another replica than the barrier, so it needs its own.
+        let current = Self { log: self.log.read_your_writes(), ..self.clone() };
+        let log_end = self.log.barrier().await?;
+        Ok((log_end, current.high_watermark(log_end).await?))
     }
 
     /// Returns the lowest offset that may be fetched, or `None` if that is the high watermark.

@@ -2,7 +2,7 @@
 //!
 //! Clients do not limit their asynchronous commits, and their heartbeats wait behind them on the same connection.
 
-use super::codec::request::{ByTopic, Head, Sender};
+use super::codec::request::{ByTopic, Committed, Head, Sender};
 use crate::gateway::quota::Permit;
 use std::sync::{Mutex, PoisonError};
 
@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 const COMMITS_MAX: usize = 1024;
 
 /// The offsets of a request, with its head and its memory.
-pub(super) type Commit = (ByTopic<i64>, (Head, Option<Permit>));
+pub(super) type Commit = (ByTopic<Committed>, (Head, Option<Permit>));
 
 pub(super) struct CommitRun {
     pub(super) group: String,

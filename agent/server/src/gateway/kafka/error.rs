@@ -19,6 +19,7 @@ pub(crate) enum ErrorCode {
     NotLeaderOrFollower = 6,
     RequestTimedOut = 7,
     MessageTooLarge = 10,
+    OffsetMetadataTooLarge = 12,
     CoordinatorLoadInProgress = 14,
     CoordinatorNotAvailable = 15,
     NotCoordinator = 16,
@@ -55,6 +56,7 @@ pub(crate) enum ErrorCode {
     MemberIdRequired = 79,
     GroupMaxSizeReached = 81,
     FencedInstanceId = 82,
+    GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
 }
 
@@ -105,6 +107,10 @@ impl Error {
 
     pub(crate) fn no_transactions(code: ErrorCode) -> Self {
         Self::new(code, "transactions are not supported; remove transactional.id, and use enable.idempotence=true")
+    }
+
+    pub(crate) fn needs_upgrade(request: &str) -> Self {
+        Self::new(ErrorCode::UnsupportedVersion, format!("{request} needs feature level 12; upgrade all agents"))
     }
 
     pub(crate) fn old_format() -> Self {

@@ -4,9 +4,11 @@ use super::codec::request::{ByTopic, Fetch, FetchFrom};
 use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
 use super::follower::Follower;
-use super::partition::{check_name, map_partitions};
+use super::names::check_name;
+use super::partition::map_partitions;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
+use futures_util::future::join_all;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -66,7 +68,9 @@ impl Followers {
         caller: &Arc<Caller>,
         request: Fetch,
     ) -> (ByTopic<Result<Fetched, Error>>, Permit) {
-        let resumed = map_partitions(request.partitions, |name, index, from| (self.resume(name, index, &from), from));
+        let mut resumed =
+            map_partitions(request.partitions, |name, index, from| (self.resume(name, index, &from), from));
+        drop_replaced(caller, &mut resumed).await;
         let mut partitions = map_partitions(resumed, |name, index, (follower, from)| {
             let follower = follower.map_or_else(|| self.start(caller, (name, index), &from), Ok)?;
             Ok((follower, size(from.bytes_max)))
@@ -109,6 +113,22 @@ impl Followers {
         let reader = reader.map_err(|why| Error::new(ErrorCode::PolicyViolation, why))?;
         Ok(Follower::start(caller, (name, index), offset, reader))
     }
+}
+
+/// Drops the followers that have read ahead in a topic which was deleted or hidden since.
+async fn drop_replaced(caller: &Caller, resumed: &mut ByTopic<(Option<Follower>, FetchFrom)>) {
+    let mut checks = Vec::new();
+    for (name, partitions) in resumed {
+        let name = name.as_str();
+        for (index, (slot, _)) in partitions {
+            let Some(follower) = slot.take_if(|follower| follower.has_read_ahead()) else { continue };
+            checks.push(async move {
+                let is_replaced = follower.is_replaced(caller, name, *index).await;
+                *slot = (!is_replaced).then_some(follower);
+            });
+        }
+    }
+    join_all(checks).await;
 }
 
 /// Waits until `bytes_min` are buffered, a partition has failed for good, or `wait` has passed. Returns the buffered size.

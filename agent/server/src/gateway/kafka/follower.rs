@@ -1,9 +1,10 @@
 //! Follows one partition in a task of its own, so that a slow or unavailable log delays no other.
 
-use super::codec::batch::BatchWriter;
+use super::codec::batch::{BatchWriter, Timestamp};
 use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
-use super::partition::Partition;
+use super::names::{poll_version, resolve};
+use super::partition::{Identity, Partition};
 use super::record::to_batches;
 use super::watermark::Watermark;
 use crate::gateway::caller::Caller;
@@ -15,7 +16,7 @@ use quorate_client::client::{ClientError, Item, RecordFilter, TailFrom};
 use quorate_protocol::api::Reason;
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -46,6 +47,8 @@ pub(super) struct Follower {
     /// The updates are boxed, because a channel allocates space for 32 messages.
     updates: mpsc::Receiver<Box<Update>>,
     watermark: Arc<Watermark>,
+    /// The partition that the task reads, once it has found it.
+    origin: Arc<OnceLock<Identity>>,
     batches: VecDeque<Buffered>,
     /// The size of `batches`.
     bytes: usize,
@@ -58,8 +61,15 @@ impl Follower {
     pub(super) fn start(caller: &Arc<Caller>, (name, index): (&str, i32), offset: u64, reader: Permit) -> Self {
         let (sender, updates) = mpsc::channel(1);
         let watermark = Arc::<Watermark>::default();
-        let task =
-            Task { caller: Arc::clone(caller), name: name.into(), index, sender, watermark: Arc::clone(&watermark) };
+        let origin = Arc::<OnceLock<Identity>>::default();
+        let task = Task {
+            caller: Arc::clone(caller),
+            name: name.into(),
+            index,
+            sender,
+            watermark: Arc::clone(&watermark),
+            origin: Arc::clone(&origin),
+        };
         tokio::spawn(async move {
             tokio::select! {
                 Err(error) = task.run(offset) => task.send(Update::Failed(error.retriable_as(ErrorCode::NotLeaderOrFollower))).await,
@@ -72,11 +82,20 @@ impl Follower {
             used_at,
             updates,
             watermark,
+            origin,
             batches,
             bytes: 0,
             read_until: offset,
             error: None,
             _reader: reader,
+        }
+    }
+
+    /// Returns whether the records that were read ahead belong to a topic that no longer has the name.
+    pub(super) async fn is_replaced(&self, caller: &Caller, name: &str, index: i32) -> bool {
+        match Partition::locate(caller, name, index).await {
+            Ok(current) => self.origin.get() != Some(&current.identity()),
+            Err(error) => error.code == ErrorCode::UnknownTopicOrPartition,
         }
     }
 
@@ -133,7 +152,7 @@ impl Follower {
         // The partition may end with records that are skipped. An empty batch moves the client past them.
         if let Some(end) = high_watermark.filter(|end| self.bytes == 0 && self.offset < *end && *end <= self.read_until)
         {
-            batches.push(BatchWriter::new(end - 1, -1).finish().0);
+            batches.push(BatchWriter::new(end - 1, Timestamp::LogAppend(-1)).finish().0);
             self.offset = end;
         }
         let fits = |batch: &Buffered, taken| taken + batch.bytes.len() <= bytes_max || at_least_one && taken == 0;
@@ -153,6 +172,7 @@ struct Task {
     index: i32,
     sender: mpsc::Sender<Box<Update>>,
     watermark: Arc<Watermark>,
+    origin: Arc<OnceLock<Identity>>,
 }
 
 impl Task {
@@ -162,15 +182,19 @@ impl Task {
 
     /// Follows the partition. Rare steps are boxed, so that a waiting task needs no memory for them.
     async fn run(&self, offset: u64) -> Result<Infallible, Error> {
-        let last_shard = self.caller.last_shard.subscribe();
+        let changes = Changes {
+            last_shard: self.caller.last_shard.subscribe(),
+            version: self.caller.streams.version.subscribe(),
+        };
         let partition = self.find().await?;
+        self.origin.get_or_init(|| partition.identity());
         let follow = async {
             let opening = Box::pin(self.open(&partition, offset)).await?;
             tokio::select! {
                 biased;
                 failed = self.read(&partition, offset, opening) => failed,
                 failed = self.report_high_watermark(&partition) => failed,
-                () = self.replaced(&partition, last_shard) => Err(ErrorCode::NotLeaderOrFollower.into()),
+                error = self.replaced(&partition, changes) => Err(error),
             }
         };
         self.caller.leaders.while_led(partition.log.shard_number(), follow).await.map_err(Error::of_read)?
@@ -182,15 +206,8 @@ impl Task {
 
     /// Validates `offset`, and reports the high watermark. Returns a permit if there are old records to search for.
     async fn open(&self, partition: &Partition, offset: u64) -> Result<Option<Permit>, Error> {
-        let mut log_end = partition.log.wait_for(0).await.map_err(Error::of_read)?;
-        // `OFFSET_OUT_OF_RANGE` makes the client skip or repeat everything, so it must not come from a lagging replica.
-        if offset > log_end {
-            log_end = partition.log.barrier().await.map_err(Error::of_read)?;
-        }
-        if offset > log_end {
-            return Err(ErrorCode::OffsetOutOfRange.into());
-        }
-        let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
+        let end = partition.end_from(offset).await.map_err(Error::of_read)?;
+        let end = end.filter(|_| offset >= partition.view.start).ok_or(ErrorCode::OffsetOutOfRange)?;
         self.watermark.looked_up(end);
         Ok(if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None })
     }
@@ -244,7 +261,7 @@ impl Task {
                 if items.as_slice().iter().any(is_skipped) {
                     items = items.filter(|item| !is_skipped(item)).collect::<Vec<_>>().into_iter();
                 }
-                let batches = to_batches(items.as_slice()).into_iter();
+                let batches = to_batches(items.as_mut_slice(), partition.traits.keeps_timestamps).into_iter();
                 let batches =
                     batches.map(|(bytes, end)| Buffered { bytes, end, _memory: Arc::clone(&memory) }).collect();
                 drop((items, memory));
@@ -261,7 +278,7 @@ impl Task {
                 error if error.has_reason(Reason::TooManyReaders) => {
                     return Err(Error::new(ErrorCode::PolicyViolation, error));
                 }
-                error => return Err(Error::of_read(error)),
+                error => return Err(Box::pin(self.read_failed(error)).await),
             }
         }
     }
@@ -274,18 +291,42 @@ impl Task {
         }
     }
 
-    /// Resolves when a topic has been created under the partition's name. It hides a stream, or replaces another topic.
-    async fn replaced(&self, partition: &Partition, mut last_shard: watch::Receiver<u32>) {
-        while last_shard.changed().await.is_ok() {
-            match self.find().await.map(|now| now.log.shard_number()).ok() {
-                Some(shard) if shard != partition.log.shard_number() => return,
-                Some(_) => {}
+    /// Resolves with an error for the client when the partition's name has been deleted, or means another log.
+    async fn replaced(&self, partition: &Partition, mut changes: Changes) -> Error {
+        // The readers of a shard learn of its deletion from the shard.
+        let is_stream = partition.log.shard_number() == 0;
+        loop {
+            tokio::select! {
+                _ = changes.last_shard.changed() => {}
+                _ = changes.version.changed(), if is_stream => {}
+                never = poll_version(&self.caller), if is_stream => match never {},
+            }
+            match self.find().await {
+                Ok(current) if current.identity() == partition.identity() => {}
+                Ok(_) => return ErrorCode::NotLeaderOrFollower.into(),
+                Err(error) if error.code == ErrorCode::UnknownTopicOrPartition => return error,
                 // A failed lookup changes nothing: the log is still readable.
-                None => {
+                Err(_) => {
                     sleep(LOOKUP_RETRY_DELAY).await;
-                    last_shard.mark_changed();
+                    changes.last_shard.mark_changed();
                 }
             }
         }
     }
+
+    /// Converts the error of a read. If the shard is gone, the name may be unknown by now.
+    async fn read_failed(&self, error: ClientError) -> Error {
+        if error.is_not_found()
+            && let Err(unknown) = resolve(&self.caller, &self.name).await
+        {
+            return unknown;
+        }
+        Error::of_read(error)
+    }
+}
+
+/// The signs that a name may have another meaning.
+struct Changes {
+    last_shard: watch::Receiver<u32>,
+    version: watch::Receiver<Option<u64>>,
 }

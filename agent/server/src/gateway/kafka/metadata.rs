@@ -1,29 +1,27 @@
 //! Serves Metadata: the brokers, and the leader and the replicas of each partition.
 
+use super::admin::create_topics::create_automatically;
+use super::admin::rights::Rights;
 use super::brokers::Brokers;
+use super::codec::request::MetadataRequest;
 use super::codec::response::{Metadata, Replicas};
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, list_topics, lookup_failed, scoped};
-use super::port::Port;
+use super::names::{READ_TIMEOUT, check_name, confirmed_topics, list_topics, look_up, lookup_failed};
+use super::stream_list;
 use crate::gateway::caller::Caller;
-use quorate_client::client::{Class, Client, ClientError, Code};
-use quorate_protocol::api::ReadLevel;
-use quorate_protocol::kafka_names::{STORE, created_key};
+use quorate_client::client::ClientError;
+use quorate_protocol::api::kafka_lookup::Meaning;
 use quorate_protocol::listing::{Completeness, Listing};
-use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
 use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of streams in the list of all topics, and of pages that are searched for them.
-const STREAMS_MAX: usize = 1000;
-const STREAM_PAGES_MAX: usize = 10;
+/// What each name refers to: a topic, or else a stream.
+type Found = BTreeMap<String, Result<Option<TopicInfo>, Error>>;
 
-/// Describes the topics with the given `names`, or all. Fails if this agent does not know the other brokers.
-pub(super) async fn describe(
-    caller: &Caller,
-    port: &Port,
-    names: Option<Vec<String>>,
-) -> Result<Metadata, ClientError> {
+/// Describes the requested topics. Fails if this agent does not know the other brokers.
+pub(super) async fn describe(rights: Rights<'_>, request: MetadataRequest) -> Result<Metadata, ClientError> {
+    let Rights { caller, port, .. } = rights;
+    let names = request.topics;
     let client = caller.client.with_timeout(READ_TIMEOUT);
     let Listing { items: members, completeness, .. } = client.member_listing().await?;
     let brokers = port.coordinator.brokers(&members).await;
@@ -51,34 +49,71 @@ pub(super) async fn describe(
     let controller = brokers.for_log(0, leader).filter(|_| is_isolated || !is_main_lost);
     let voters = members.iter().filter(|member| matches!(&*member.raft, "leader" | "voter"));
     let main = brokers.replicas(controller, voters.map(|member| (&*member.name, member.state == "alive")));
+    let lists_all = names.is_none();
     let names: BTreeSet<String> = match names {
         Some(names) => names.into_iter().collect(),
         None => {
-            let topics = known.clone()?.into_iter().map(|topic| topic.alias.unwrap_or(topic.name));
-            topics.chain(streams(caller, &client).await?).chain(remembered(caller, &client).await?).collect()
+            let mut names = stream_list::list(caller, &client).await?;
+            names.extend(known.as_ref().map_err(Clone::clone)?.iter().map(|topic| topic.kafka_name().to_owned()));
+            names
         }
     };
+    let live = known.into_iter().flatten().filter(|topic| topic.state != TopicState::Deleting);
+    let mut found: Found = live.map(|topic| (topic.kafka_name().into(), Ok(Some(topic)))).collect();
     // Only the leader can confirm that a name is not that of a topic.
-    let is_known = |name: &str| known.as_ref().is_ok_and(|known| known.iter().any(|it| it.kafka_name() == name));
-    let mut confirmed = Ok(Vec::new());
-    let unknown = valid_names(caller, names.iter().filter(|name| !is_known(name)));
+    let unknown = valid_names(caller, names.iter().filter(|name| !found.contains_key(*name)));
+    let mut failure = ErrorCode::LeaderNotAvailable.into();
     if !unknown.is_empty() {
-        confirmed = confirmed_topics(caller, Some(&unknown)).await.map_err(lookup_failed);
+        let confirmed = Box::pin(confirm(rights, &unknown, request.allows_creation && !lists_all, &mut found)).await;
+        failure = confirmed.err().unwrap_or(failure);
     }
-    let leaders = |name: &str| {
+    let mut leaders = |name: &str| {
         check_name(caller, name)?;
-        let topics = match &known {
-            Ok(known) if is_known(name) => known,
-            _ => confirmed.as_ref().map_err(Error::clone)?,
-        };
-        let leaders = match topics.iter().find(|topic| topic.kafka_name() == name) {
-            Some(topic) => leaders_of(topic, &brokers, is_isolated),
-            None => Some(vec![main.clone()]),
-        };
-        leaders.ok_or(ErrorCode::LeaderNotAvailable.into())
+        match found.remove(name).ok_or_else(|| failure.clone())?? {
+            Some(topic) => leaders_of(&topic, &brokers, is_isolated).ok_or(ErrorCode::LeaderNotAvailable.into()),
+            None => Ok(vec![main.clone()]),
+        }
     };
-    let topics = names.iter().map(|name| (name.clone(), leaders(name))).collect();
-    Ok(Metadata { cluster: port.cluster.clone(), brokers: brokers.into_list(), controller, topics })
+    let mut topics = Vec::from_iter(names.iter().map(|name| (name.clone(), leaders(name))));
+    if lists_all {
+        topics.retain(|(_, result)| !matches!(result, Err(Error { code: ErrorCode::UnknownTopicOrPartition, .. })));
+    }
+    Ok(Metadata {
+        cluster: port.cluster.clone(),
+        brokers: brokers.into_list(),
+        controller,
+        topics,
+        cluster_operations: request.wants_cluster_operations.then(|| rights.cluster_operations()),
+        topic_operations: request.wants_topic_operations.then(|| rights.topic_operations()),
+    })
+}
+
+/// Adds what `names` mean at the leader to `found`. With `creates`, it first creates those that do not exist.
+async fn confirm(rights: Rights<'_>, names: &[&str], creates: bool, found: &mut Found) -> Result<(), Error> {
+    let mut lookup = look_up(rights.caller, names).await?;
+    let meanings = names.iter().copied().zip(&lookup.meanings);
+    let absent = Vec::from_iter(meanings.filter(|(_, meaning)| **meaning == Meaning::Absent).map(|(name, _)| name));
+    let mut refusals = BTreeMap::new();
+    if creates && !absent.is_empty() {
+        let results = create_automatically(rights, lookup.settings, &absent).await;
+        refusals.extend(absent.into_iter().zip(results).filter_map(|(name, result)| Some((name, result.err()?))));
+        lookup = look_up(rights.caller, names).await?;
+    }
+    let mut with_shards = Vec::new();
+    for (name, meaning) in names.iter().copied().zip(lookup.meanings) {
+        match meaning {
+            Meaning::Topic { .. } => with_shards.push(name),
+            Meaning::Stream(_) => drop(found.insert(name.into(), Ok(None))),
+            Meaning::Deleting | Meaning::Absent => {
+                let error = refusals.remove(name).unwrap_or(ErrorCode::UnknownTopicOrPartition.into());
+                found.insert(name.into(), Err(error));
+            }
+        }
+    }
+    for topic in confirmed_topics(rights.caller, Some(&with_shards)).await.map_err(lookup_failed)? {
+        found.entry(topic.kafka_name().into()).or_insert(Ok(Some(topic)));
+    }
+    Ok(())
 }
 
 fn valid_names<'a>(caller: &Caller, names: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
@@ -97,38 +132,4 @@ fn leaders_of(topic: &TopicInfo, brokers: &Brokers, is_isolated: bool) -> Option
         brokers.replicas(broker(it), it.voters.iter().map(|agent| (agent.as_str(), is_in_sync(agent))))
     };
     Some(topic.shards.iter().map(replicas).collect())
-}
-
-/// Returns the first streams that were created as topics. Only admins create them, so a team has none.
-async fn remembered(caller: &Caller, client: &Client) -> Result<Vec<String>, ClientError> {
-    if !scoped(caller, "").is_empty() {
-        return Ok(Vec::new());
-    }
-    let (kv, prefix) = (client.kv(STORE).with_read_level(ReadLevel::Committed), created_key(""));
-    let page = match kv.list_builder(&prefix).limit(STREAMS_MAX as u32).keys_only().page().await {
-        // The feature level is too low for keys.
-        Err(error) if error.class() == Class::Code(Code::Refused) => return Ok(Vec::new()),
-        page => page?,
-    };
-    let names = page.keys.iter().filter_map(|found| found.key.strip_prefix(&prefix));
-    Ok(names.filter(|name| check_name(caller, name).is_ok()).map(str::to_owned).collect())
-}
-
-/// Returns the first streams whose names are valid in Kafka.
-async fn streams(caller: &Caller, client: &Client) -> Result<Vec<String>, ClientError> {
-    let (mut names, mut request) =
-        (Vec::new(), StreamsRequest { prefix: scoped(caller, ""), ..StreamsRequest::default() });
-    for _ in 0..STREAM_PAGES_MAX {
-        let page = client.streams(&request).await?;
-        let unscoped = page.iter().filter_map(|stream| stream.name.strip_prefix(&request.prefix));
-        names.extend(unscoped.filter(|name| check_name(caller, name).is_ok()).map(str::to_owned));
-        match page.last() {
-            Some(last) if page.len() == STREAMS_PAGE_MAX as usize && names.len() < STREAMS_MAX => {
-                request.after = last.name.clone()
-            }
-            _ => break,
-        }
-    }
-    names.truncate(STREAMS_MAX);
-    Ok(names)
 }

@@ -7,11 +7,11 @@
 //! | `codec`, `error` | the wire format |
 //! | `connection`, `frame`, `sasl`, `redirect`, `session`, `port` | connections, their authentication and their requests |
 //! | `reserved` | the memory of large responses |
-//! | `partition`, `record`, `brokers`, `broker_ids` | how topics, records and brokers map to logs, records and agents |
-//! | `metadata`, `create_topics` | describing and creating topics |
-//! | `admin` | the other requests of administration tools |
+//! | `names`, `partition`, `record`, `brokers`, `broker_ids` | how topics, records and brokers map to logs, records and agents |
+//! | `metadata`, `stream_list` | describing topics |
+//! | `admin` | the requests of administration tools |
 //! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
-//! | `fetch`, `follower`, `bounds` | reads, and the offsets that they may start at |
+//! | `fetch`, `follower`, `bounds`, `time_index` | reads, and the offsets that they may start at |
 //! | `group`, `commit_run` | consumer groups |
 
 mod admin;
@@ -22,13 +22,13 @@ mod brokers;
 mod codec;
 mod commit_run;
 mod connection;
-mod create_topics;
 mod error;
 mod fetch;
 mod follower;
 mod frame;
 mod group;
 mod metadata;
+mod names;
 mod partition;
 mod pauses;
 mod port;
@@ -39,6 +39,8 @@ mod reserved;
 mod sasl;
 mod sequence;
 mod session;
+mod stream_list;
+mod time_index;
 mod watermark;
 
 pub(crate) use backend::{KafkaBackend, Privilege};
@@ -55,6 +57,7 @@ pub(crate) async fn serve(listener: Listener, tls: Option<Tls>, port: Arc<Port>,
         listener.run("Kafka", tls, stop, |socket, accepted| connection::serve(Arc::clone(&port), socket, accepted));
     tokio::select! {
         () = serving => {}
+        never = group::expiry::run(&port.coordinator) => match never {},
         never = port.pauses.watch() => match never {},
     }
 }

@@ -6,6 +6,7 @@ use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::group::coordinator::Coordinator;
 use super::pauses::Pauses;
+use super::time_index::TimeIndexes;
 use quorate_client::client::Client;
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
@@ -40,6 +41,7 @@ pub(crate) struct Port {
     pub(super) cluster: String,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(super) pauses: Pauses,
+    pub(super) time_indexes: TimeIndexes,
     /// Each open connection holds a clone.
     pub(super) connections: Arc<()>,
     counters: Mutex<PortMetrics>,
@@ -51,7 +53,16 @@ impl Port {
     pub(crate) fn new(backend: Arc<dyn KafkaBackend>, cluster: String, name: String, own_client: &Client) -> Self {
         let coordinator = Arc::new(Coordinator::new(name, own_client, backend.clone()));
         let (connections, counters, warned_at) = Default::default();
-        Self { backend, cluster, coordinator, pauses: Pauses::new(Instant::now()), connections, counters, warned_at }
+        Self {
+            backend,
+            cluster,
+            coordinator,
+            pauses: Pauses::new(Instant::now()),
+            time_indexes: TimeIndexes::new(),
+            connections,
+            counters,
+            warned_at,
+        }
     }
 
     /// Hands the agent's groups over to other agents.

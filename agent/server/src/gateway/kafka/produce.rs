@@ -7,6 +7,7 @@ use super::codec::batch::{Batch, ProducerId};
 use super::codec::request::{ByTopic, Produce};
 use super::codec::response::Position;
 use super::error::{Error, ErrorCode};
+use super::names::look_up;
 use super::partition::{Partition, map_partitions, serve_partitions};
 use super::record::{Destination, to_native};
 use super::sequence::{Mismatch, ProducerState, append_in_sequence};
@@ -14,6 +15,7 @@ use crate::gateway::backend::Backend;
 use crate::gateway::caller::Caller;
 use bytes::Bytes;
 use quorate_client::client::{AppendOptions, Class, ClientError, Code, Effect};
+use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, Meaning};
 use quorate_protocol::limits::STREAM_DEFAULT;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -148,14 +150,19 @@ impl Appender {
         if self.backend.why_reads_are_refused().is_some() {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
-        let Partition { log, stream, has_siblings } = Partition::find(&self.caller, name, index).await?;
+        let mut partition = Partition::find(&self.caller, name, index).await?;
         // The client may have sent the batch through another broker, without a producer or with a new producer id.
-        if self.is_stale && log.is_fencing().await.unwrap_or(true) {
+        if self.is_stale && partition.log.is_fencing().await.unwrap_or(true) {
             let why = "this agent was paused for longer than the request's timeout; send the batch again";
             return Err(Error::new(ErrorCode::NotLeaderOrFollower, why));
         }
-        let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
-        let to = Destination { stream, accepts_keys: !has_siblings, value_bytes_max: self.backend.record_bytes_max() };
+        let stream = partition.stream.as_deref().unwrap_or(STREAM_DEFAULT);
+        let to = Destination {
+            stream,
+            accepts_keys: !partition.has_siblings,
+            keeps_timestamps: partition.traits.keeps_timestamps,
+            value_bytes_max: self.backend.record_bytes_max(),
+        };
         // A small request may hold thousands of batches that each take milliseconds to decompress.
         if batch.is_compressed() {
             tokio::task::yield_now().await;
@@ -171,22 +178,44 @@ impl Appender {
                 (to_native(batch, &to)?, permit)
             }
         };
+        // A late record would bring a deleted stream back.
+        let has_waited = partition.log.shard_number() == 0 && self.arrived_at.elapsed() > LOOKUP_TTL / 10;
+        if has_waited && Partition::locate(&self.caller, name, index).await?.identity() != partition.identity() {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
         // After this time the client has abandoned the request, and may have sent the batch again.
         let left = self.timeout.checked_sub(self.arrived_at.elapsed()).ok_or(ErrorCode::NotEnoughReplicas)?;
-        let log = log.with_timeout(left);
+        partition.log = partition.log.with_timeout(left);
+        let log = &partition.log;
         let append = async {
             match batch.producer {
                 None => log.append_batch(&AppendOptions::default(), &native, batch.count).await.map(Ok),
-                Some(producer) => append_in_sequence(&log, (producer, name), (batch, &native), state).await,
+                Some(producer) => append_in_sequence(&partition, (producer, name), (batch, &native), state).await,
             }
         };
         let appended = self.caller.leaders.while_led(log.shard_number(), append).await.map_err(append_failed)?;
         match appended.map_err(append_failed)? {
-            Ok(appended) => Ok(Position::new(appended.first, appended.time)),
+            Ok(appended) => {
+                if partition.view.is_implicit {
+                    Box::pin(self.check_not_hidden(name)).await?;
+                }
+                let position = Position::new(appended.first, appended.time);
+                // Without the log's time, a producer reports its own timestamp.
+                Ok(if partition.traits.keeps_timestamps { Position { time_ms: -1, ..position } } else { position })
+            }
             Err(Mismatch::Duplicate) => Err(ErrorCode::DuplicateSequenceNumber.into()),
             Err(Mismatch::OlderEpoch) => Err(ErrorCode::InvalidProducerEpoch.into()),
             Err(Mismatch::UnknownProducer) => Err(ErrorCode::UnknownProducerId.into()),
             Err(Mismatch::OutOfOrder) => Err(ErrorCode::OutOfOrderSequenceNumber.into()),
+        }
+    }
+
+    /// Makes the client send a stream's first batch again if a topic has taken the name meanwhile.
+    async fn check_not_hidden(&self, name: &str) -> Result<(), Error> {
+        let lookup = look_up(&self.caller, &[name]).await;
+        match lookup.map_err(|error| error.retriable_as(ErrorCode::RequestTimedOut))?.meanings[0] {
+            Meaning::Topic { .. } => Err(ErrorCode::NotLeaderOrFollower.into()),
+            _ => Ok(()),
         }
     }
 }

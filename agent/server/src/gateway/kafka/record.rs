@@ -1,11 +1,11 @@
 //! Converts between Kafka's records and the log's. What a native record cannot hold goes into reserved headers.
 
-use super::codec::batch::{Batch, BatchWriter, KafkaRecord};
+use super::codec::batch::{Batch, BatchWriter, KafkaRecord, Timestamp};
 use super::error::{Error, ErrorCode};
 use bytes::{Bytes, BytesMut};
 use quorate_client::client::Item;
 use quorate_protocol::codec::{base64, from_base64};
-use quorate_protocol::limits::{HEADER_VALUE_BYTES_MAX, check_key};
+use quorate_protocol::limits::{HEADER_VALUE_BYTES_MAX, HEADERS_MAX, check_key};
 use quorate_protocol::record::kafka::{KEY, KEY_BASE64, NULL_VALUE};
 use quorate_protocol::record::{Record, add_to_batch};
 use std::borrow::Cow;
@@ -13,6 +13,8 @@ use std::borrow::Cow;
 /// Has a letter for each of the other headers: `t` for text, `b` for base64 and `n` for null.
 const HEADER_KINDS: &str = "kafka.headers";
 const RESERVED: [&str; 4] = [KEY, KEY_BASE64, NULL_VALUE, HEADER_KINDS];
+/// Holds the producer's timestamp in milliseconds. It is reserved only in topics that keep those.
+const TIMESTAMP: &str = "kafka.timestamp";
 /// The size at which a fetched batch ends. A response may exceed its limits by one batch.
 const FETCHED_BATCH_BYTES: usize = 32 << 10;
 
@@ -21,14 +23,23 @@ pub(super) struct Destination<'a> {
     pub(super) stream: &'a str,
     /// Whether the log accepts every native key. One of several shards accepts only those that hash to it.
     pub(super) accepts_keys: bool,
+    pub(super) keeps_timestamps: bool,
     pub(super) value_bytes_max: usize,
 }
 
 /// Converts a produced batch to a valid native one.
 pub(super) fn to_native(batch: &Batch, to: &Destination<'_>) -> Result<Bytes, Error> {
     let (mut native, mut record) = (BytesMut::new(), Record { stream: to.stream.into(), ..Record::default() });
-    batch.for_each(|produced| {
+    let mut last_time_ms = None;
+    batch.for_each(|produced, time_ms| {
+        // Most records have the timestamp of the one before, whose last header it is.
+        let reused = record.headers.pop().filter(|_| last_time_ms == Some(time_ms));
         fill(&mut record, produced, to.accepts_keys)?;
+        if to.keeps_timestamps {
+            check_room_for_timestamp(&record)?;
+            record.headers.push(reused.unwrap_or_else(|| (TIMESTAMP.into(), time_ms.to_string())));
+            last_time_ms = Some(time_ms);
+        }
         record.check(to.value_bytes_max).map_err(|illegal| {
             let is_too_large = record.value.len() > to.value_bytes_max;
             Error::new(if is_too_large { ErrorCode::MessageTooLarge } else { ErrorCode::InvalidRecord }, illegal)
@@ -36,6 +47,31 @@ pub(super) fn to_native(batch: &Batch, to: &Destination<'_>) -> Result<Bytes, Er
         add_to_batch(&mut native, &record).map_err(|_| Error::batch_too_large())
     })?;
     Ok(native.freeze())
+}
+
+fn check_room_for_timestamp(record: &Record) -> Result<(), Error> {
+    let why = if record.headers.iter().any(|(name, _)| name == TIMESTAMP) {
+        format!("the header {TIMESTAMP} is reserved in a topic that keeps timestamps")
+    } else if record.headers.len() + 1 >= HEADERS_MAX {
+        // The log may add its deduplication header.
+        "the record has no room for its timestamp; send it with one header less".into()
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorCode::InvalidRecord, why))
+}
+
+/// Returns the time of `item` for Kafka clients, and removes the header that it comes from. A native record has the
+/// log's time.
+pub(super) fn take_timestamp(item: &mut Item, keeps_timestamps: bool) -> Timestamp {
+    let appended_ms = item.time.div_euclid(1000);
+    if !keeps_timestamps {
+        return Timestamp::LogAppend(appended_ms);
+    }
+    let headers = &mut item.stored.record.headers;
+    let at = headers.iter().position(|(name, _)| name == TIMESTAMP);
+    let produced_ms = at.and_then(|at| headers[at].1.parse().ok().inspect(|_| drop(headers.remove(at))));
+    Timestamp::Create(produced_ms.unwrap_or(appended_ms))
 }
 
 /// Replaces the key, the headers and the value of `record`.
@@ -83,13 +119,13 @@ fn fill(
 }
 
 /// Encodes `items` as Kafka's batches, each with the offset after it.
-pub(super) fn to_batches(items: &[Item]) -> Vec<(Bytes, u64)> {
+pub(super) fn to_batches(items: &mut [Item], keeps_timestamps: bool) -> Vec<(Bytes, u64)> {
     let (mut batches, mut open) = (Vec::new(), None::<BatchWriter>);
-    for Item { offset, time, stored, .. } in items {
-        let time_ms = time.div_euclid(1000);
-        batches
-            .extend(open.take_if(|open| !open.accepts(*offset, time_ms, FETCHED_BATCH_BYTES)).map(BatchWriter::finish));
-        open.get_or_insert_with(|| BatchWriter::new(*offset, time_ms)).push(*offset, &to_kafka(&stored.record));
+    for item in items {
+        let time = take_timestamp(item, keeps_timestamps);
+        let Item { offset, stored, .. } = &*item;
+        batches.extend(open.take_if(|open| !open.accepts(*offset, time, FETCHED_BATCH_BYTES)).map(BatchWriter::finish));
+        open.get_or_insert_with(|| BatchWriter::new(*offset, time)).push(*offset, time, &to_kafka(&stored.record));
     }
     batches.extend(open.map(BatchWriter::finish));
     batches

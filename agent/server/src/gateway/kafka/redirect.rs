@@ -60,7 +60,7 @@ mod tests {
         let metadata = |controller| {
             let partitions = [Some(1), None].map(|leader| Replicas { leader, ..Replicas::default() });
             let topics = vec![("orders".into(), Ok(partitions.into()))];
-            Response::Metadata(Metadata { cluster: String::new(), brokers: Vec::new(), controller, topics })
+            Response::Metadata(Metadata { controller, topics, ..Metadata::default() })
         };
         let produced = |result| Response::Produce(vec![("orders".into(), vec![(0, result)])]);
         let mut redirect = Redirect::default();

@@ -85,7 +85,7 @@ fn is_covered(bytes: usize, memory: Option<&Permit>) -> bool {
 /// Returns a copy of a read whose response can be much larger than itself.
 fn repetition_of(request: &Request) -> Option<Request> {
     Some(match request {
-        Request::Metadata { topics } => Request::Metadata { topics: topics.clone() },
+        Request::Metadata(request) => Request::Metadata(request.clone()),
         Request::DescribeConfigs(resources) => Request::DescribeConfigs(resources.clone()),
         Request::ListGroups { states } => Request::ListGroups { states: states.clone() },
         Request::DescribeGroups(names) => Request::DescribeGroups(names.clone()),

@@ -3,12 +3,12 @@
 use super::codec::request::{Head, Request, key};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
-use super::frame::{Close, read_body, read_head, write};
+use super::frame::{Close, read_body, read_head, write, write_frame};
 use super::port::Port;
 use crate::gateway::backend::Refusal;
 use crate::gateway::caller::Caller;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 /// The maximum size of a request before authentication.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
@@ -34,18 +34,9 @@ pub(super) async fn authenticate(
                 .map_err(|_| Close::Because("the client has sent no token", SETTINGS.into()))?;
             return Ok(Authentication { caller, first_request: Some(head) });
         }
-        if head.body_bytes > REQUEST_BYTES_MAX {
-            return Err(Close::because("a request before authentication is larger than 4 KiB"));
-        }
+        check_size(head.body_bytes)?;
         let refused = |code, what: &str| Error::new(code, format!("{what}{SETTINGS}"));
         let (error, response): (Error, fn(_) -> Response) = match read_body(stream, head).await?.0 {
-            Request::SaslHandshake { .. } if head.version == 0 => (
-                Error::new(
-                    ErrorCode::UnsupportedVersion,
-                    "SaslHandshake 0 is not supported; upgrade the client, or set its protocol version to one from 1.0 to 2.3",
-                ),
-                Response::SaslHandshake,
-            ),
             Request::SaslHandshake { mechanism } if mechanism != "PLAIN" => (
                 refused(ErrorCode::UnsupportedSaslMechanism, "the SASL mechanism is not supported"),
                 Response::SaslHandshake,
@@ -54,6 +45,9 @@ pub(super) async fn authenticate(
                 has_mechanism = true;
                 port.count(head, None);
                 write(stream, head, Response::SaslHandshake(Ok(()))).await?;
+                if head.version == 0 {
+                    return authenticate_unframed(stream, port).await;
+                }
                 continue;
             }
             Request::SaslAuthenticate { .. } if !has_mechanism => {
@@ -69,9 +63,7 @@ pub(super) async fn authenticate(
                     (refused(ErrorCode::SaslAuthenticationFailed, &what), Response::SaslAuthenticate)
                 }
                 // Clients retry a closed connection, but not a failed authentication.
-                Err(Refusal::Unavailable(why)) => {
-                    return Err(Close::Because("tokens cannot be checked now", format!(": {why}")));
-                }
+                Err(unavailable) => return Err(close_for(unavailable)),
             },
             _ => {
                 port.count(head, None);
@@ -83,6 +75,34 @@ pub(super) async fn authenticate(
         port.count(head, Some(&error));
         write(stream, head, response(Err(error))).await?;
         return Err(Close::Because("authentication has failed", detail));
+    }
+}
+
+/// Serves the exchange after version 0 of the handshake. Its messages have only a length, so no error can be sent.
+async fn authenticate_unframed(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    port: &Port,
+) -> Result<Authentication, Close> {
+    let bytes = stream.read_u32().await? as usize;
+    check_size(bytes)?;
+    let mut message = vec![0; bytes];
+    stream.read_exact(&mut message).await?;
+    let caller = port.backend.authenticate(Some(password(&message))).map_err(close_for)?;
+    write_frame(stream, &0_u32.to_be_bytes()).await?;
+    Ok(Authentication { caller, first_request: None })
+}
+
+fn check_size(bytes: usize) -> Result<(), Close> {
+    if bytes > REQUEST_BYTES_MAX {
+        return Err(Close::because("a request before authentication is larger than 4 KiB"));
+    }
+    Ok(())
+}
+
+fn close_for(refusal: Refusal) -> Close {
+    match refusal {
+        Refusal::Token { what, .. } => Close::Because("authentication has failed", format!(": {what}{SETTINGS}")),
+        Refusal::Unavailable(why) => Close::Because("tokens cannot be checked now", format!(": {why}")),
     }
 }
 

@@ -1,12 +1,17 @@
 //! Maps the sequence numbers of an idempotent Kafka producer to the record count of a native producer.
 //!
 //! The native producer's name and claim follow from the Kafka producer's id, so every agent gets the same fencing token.
+//!
+//! In the successor of a deleted topic, a producer may begin at any sequence number. Its appends then carry that number as
+//! their progress, which the log stores for the next agent.
 
 use super::codec::batch::{Batch, ProducerId};
+use super::partition::{Identity, Partition};
 use bytes::Bytes;
 use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Code, Effect, Failure, Idempotency};
-use quorate_protocol::api::progress::LOOKUP_NAMES_MAX;
-use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of};
+use quorate_protocol::api::not_applied;
+use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, Progress};
+use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of, with_incarnation};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,10 +23,19 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProducerState {
     producer: ProducerId,
-    shard: u32,
+    partition: Identity,
     token: u64,
     /// The number of its records in the log. It may have appended more through another connection.
     count: u64,
+    /// The sequence number of its first record.
+    base: u32,
+}
+
+impl ProducerState {
+    /// Returns the number of records that precede the one with the number `sequence`.
+    fn position_of(&self, sequence: u32) -> u64 {
+        position(self.count, sequence.wrapping_sub(self.base))
+    }
 }
 
 /// The reason why a batch does not continue its producer's records.
@@ -38,26 +52,22 @@ pub(super) enum Mismatch {
 
 /// Appends `native`, the converted `batch`, unless the log has it already. `cached` saves opening the producer.
 pub(super) async fn append_in_sequence(
-    log: &Client,
+    partition: &Partition,
     (producer, topic): (ProducerId, &str),
     (batch, native): (&Batch, &Bytes),
     cached: &mut Option<ProducerState>,
 ) -> Result<Result<Appended, Mismatch>, ClientError> {
+    let log = &partition.log;
+    let topic = &with_incarnation(topic, partition.view.incarnation);
     let epoch = ProducerEpoch { id: producer.id, epoch: producer.epoch, topic };
-    let (name, shard, deadline) = (epoch.name(), log.shard_number(), Instant::now() + log.timeout());
-    // Returns `None` if the epoch is fenced.
-    let open = async || {
-        // A full table of producers is retried until the timeout, and must be reported before the client has left.
-        let log = log.with_timeout(log.timeout().min(OPEN_TIMEOUT));
-        match log.open_producer(&name, claim_of(&name)).await {
-            Ok(opened) => Ok(Some(ProducerState { producer, shard, token: opened.token, count: opened.appended })),
-            Err(ClientError::Failed(Failure { code: Code::Conflict, .. })) => Ok(None),
-            Err(error) => Err(error),
-        }
+    let (name, deadline) = (epoch.name(), Instant::now() + log.timeout());
+    // Boxed, so that the usual append needs no memory for it.
+    let open = || Box::pin(open(partition, epoch, batch.sequence));
+    let is_next = |state: &ProducerState| {
+        (state.producer, state.partition) == (producer, partition.identity())
+            && state.position_of(batch.sequence) == state.count
     };
-    let is_next = |state: &ProducerState| position(state.count, batch.sequence) == state.count;
-    let state = match cached.take().filter(|state| (state.producer, state.shard) == (producer, shard) && is_next(state))
-    {
+    let state = match cached.take().filter(is_next) {
         None => open().await?,
         state => state,
     };
@@ -66,10 +76,25 @@ pub(super) async fn append_in_sequence(
     let Some(left) = deadline.checked_duration_since(Instant::now()) else {
         return Err(ClientError::TimedOut { why: "the producer was not opened in time".into() });
     };
-    let (at, records) = (position(state.count, batch.sequence), batch.count as u64);
-    let options =
-        AppendOptions::new(Some(Idempotency::Producer { name: name.clone(), token: state.token, at }), Vec::new());
-    let refusal = match log.with_timeout(left).append_batch(&options, native, batch.count).await {
+    let (at, records) = (state.position_of(batch.sequence), batch.count as u64);
+    let mut options = AppendOptions::new(Some(Idempotency::Producer { name, token: state.token, at }), Vec::new());
+    options.progress = (state.base > 0).then_some(Progress { lines: state.base.into(), hash: 0 });
+    let result = log.with_timeout(left).append_batch(&options, native, batch.count).await;
+    let in_flight = || ClientError::TimedOut { why: "an earlier batch was still in flight".into() };
+    // Another batch may have become the first, and the log would take this one for its duplicate.
+    if result.is_ok() && partition.traits.is_successor && state.count == 0 {
+        let base = Box::pin(stored_base(log, epoch, state.token)).await;
+        let in_doubt = |error: ClientError| {
+            ClientError::Failed(Failure {
+                effect: Effect::Unknown,
+                ..not_applied(Code::Unknown, error.what(), "retry")
+            })
+        };
+        if base.map_err(in_doubt)? != state.base {
+            return Err(in_flight());
+        }
+    }
+    let refusal = match result {
         Ok(appended) if appended.last - appended.first + 1 == records => {
             state.count = state.count.max(at + records);
             *cached = Some(state);
@@ -85,15 +110,54 @@ pub(super) async fn append_in_sequence(
         Err(error) => return Err(error),
     };
     // The refusal does not report the log's count, which may have changed since the producer was opened.
-    match open().await?.map(|state| state.count) {
+    let current = open().await?;
+    match current.map(|current| current.count) {
+        _ if current.is_some_and(|current| current.base != state.base) => Err(in_flight()),
         None => Ok(Err(Mismatch::OlderEpoch)),
         // The batch has overtaken the first of its epoch. librdkafka takes `UNKNOWN_PRODUCER_ID` for it as fatal.
-        Some(0) if at > 0 && follows_known_epoch(log, epoch, state.token).await? => Ok(Err(Mismatch::OutOfOrder)),
-        Some(count) if count != at => Ok(Err(mismatch(count, at, records))),
-        Some(count) if count != state.count => {
-            Err(ClientError::TimedOut { why: "an earlier batch was still in flight".into() })
+        Some(0) if at > 0 && Box::pin(follows_known_epoch(log, epoch, state.token)).await? => {
+            Ok(Err(Mismatch::OutOfOrder))
         }
+        Some(count) if count != at => Ok(Err(mismatch(count, at, records))),
+        Some(count) if count != state.count => Err(in_flight()),
         _ => Err(refusal),
+    }
+}
+
+/// Opens the producer of `epoch` for a batch that begins at `sequence`. Returns `None` if the epoch is fenced.
+async fn open(
+    partition: &Partition,
+    epoch: ProducerEpoch<'_>,
+    sequence: u32,
+) -> Result<Option<ProducerState>, ClientError> {
+    // A full table of producers is retried until the timeout, and must be reported before the client has left.
+    let log = partition.log.with_timeout(partition.log.timeout().min(OPEN_TIMEOUT));
+    let name = epoch.name();
+    let opened = match log.open_producer(&name, claim_of(&name)).await {
+        Err(ClientError::Failed(Failure { code: Code::Conflict, .. })) => return Ok(None),
+        opened => opened?,
+    };
+    let base = match opened.appended {
+        _ if !partition.traits.is_successor => 0,
+        0 if sequence > 0 && follows_known_epoch(&log, epoch, opened.token).await? => 0,
+        0 => sequence,
+        _ => stored_base(&log, epoch, opened.token).await?,
+    };
+    let producer = ProducerId { id: epoch.id, epoch: epoch.epoch };
+    Ok(Some(ProducerState {
+        producer,
+        partition: partition.identity(),
+        token: opened.token,
+        count: opened.appended,
+        base,
+    }))
+}
+
+/// Returns the first sequence number of a producer that has records.
+async fn stored_base(log: &Client, epoch: ProducerEpoch<'_>, token: u64) -> Result<u32, ClientError> {
+    match log.look_up_producers(&[epoch.name()], token).await?.as_deref() {
+        Some([Some(found)]) if found.appended > 0 => Ok(found.stored.map_or(0, |stored| stored.progress.lines as u32)),
+        _ => Err(ClientError::TimedOut { why: "the leader has not applied the producer's first batch".into() }),
     }
 }
 

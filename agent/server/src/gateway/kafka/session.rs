@@ -1,25 +1,21 @@
 //! Passes each request of an authenticated connection to the part that serves it.
 
-use super::admin::{delete_topics, settings};
-use super::backend::Privilege;
-use super::codec::request::{ByTopic, Request, Sender};
+use super::admin::rights::Rights;
+use super::admin::{alter_configs, create_topics, delete_records, delete_topics, describe_configs};
+use super::codec::request::{ByTopic, Committed, Request, Sender};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::group::{self, Group};
-use super::partition::{Partition, change_failed, serve_partitions};
+use super::metadata;
+use super::partition::{Partition, serve_partitions};
 use super::port::Port;
-use super::{create_topics, metadata};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
-use quorate_client::client::{Client, ClientError, new_nonce};
+use quorate_client::client::{ClientError, new_nonce};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The bounds of the timeout for creating or deleting a topic, in milliseconds.
-const ADMIN_TIMEOUT_MS_MIN: i32 = 5_000;
-const ADMIN_TIMEOUT_MS_MAX: i32 = 60_000;
 /// Producer ids have this many bits, so that JavaScript can hold them in a number.
 const PRODUCER_ID_BITS: u32 = 53;
 
@@ -42,6 +38,7 @@ impl Session<'_> {
         bytes: usize,
     ) -> Result<(Response, Option<Permit>), ClientError> {
         let (port, coordinator, caller) = (self.port, &self.port.coordinator, self.caller);
+        let rights = Rights { port, caller, has_token: self.has_token };
         let group = async |name: &str| Group::authorized(coordinator, caller, name)?.claimed().await;
         let is_authenticated = || Err(Error::new(ErrorCode::IllegalSaslState, "SASL must precede all other requests"));
         let no_transactions = || Error::no_transactions(ErrorCode::TransactionalIdAuthorizationFailed);
@@ -55,7 +52,7 @@ impl Session<'_> {
             Request::Unsupported(refusal) => Response::Unsupported(refusal),
             Request::SaslHandshake { .. } => Response::SaslHandshake(is_authenticated()),
             Request::SaslAuthenticate { .. } => Response::SaslAuthenticate(is_authenticated()),
-            Request::Metadata { topics } => Response::Metadata(metadata::describe(caller, port, topics).await?),
+            Request::Metadata(request) => Response::Metadata(metadata::describe(rights, request).await?),
             Request::InitProducerId { is_transactional: true } => Response::InitProducerId(Err(no_transactions())),
             Request::InitProducerId { .. } => {
                 Response::InitProducerId(Ok((new_nonce()? >> (u64::BITS - PRODUCER_ID_BITS)) as i64))
@@ -63,7 +60,7 @@ impl Session<'_> {
             Request::DescribeConfigs(resources) => {
                 let mut results = Vec::new();
                 for resource in resources {
-                    let result = Box::pin(settings::describe(port, caller, &resource)).await;
+                    let result = Box::pin(describe_configs::describe(port, caller, &resource)).await;
                     results.push((resource, result));
                 }
                 Response::DescribeConfigs(results)
@@ -74,29 +71,26 @@ impl Session<'_> {
                     let partition = partition.map_err(|error| error.retriable_as(ErrorCode::NotLeaderOrFollower))?;
                     let search = async {
                         let _search = caller.quota.searches.wait_for(1).await;
-                        partition.offset_at(time_ms).await
+                        partition.offset_at(time_ms, &port.time_indexes).await
                     };
                     caller.leaders.while_led(partition.log.shard_number(), search).await.map_err(Error::of_read)?
                 };
                 Response::ListOffsets(serve_partitions(times, list).await)
             }
             Request::CreateTopics { topics, timeout_ms, validate_only } => {
-                let mut results = Vec::new();
-                for topic in topics {
-                    let result =
-                        async { create_topics::create(caller, &self.admin(timeout_ms)?, &topic, validate_only).await }
-                            .await;
-                    results.push((topic.name, result));
-                }
-                Response::CreateTopics(results)
+                let results = Box::pin(create_topics::create(rights, &topics, timeout_ms, validate_only)).await;
+                Response::CreateTopics(topics.into_iter().map(|topic| topic.name).zip(results).collect())
             }
             Request::DeleteTopics { topics, timeout_ms } => {
-                let mut results = Vec::new();
-                for name in topics {
-                    let result = async { delete_topics::delete(caller, &self.admin(timeout_ms)?, &name).await }.await;
-                    results.push((name, result));
-                }
-                Response::DeleteTopics(results)
+                let results = delete_topics::delete(rights, &topics, timeout_ms).await;
+                Response::DeleteTopics(topics.into_iter().zip(results).collect())
+            }
+            Request::DeleteRecords { offsets, timeout_ms } => {
+                Response::DeleteRecords(delete_records::delete(rights, offsets, timeout_ms).await)
+            }
+            Request::AlterConfigs { alterations, validate_only } => {
+                let results = alter_configs::alter(rights, &alterations, validate_only).await;
+                Response::AlterConfigs(alterations.into_iter().map(|it| it.resource).zip(results).collect())
             }
             Request::FindCoordinator { is_transactional: true, .. } => {
                 Response::FindCoordinator(Err(no_transactions()))
@@ -123,6 +117,9 @@ impl Session<'_> {
             Request::DescribeGroups(names) => group::admin::describe(coordinator, caller, names).await,
             Request::DeleteGroups(names) => group::admin::delete(coordinator, caller, names).await,
             Request::OffsetCommit { .. } => unreachable!("commits are merged when they arrive"),
+            Request::OffsetDelete { group: name, partitions } => {
+                Response::OffsetDelete(async { group(&name).await?.delete_offsets(partitions).await }.await)
+            }
             Request::OffsetFetch { group, partitions } => {
                 Group::fetch_offsets(coordinator, caller, &group, partitions).await
             }
@@ -131,19 +128,13 @@ impl Session<'_> {
     }
 
     /// Serves consecutive commits of one member.
-    pub(super) async fn commit(&self, group: &str, sender: &Sender, requests: Vec<ByTopic<i64>>) -> Vec<Response> {
+    pub(super) async fn commit(
+        &self,
+        group: &str,
+        sender: &Sender,
+        requests: Vec<ByTopic<Committed>>,
+    ) -> Vec<Response> {
         let group = async { Group::authorized(&self.port.coordinator, self.caller, group)?.claimed().await };
         Group::commit(group.await, sender, requests).await
-    }
-
-    /// Returns the client that creates and deletes topics. It checks the role, which the key of a stream would not need.
-    fn admin(&self, timeout_ms: i32) -> Result<Client, Error> {
-        let timeout = Duration::from_millis(timeout_ms.clamp(ADMIN_TIMEOUT_MS_MIN, ADMIN_TIMEOUT_MS_MAX) as u64);
-        if let Some(admin) = self.port.backend.anonymous_admin().filter(|_| !self.has_token) {
-            return Ok(admin.with_timeout(timeout));
-        }
-        let authorized = self.port.backend.authorize(self.caller, Privilege::ManageTopics);
-        authorized.map_err(|failure| change_failed(ClientError::Failed(failure)))?;
-        Ok(self.caller.client.with_timeout(timeout))
     }
 }

@@ -11,13 +11,16 @@ use quorate_certs::{Identity, Principal, Role};
 use quorate_client::client::Client;
 use quorate_node::machine::access::AccessTable;
 use quorate_protocol::access::TEAM_SHARE_PERCENT_DEFAULT;
+use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol};
 use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::kafka_settings::KafkaTopics;
+use quorate_protocol::log;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long a stopping agent waits until the locks of its groups are released. Otherwise they expire.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,6 +31,7 @@ pub(super) fn spawn(
     tls: Option<Tls>,
     backend: Arc<AgentBackend>,
     identity: &Identity,
+    topics: Option<KafkaTopics>,
     stop: &mut watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<()>> {
     let own_client = backend.client(identity.principal().clone(), None).map_err(io::Error::other)?;
@@ -35,6 +39,9 @@ pub(super) fn spawn(
         (backend.cluster.to_string(), backend.context.name.to_string(), backend.context.stop.clone());
     let port = Arc::new(Port::new(backend.clone(), cluster, name, &own_client));
     backend.context.kafka.get_or_init(|| Arc::downgrade(&port));
+    if let Some(topics) = topics {
+        tokio::spawn(warn_unless_set(own_client, topics));
+    }
     let (resigned, delayed) = watch::channel(false);
     let (resigning, mut requested) = (Arc::clone(&port), std::mem::replace(stop, delayed));
     tokio::spawn(async move {
@@ -43,6 +50,22 @@ pub(super) fn spawn(
         resigned.send_replace(true);
     });
     Ok(tokio::spawn(kafka::serve(listener, tls, port, node_stopped)))
+}
+
+/// Warns if the cluster has another setting than `--kafka-topics`, once it has a leader.
+async fn warn_unless_set(client: Client, wanted: KafkaTopics) {
+    let actual = loop {
+        match client.query_machine::<LookupProtocol>(&Vec::new()).await {
+            Ok(lookup) => break lookup.settings.topics,
+            Err(_) => sleep(LOOKUP_TTL).await,
+        }
+    };
+    if actual != wanted {
+        log::warn!(
+            "--kafka-topics applies only to a cluster that this agent creates, and this one has topics={actual}; \
+             change that with `quorate kafka config --set topics={wanted}`"
+        );
+    }
 }
 
 impl KafkaBackend for AgentBackend {

@@ -50,6 +50,8 @@ pub(super) struct ApiPorts {
     /// The certificate of `--api-certs`. Without it, ports that use TLS get one from the cluster's own authority.
     files: Option<CertificateFiles>,
     kafka_advertise: Option<String>,
+    #[cfg(feature = "kafka")]
+    kafka_topics: Option<quorate_protocol::kafka_settings::KafkaTopics>,
 }
 
 /// The running agent that the ports serve.
@@ -114,6 +116,8 @@ impl ApiPorts {
             origins,
             files: files.clone(),
             kafka_advertise: extras.kafka_advertise.clone(),
+            #[cfg(feature = "kafka")]
+            kafka_topics: extras.kafka_topics,
         }))
     }
 
@@ -203,7 +207,7 @@ impl ApiPorts {
             PortKind::Kafka => {
                 let security = if port.uses_tls { "with TLS" } else { "without TLS" };
                 log::info!(%addr, "the Kafka port is served at {addr} {security}");
-                kafka::spawn(port.listener, tls, backend, agent.identity, agent.stop_requested)
+                kafka::spawn(port.listener, tls, backend, agent.identity, self.kafka_topics, agent.stop_requested)
             }
             #[cfg(not(feature = "kafka"))]
             PortKind::Kafka => unreachable!("the startup refuses a port that is not built"),

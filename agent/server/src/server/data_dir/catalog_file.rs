@@ -234,8 +234,15 @@ mod tests {
 
     fn catalog_with_one_topic() -> Catalog {
         let options = TopicOptions::new(1);
-        let topic =
-            Topic { first_shard: 1, options, nonce: [3; 16], record_bytes_max: 9, phase: Phase::Ready, alias: None };
+        let topic = Topic {
+            first_shard: 1,
+            options,
+            nonce: [3; 16],
+            record_bytes_max: 9,
+            phase: Phase::Ready,
+            alias: None,
+            kafka: Default::default(),
+        };
         let shard = Shard {
             log_id: [4; 16],
             initial_members: [(7, "a1".into())].into(),

@@ -8,6 +8,7 @@ use quorate_certs::Identity;
 use quorate_node::bootstrap::{Keys, Record};
 use quorate_node::machine::settings::Settings;
 use quorate_node::node::{self, Formation};
+use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::log;
 use quorate_raft::BootId;
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ pub(super) struct Boot {
     pub(super) advertise: Option<SocketAddr>,
     /// The highest feature level that the agent offers.
     pub(super) feature_level: u32,
+    pub(super) kafka_topics: Option<KafkaTopics>,
     pub(super) entropy: Entropy,
 }
 

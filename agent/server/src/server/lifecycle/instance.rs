@@ -156,7 +156,14 @@ impl RunningAgent {
         options.tags.extend(ports.tags.iter().cloned());
 
         let feature_level = extras.feature_level_max.map_or(FEATURE_LEVEL, |max| max.min(FEATURE_LEVEL));
-        let boot = Boot { options, identity, advertise, feature_level, entropy: Entropy::new()? };
+        let boot = Boot {
+            options,
+            identity,
+            advertise,
+            feature_level,
+            kafka_topics: extras.kafka_topics,
+            entropy: Entropy::new()?,
+        };
         let stored = StoredState::open(&data, &boot, replicas_max, ports.gateway_files)?;
         let wired = wire(&boot, &data, stored, extras, across_boots)?;
         let Wired { event_loop, mut sources, stopping, descriptor, mut threads } = wired;

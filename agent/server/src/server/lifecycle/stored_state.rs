@@ -10,6 +10,7 @@ use quorate_node::checkpoint::Store;
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::{AccessFile, ShardBoot};
 use quorate_node::start::{PersistedState, RecoveredStorage};
+use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::log;
 
 /// The contents of a data directory.
@@ -66,6 +67,7 @@ impl StoredState {
             replicas_max,
             set_aside: recovered_shards::list_superseded(data.path()),
             rejoins: rejoin_file::read(data.path())?,
+            wants_own_kafka_topics: boot.kafka_topics == Some(KafkaTopics::Own),
         };
         let persisted = PersistedState {
             access: access_file::read(data.path()),

@@ -374,8 +374,7 @@ impl LogScan {
             Control::Registry(command) => {
                 self.registry.command(command.clone());
                 self.access.apply_registry_command(header.time, self.registry.level(), command);
-                let change = if let Command::Catalog(change) = command { Some(change.clone()) } else { None };
-                self.catalog.apply_registry_entry(&self.registry, header.time, change);
+                self.catalog.apply_registry_entry(&self.registry, header.time, command.clone().into_catalog_change());
             }
             Control::None => {}
         }

@@ -16,10 +16,11 @@ use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::brokers::BrokerIdProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
-use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
+use quorate_protocol::api::group_offsets::{CommitNoteProtocol, GroupOffsetProtocol};
 use quorate_protocol::api::idle::{
     Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, StoredGroupProtocol,
 };
+use quorate_protocol::api::kafka_lookup::LookupProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{
@@ -94,6 +95,7 @@ pub(super) fn authorize_privilege(
 ) -> Result<Verdict, Failure> {
     let (role, target) = match privilege {
         Privilege::ManageTopics => (Role::Admin, Target::Cluster),
+        Privilege::ReviveStreams => (Role::Append, Target::AllData),
         Privilege::ListConsumers => (Role::Read, Target::OwnNames),
         Privilege::MoveConsumer(name) => (Role::Append, Target::Consumer(name)),
     };
@@ -183,7 +185,9 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             RequestKind::Workers { request, .. } => (Role::Append, Target::Workers(request)),
             RequestKind::Topics { request, .. } => match request {
                 TopicRequest::List { .. } => (Role::Read, Target::Public),
-                TopicRequest::Create { .. } | TopicRequest::Delete { .. } => (Role::Admin, Target::Cluster),
+                TopicRequest::Create { .. } | TopicRequest::Delete { .. } | TopicRequest::Kafka(_) => {
+                    (Role::Admin, Target::Cluster)
+                }
             },
             RequestKind::ChangeServices { request } => match decode_service_request(request)? {
                 ServiceRequest::Renew { .. } => (Role::Append, Target::Cluster),
@@ -412,8 +416,9 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
                 (Right::Read, Namespace::Locks, lock.name)
             }
         },
-        (LevelProtocol::ID | AllowanceProtocol::ID, true) => return Ok(Verdict::Report),
+        (LevelProtocol::ID | AllowanceProtocol::ID | LookupProtocol::ID, true) => return Ok(Verdict::Report),
         (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
+        (CommitNoteProtocol::ID, true) => (Right::Read, Namespace::Consumers, decode(body)?),
         (GroupOffsetProtocol::ID | StoredGroupProtocol::ID, true) => {
             (Right::Read, Namespace::Consumers, decode::<(String, String)>(body)?.0)
         }

@@ -7,6 +7,7 @@
 pub(super) mod drain;
 pub(super) mod forget;
 mod holders;
+pub(super) mod kafka;
 pub(super) mod leave;
 pub(super) mod remove;
 pub(super) mod retirement;

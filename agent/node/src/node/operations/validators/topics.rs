@@ -12,7 +12,9 @@ use quorate_membership::State;
 use quorate_protocol::api::Code;
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{HOLDERS_MAX, ShardLimits, TopicFilter, TopicOptions, TopicResponse, TopicState};
+use quorate_protocol::topics::{
+    HOLDERS_MAX, KafkaTraits, ShardLimits, TopicFilter, TopicOptions, TopicResponse, TopicState,
+};
 use quorate_raft::{Mono, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,31 +47,65 @@ pub(in super::super) fn create(
         }
         return existing(group, native, topic, options, nonce);
     }
+    let keeps_timestamps = group.state.kafka.settings().has_own_topics();
+    match find_room(group, options, since, Away::Refuse) {
+        Ok(placement) => creation(group, (name, options, nonce), placement, keeps_timestamps),
+        Err(verdict) => verdict,
+    }
+}
+
+/// Returns the verdict that creates a topic.
+pub(super) fn creation(
+    group: &Group<'_>,
+    (name, options, nonce): (&str, TopicOptions, [u8; 16]),
+    placement: Vec<Vec<u64>>,
+    keeps_timestamps: bool,
+) -> Verdict {
+    let command = CatalogCommand::Create {
+        name: name.into(),
+        replicas: options.replicas,
+        nonce,
+        record_bytes_max: group.record_bytes_max as u64,
+        placement,
+        kafka: KafkaTraits { keeps_timestamps, is_successor: group.state.kafka.incarnation(name) > 0 },
+    };
+    write(command, format!("creating the topic {name} with {} shards", options.shards))
+}
+
+/// What a creation does if it needs agents that are down, drained or unstable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Away {
+    Refuse,
+    Wait,
+}
+
+/// Returns the holders of each shard of a new topic, or else the verdict on its creation.
+pub(super) fn find_room(
+    group: &Group<'_>,
+    options: TopicOptions,
+    since: Mono,
+    away: Away,
+) -> Result<Vec<Vec<u64>>, Verdict> {
+    let catalog = group.state.catalog.content();
     if !group.state.catalog.is_enabled() {
-        return write(CatalogCommand::Enable, "enabling topics".into());
+        return Err(write(CatalogCommand::Enable, "enabling topics".into()));
     }
     let live = catalog.live_shards().count();
     let limits = ShardLimits::at(catalog.level);
     if live + options.shards as usize > limits.cluster_shards as usize {
         let what = format!("the cluster has {live} shards, and can have at most {}", limits.cluster_shards);
-        return Verdict::refused(what, format!("choose fewer shards, or delete a topic{}", upgrade_hint(group)));
+        return Err(Verdict::refused(what, format!("choose fewer shards, or delete a topic{}", upgrade_hint(group))));
     }
     if catalog.shards.len() - live >= limits.tombstones {
         let holders = catalog.shards.values().filter(|shard| shard.is_deleted).flat_map(|shard| &shard.holders);
         let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
-        return Verdict::refused(what, "start those agents, or remove them with `quorate remove`");
+        return Err(Verdict::refused(what, "start those agents, or remove them with `quorate remove`"));
     }
     let has_time = group.now.mono.since(since) < REPORT_TIMEOUT + group.host.dial_spread();
     if has_time && !group.expected_agents().iter().all(|node| has_reported(group, *node)) {
-        return Verdict::wait("the agents to report their capacity");
+        return Err(Verdict::wait("the agents to report their capacity"));
     }
-    let placement = match place(group, options) {
-        Ok(placement) => placement,
-        Err(refusal) => return await_slow_agents(group).unwrap_or(refusal),
-    };
-    let (name, replicas, record_bytes_max) = (name.to_owned(), options.replicas, group.record_bytes_max as u64);
-    let why = format!("creating the topic {name} with {} shards", options.shards);
-    write(CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement }, why)
+    place(group, options, away).map_err(|refusal| await_slow_agents(group).unwrap_or(refusal))
 }
 
 /// Returns the end of a hint about limits, if an upgrade would raise them.
@@ -140,7 +176,7 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
 
 /// Chooses the holders. A shard gets fewer replicas than requested only if the cluster has too few agents, not if some
 /// are unavailable at this moment.
-fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Verdict> {
+fn place(group: &Group<'_>, options: TopicOptions, away: Away) -> Result<Vec<Vec<u64>>, Verdict> {
     let (mut candidates, mut obstacles) = (Vec::new(), Vec::new());
     let holds_none = |node: &u64| group.host.shards.reports.get(node).is_some_and(|report| report.replicas_max == 0);
     for node in group.state.registry.nodes().map(|registration| registration.node).filter(|node| !holds_none(node)) {
@@ -160,7 +196,12 @@ fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Verd
     };
     limit_holders(&mut candidates);
     placement::place(&candidates, options.shards, replicas).ok_or_else(|| {
+        let nodes = group.state.registry.nodes().map(|registration| registration.node);
+        let awaited = Vec::from_iter(nodes.filter(|node| away == Away::Wait && is_away(group, *node)));
         let (needed, capacity) = (options.shards * replicas, placement::capacity(&candidates, options.shards));
+        if !awaited.is_empty() && capacity + awaited.len() as u32 * options.shards >= needed {
+            return Verdict::Wait(format!("{} to serve again", first_names(group, awaited)));
+        }
         let limited = candidates.iter().filter(|candidate| candidate.slots < options.shards);
         obstacles.extend(limited.map(|it| format!("{} can take {}", group.name_of(it.node), it.slots)));
         obstacles.truncate(NAMED_MAX);
@@ -171,6 +212,10 @@ fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Verd
         let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
         Verdict::refused(what, format!("{hint}{}", upgrade_hint(group)))
     })
+}
+
+fn is_away(group: &Group<'_>, node: u64) -> bool {
+    !group.is_present(node) || group.state.registry.is_draining(node) || group.is_flapping(node)
 }
 
 /// Describes a registered agent for placement, or returns why it takes no replica. The reason follows the agent's name.
@@ -225,7 +270,7 @@ pub(in super::super) fn delete(group: &Group<'_>, name: &str, first_shard: u32) 
 }
 
 /// Names the holders of the tombstones that could still have a quorum.
-fn unconfirmed(group: &Group<'_>, topic: &Topic) -> String {
+pub(super) fn unconfirmed(group: &Group<'_>, topic: &Topic) -> String {
     let shards = group.state.catalog.content().shards.range(topic.shards()).map(|(_, shard)| shard);
     names(group, shards.filter(|shard| shard.may_have_quorum()).flat_map(|shard| &shard.holders))
 }

@@ -2,6 +2,7 @@
 
 use crate::machine::consumers::id_of;
 use crate::machine::dedup::{Epoch, hash_of};
+use crate::machine::kafka_names::KafkaNames;
 use crate::machine::pins::reserved_for;
 use crate::node::failures::{not_applied, unlisted_variant};
 use quorate_protocol::api::progress::LEVEL_PROGRESS;
@@ -76,10 +77,19 @@ impl Pending {
         self.options.as_ref().is_some_and(|on| matches!(on.options.once, Some(Idempotency::Producer { .. })))
     }
 
+    fn producer_name(&self) -> Option<&str> {
+        let Some(Idempotency::Producer { name, .. }) = &self.options.as_ref()?.options.once else { return None };
+        Some(name)
+    }
+
+    /// Returns whether the append's producer, which was opened with `claim`, writes to a deleted Kafka topic.
+    pub(super) fn is_for_deleted_topic(&self, names: &KafkaNames, claim: u64) -> bool {
+        self.producer_name().is_some_and(|name| names.has_ended(&self.append.on_behalf_of, name, claim))
+    }
+
     /// Returns the epoch of the append's producer, which was opened with `claim`.
     pub(super) fn epoch(&self, level: u32, claim: u64) -> Option<Epoch> {
-        let Some(Idempotency::Producer { name, .. }) = &self.options.as_ref()?.options.once else { return None };
-        Epoch::of(level, &self.append.on_behalf_of, name, claim)
+        Epoch::of(level, &self.append.on_behalf_of, self.producer_name()?, claim)
     }
 
     /// Returns the dedup header to write into the log.

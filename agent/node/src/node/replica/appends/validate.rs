@@ -236,6 +236,9 @@ impl AppendValidator {
         if owner > token {
             return Verdict::Refused(lost(Code::Conflict, "another client has taken over this producer"));
         }
+        if pending.is_for_deleted_topic(&cx.state.kafka, producer.claim()) {
+            return Verdict::Refused(not_applied(Code::NotFound, "the Kafka topic was deleted", "look it up again"));
+        }
         let epoch = pending.epoch(cx.state.registry.level(), producer.claim());
         let order = epoch.map_or(Ordering::Equal, |epoch| cx.state.once.producers.compare_epoch(epoch));
         if order.is_lt() {

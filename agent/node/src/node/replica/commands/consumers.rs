@@ -11,7 +11,7 @@ use crate::node::context::Context;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
-use quorate_protocol::consumers::{FencedCommit, RaisedFence, SHORT_RENEWAL_TIMEOUT, check_lease};
+use quorate_protocol::consumers::{CommitNote, FencedCommit, RaisedFence, SHORT_RENEWAL_TIMEOUT, check_lease};
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
@@ -27,6 +27,12 @@ pub(super) fn precheck(
     let stream = match request {
         ConsumerRequest::List { from } => return Ok(Some(page(validator, from, CONSUMERS_PAGE_MAX))),
         ConsumerRequest::ListUpTo { from, limit } => return Ok(Some(page(validator, from, *limit))),
+        ConsumerRequest::FencedCommit(FencedCommit { note: Some(note), .. })
+            if note.metadata.len() > CommitNote::METADATA_BYTES_MAX =>
+        {
+            let hint = format!("send at most {} bytes", CommitNote::METADATA_BYTES_MAX);
+            return Err(not_applied(Code::Invalid, "the metadata of the commit is too large", hint));
+        }
         ConsumerRequest::Open { stream, .. }
         | ConsumerRequest::OpenWithLease { stream, .. }
         | ConsumerRequest::Fence { stream, .. }

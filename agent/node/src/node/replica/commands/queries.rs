@@ -4,8 +4,10 @@ use super::batch::Write;
 use super::machines::{check_size, respond, undecodable, unknown_machine};
 use super::validator::Validator;
 use crate::machine::command::StateView;
+use crate::machine::consumers::id_of;
 use crate::machine::registry::LEVEL_BASE;
 use crate::machine::{State, idle};
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::replica::shares::{Share, kafka_groups};
 use crate::node::replica::verdict::Verdict;
@@ -13,8 +15,9 @@ use quorate_protocol::api::ages::AgeProtocol;
 use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
-use quorate_protocol::api::group_offsets::GroupOffsetProtocol;
+use quorate_protocol::api::group_offsets::{CommitNoteProtocol, GroupOffsetProtocol};
 use quorate_protocol::api::idle::{IdleProtocol, StoredGroupProtocol};
+use quorate_protocol::api::kafka_lookup::{CreatedStreamProtocol, Lookup, LookupProtocol};
 use quorate_protocol::api::pins::PinProtocol;
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
@@ -25,7 +28,7 @@ use quorate_raft::Wall;
 
 /// All queries. A function returns `None` to make its query wait: it is evaluated again later, until its timeout.
 const QUERIES: &[&dyn EncodedQuery] = &[
-    &Query::<LockProtocol>::new(|at, query| at.state.locks.query(query)).woken_by(|state| state.locks.generation()),
+    &Query::<LockProtocol>::new(|at, query| at.state.locks.query(query)).woken_by(|cx| cx.state.locks.generation()),
     &Query::<PinProtocol>::new(|at, query| Some(at.state.pins.query(at.view, query))),
     // The rate limit on age does not apply, because the client's clock confirms the time.
     &Query::<AgeProtocol>::new(|at, query| {
@@ -48,6 +51,12 @@ const QUERIES: &[&dyn EncodedQuery] = &[
         Some(idle::stored_groups(at.state.uses(), &at.state.keys, at.view.lease_clock_us, &prefix, &after))
     }),
     &Query::<IdleProtocol>::new(|at, query| Some(idle::query(at.state.uses(), at.view.lease_clock_us, &query))),
+    &Query::<CommitNoteProtocol>::new(|at, name| {
+        let consumers = &at.state.consumers;
+        Some(consumers.named(&name).map(|consumer| (consumer.position, consumers.fences.note(id_of(&name)))))
+    }),
+    &Query::<LookupProtocol>::new(look_up_names).woken_by(|cx| cx.applied.index.0.into()).at_any_level(),
+    &Query::<CreatedStreamProtocol>::new(|at, after| Some(at.state.kafka.created_after(after))),
     &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
         let share = Share::of_member(at.host, &at.request.client);
         Some(share.map(|share| share.allowances(at.state, kind, &store)))
@@ -57,9 +66,26 @@ const QUERIES: &[&dyn EncodedQuery] = &[
     &Query::<crate::machine::example::TallyProtocol>::new(|at, ()| Some(at.state.example.value())),
 ];
 
+fn look_up_names(at: &QueryContext<'_>, names: Vec<String>) -> Option<Lookup> {
+    // A new cluster gets its settings before its level rises.
+    if at.host.shards.wants_own_kafka_topics && at.state.registry.level() == LEVEL_BASE {
+        return None;
+    }
+    // A producer that has just written a stream's first record must learn of a topic that is about to hide it.
+    if let Some((name, position)) = &at.cx.leading.proposed_topic
+        && position.term == at.cx.raft.term()
+        && position.index > at.cx.applied.index
+        && names.contains(name)
+    {
+        return None;
+    }
+    Some(at.state.kafka.look_up(at.state.name_sources(), &at.request.client, &names))
+}
+
 /// What a query may read.
 struct QueryContext<'a> {
     host: &'a Host,
+    cx: &'a Context,
     state: &'a State,
     view: &'a StateView<'a>,
     request: &'a MachineRequest,
@@ -78,7 +104,7 @@ struct Query<P: QueryProtocol> {
     answer: fn(&QueryContext<'_>, P::Query) -> Option<P::Response>,
     levels: Levels,
     /// Returns a value that changes whenever a waiting query may have an answer, so that it is not evaluated in vain.
-    generation: fn(&State) -> u128,
+    generation: fn(&Context) -> u128,
 }
 
 impl<P: QueryProtocol> Query<P> {
@@ -86,7 +112,7 @@ impl<P: QueryProtocol> Query<P> {
         Self { answer, levels: Levels { leader: P::LEVEL, log: P::LEVEL }, generation: |_| 0 }
     }
 
-    const fn woken_by(self, generation: fn(&State) -> u128) -> Self {
+    const fn woken_by(self, generation: fn(&Context) -> u128) -> Self {
         Self { generation, ..self }
     }
 
@@ -104,7 +130,7 @@ impl<P: QueryProtocol> Query<P> {
 trait EncodedQuery {
     fn id(&self) -> u16;
     fn levels(&self) -> Levels;
-    fn generation(&self, state: &State) -> u128;
+    fn generation(&self, cx: &Context) -> u128;
     fn answer(&self, at: &QueryContext<'_>, body: &[u8]) -> Result<Option<Vec<u8>>, Malformed>;
 }
 
@@ -117,8 +143,8 @@ impl<P: QueryProtocol> EncodedQuery for Query<P> {
         self.levels
     }
 
-    fn generation(&self, state: &State) -> u128 {
-        (self.generation)(state)
+    fn generation(&self, cx: &Context) -> u128 {
+        (self.generation)(cx)
     }
 
     fn answer(&self, at: &QueryContext<'_>, body: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
@@ -143,14 +169,14 @@ pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
 }
 
 /// Returns a value that changes whenever `request` may have an answer.
-pub(super) fn generation(state: &State, request: &MachineRequest) -> Option<u128> {
-    find(request).map(|query| query.generation(state))
+pub(super) fn generation(cx: &Context, request: &MachineRequest) -> Option<u128> {
+    find(request).map(|query| query.generation(cx))
 }
 
 pub(super) fn answer(validator: &Validator<'_>, request: &MachineRequest) -> Verdict<Vec<u8>, Write> {
     let Some(query) = find(request) else { return Verdict::Refused(unknown_machine(request)) };
     let (state, view) = (&validator.cx.state, validator.state_view());
-    match query.answer(&QueryContext { host: validator.host, state, view, request }, &request.body) {
+    match query.answer(&QueryContext { host: validator.host, cx: validator.cx, state, view, request }, &request.body) {
         Ok(Some(response)) => respond(request, response),
         Ok(None) => Verdict::Wait,
         Err(error) => Verdict::Refused(undecodable(error)),

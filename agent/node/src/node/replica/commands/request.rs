@@ -128,7 +128,7 @@ impl Request {
     /// If this is a query, returns a value that changes whenever it may have an answer.
     pub(super) fn query_generation(&self, cx: &Context) -> Option<u128> {
         let Self::Query(request) = self else { return None };
-        queries::generation(&cx.state, request)
+        queries::generation(cx, request)
     }
 
     /// Runs the checks that are needed only once, when the request arrives. Returns the response if the request need

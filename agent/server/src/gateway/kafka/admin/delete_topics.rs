@@ -1,35 +1,49 @@
-//! Serves DeleteTopics. The records of a stream are part of the main log, so only a stream without any is deleted.
+//! Serves DeleteTopics. The records of a stream are part of the main log, so they vanish only for Kafka clients.
 
+use super::rights::Rights;
+use super::together::together;
+use super::{older_levels, settings};
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{Existing, change_failed, lookup_failed};
+use crate::gateway::kafka::names::{change_failed, look_up_for_change};
 use quorate_client::client::Client;
+use quorate_protocol::api::kafka_lookup::Meaning;
 use quorate_protocol::kafka_names::{STORE, created_key};
-use quorate_protocol::retention::{Policy, RetentionRequest};
+use quorate_protocol::log;
+use quorate_protocol::topics::KafkaRequest;
 
-/// Deletes the topic `name` through `admin`.
-pub(in crate::gateway::kafka) async fn delete(caller: &Caller, admin: &Client, name: &str) -> Result<(), Error> {
-    let Existing { topic, has_records, is_remembered } = Existing::find(caller, name).await?;
-    let refusal = match &topic {
-        // Clients expect a deleted topic to be empty when they use its name again.
-        Some(topic) => admin.streams_hidden_by(name).await.map_err(lookup_failed)?.first().map(|stream| {
-            format!("clients would then read the stream {stream}; use `quorate topic delete {}`", topic.name)
-        }),
-        None if has_records => {
-            Some(format!("{name} is a stream, which cannot be deleted; `quorate stream keep` hides its records"))
+/// Deletes the topics `names`, and returns their results in order.
+pub(crate) async fn delete(rights: Rights<'_>, names: &[String], timeout_ms: i32) -> Vec<Result<(), Error>> {
+    match rights.admin(timeout_ms) {
+        Ok(admin) => together(names.len(), |at| delete_one(rights.caller, &admin, &names[at])).await,
+        Err(error) => vec![Err(error); names.len()],
+    }
+}
+
+async fn delete_one(caller: &Caller, admin: &Client, name: &str) -> Result<(), Error> {
+    let lookup = look_up_for_change(caller, admin, name).await?;
+    let incarnation = match lookup.meanings[0] {
+        _ if !lookup.has_level() => return Box::pin(older_levels::delete(caller, admin, name)).await,
+        Meaning::Topic { incarnation } => incarnation,
+        Meaning::Stream(view) if !view.is_implicit => {
+            settings::reset_unused_stream(admin, name).await?;
+            view.incarnation
         }
-        None if is_remembered => None,
-        None => return Err(ErrorCode::UnknownTopicOrPartition.into()),
+        // No name has this incarnation, so the request only waits for the deletion in progress.
+        Meaning::Deleting => u64::MAX,
+        Meaning::Stream(_) | Meaning::Absent => return Err(ErrorCode::UnknownTopicOrPartition.into()),
     };
-    if let Some(why) = refusal {
-        return Err(Error::new(ErrorCode::PolicyViolation, why));
+    admin.kafka_request(KafkaRequest::Delete { name: name.into(), incarnation }).await.map_err(change_failed)?;
+    if settings::has_had_records(admin, name).await == Ok(true) {
+        log::info!(
+            "{} has deleted the Kafka topic {name}; native readers keep the records of that stream",
+            caller.name
+        );
     }
-    if is_remembered {
-        // The retention of the deleted topic must not hide the records of the next one.
-        let unlimited = RetentionRequest::Stream { stream: name.into(), policy: Policy::default() };
-        admin.keep(unlimited).await.map_err(change_failed)?;
-        admin.kv(STORE).delete(created_key(name)).await.map_err(change_failed)?;
+    // The deletion overrides the key of an older release, so a failure leaves only an unused key.
+    let (store, key) = (admin.kv(STORE), created_key(name));
+    if let Ok(Some(_)) = store.get(&key).await {
+        let _ = store.delete(key).await;
     }
-    let Some(topic) = topic else { return Ok(()) };
-    admin.delete_exact_topic(&topic).await.map_err(change_failed)
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! The parts of the messages of administration tools.
 
 use super::frame::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
+use super::key;
 use super::primitives::{Decoder, Encoder, Malformed};
 use crate::gateway::kafka::error::Error;
 use bytes::{BufMut, Bytes};
@@ -24,12 +25,57 @@ impl Resource {
     }
 }
 
+/// A change of the settings of one resource.
+#[derive(Debug)]
+pub(crate) struct Alteration {
+    pub(crate) resource: Resource,
+    /// Whether the settings that are not named stay as they are. Otherwise they get their defaults.
+    pub(crate) is_incremental: bool,
+    pub(crate) changes: Vec<(String, Change)>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Change {
+    Set(String),
+    Reset,
+    /// Adds a value to a list.
+    Append(String),
+    /// Removes a value from a list.
+    Subtract(String),
+    Invalid,
+}
+
+impl Alteration {
+    pub(super) fn is_flexible(request: i16, version: i16) -> bool {
+        version >= if request == key::ALTER_CONFIGS { 2 } else { 1 }
+    }
+
+    pub(super) fn decode(from: &mut Decoder, request: i16) -> Result<Self, Malformed> {
+        let is_incremental = request == key::INCREMENTAL_ALTER_CONFIGS;
+        let resource = Resource { kind: from.i8()?, name: from.string()?, keys: Vec::new() };
+        let changes = from.structures(|from| {
+            let name = from.string()?;
+            let operation = is_incremental.then(|| from.i8()).transpose()?;
+            let change = match (operation, from.nullable_string()?) {
+                (None | Some(0), Some(value)) => Change::Set(value),
+                (None, None) | (Some(1), _) => Change::Reset,
+                (Some(2), Some(value)) => Change::Append(value),
+                (Some(3), Some(value)) => Change::Subtract(value),
+                _ => Change::Invalid,
+            };
+            Ok((name, change))
+        })?;
+        Ok(Self { resource, is_incremental, changes })
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
     pub(crate) value: String,
     /// Tools list the other settings as the resource's own.
     pub(crate) is_default: bool,
+    pub(crate) is_read_only: bool,
 }
 
 /// Groups by their names.
@@ -79,6 +125,19 @@ impl Frame {
         self.out.put_tags(is_flexible);
     }
 
+    pub(super) fn alter_configs(&mut self, request: i16, results: &[(Resource, Result<(), Error>)]) {
+        let is_flexible = Alteration::is_flexible(request, self.version);
+        self.out.put_tags(is_flexible);
+        self.throttle_time_from(0);
+        self.out.put_structures(is_flexible, results, |out, (resource, result)| {
+            put_code(out, result);
+            out.put_string_as(is_flexible, result.as_ref().err().and_then(Error::message));
+            out.put_i8(resource.kind);
+            out.put_string_as(is_flexible, Some(&resource.name));
+        });
+        self.out.put_tags(is_flexible);
+    }
+
     pub(super) fn describe_configs(&mut self, resources: &[(Resource, Result<Vec<Setting>, Error>)]) {
         self.throttle_time_from(0);
         let Self { out, version } = self;
@@ -96,10 +155,10 @@ impl Frame {
                     (false, Resource::TOPIC) => of_topic,
                     (false, _) => of_broker,
                 };
-                let (is_read_only, is_sensitive, synonyms) = (1, 0, 0);
+                let (is_sensitive, synonyms) = (0, 0);
                 out.put_string(setting.name);
                 out.put_string(&setting.value);
-                out.put_slice(&[is_read_only, source, is_sensitive]);
+                out.put_slice(&[setting.is_read_only.into(), source, is_sensitive]);
                 put_i32_if(out, *version >= 1, synonyms);
             });
         });

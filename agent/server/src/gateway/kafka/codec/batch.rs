@@ -47,6 +47,8 @@ pub(crate) struct Batch {
     /// The sequence number of the first record, if there is a producer.
     pub(crate) sequence: u32,
     pub(crate) count: usize,
+    /// The timestamp that those of the records are relative to.
+    base_time_ms: i64,
     codec: i16,
     records: Bytes,
 }
@@ -71,7 +73,8 @@ impl Batch {
         if format != FORMAT as i8 || checksum as u32 != crc32c::crc32c(from.rest()) {
             return Err(Error::new(ErrorCode::CorruptMessage, "the batch has a wrong checksum, or an unknown format"));
         }
-        let (attributes, _last_offset, _times) = (from.i16()?, from.i32()?, from.take(16)?);
+        let (attributes, _last_offset) = (from.i16()?, from.i32()?);
+        let (base_time_ms, _latest_time) = (from.i64()?, from.i64()?);
         if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
             return Err(Error::no_transactions(ErrorCode::InvalidRecord));
         }
@@ -85,17 +88,17 @@ impl Batch {
             return Err(Error::batch_too_large());
         }
         let (codec, records) = (attributes & CODEC_BITS, from.rest().clone());
-        Ok(Self { producer, sequence: sequence as u32, count: count as usize, codec, records })
+        Ok(Self { producer, sequence: sequence as u32, count: count as usize, base_time_ms, codec, records })
     }
 
     pub(crate) fn is_compressed(&self) -> bool {
         self.codec != 0
     }
 
-    /// Decompresses the records, and passes each to `accept`.
+    /// Decompresses the records, and passes each to `accept` with its timestamp.
     pub(crate) fn for_each(
         &self,
-        mut accept: impl FnMut(KafkaRecord<Bytes>) -> Result<(), Error>,
+        mut accept: impl FnMut(KafkaRecord<Bytes>, i64) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let records =
             decompress(self.codec, self.records.clone(), BATCH_BYTES_MAX).map_err(|failure| match failure {
@@ -104,15 +107,16 @@ impl Batch {
             })?;
         let from = &mut Decoder::new(records);
         for _ in 0..self.count {
-            accept(decode_record(from)?)?;
+            let (record, time_delta) = decode_record(from)?;
+            accept(record, self.base_time_ms.wrapping_add(time_delta))?;
         }
         if from.rest().is_empty() { Ok(()) } else { Err(Malformed::Length.into()) }
     }
 }
 
-fn decode_record(from: &mut Decoder) -> Result<KafkaRecord<Bytes>, Error> {
+fn decode_record(from: &mut Decoder) -> Result<(KafkaRecord<Bytes>, i64), Error> {
     let (size, before) = (from.varint()?, from.rest().len());
-    let (_attributes, _time, _offset) = (from.i8()?, from.varint()?, from.varint()?);
+    let (_attributes, time_delta, _offset) = (from.i8()?, from.varint()?, from.varint()?);
     let (key, value, count) = (from.varint_bytes()?, from.varint_bytes()?, from.varint()?);
     if !(0..=RECORD_HEADERS_MAX as i64).contains(&count) {
         let why = format!("a record may have {RECORD_HEADERS_MAX} headers, and this has {count}");
@@ -125,15 +129,32 @@ fn decode_record(from: &mut Decoder) -> Result<KafkaRecord<Bytes>, Error> {
     if size != (before - from.rest().len()) as i64 {
         return Err(Malformed::Length.into());
     }
-    Ok(KafkaRecord { key, value, headers })
+    Ok((KafkaRecord { key, value, headers }, time_delta))
 }
 
-/// Writes one uncompressed batch, whose records all have the same time.
+/// The time of a fetched record, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timestamp {
+    /// The log's time, which all records of a batch must share.
+    LogAppend(i64),
+    /// The producer's time.
+    Create(i64),
+}
+
+impl Timestamp {
+    pub(crate) fn ms(self) -> i64 {
+        let (Self::LogAppend(ms) | Self::Create(ms)) = self;
+        ms
+    }
+}
+
+/// Writes one uncompressed batch.
 pub(crate) struct BatchWriter {
     out: Vec<u8>,
     first: u64,
     last: u64,
-    time_ms: i64,
+    base_time: Timestamp,
+    latest_ms: i64,
     count: i32,
     /// Holds a record until its size is known.
     record: Vec<u8>,
@@ -141,20 +162,34 @@ pub(crate) struct BatchWriter {
 
 impl BatchWriter {
     /// Starts a batch at the offset `first`. If it stays empty, it moves its reader past that offset.
-    pub(crate) fn new(first: u64, time_ms: i64) -> Self {
-        Self { out: vec![0; HEADER_BYTES], first, last: first, time_ms, count: 0, record: Vec::new() }
+    pub(crate) fn new(first: u64, base_time: Timestamp) -> Self {
+        Self {
+            out: vec![0; HEADER_BYTES],
+            first,
+            last: first,
+            base_time,
+            latest_ms: base_time.ms(),
+            count: 0,
+            record: Vec::new(),
+        }
     }
 
     /// Returns whether a record can be added to this batch, unless that has reached `size` bytes.
-    pub(crate) fn accepts(&self, offset: u64, time_ms: i64, size: usize) -> bool {
-        time_ms == self.time_ms && offset - self.first <= i32::MAX as u64 && self.out.len() < size
+    pub(crate) fn accepts(&self, offset: u64, time: Timestamp, size: usize) -> bool {
+        let has_close_time = match (self.base_time, time) {
+            // Some clients decode the difference as 32 bits.
+            (Timestamp::Create(base), Timestamp::Create(ms)) => ms.abs_diff(base) <= i32::MAX as u64 / 2,
+            (base, time) => base == time,
+        };
+        has_close_time && offset - self.first <= i32::MAX as u64 && self.out.len() < size
     }
 
-    pub(crate) fn push(&mut self, offset: u64, record: &KafkaRecord<impl AsRef<[u8]>>) {
-        let (body, attributes, time) = (&mut self.record, 0, 0);
+    pub(crate) fn push(&mut self, offset: u64, time: Timestamp, record: &KafkaRecord<impl AsRef<[u8]>>) {
+        self.latest_ms = self.latest_ms.max(time.ms());
+        let (body, attributes) = (&mut self.record, 0);
         body.clear();
         body.put_i8(attributes);
-        body.put_varint(time);
+        body.put_varint(time.ms() - self.base_time.ms());
         body.put_varint((offset - self.first) as i64);
         body.put_varint_bytes(record.key.as_ref().map(AsRef::as_ref));
         body.put_varint_bytes(record.value.as_ref().map(AsRef::as_ref));
@@ -176,10 +211,10 @@ impl BatchWriter {
         header.put_i32(leader_epoch);
         header.put_u8(FORMAT);
         header.put_u32(checksum);
-        header.put_i16(LOG_APPEND_TIME);
+        header.put_i16(if matches!(self.base_time, Timestamp::LogAppend(_)) { LOG_APPEND_TIME } else { 0 });
         header.put_i32((self.last - self.first) as i32);
-        header.put_i64(self.time_ms);
-        header.put_i64(self.time_ms);
+        header.put_i64(self.base_time.ms());
+        header.put_i64(self.latest_ms);
         // No producer id, epoch or sequence number.
         header.put_bytes(0xff, 14);
         header.put_i32(self.count);

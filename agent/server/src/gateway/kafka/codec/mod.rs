@@ -1,4 +1,4 @@
-//! The wire format of the Kafka protocol. Only DeleteTopics, ListGroups and refusals use versions with tagged fields.
+//! The wire format of the Kafka protocol. Only some requests of administration tools use versions with tagged fields.
 //!
 //! The decoders check every length and count against the remaining input before they allocate.
 

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-/// The maximum number of elements in all arrays of one request. A cluster has at most 512 shards.
+/// The maximum number of elements in all arrays of one request.
 const ELEMENTS_MAX: usize = 8192;
 
 /// The reason why bytes could not be decoded.
@@ -144,6 +144,14 @@ impl Decoder {
         Ok(Some(count))
     }
 
+    /// Reads an array of structures, each of which ends with tagged fields in a flexible version.
+    pub(crate) fn structures<T>(
+        &mut self,
+        mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
+        self.array(|from| element(from).and_then(|value| from.skip_tags().map(|()| value)))
+    }
+
     /// Reads an array. Null counts as empty.
     pub(crate) fn array<T>(
         &mut self,
@@ -201,6 +209,14 @@ pub(crate) trait Encoder: BufMut + Sized {
     /// Ends a structure of a flexible version, with no tagged fields.
     fn put_tags(&mut self, is_flexible: bool) {
         self.put_bytes(0, is_flexible.into());
+    }
+
+    fn put_structures<T>(&mut self, is_flexible: bool, elements: &[T], mut put: impl FnMut(&mut Self, &T)) {
+        self.put_count(is_flexible, elements.len());
+        for element in elements {
+            put(self, element);
+            self.put_tags(is_flexible);
+        }
     }
 
     fn put_array<T>(&mut self, elements: &[T], mut put: impl FnMut(&mut Self, &T)) {

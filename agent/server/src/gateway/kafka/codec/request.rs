@@ -1,10 +1,12 @@
 //! Decodes requests. Fields that do not affect the response are skipped.
 
-use super::admin::Resource;
+use super::admin::{Alteration, Resource};
 pub(crate) use super::key;
 use super::primitives::{Decoder, Malformed};
 use super::unsupported::{Format, Refusal};
 use bytes::Bytes;
+use quorate_protocol::consumers::CommitNote;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// A group keeps this much of the client id of a member.
@@ -12,9 +14,9 @@ const CLIENT_ID_BYTES_MAX: usize = 255;
 
 /// The advertised versions of each request, and its name.
 ///
-/// Produce 0 to 2, SaslHandshake 0 and ConsumerGroupHeartbeat get errors. They are advertised because librdkafka would
-/// otherwise send no compressed batches, would not authenticate, and would hang with `group.protocol=consumer`.
-pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>, &str); 22] = [
+/// Produce 0 to 2 and ConsumerGroupHeartbeat get errors. They are advertised because librdkafka would
+/// otherwise send no compressed batches, and would hang with `group.protocol=consumer`.
+pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>, &str); 26] = [
     (key::PRODUCE, 0..=8, "Produce"),
     (key::FETCH, 4..=11, "Fetch"),
     (key::LIST_OFFSETS, 1..=5, "ListOffsets"),
@@ -30,12 +32,16 @@ pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>, &str); 22] = [
     (key::LIST_GROUPS, 0..=4, "ListGroups"),
     (key::SASL_HANDSHAKE, 0..=1, "SaslHandshake"),
     (key::API_VERSIONS, 0..=2, "ApiVersions"),
-    (key::CREATE_TOPICS, 2..=4, "CreateTopics"),
+    (key::CREATE_TOPICS, 0..=4, "CreateTopics"),
     (key::DELETE_TOPICS, 0..=5, "DeleteTopics"),
+    (key::DELETE_RECORDS, 0..=2, "DeleteRecords"),
     (key::INIT_PRODUCER_ID, 0..=1, "InitProducerId"),
     (key::DESCRIBE_CONFIGS, 0..=2, "DescribeConfigs"),
+    (key::ALTER_CONFIGS, 0..=2, "AlterConfigs"),
     (key::SASL_AUTHENTICATE, 0..=1, "SaslAuthenticate"),
     (key::DELETE_GROUPS, 0..=1, "DeleteGroups"),
+    (key::INCREMENTAL_ALTER_CONFIGS, 0..=1, "IncrementalAlterConfigs"),
+    (key::OFFSET_DELETE, 0..=0, "OffsetDelete"),
     (key::CONSUMER_GROUP_HEARTBEAT, 0..=1, "ConsumerGroupHeartbeat"),
 ];
 
@@ -94,16 +100,13 @@ pub(crate) enum Request {
     SaslAuthenticate {
         message: Bytes,
     },
-    /// `None` selects all topics.
-    Metadata {
-        topics: Option<Vec<String>>,
-    },
+    Metadata(MetadataRequest),
     InitProducerId {
         is_transactional: bool,
     },
     Produce(Produce),
     Fetch(Fetch),
-    /// Each partition has a time in milliseconds, or -1 for its end, or -2 for its start.
+    /// Each partition has a time in milliseconds, or -1 for its end, -2 for its start, or -3 for its latest timestamp.
     ListOffsets {
         times: ByTopic<i64>,
     },
@@ -116,7 +119,17 @@ pub(crate) enum Request {
         topics: Vec<String>,
         timeout_ms: i32,
     },
+    /// Each partition has the offset of the first record to retain, or -1 for its end.
+    DeleteRecords {
+        offsets: ByTopic<i64>,
+        timeout_ms: i32,
+    },
     DescribeConfigs(Vec<Resource>),
+    /// AlterConfigs or IncrementalAlterConfigs.
+    AlterConfigs {
+        alterations: Vec<Alteration>,
+        validate_only: bool,
+    },
     ListGroups {
         states: Vec<String>,
     },
@@ -146,13 +159,38 @@ pub(crate) enum Request {
     OffsetCommit {
         group: String,
         sender: Sender,
-        offsets: ByTopic<i64>,
+        offsets: ByTopic<Committed>,
+    },
+    OffsetDelete {
+        group: String,
+        partitions: ByTopic<()>,
     },
     /// `None` selects all partitions that have an offset.
     OffsetFetch {
         group: String,
         partitions: Option<ByTopic<()>>,
     },
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct MetadataRequest {
+    /// `None` selects all topics.
+    pub(crate) topics: Option<Vec<String>>,
+    pub(crate) allows_creation: bool,
+    pub(crate) wants_cluster_operations: bool,
+    pub(crate) wants_topic_operations: bool,
+}
+
+/// A group's position in a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Committed {
+    pub(crate) offset: i64,
+    /// `None` if there is neither metadata nor a leader epoch.
+    pub(crate) note: Option<Box<CommitNote>>,
+}
+
+impl Committed {
+    pub(crate) const NONE: Self = Self { offset: -1, note: None };
 }
 
 #[derive(Debug)]
@@ -223,7 +261,13 @@ impl Request {
             key::SASL_AUTHENTICATE => Self::SaslAuthenticate { message: from.bytes()? },
             key::METADATA => {
                 let topics = from.nullable_array(Decoder::string)?;
-                Self::Metadata { topics: topics.filter(|topics| version > 0 || !topics.is_empty()) }
+                Self::Metadata(MetadataRequest {
+                    topics: topics.filter(|topics| version > 0 || !topics.is_empty()),
+                    // A request that ends before these flags is served, as in earlier releases.
+                    allows_creation: version < 4 || from.i8().is_ok_and(|flag| flag != 0),
+                    wants_cluster_operations: version >= 8 && from.i8().is_ok_and(|flag| flag != 0),
+                    wants_topic_operations: version >= 8 && from.i8().is_ok_and(|flag| flag != 0),
+                })
             }
             key::INIT_PRODUCER_ID => Self::InitProducerId { is_transactional: !from.string()?.is_empty() },
             key::PRODUCE => {
@@ -243,13 +287,23 @@ impl Request {
             key::CREATE_TOPICS => Self::CreateTopics {
                 topics: from.array(new_topic)?,
                 timeout_ms: from.i32()?,
-                validate_only: from.i8()? != 0,
+                validate_only: version >= 1 && from.i8()? != 0,
             },
             key::DELETE_TOPICS => {
                 from.end_header(version >= 4)?;
                 Self::DeleteTopics { topics: from.array(Decoder::string)?, timeout_ms: from.i32()? }
             }
             key::DESCRIBE_CONFIGS => Self::DescribeConfigs(from.array(Resource::decode)?),
+            key::ALTER_CONFIGS | key::INCREMENTAL_ALTER_CONFIGS => {
+                from.end_header(Alteration::is_flexible(key, version))?;
+                let alterations = from.structures(|from| Alteration::decode(from, key))?;
+                Self::AlterConfigs { alterations, validate_only: from.i8()? != 0 }
+            }
+            key::DELETE_RECORDS => {
+                from.end_header(version >= 2)?;
+                Self::DeleteRecords { offsets: by_topic(from, Decoder::i64)?, timeout_ms: from.i32()? }
+            }
+            key::OFFSET_DELETE => Self::OffsetDelete { group: from.string()?, partitions: by_topic(from, |_| Ok(()))? },
             key::LIST_GROUPS => {
                 from.end_header(version >= 3)?;
                 Self::ListGroups { states: if version >= 4 { from.array(Decoder::string)? } else { Vec::new() } }
@@ -270,11 +324,7 @@ impl Request {
                 let (group, sender) = (from.string()?, sender(from, version >= 7)?);
                 let retention_bytes = 8;
                 from.skip_if(version <= 4, retention_bytes)?;
-                let offsets = by_topic(from, |from| {
-                    let (offset, _leader_epoch, _metadata) =
-                        (from.i64()?, from.skip_if(version >= 6, 4)?, from.string()?);
-                    Ok(offset)
-                })?;
+                let offsets = by_topic(from, |from| committed(from, version))?;
                 Self::OffsetCommit { group, sender, offsets }
             }
             key::OFFSET_FETCH => {
@@ -294,7 +344,7 @@ fn by_topic<T>(
     from: &mut Decoder,
     value: impl Fn(&mut Decoder) -> Result<T, Malformed>,
 ) -> Result<ByTopic<T>, Malformed> {
-    from.array(|from| Ok((from.string()?, from.array(|from| Ok((from.i32()?, value(from)?)))?)))
+    from.structures(|from| Ok((from.string()?, from.structures(|from| Ok((from.i32()?, value(from)?)))?)))
 }
 
 fn optional_string(from: &mut Decoder, is_present: bool) -> Result<Option<String>, Malformed> {
@@ -324,6 +374,19 @@ fn new_topic(from: &mut Decoder) -> Result<NewTopic, Malformed> {
         assigns_replicas: !from.array(|from| Ok((from.i32()?, from.array(Decoder::i32)?)))?.is_empty(),
         settings: from.array(|from| Ok((from.string()?, from.string()?)))?,
     })
+}
+
+fn committed(from: &mut Decoder, version: i16) -> Result<Committed, Malformed> {
+    let offset = from.i64()?;
+    let note = CommitNote { leader_epoch: if version >= 6 { from.i32()? } else { -1 }, metadata: from.string()? };
+    Ok(Committed { offset, note: (note.leader_epoch >= 0 || !note.metadata.is_empty()).then(|| Box::new(note)) })
+}
+
+/// Returns the topics in the subscription of a member of a consumer group. All its versions begin with them.
+pub(crate) fn subscribed_topics(subscription: &Bytes) -> Result<BTreeSet<String>, Malformed> {
+    let from = &mut Decoder::new(subscription.clone());
+    let _version = from.i16()?;
+    Ok(from.array(Decoder::string)?.into_iter().collect())
 }
 
 fn sender(from: &mut Decoder, has_instance: bool) -> Result<Sender, Malformed> {

@@ -3,7 +3,7 @@
 use super::admin::{GroupDescription, GroupList, Resource, Setting};
 use super::frame::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
 use super::primitives::Encoder;
-use super::request::{ByTopic, Head, VERSIONS};
+use super::request::{ByTopic, Committed, Head, VERSIONS};
 use super::unsupported::Refusal;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use bytes::{BufMut, Bytes};
@@ -22,6 +22,9 @@ pub(crate) enum Response {
     CreateTopics(Vec<(String, Result<(), Error>)>),
     DeleteTopics(Vec<(String, Result<(), Error>)>),
     DescribeConfigs(Vec<(Resource, Result<Vec<Setting>, Error>)>),
+    AlterConfigs(Vec<(Resource, Result<(), Error>)>),
+    /// The first offset of each partition.
+    DeleteRecords(ByTopic<Result<u64, Error>>),
     ListGroups(Result<GroupList, Error>),
     DescribeGroups(Vec<(String, Result<GroupDescription, Error>)>),
     DeleteGroups(Vec<(String, Result<(), Error>)>),
@@ -32,8 +35,9 @@ pub(crate) enum Response {
     /// The response to Heartbeat and LeaveGroup.
     Acknowledgement(Result<(), Error>),
     OffsetCommit(ByTopic<Result<(), Error>>),
-    /// An error of the whole request, and the offsets. -1 means that there is none.
-    OffsetFetch(Result<(), Error>, ByTopic<Result<i64, Error>>),
+    /// An error of the whole request, and the offsets.
+    OffsetFetch(Result<(), Error>, ByTopic<Result<Committed, Error>>),
+    OffsetDelete(Result<ByTopic<Result<(), Error>>, Error>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,12 +47,15 @@ pub(crate) struct Broker {
     pub(crate) port: u16,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Metadata {
     pub(crate) cluster: String,
     pub(crate) brokers: Vec<Broker>,
     pub(crate) controller: Option<i32>,
     pub(crate) topics: Vec<(String, Result<Vec<Replicas>, Error>)>,
+    /// The bits of the operations that the caller may perform, if it has asked for them.
+    pub(crate) cluster_operations: Option<i32>,
+    pub(crate) topic_operations: Option<i32>,
 }
 
 impl Metadata {
@@ -117,7 +124,9 @@ impl Response {
         match self {
             Self::Produce(topics) | Self::ListOffsets(topics) => of_partitions(topics),
             Self::Fetch(topics) => of_partitions(topics),
-            Self::OffsetCommit(topics) => of_partitions(topics),
+            Self::OffsetCommit(topics) | Self::OffsetDelete(Ok(topics)) => of_partitions(topics),
+            Self::DeleteRecords(topics) => of_partitions(topics),
+            Self::AlterConfigs(resources) => of_each(resources),
             Self::Metadata(metadata) => of_each(&metadata.topics),
             Self::CreateTopics(all) | Self::DeleteTopics(all) | Self::DeleteGroups(all) => of_each(all),
             Self::DescribeConfigs(resources) => of_each(resources),
@@ -131,6 +140,7 @@ impl Response {
             | Self::JoinGroup(_, Err(error))
             | Self::SyncGroup(Err(error))
             | Self::Acknowledgement(Err(error))
+            | Self::OffsetDelete(Err(error))
             | Self::OffsetFetch(Err(error), _) => vec![error],
             _ => Vec::new(),
         }
@@ -169,12 +179,21 @@ impl Response {
                 frame.out.put_array(topics, |out, (name, result)| {
                     out.put_string(name);
                     put_code(out, result);
-                    put_message(out, result);
+                    if head.version >= 1 {
+                        put_message(out, result);
+                    }
                 });
             }
             Self::DeleteTopics(results) => frame.deletions(1, results),
             Self::DeleteGroups(results) => frame.deletions(0, results),
             Self::DescribeConfigs(resources) => frame.describe_configs(resources),
+            Self::AlterConfigs(resources) => frame.alter_configs(head.key, resources),
+            Self::DeleteRecords(topics) => frame.delete_records(topics),
+            Self::OffsetDelete(result) => {
+                put_code(&mut frame.out, result);
+                frame.throttle_time_from(0);
+                frame.by_topic(result.as_ref().unwrap_or(&Vec::new()), put_code);
+            }
             Self::ListGroups(groups) => frame.list_groups(groups),
             Self::DescribeGroups(groups) => frame.describe_groups(groups),
             Self::FindCoordinator(broker) => {
@@ -238,7 +257,8 @@ impl Frame {
         }
     }
 
-    fn metadata(&mut self, Metadata { cluster, brokers, controller, topics }: &Metadata) {
+    fn metadata(&mut self, metadata: &Metadata) {
+        let Metadata { cluster, brokers, controller, topics, cluster_operations, topic_operations } = metadata;
         self.throttle_time_from(3);
         let Self { out, version } = self;
         out.put_array(brokers, |out, broker| {
@@ -269,9 +289,9 @@ impl Frame {
                 [all, in_sync].into_iter().for_each(|ids| out.put_array(ids, |out, id| out.put_i32(*id)));
                 put_i32_if(out, *version >= 5, offline_replicas);
             });
-            put_i32_if(out, *version >= 8, OPERATIONS_UNKNOWN);
+            put_i32_if(out, *version >= 8, topic_operations.filter(|_| leaders.is_ok()).unwrap_or(OPERATIONS_UNKNOWN));
         });
-        put_i32_if(out, *version >= 8, OPERATIONS_UNKNOWN);
+        put_i32_if(out, *version >= 8, cluster_operations.unwrap_or(OPERATIONS_UNKNOWN));
     }
 
     fn produce(&mut self, topics: &ByTopic<Result<Position, Error>>) {
@@ -331,6 +351,21 @@ impl Frame {
         });
     }
 
+    fn delete_records(&mut self, topics: &ByTopic<Result<u64, Error>>) {
+        let is_flexible = self.version >= 2;
+        self.out.put_tags(is_flexible);
+        self.throttle_time_from(0);
+        self.out.put_structures(is_flexible, topics, |out, (name, partitions)| {
+            out.put_string_as(is_flexible, Some(name));
+            out.put_structures(is_flexible, partitions, |out, (index, first)| {
+                out.put_i32(*index);
+                out.put_i64(first.as_ref().map_or(-1, |first| *first as i64));
+                put_code(out, first);
+            });
+        });
+        self.out.put_tags(is_flexible);
+    }
+
     fn join_group(&mut self, member: &str, result: &Result<Generation, Error>) {
         self.throttle_time_from(2);
         let (Self { out, version }, none) = (self, Generation { number: -1, ..Generation::default() });
@@ -347,14 +382,15 @@ impl Frame {
         });
     }
 
-    fn offset_fetch(&mut self, result: &Result<(), Error>, topics: &ByTopic<Result<i64, Error>>) {
+    fn offset_fetch(&mut self, result: &Result<(), Error>, topics: &ByTopic<Result<Committed, Error>>) {
         self.throttle_time_from(3);
-        let (version, leader_epoch, metadata) = (self.version, -1, "");
-        self.by_topic(topics, |out, offset| {
-            out.put_i64(*offset.as_ref().unwrap_or(&-1));
-            put_i32_if(out, version >= 5, leader_epoch);
-            out.put_string(metadata);
-            put_code(out, offset);
+        let version = self.version;
+        self.by_topic(topics, |out, result| {
+            let Committed { offset, note } = result.as_ref().unwrap_or(&Committed::NONE);
+            out.put_i64(*offset);
+            put_i32_if(out, version >= 5, note.as_ref().map_or(-1, |note| note.leader_epoch));
+            out.put_string(note.as_ref().map_or("", |note| &note.metadata));
+            put_code(out, result);
         });
         if version >= 2 {
             put_code(&mut self.out, result);

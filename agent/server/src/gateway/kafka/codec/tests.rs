@@ -1,12 +1,13 @@
 //! Tests and fuzz targets of the decoders. The system tests compare all messages with an independent codec.
 
 use super::admin::Setting;
-use super::batch::{Batch, BatchWriter, KafkaRecord};
+use super::batch::{Batch, BatchWriter, KafkaRecord, Timestamp};
 use super::compression::{Failure, decompress};
 use super::primitives::{Decoder, Encoder, Malformed};
 use super::request::{Head, Request, VERSIONS, key};
 use super::response::Response;
 use super::unsupported::FORMATS;
+use crate::gateway::kafka::partition::map_partitions;
 use bytes::{BufMut, Bytes};
 use std::io::Write;
 use std::time::Duration;
@@ -103,6 +104,8 @@ fn fuzzed_frames_are_decoded_or_rejected() {
                     }
                 })
                 .collect();
+            let topics = super::request::subscribed_topics(&body.clone().into());
+            assert!(topics.unwrap_or_default().len() <= body.len());
             let head = Head { key: *key, version, ..Head::decode(*head) };
             if let Ok((request, _)) = Request::decode(head, body.into()) {
                 assert_eq!(matches!(request, Request::ApiVersions), *key == key::API_VERSIONS);
@@ -115,7 +118,7 @@ fn fuzzed_frames_are_decoded_or_rejected() {
 #[test]
 fn fuzzed_administration_requests_are_answered_or_rejected() {
     const NAMES: &[u8] = b"\0\0\0\x02\0\x03one\0\x03two\0\0\0\0";
-    let examples: [(i16, std::ops::RangeInclusive<i16>, &[u8]); 15] = [
+    let examples: [(i16, std::ops::RangeInclusive<i16>, &[u8]); 16] = [
         (key::LIST_GROUPS, 0..=2, b""),
         (key::LIST_GROUPS, 3..=4, b"\0\x02\x06Empty\0"),
         (key::DESCRIBE_GROUPS, 0..=4, NAMES),
@@ -123,14 +126,15 @@ fn fuzzed_administration_requests_are_answered_or_rejected() {
         (key::DELETE_TOPICS, 0..=3, NAMES),
         (key::DELETE_TOPICS, 4..=5, b"\x01\x07\x03tag\x03\x04one\x04two\0\0\0\0\0"),
         (key::DESCRIBE_CONFIGS, 0..=2, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\0"),
-        (21, 0..=1, b"\0\0\0\x01\0\x03one\0\0\0\x01\0\0\0\x05\0\0\0\0\0\0\0\x09"),
-        (21, 2..=2, b"\0\x02\x04one\x02\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0"),
-        (33, 0..=1, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\xff\xff"),
-        (33, 2..=2, b"\0\x02\x02\x04one\x02\x04key\0\0\0"),
+        (21, 0..=1, b"\0\0\0\x01\0\x03one\0\0\0\x01\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0\0\0"),
+        (21, 2..=2, b"\0\x02\x04one\x02\0\0\0\x05\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0"),
+        (33, 0..=1, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\xff\xff\0"),
+        (33, 2..=2, b"\0\x02\x02\x04one\x02\x04key\0\0\0\0\0"),
         (37, 0..=1, b"\0\0\0\x01\0\x03one\0\0\0\x05\0\0\0\x01\0\0\0\x01\0\0\0\x07"),
         (37, 2..=3, b"\0\x02\x04one\0\0\0\x05\x02\x02\0\0\0\x07\0\0"),
-        (44, 0..=0, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\x01\xff\xff"),
-        (44, 1..=1, b"\0\x02\x02\x04one\x02\x04key\x01\0\0\0"),
+        (44, 0..=0, b"\0\0\0\x01\x02\0\x03one\0\0\0\x01\0\x03key\x01\xff\xff\0"),
+        (44, 1..=1, b"\0\x02\x02\x04one\x02\x04key\x01\0\0\0\0\0"),
+        (key::OFFSET_DELETE, 0..=0, b"\0\x01g\0\0\0\x01\0\x03one\0\0\0\x01\0\0\0\x05"),
     ];
     let frames = examples.into_iter().flat_map(|(key, versions, body)| {
         versions
@@ -153,17 +157,37 @@ fn answer(head: Head, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
     fn each<N, T, E>(names: Vec<N>, value: impl Fn() -> T) -> Vec<(N, Result<T, E>)> {
         names.into_iter().map(|name| (name, Ok(value()))).collect()
     }
-    let settings = || vec![Setting { name: "key", value: "v".into(), is_default: true }];
+    let settings = || vec![Setting { name: "key", value: "v".into(), is_default: true, is_read_only: true }];
     let response = match Request::decode(head, body.into())?.0 {
         Request::ListGroups { .. } => Response::ListGroups(Ok(Default::default())),
         Request::DescribeGroups(groups) => Response::DescribeGroups(each(groups, Default::default)),
         Request::DeleteGroups(groups) => Response::DeleteGroups(each(groups, || ())),
         Request::DeleteTopics { topics, .. } => Response::DeleteTopics(each(topics, || ())),
         Request::DescribeConfigs(resources) => Response::DescribeConfigs(each(resources, settings)),
+        Request::AlterConfigs { alterations, .. } => {
+            Response::AlterConfigs(alterations.into_iter().map(|it| (it.resource, Ok(()))).collect())
+        }
+        Request::CreateTopics { topics, .. } => {
+            Response::CreateTopics(topics.into_iter().map(|it| (it.name, Ok(()))).collect())
+        }
+        Request::DeleteRecords { offsets, .. } => Response::DeleteRecords(map_partitions(offsets, |_, _, _| Ok(0))),
+        Request::OffsetDelete { partitions, .. } => {
+            Response::OffsetDelete(Ok(map_partitions(partitions, |_, _, ()| Ok(()))))
+        }
         Request::Unsupported(refusal) => Response::Unsupported(refusal),
         other => panic!("{head:?} is decoded as {other:?}"),
     };
     Ok(response.encode(head))
+}
+
+#[test]
+fn versions_0_and_1_of_create_topics_have_their_layouts() {
+    let body = |version, validate_only: &[u8]| {
+        let request = [b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\x01\0\0\0\0\0\0\0\0\0\0\0\0", validate_only].concat();
+        answer(Head { body_bytes: 0, key: key::CREATE_TOPICS, version, correlation: 0 }, request).unwrap().split_off(8)
+    };
+    assert_eq!(body(0, b""), b"\0\0\0\x01\0\x01t\0\0");
+    assert_eq!(body(1, b"\0"), b"\0\0\0\x01\0\x01t\0\0\xff\xff");
 }
 
 /// The independent codec lacks these versions, which Kafka 4.0 has removed.
@@ -181,10 +205,14 @@ fn version_0_of_delete_topics_and_describe_configs_has_its_layout() {
 
 #[test]
 fn fuzzed_batches_are_rejected_or_have_their_count_of_records() {
-    let mut writer = BatchWriter::new(0, 0);
+    let mut writer = BatchWriter::new(0, Timestamp::Create(0));
     for offset in 0..3 {
         let headers = vec![("name", Some("value")), ("null", None)];
-        writer.push(offset, &KafkaRecord { key: Some("key"), value: Some("a value, a value, a value"), headers });
+        writer.push(
+            offset,
+            Timestamp::Create(1),
+            &KafkaRecord { key: Some("key"), value: Some("a value, a value, a value"), headers },
+        );
     }
     let (plain, _) = writer.finish();
     let examples = compressed(&plain[61..]).map(|(codec, records)| {
@@ -198,7 +226,7 @@ fn fuzzed_batches_are_rejected_or_have_their_count_of_records() {
         let checksum = crc32c::crc32c(&bytes[21..]);
         bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
         let (batch, mut count) = (Batch::decode(bytes.into()).ok()?, 0);
-        let counted = batch.for_each(|_| {
+        let counted = batch.for_each(|_, _| {
             count += 1;
             Ok(())
         });

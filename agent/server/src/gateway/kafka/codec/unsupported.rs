@@ -6,14 +6,13 @@
 use super::key;
 use super::primitives::{Decoder, Encoder, Malformed};
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use Step::{Code, Each, Echo, EchoString, Message, Put, Skip, SkipEach, SkipIntegers, SkipString};
+use Step::{Code, Each, Echo, EchoString, Message, Put, Skip, SkipEach, SkipIntegers};
 use bytes::BufMut;
 use std::ops::RangeInclusive;
 
 /// Reads a field of the request, writes one of the response, or both. Sizes are in bytes.
 pub(super) enum Step {
     Skip(i64),
-    SkipString,
     SkipIntegers,
     SkipEach(&'static [Step]),
     Echo(i64),
@@ -28,30 +27,23 @@ pub(super) enum Step {
 const THROTTLE: Step = Put(&[0; 4]);
 /// An empty array or string in a flexible version.
 const EMPTY: Step = Put(&[1]);
-const SETTINGS: Step = Each(&[Code, Message, Echo(1), EchoString, SkipEach(&[SkipString, SkipString])]);
-const CHANGES: Step = Each(&[Code, Message, Echo(1), EchoString, SkipEach(&[SkipString, Skip(1), SkipString])]);
 const COUNTS: Step = Each(&[EchoString, Skip(4), SkipEach(&[SkipIntegers]), Code, Message]);
-const OFFSETS: Step = Each(&[EchoString, Each(&[Echo(4), Skip(8), Put(&[0xff; 8]), Code])]);
 /// No cluster id, controller, brokers or authorized operations.
 const NO_CLUSTER: Step = Put(&[1, 0xff, 0xff, 0xff, 0xff, 1, 0x80, 0, 0, 0]);
 
 /// A request's key, versions and name, its first flexible version, and the steps of its refusal.
 pub(super) struct Format(pub(super) i16, pub(super) RangeInclusive<i16>, pub(super) &'static str, i16, &'static [Step]);
 
-pub(super) static FORMATS: [Format; 15] = [
-    Format(21, 0..=2, "DeleteRecords", 2, &[THROTTLE, OFFSETS]),
+pub(super) static FORMATS: [Format; 11] = [
     Format(29, 0..=1, "DescribeAcls", 2, &[THROTTLE, Code, Message, Put(&[0; 4])]),
     Format(29, 2..=3, "DescribeAcls", 2, &[THROTTLE, Code, Message, EMPTY]),
-    Format(33, 0..=2, "AlterConfigs", 2, &[THROTTLE, SETTINGS]),
     // Before version 3, a directory without a name carries the error.
     Format(35, 0..=1, "DescribeLogDirs", 2, &[THROTTLE, Put(&[0, 0, 0, 1]), Code, Put(&[0; 6])]),
     Format(35, 2..=2, "DescribeLogDirs", 2, &[THROTTLE, Put(&[2]), Code, EMPTY, EMPTY, Put(&[0])]),
     Format(35, 3..=5, "DescribeLogDirs", 2, &[THROTTLE, Code, EMPTY]),
     Format(37, 0..=3, "CreatePartitions", 2, &[THROTTLE, COUNTS]),
-    Format(44, 0..=1, "IncrementalAlterConfigs", 1, &[THROTTLE, CHANGES]),
     Format(45, 0..=0, "AlterPartitionReassignments", 0, &[THROTTLE, Code, Message, EMPTY]),
     Format(46, 0..=0, "ListPartitionReassignments", 0, &[THROTTLE, Code, Message, EMPTY]),
-    Format(47, 0..=0, "OffsetDelete", 1, &[Code, THROTTLE, Put(&[0; 4])]),
     Format(60, 0..=0, "DescribeCluster", 0, &[THROTTLE, Code, Message, NO_CLUSTER]),
     Format(60, 1..=2, "DescribeCluster", 0, &[THROTTLE, Code, Message, Skip(1), Echo(1), NO_CLUSTER]),
     Format(68, 0..=1, "ConsumerGroupHeartbeat", 0, &[THROTTLE, Code, Message, Put(&[0; 9]), Put(&[0xff])]),
@@ -93,7 +85,6 @@ impl Refusal {
         for step in steps {
             match step {
                 Skip(size) => drop(from.take(*size)?),
-                SkipString => drop(from.string()?),
                 SkipIntegers => drop(from.array(Decoder::i32)?),
                 SkipEach(steps) => drop(from.array(|from| self.run(steps, from).and_then(|()| from.skip_tags()))?),
                 Echo(size) => self.out.put(from.take(*size)?.unwrap_or_default()),

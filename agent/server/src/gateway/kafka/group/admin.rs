@@ -2,17 +2,16 @@
 
 use super::Group;
 use super::coordinator::Coordinator;
-use super::membership::CONSUMER;
+use super::member::CONSUMER;
 use super::offsets::{failed, is_fencing, live_topics, while_led};
 use super::store::SEARCHES_MAX;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList};
 use crate::gateway::kafka::codec::response::Response;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT, scoped};
+use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT, scoped};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::client::Client;
-use quorate_protocol::api::group_offsets::{FULL_PAGE_NAMES_MIN, GroupOffsetProtocol};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -120,14 +119,6 @@ async fn search(caller: &Caller, prefix: &str, mut visit: impl FnMut(StoredOffse
 }
 
 async fn search_log(caller: &Caller, log: &Client, prefix: &str) -> Result<Vec<StoredOffset>, Error> {
-    let mut names = Vec::<String>::new();
-    // Below that feature level, no consumer is marked.
-    let mut has_more = is_fencing(caller, log).await?;
-    while has_more {
-        let query = (prefix.to_owned(), names.last().cloned().unwrap_or_default());
-        let page = while_led(caller, log, log.query_machine::<GroupOffsetProtocol>(&query)).await?;
-        has_more = page.len() >= FULL_PAGE_NAMES_MIN;
-        names.extend(page);
-    }
+    let names = while_led(caller, log, log.group_offsets(prefix)).await?;
     Ok(names.into_iter().map(|consumer| StoredOffset { log: log.clone(), consumer }).collect())
 }

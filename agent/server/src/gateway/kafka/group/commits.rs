@@ -1,14 +1,19 @@
-//! Serves OffsetCommit and OffsetFetch.
+//! Serves OffsetCommit, OffsetFetch and OffsetDelete.
 
 use super::coordinator::Coordinator;
 use super::{Group, offsets};
 use crate::gateway::caller::Caller;
-use crate::gateway::kafka::codec::request::{ByTopic, Sender};
+use crate::gateway::kafka::codec::request::{ByTopic, Committed, Sender};
 use crate::gateway::kafka::codec::response::Response;
 use crate::gateway::kafka::error::{Error, ErrorCode};
+use crate::gateway::kafka::names::look_up;
 use crate::gateway::kafka::partition::{map_partitions, serve_partitions};
+use quorate_protocol::consumers::CommitNote;
+use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::limits::shown;
+use quorate_protocol::log;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 /// Values by topic and partition.
 type Table<T> = BTreeMap<String, BTreeMap<i32, T>>;
@@ -17,23 +22,65 @@ fn values<T>(topics: &ByTopic<T>) -> impl Iterator<Item = &T> {
     topics.iter().flat_map(|(_, all)| all).map(|(_, value)| value)
 }
 
+fn has_large_metadata(committed: &Committed) -> bool {
+    committed.note.as_ref().is_some_and(|note| note.metadata.len() > CommitNote::METADATA_BYTES_MAX)
+}
+
+fn check_size(committed: &Committed) -> Result<(), Error> {
+    if has_large_metadata(committed) {
+        let why = format!("the metadata of a commit may have {} bytes", CommitNote::METADATA_BYTES_MAX);
+        return Err(Error::new(ErrorCode::OffsetMetadataTooLarge, why));
+    }
+    Ok(())
+}
+
 impl Group<'_> {
     /// Serves consecutive commits of one member. Only the last offset of each partition is written.
     pub(in crate::gateway::kafka) async fn commit(
         group: Result<Self, Error>,
         sender: &Sender,
-        requests: Vec<ByTopic<i64>>,
+        mut requests: Vec<ByTopic<Committed>>,
     ) -> Vec<Response> {
+        if let Ok(group) = &group
+            && requests.iter().flat_map(values).any(has_large_metadata)
+        {
+            Box::pin(group.discard_large_metadata(&mut requests)).await;
+        }
         let mut last = Table::new();
         for (topic, offsets) in requests.iter().flatten() {
-            last.entry(topic.clone()).or_default().extend(offsets.iter().copied());
+            last.entry(topic.clone())
+                .or_default()
+                .extend(offsets.iter().filter(|(_, it)| check_size(it).is_ok()).cloned());
         }
-        let stored = async { group?.store_offsets(sender, last).await }.await;
-        let result = |topic: &str, index: i32, _| stored.as_ref().map_err(Error::clone)?[topic][&index].clone();
+        let stored = async { group.as_ref().map_err(Error::clone)?.store_offsets(sender, last).await }.await;
+        // This wakes the group's task, which starts the sender's session again once its commits have ended.
+        let _ = group.and_then(|group| group.with_members(|_, _| Ok(())));
+        let result = |topic: &str, index: i32, committed| {
+            check_size(&committed)?;
+            stored.as_ref().map_err(Error::clone)?[topic][&index].clone()
+        };
         requests.into_iter().map(|request| Response::OffsetCommit(map_partitions(request, result))).collect()
     }
 
-    async fn store_offsets(&self, sender: &Sender, offsets: Table<i64>) -> Result<Table<Result<(), Error>>, Error> {
+    /// Older releases accept and discard any metadata, so only `topics=own` refuses a commit because of it.
+    async fn discard_large_metadata(&self, requests: &mut [ByTopic<Committed>]) {
+        if look_up(self.caller, &[]).await.is_ok_and(|lookup| lookup.settings.has_own_topics()) {
+            return;
+        }
+        static WARNED: Once = Once::new();
+        let max = CommitNote::METADATA_BYTES_MAX;
+        WARNED.call_once(|| {
+            log::warn!("commits of {} lose their metadata; keep it within {max} bytes", shown(&self.name))
+        });
+        let commits = requests.iter_mut().flatten().flat_map(|(_, all)| all).map(|(_, committed)| committed);
+        commits.filter(|committed| has_large_metadata(committed)).for_each(|committed| committed.note = None);
+    }
+
+    async fn store_offsets(
+        &self,
+        sender: &Sender,
+        offsets: Table<Committed>,
+    ) -> Result<Table<Result<(), Error>>, Error> {
         let order = self.coordinator.number_commit(&self.name)?;
         let check = || self.with_members(|members, now| members.begin_commit(now, &self.caller.name, sender));
         let _committing = check()?;
@@ -53,6 +100,25 @@ impl Group<'_> {
             mark(false)?;
         }
         Ok(stored.into_iter().map(|(topic, all)| (topic, BTreeMap::from_iter(all))).collect())
+    }
+
+    /// Deletes the offsets of those `partitions` whose topics no member reads.
+    pub(in crate::gateway::kafka) async fn delete_offsets(
+        &self,
+        partitions: ByTopic<()>,
+    ) -> Result<ByTopic<Result<(), Error>>, Error> {
+        if !offsets::has_level(self.caller, &self.caller.client, LEVEL_KAFKA_TOPICS).await? {
+            return Err(Error::needs_upgrade("OffsetDelete"));
+        }
+        self.coordinator.confirm(&self.name).await?;
+        let (subscribed, _deleting) = &self.with_members(|members, _| members.begin_offset_delete())?;
+        let delete = |topic: String, index, ()| async move {
+            if subscribed.contains(&topic) {
+                return Err(ErrorCode::GroupSubscribedToTopic.into());
+            }
+            offsets::delete(self.caller, &self.name, &topic, index).await
+        };
+        Ok(serve_partitions(partitions, delete).await)
     }
 
     /// Runs `work` while the leader confirms the lock. Fails unless this agent still holds the lock with `token` then.
@@ -97,7 +163,11 @@ impl Group<'_> {
         }
     }
 
-    async fn read_offsets(&self, partitions: Option<ByTopic<()>>, token: Option<u64>) -> Result<ByTopic<i64>, Error> {
+    async fn read_offsets(
+        &self,
+        partitions: Option<ByTopic<()>>,
+        token: Option<u64>,
+    ) -> Result<ByTopic<Committed>, Error> {
         let (caller, group) = (self.caller, self.name.as_str());
         let partitions = match partitions {
             Some(partitions) => partitions,

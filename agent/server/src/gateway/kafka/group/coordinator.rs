@@ -2,7 +2,8 @@
 //!
 //! When the lock ends, the members find the next coordinator, which continues with what this one has stored.
 
-use super::membership::{CONSUMER, Membership};
+use super::member::CONSUMER;
+use super::membership::Membership;
 use super::shares::{Charge, Priority, Shared};
 use super::store::{self, GroupKey, STORE};
 use super::use_reports::{Use, UseReports};
@@ -12,7 +13,7 @@ use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList, ListedGroup};
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
+use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::gateway::quota::TOTAL_BYTES_MAX;
 use quorate_client::client::{Class, Client, ClientError, Code, Kv, Lock, Member, new_nonce};
 use quorate_node::machine::teams::team_of;
@@ -39,6 +40,8 @@ const GROUPS_MAX: u32 = 1024;
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 /// The longest interval between two checks whether the agent is drained.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the first member of an empty group waits for others that start with it, which saves them a rebalance.
+const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(300);
 /// How long a request waits for the leader to confirm the lock. After that, the lock's time to live decides.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -121,6 +124,12 @@ impl Coordinator {
         self.ids.brokers(&self.client, members).await
     }
 
+    /// Returns whether this agent is the broker that all choose for work that only one should do.
+    pub(super) async fn is_first_broker(&self) -> Result<bool, ClientError> {
+        let brokers = self.brokers(&self.client.members().await?).await;
+        Ok(brokers.named(&self.agent).is_some_and(|own| Some(own) == brokers.choose(0)))
+    }
+
     fn is_leaving(&self) -> bool {
         *self.is_resigning.borrow() || self.backend.why_reads_are_refused().is_some()
     }
@@ -140,7 +149,8 @@ impl Coordinator {
         {
             let client = self.client.with_timeout(WRITE_TIMEOUT);
             let (key, stored) = Box::pin(GroupKey::load(client, &lock)).await.map_err(unavailable)?;
-            self.begin(name, lock, key, Membership::restore(Instant::now(), stored), (permit, charge));
+            let membership = Membership::restore(Instant::now(), stored).with_initial_delay(INITIAL_REBALANCE_DELAY);
+            self.begin(name, lock, key, membership, (permit, charge));
         }
         Ok(())
     }

@@ -4,14 +4,18 @@ use super::activity::{Activity, ActivityGuard};
 use super::shares::Charge;
 use super::store::StoredMember;
 use crate::gateway::kafka::codec::admin::MemberDescription;
-use crate::gateway::kafka::codec::request::Join;
+use crate::gateway::kafka::codec::request::{Join, subscribed_topics};
 use crate::gateway::kafka::codec::response::Generation;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+
+/// The protocol type of consumers, and of a group without members.
+pub(super) const CONSUMER: &str = "consumer";
 
 /// The response to a request that may have to wait. Dropping the sender means that the agent no longer coordinates.
 pub(super) type Awaited<T> = oneshot::Receiver<Result<T, Error>>;
@@ -54,6 +58,8 @@ pub(super) struct Member {
     pub(super) assignment: Bytes,
     /// Whether this coordinator has had a request of the member.
     pub(super) has_appeared: bool,
+    /// Whether it has replaced an earlier process without a rebalance, and that is not stored yet.
+    pub(super) awaits_save: bool,
     /// The end of its session.
     expires_at: Instant,
     /// Its commits, until [`renew_during_commits`](Self::renew_during_commits) has seen them end.
@@ -80,7 +86,7 @@ impl Member {
             session_timeout_ms: stored.session_timeout_ms,
             rebalance_timeout_ms: stored.rebalance_timeout_ms,
             protocol_type: stored.protocol_type,
-            protocols: stored.protocols.into_iter().map(|name| (name, Bytes::new())).collect(),
+            protocols: stored.protocols.into_iter().map(|name| (name, stored.subscription.clone())).collect(),
         };
         Self { assignment: stored.assignment, ..Self::new(now, stored.owner, request) }
     }
@@ -94,12 +100,13 @@ impl Member {
             sync: Waiter(None),
             assignment: Bytes::new(),
             has_appeared: false,
+            awaits_save: false,
             commits: None,
             _subscription_memory: None,
         }
     }
 
-    pub(super) fn to_stored(&self, id: &str) -> StoredMember {
+    pub(super) fn to_stored(&self, id: &str, protocol: &str) -> StoredMember {
         let request = &self.request;
         StoredMember {
             id: id.into(),
@@ -111,6 +118,7 @@ impl Member {
             protocol_type: request.protocol_type.clone(),
             protocols: self.protocols().map(str::to_owned).collect(),
             assignment: self.assignment.clone(),
+            subscription: self.subscription(protocol).cloned().unwrap_or_default(),
         }
     }
 
@@ -164,6 +172,21 @@ impl Member {
 
     pub(super) fn subscription(&self, protocol: &str) -> Option<&Bytes> {
         self.request.protocols.iter().find(|(name, _)| name == protocol).map(|(_, subscription)| subscription)
+    }
+
+    /// Returns the topics that the member reads, unless it is no consumer or they are unknown.
+    pub(super) fn topics(&self) -> Option<BTreeSet<String>> {
+        let (_, subscription) = self.request.protocols.first().filter(|_| self.request.protocol_type == CONSUMER)?;
+        subscribed_topics(subscription).ok()
+    }
+
+    /// Returns whether the assignment of `earlier` suits this member. After a restart, a consumer's subscription no longer
+    /// lists the partitions that it owns, so only the topics count.
+    pub(super) fn subscribes_like(&self, earlier: &Self) -> bool {
+        let has_same_topics = || self.topics().is_some_and(|topics| Some(topics) == earlier.topics());
+        self.request.protocol_type == earlier.request.protocol_type
+            && self.protocols().eq(earlier.protocols())
+            && (self.request.protocols == earlier.request.protocols || has_same_topics())
     }
 
     pub(super) fn supports(&self, protocol: &str) -> bool {

@@ -8,10 +8,10 @@
 //! ```
 //!
 //! A change of members restarts the rebalance from any phase. The leader is one of the members: it computes the
-//! assignments, so the coordinator reads neither subscriptions nor assignments.
+//! assignments, which the coordinator does not read.
 
 use super::activity::{Activity, ActivityGuard};
-use super::member::{Awaited, Member, Memory, milliseconds};
+use super::member::{Awaited, CONSUMER, Member, Memory, milliseconds};
 use super::store::{Snapshot, Stored};
 use crate::gateway::kafka::codec::admin::GroupDescription;
 use crate::gateway::kafka::codec::request::{Join, Sender};
@@ -20,16 +20,17 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The maximum number of members. As many ids may be issued to clients that have not joined yet.
 const MEMBERS_MAX: usize = 256;
 /// The maximum number of assignors that a member supports. Clients have at most four.
 const PROTOCOLS_MAX: usize = 16;
-/// The length of the member ids that coordinators issue.
+/// The length of the random part of a member id.
 pub(super) const ID_BYTES: usize = 16;
-/// The protocol type of a group without members.
-pub(super) const CONSUMER: &str = "consumer";
+/// The lengths of issued ids, most of which begin with a client id.
+const ID_LENGTHS: RangeInclusive<usize> = ID_BYTES..=1024;
 const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1_000..=30 * 60_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,6 +93,10 @@ pub(super) struct Membership {
     may_have_offsets: bool,
     is_unsaved: bool,
     deletion: Activity,
+    offset_deletion: Activity,
+    /// How long the first member of an empty group waits for others, and until when it does.
+    initial_delay: Duration,
+    delayed_until: Option<Instant>,
 }
 
 impl Membership {
@@ -115,6 +120,10 @@ impl Membership {
         this
     }
 
+    pub(super) fn with_initial_delay(self, initial_delay: Duration) -> Self {
+        Self { initial_delay, ..self }
+    }
+
     pub(super) fn is_unsaved(&self) -> bool {
         self.is_unsaved
     }
@@ -128,20 +137,22 @@ impl Membership {
         if self.is_empty() && !self.may_have_offsets {
             return Stored::Unused;
         }
+        let protocol = self.elect_protocol();
         Stored::Known(Snapshot {
             generation: self.generation,
             leader: self.leader.clone(),
             is_rebalancing: !matches!(self.phase, Phase::Stable | Phase::Saving),
-            members: self.members.iter().map(|(id, member)| member.to_stored(id)).collect(),
+            members: self.members.iter().map(|(id, member)| member.to_stored(id, &protocol)).collect(),
         })
     }
 
     /// Sends the assignments, unless they are newer than the save.
     pub(super) fn end_save(&mut self, now: Instant) {
-        if self.phase != Phase::Saving || self.is_unsaved {
+        if !matches!(self.phase, Phase::Saving | Phase::Stable) || self.is_unsaved {
             return;
         }
         self.phase = Phase::Stable;
+        self.members.values_mut().for_each(|member| member.awaits_save = false);
         for member in self.members.values_mut().filter(|member| member.sync.is_waiting()) {
             member.send_assignment();
             member.renew(now);
@@ -190,11 +201,24 @@ impl Membership {
         has_had_members
     }
 
+    /// Returns the topics whose offsets must stay. Joins fail retriably until the guard is dropped, so that no other is read.
+    pub(super) fn begin_offset_delete(&self) -> Result<(BTreeSet<String>, ActivityGuard), Error> {
+        if self.is_empty() && self.generation == 0 && !self.may_have_offsets {
+            return Err(ErrorCode::GroupIdNotFound.into());
+        }
+        let mut subscribed = BTreeSet::new();
+        for member in self.members.values() {
+            subscribed.extend(member.topics().ok_or(ErrorCode::NonEmptyGroup)?);
+        }
+        Ok((subscribed, self.offset_deletion.begin()))
+    }
+
     fn check_not_deleting(&self) -> Result<(), Error> {
         if self.deletion.is_running() { Err(ErrorCode::CoordinatorLoadInProgress.into()) } else { Ok(()) }
     }
 
-    /// Adds a member or updates it, and starts a rebalance. `id` is the request's member id, or a new one if it has none.
+    /// Adds a member or updates it, and starts a rebalance if necessary. `id` is the request's member id, or a new one
+    /// if it has none.
     pub(super) fn join(
         &mut self,
         now: Instant,
@@ -204,6 +228,9 @@ impl Membership {
         memory: Memory,
     ) -> Result<Awaited<Generation>, Error> {
         self.check_not_deleting()?;
+        if self.offset_deletion.is_running() {
+            return Err(ErrorCode::CoordinatorLoadInProgress.into());
+        }
         if !SESSION_TIMEOUTS_MS.contains(&request.session_timeout_ms) {
             let why = "session.timeout.ms must be 1 second to 30 minutes";
             return Err(Error::new(ErrorCode::InvalidSessionTimeout, why));
@@ -217,14 +244,41 @@ impl Membership {
             return Err(self.issue_id(now, owner, id, &request).into());
         }
         self.issued.remove(id);
-        if let Some((old_id, mut old)) = replaced.and_then(|old| self.members.remove_entry(&old)) {
-            old.interrupt(if old_id == id { ErrorCode::RebalanceInProgress } else { ErrorCode::FencedInstanceId });
+        if self.is_empty() {
+            self.delayed_until = Some(now + self.initial_delay);
         }
         let mut member = Member::joined(now, owner, request, memory);
         let joined = member.join.wait();
+        if let Some((old_id, mut old)) = replaced.and_then(|old| self.members.remove_entry(&old)) {
+            old.interrupt(if old_id == id { ErrorCode::RebalanceInProgress } else { ErrorCode::FencedInstanceId });
+            let is_unchanged = match old_id == id {
+                // A running member joins again to release partitions, and a leader also because a topic has changed.
+                true => id != self.leader && member.request.protocols == old.request.protocols,
+                false => member.subscribes_like(&old),
+            };
+            if is_unchanged && member.request.instance.is_some() && self.phase == Phase::Stable {
+                member.assignment = old.assignment;
+                self.replace_static(&old_id, id, member);
+                return Ok(joined);
+            }
+        }
         self.members.insert(id.into(), member);
         self.rebalance(now);
         Ok(joined)
+    }
+
+    /// Lets a static member continue in the current generation under the id `id`. It gets its assignment once that id is
+    /// stored, because the next coordinator would otherwise accept the earlier process.
+    fn replace_static(&mut self, old_id: &str, id: &str, mut member: Member) {
+        member.awaits_save = true;
+        self.is_unsaved = true;
+        self.members.insert(id.into(), member);
+        // The answer names the earlier process as the leader, so that the new one computes no assignments.
+        let leader =
+            if self.leader == old_id { std::mem::replace(&mut self.leader, id.into()) } else { self.leader.clone() };
+        let generation =
+            Generation { number: self.generation, protocol: self.elect_protocol(), leader, members: vec![] };
+        self.members.entry(id.into()).and_modify(|member| member.join.answer(Ok(generation)));
     }
 
     /// Returns the id of the member that a join replaces: the same one, or an earlier process of a static member.
@@ -283,9 +337,9 @@ impl Membership {
         member.interrupt(ErrorCode::RebalanceInProgress);
         let synced = member.sync.wait();
         match phase {
-            Phase::Stable => member.send_assignment(),
+            Phase::Stable if !member.awaits_save => member.send_assignment(),
             Phase::Syncing { .. } if sender.member == self.leader => self.assign(assignments, memory),
-            Phase::Syncing { .. } | Phase::Saving => {}
+            Phase::Stable | Phase::Syncing { .. } | Phase::Saving => {}
             Phase::Joining { .. } => unreachable!("the heartbeat fails while members join"),
         }
         Ok(synced)
@@ -361,12 +415,13 @@ impl Membership {
         if is_grace_over {
             self.grace = None;
         }
-        if self.members.len() < count_before || is_grace_over {
+        let is_delay_over = self.delayed_until.take_if(|until| *until <= now).is_some();
+        if self.members.len() < count_before || is_grace_over || is_delay_over {
             self.rebalance(now);
         }
         self.assert_invariants();
         // The deadline for joining may pass during the grace period, when all known members have joined already.
-        let deadline = self.grace_end().or(self.phase.deadline());
+        let deadline = self.grace_end().or(self.delayed_until).or(self.phase.deadline());
         self.members.values().filter_map(Member::expiry).chain(deadline).min()
     }
 
@@ -409,7 +464,7 @@ impl Membership {
     fn renew(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<(), Error> {
         // Unlike `UNKNOWN_MEMBER_ID`, this error makes a member join with its id, which shows that its work has ended.
         if let Some(Grace { unknown, .. }) = &mut self.grace
-            && sender.member.len() == ID_BYTES
+            && ID_LENGTHS.contains(&sender.member.len())
             && unknown.len() < MEMBERS_MAX
             && !self.members.contains_key(&sender.member)
         {
@@ -440,7 +495,10 @@ impl Membership {
                 }
             }
         }
-        if self.grace_end().is_none() && self.members.values().all(|member| member.join.is_waiting()) {
+        self.delayed_until.take_if(|until| *until <= now || self.members.is_empty());
+        if self.grace_end().or(self.delayed_until).is_none()
+            && self.members.values().all(|member| member.join.is_waiting())
+        {
             self.begin_generation(now, deadline);
         }
         self.assert_invariants();
@@ -490,7 +548,8 @@ impl Membership {
         for member in self.members.values() {
             // A waiting member never expires, so it must wait for something that the phase will end with.
             assert!(!member.join.is_waiting() || phase.is_joining(), "a join waits in {phase:?}");
-            assert!(!member.sync.is_waiting() || phase.awaits_assignments(), "a sync waits in {phase:?}");
+            let is_due = phase.awaits_assignments() || phase == Phase::Stable && member.awaits_save;
+            assert!(!member.sync.is_waiting() || is_due, "a sync waits in {phase:?}");
         }
         assert!(!self.is_empty() || phase == Phase::Stable, "an empty group is in {phase:?}");
         if phase.awaits_assignments() {

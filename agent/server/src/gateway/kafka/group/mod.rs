@@ -3,8 +3,9 @@
 //! | part | job |
 //! |---|---|
 //! | `admin` | ListGroups, DescribeGroups and DeleteGroups |
-//! | `commits` | OffsetCommit and OffsetFetch |
+//! | `commits` | OffsetCommit, OffsetFetch and OffsetDelete |
 //! | `coordinator` | which agent coordinates a group |
+//! | `expiry` | deleting idle groups |
 //! | `membership`, `member`, `activity` | the rebalance protocol |
 //! | `offsets` | committed offsets |
 //! | `shares` | each team's share of the coordinator |
@@ -15,6 +16,7 @@ mod activity;
 pub(super) mod admin;
 mod commits;
 pub(super) mod coordinator;
+pub(super) mod expiry;
 mod member;
 mod membership;
 mod offsets;
@@ -26,13 +28,14 @@ use super::backend::Privilege;
 use super::codec::request::{Join, Sender};
 use super::codec::response::{Broker, Response};
 use super::error::{Error, ErrorCode};
-use super::partition::scoped;
+use super::names::scoped;
 use crate::gateway::caller::Caller;
 use bytes::Bytes;
 use coordinator::Coordinator;
 use member::{Awaited, Memory};
 use membership::{ID_BYTES, Membership};
 use quorate_client::client::{ClientError, new_nonce};
+use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
 use shares::Priority;
 use std::sync::Arc;
@@ -136,18 +139,28 @@ impl<'a> Group<'a> {
     /// Serves a JoinGroup request of `bytes` bytes.
     pub(super) async fn join(group: Result<Self, Error>, request: Join, bytes: usize) -> Response {
         let mut id = request.member.clone();
-        let awaited = group.and_then(|group| {
+        let awaited = async {
+            let group = group?;
             if id.is_empty() {
-                id = new_member_id()?;
+                id = group.new_member_id(&request.client_id).await?;
             }
             let is_member = group.with_members(|members, _| Ok(members.contains(&id)))?;
             let memory = group.reserve(bytes, if is_member { Priority::Existing } else { Priority::New })?;
             group.with_members(|members, now| members.join(now, &group.caller.name, &id, request.clone(), memory))
-        });
-        let result = answer(awaited).await;
+        };
+        let result = answer(awaited.await).await;
         // After any other error, the client would join with an id that the group does not know.
         let has_id = result.as_ref().err().is_none_or(|error| error.code == ErrorCode::MemberIdRequired);
         Response::JoinGroup(if has_id { id } else { request.member }, result)
+    }
+
+    /// Assignors sort members by their ids, so programs can order them by their client ids.
+    async fn new_member_id(&self, client_id: &str) -> Result<String, Error> {
+        let nonce = new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?;
+        let id = format!("{nonce:0ID_BYTES$x}");
+        // A coordinator of an older release recognizes the members of its predecessor by the length of their ids.
+        let has_prefix = offsets::has_level(self.caller, &self.coordinator.client, LEVEL_KAFKA_TOPICS).await?;
+        Ok(if has_prefix { format!("{client_id}-{id}") } else { id })
     }
 
     pub(super) async fn sync(
@@ -170,11 +183,6 @@ impl<'a> Group<'a> {
     pub(super) fn leave(&self, member: &str) -> Result<(), Error> {
         self.with_members(|members, now| members.leave(now, &self.caller.name, member))
     }
-}
-
-fn new_member_id() -> Result<String, Error> {
-    let nonce = new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?;
-    Ok(format!("{nonce:0ID_BYTES$x}"))
 }
 
 /// Waits for a response. There is none if this agent stops coordinating the group meanwhile.

@@ -6,14 +6,15 @@
 
 use super::coordinator::CommitOrder;
 use crate::gateway::caller::Caller;
-use crate::gateway::kafka::codec::request::ByTopic;
+use crate::gateway::kafka::codec::request::{ByTopic, Committed};
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{
-    Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, confirmed_topics, map_partitions, scoped, serve_partitions,
-};
+use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT, check_name, confirmed_topics, scoped};
+use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitions};
 use quorate_client::client::{Class, Client, ClientError, Code, Start, new_nonce};
-use quorate_protocol::api::{Commit, ConsumerRequest, TailFrom};
+use quorate_protocol::api::group_offsets::CommitNoteProtocol;
+use quorate_protocol::api::{Commit, ConsumerRequest, LEVEL_FENCING, TailFrom};
 use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::topics::{TopicInfo, TopicState::Deleting};
 use std::collections::BTreeMap;
 
@@ -64,7 +65,11 @@ pub(super) async fn while_led<T>(
 }
 
 pub(super) async fn is_fencing(caller: &Caller, log: &Client) -> Result<bool, Error> {
-    while_led(caller, log, log.with_timeout(READ_TIMEOUT).is_fencing()).await
+    has_level(caller, log, LEVEL_FENCING).await
+}
+
+pub(super) async fn has_level(caller: &Caller, log: &Client, level: u32) -> Result<bool, Error> {
+    while_led(caller, log, log.with_timeout(READ_TIMEOUT).has_level(level)).await
 }
 
 /// Returns each committed offset, or -1 if there certainly is none. With a coordinator's `token`, no earlier
@@ -76,7 +81,7 @@ pub(super) async fn fetch(
     group: &str,
     partitions: ByTopic<()>,
     token: Option<u64>,
-) -> Result<ByTopic<i64>, Error> {
+) -> Result<ByTopic<Committed>, Error> {
     let (errors, mut first_error) = tokio::sync::mpsc::channel(1);
     let errors = &errors;
     let serve = |topic: String, index, ()| async move {
@@ -94,9 +99,17 @@ pub(super) async fn fetch(
     }
 }
 
-async fn fetch_one(caller: &Caller, group: &str, topic: &str, index: i32, token: Option<u64>) -> Result<i64, Error> {
+async fn fetch_one(
+    caller: &Caller,
+    group: &str,
+    topic: &str,
+    index: i32,
+    token: Option<u64>,
+) -> Result<Committed, Error> {
     let partition = match find_partition(caller, topic, index).await {
-        Err(Error { code: ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopic, .. }) => return Ok(-1),
+        Err(Error { code: ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopic, .. }) => {
+            return Ok(Committed::NONE);
+        }
         found => found?,
     };
     let name = consumer_name(group, &partition);
@@ -113,13 +126,32 @@ async fn fetch_one(caller: &Caller, group: &str, topic: &str, index: i32, token:
             while_led(caller, &log, log.consumer_info(&name)).await?
         }
     };
-    Ok(consumer.map_or(-1, |info| info.position as i64))
+    let mut stored = consumer.map(|info| (info.position, None));
+    if stored.is_some() && has_level(caller, &log, LEVEL_KAFKA_TOPICS).await? {
+        stored = while_led(caller, &log, log.query_machine::<CommitNoteProtocol>(&name)).await?;
+    }
+    Ok(stored.map_or(Committed::NONE, |(position, note)| Committed { offset: position.cast_signed(), note }))
+}
+
+/// Deletes the offset of `group` in a partition, if it has one. A native consumer of that name stays.
+pub(super) async fn delete(caller: &Caller, group: &str, topic: &str, index: i32) -> Result<(), Error> {
+    let partition = find_partition(caller, topic, index).await?;
+    let log = partition.log.with_timeout(WRITE_TIMEOUT);
+    let name = consumer_name(group, &partition);
+    if !log.group_offsets(&name).await.map_err(failed)?.contains(&name) {
+        return Ok(());
+    }
+    log.drop_consumer(&name).await.map_err(|error| match error.class() {
+        // A native client owns the consumer.
+        Class::Code(Code::Conflict) => Error::new(ErrorCode::GroupSubscribedToTopic, error),
+        _ => failed(error),
+    })
 }
 
 /// Returns the partitions in which the group has an offset. It writes no fence.
 pub(super) async fn committed(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
     let mut topics = fetch(caller, group, candidates(caller, group).await?, None).await?;
-    topics.iter_mut().for_each(|(_, all)| all.retain(|(_, offset)| *offset != -1));
+    topics.iter_mut().for_each(|(_, all)| all.retain(|(_, committed)| committed.offset != -1));
     topics.retain(|(_, all)| !all.is_empty());
     Ok(map_partitions(topics, |_, _, _| ()))
 }
@@ -160,7 +192,7 @@ pub(super) async fn prepare(
     group: &str,
     topic: &str,
     index: i32,
-    offset: i64,
+    Committed { offset, mut note }: Committed,
     CommitOrder { token, counter }: CommitOrder,
 ) -> Result<Prepared, Error> {
     let partition = find_partition(caller, topic, index).await?;
@@ -171,6 +203,9 @@ pub(super) async fn prepare(
     if offset < 0 && !is_fenced {
         return Err(Error::new(ErrorCode::InvalidRequest, "a negative offset needs feature level 11"));
     }
+    if note.is_some() && !has_level(caller, &log, LEVEL_KAFKA_TOPICS).await? {
+        note = None;
+    }
     // kafkajs resets a group by committing -1 or -2. Clients interpret them differently, so they are stored exactly.
     let position = offset.cast_unsigned();
     let epoch =
@@ -178,7 +213,7 @@ pub(super) async fn prepare(
     let both = async { tokio::try_join!(epoch, next_sequence_number(&partition, position)) };
     let both = caller.leaders.while_led(log.shard_number(), both).await.map_err(failed)?;
     let (epoch, number) = both.map_err(|error| write_failed(error, COMMIT_REFUSED))?;
-    let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new() };
+    let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new(), note };
     Ok(Prepared { log, commit, is_fenced })
 }
 

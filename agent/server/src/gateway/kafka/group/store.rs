@@ -38,7 +38,7 @@ pub(super) enum Stored {
     Known(Snapshot),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Snapshot {
     pub(super) generation: i32,
     pub(super) leader: String,
@@ -46,8 +46,7 @@ pub(super) struct Snapshot {
     pub(super) members: Vec<StoredMember>,
 }
 
-/// A member without its subscriptions, which it sends again in each rebalance.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct StoredMember {
     pub(super) id: String,
     pub(super) owner: String,
@@ -61,6 +60,9 @@ pub(super) struct StoredMember {
     pub(super) protocols: Vec<String>,
     #[serde(with = "binary")]
     pub(super) assignment: Bytes,
+    /// The subscription for the group's assignor, unless it is unknown. A member sends all again in each rebalance.
+    #[serde(with = "binary", default, skip_serializing_if = "Bytes::is_empty")]
+    pub(super) subscription: Bytes,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -116,17 +118,26 @@ impl GroupKey {
             return Ok(true);
         }
         self.due_at = Instant::now() + TTL / 2;
-        let group = match stored {
+        let mut group = match stored {
             Stored::Known(group) => group,
             Stored::Unused if self.exists => return self.write(None).await,
             Stored::Unused | Stored::Unknown => return Ok(true),
         };
         let ttl = if group.members.is_empty() { EMPTY_TTL } else { TTL };
+        let log_id = self.client.log_id().await?;
+        let is_too_large = |error: &ClientError| matches!(error.class(), Class::Code(Code::Refused | Code::Invalid));
+        match self.write(Some((encode(group.clone(), log_id.clone()), ttl))).await {
+            // The next coordinator can continue without the subscriptions.
+            Err(error) if is_too_large(&error) => {
+                group.members.iter_mut().for_each(|member| member.subscription.clear())
+            }
+            result => return result,
+        }
         // A group that does not fit continues to work, but its earlier members must not remain stored. The empty
         // value means that the members are unknown.
-        for value in [encode(group, self.client.log_id().await?), Vec::new()] {
+        for value in [encode(group, log_id), Vec::new()] {
             match self.write(Some((value, ttl))).await {
-                Err(error) if matches!(error.class(), Class::Code(Code::Refused | Code::Invalid)) => {
+                Err(error) if is_too_large(&error) => {
                     let key = shown(&self.key);
                     log::warn!("cannot store the Kafka group in {key}; a new coordinator will rebalance it: {error}");
                 }

@@ -379,3 +379,41 @@ fn description_follows_the_phases_and_deletion_excludes_joins_and_commits() {
     assert_eq!((state(&group), &group.key), (None, &None));
     assert!(group.join("c").try_recv().unwrap().is_ok());
 }
+
+#[test]
+fn members_that_start_together_share_the_first_generation() {
+    let mut group = Group::new();
+    group.members.initial_delay = Duration::from_secs(1);
+    let mut joins = [group.join("a"), group.join("b")];
+    assert!(joins[0].try_recv().is_err());
+    group.pass(1, &[]);
+    assert_eq!(joins.map(|mut joined| joined.try_recv().unwrap().unwrap().number), [1, 1]);
+}
+
+/// Returns the first JoinGroup of a process of one static member. `owned` follows the topic in its subscription.
+fn static_request(topic: u8, owned: &[u8]) -> Join {
+    let subscription = [b"\0\x01\0\0\0\x01\0\x01", &[topic][..], owned].concat();
+    Join { instance: Some("pod".into()), protocols: vec![("range".into(), subscription.into())], ..request("", &[]) }
+}
+
+#[test]
+fn static_member_restarts_without_a_rebalance_unless_its_topics_change() {
+    let mut group = Group::new();
+    group.join_with("a", static_request(b't', b"partitions")).unwrap();
+    group.sync("a").unwrap();
+    group.change_coordinator();
+    let described = group.members.describe().unwrap().members.remove(0);
+    assert_eq!(described.subscription, static_request(b't', b"partitions").protocols[0].1);
+
+    let generation = group.join_with("b", static_request(b't', b"")).unwrap().try_recv().unwrap().unwrap();
+    assert_eq!((generation.number, generation.leader.as_str()), (1, "a"));
+    let mut synced = group.sync_without_saving("b").unwrap();
+    assert!(synced.try_recv().is_err(), "the next coordinator would not know the new process");
+    group.save();
+    assert_eq!(synced.try_recv().unwrap().unwrap(), "to a");
+    let earlier = Sender { instance: Some("pod".into()), ..group.sender("a") };
+    assert_eq!(code(group.members.heartbeat(group.now, OWNER, &earlier)), Some(ErrorCode::FencedInstanceId));
+
+    let generation = group.join_with("c", static_request(b'u', b"")).unwrap().try_recv().unwrap().unwrap();
+    assert_eq!((generation.number, generation.leader.as_str()), (2, "c"));
+}
