@@ -47,6 +47,7 @@ RETRIABLE = {
     KafkaError.NOT_CONTROLLER,
     KafkaError._TIMED_OUT,
     KafkaError._TRANSPORT,
+    KafkaError._DESTROY_BROKER,
 }
 
 
