@@ -475,7 +475,8 @@ mod tests {
     /// for `append`, and they must not also filter the output of `tail`. Of the flags of `kv` and `lock`, only `--store`
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
     /// `--topic` and `--shard` have none, because they choose what is deleted, and neither have the flags that choose what
-    /// is recovered, restored or resumed, or who gets or loses access.
+    /// is recovered, restored or resumed, or who gets or loses access. `kafka config` has none, because `QUORATE_SET` is that
+    /// of `autopilot config`.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -501,11 +502,14 @@ mod tests {
                     command.get_name() == "tail" && ["type", "header", "correlation"].contains(&long);
                 assert_eq!(found, (!is_append_variable).then_some(variable), "--{long} of {}", command.get_name());
             }
-            let is_exempt = |command: &clap::Command| ["service", "kv", "lock", "token"].contains(&command.get_name());
+            let is_exempt =
+                |command: &clap::Command| ["service", "kv", "lock", "token", "kafka"].contains(&command.get_name());
             command.get_subcommands().filter(|command| !is_exempt(command)).for_each(walk);
         }
         let root = Cli::command();
         walk(&root);
+        let kafka = root.find_subcommand("kafka").unwrap().get_subcommands();
+        assert_eq!(kafka.flat_map(clap::Command::get_arguments).find_map(clap::Arg::get_env), None);
         for command in root.get_subcommands().filter(|command| ["kv", "lock"].contains(&command.get_name())) {
             let all = command.get_subcommands().chain([command]).flat_map(clap::Command::get_arguments);
             assert_eq!(all.filter_map(clap::Arg::get_env).collect::<Vec<_>>(), ["QUORATE_STORE"]);
