@@ -119,7 +119,8 @@ impl<'a> KafkaClient<'a> {
     pub(crate) fn read(&mut self, partition: Partition) -> Vec<u8> {
         retry("the partition is readable", || self.connection.list_offset(partition, LATEST)).unwrap();
         let or_null = |field: Option<Bytes>| field.unwrap_or_else(|| "NULL".into());
-        let line = |Fetched { offset, time_ms, message }| {
+        let line = |Fetched { offset, time_ms, message, is_log_time }| {
+            assert!(is_log_time, "the topics of releases keep the time of the log");
             let header = |(name, value): (String, _)| [name.as_bytes(), b"=", &or_null(value)].concat();
             let headers = message.headers.into_iter().map(header).collect::<Vec<_>>().join(&b',');
             let (position, key, value) = (format!("{offset} {time_ms}"), or_null(message.key), or_null(message.value));
