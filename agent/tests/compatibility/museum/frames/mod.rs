@@ -111,13 +111,17 @@ const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 /// Enum variants that need feature level 11.
 const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
 /// Enum variants that no release knows. They need feature level 12.
-const LEVEL_12: [&str; 12] = [
+const LEVEL_12: [&str; 16] = [
+    "BeginDeletion",
     "CarryDated",
     "Changed",
     "Changes",
     "Clock",
     "Completeness",
+    "CreateStream",
+    "EndDeletions",
     "GetReport",
+    "Kafka",
     "ListUpTo",
     "MemberListing",
     "Pulse",
