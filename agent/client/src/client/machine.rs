@@ -62,6 +62,13 @@ impl Client {
         self.send_query::<P>(query, &mut retries).await
     }
 
+    /// Runs a query that may wait behind thousands of others. Its delay is no reason to reconnect, which would fail them all.
+    #[doc(hidden)]
+    pub async fn query_machine_in_bulk<P: QueryProtocol>(&self, query: &P::Query) -> Result<P::Response, ClientError> {
+        let mut retries = Retries::read(Instant::now() + self.timeout).expecting(Expectation::Delayed);
+        self.send_query::<P>(query, &mut retries).await
+    }
+
     /// Runs a query that waits for a change. Returns `None` if there was none within about `timeout`.
     pub(crate) async fn await_machine<P: QueryProtocol>(
         &self,

@@ -64,8 +64,12 @@ impl StreamCache {
             // Without a version, a lookup says nothing about other names, so all expire with the oldest.
             Some(earlier) if !lookup.has_level() && earlier.is_valid_at(sent) => {}
             _ => {
+                // The first lookup outdates no other, so it wakes no reader.
+                let is_first = state.confirmed.is_none();
                 *state = State { confirmed: Some(sent), streams: HashMap::new() };
-                self.version.send_if_modified(|version| std::mem::replace(version, lookup.version) != lookup.version);
+                self.version.send_if_modified(|version| {
+                    std::mem::replace(version, lookup.version) != lookup.version && !is_first
+                });
             }
         }
         if state.streams.len() >= NAMES_MAX {

@@ -259,6 +259,16 @@ fn partition_beyond_the_limit_on_readers_gets_an_error_that_clients_report() {
 }
 
 #[test]
+fn fetch_of_hundreds_of_failing_partitions_is_answered() {
+    let (_cluster, mut kafka) = dev_agent();
+    let names: Vec<_> = (0..300).map(|n| format!("s{n}")).collect();
+    let beyond_the_end: Vec<_> = names.iter().map(|name| ((name.as_str(), 0), 1_000)).collect();
+    wait_until("the last partition gets its error", || {
+        (fetched(&kafka.call(&requests::fetch(&beyond_the_end)), "s299") == Err(OffsetOutOfRange)).then_some(())
+    });
+}
+
+#[test]
 fn consumer_that_has_paused_learns_its_lag() {
     let (cluster, mut kafka) = dev_agent();
     let log = cluster.client("n1");

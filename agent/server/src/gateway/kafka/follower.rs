@@ -93,8 +93,9 @@ impl Follower {
 
     /// Returns whether the records that were read ahead belong to a topic that no longer has the name.
     pub(super) async fn is_replaced(&self, caller: &Caller, name: &str, index: i32) -> bool {
+        let Some(origin) = self.origin.get() else { return false };
         match Partition::locate(caller, name, index).await {
-            Ok(current) => self.origin.get() != Some(&current.identity()),
+            Ok(current) => *origin != current.identity(),
             Err(error) => error.code == ErrorCode::UnknownTopicOrPartition,
         }
     }
@@ -107,7 +108,9 @@ impl Follower {
     /// Buffers what has arrived, until there is one batch and `bytes` are reached. Returns the buffered size.
     pub(super) fn poll_fill(&mut self, context: &mut Context<'_>, bytes: usize) -> usize {
         self.watermark.wake_after_lookup(context.waker());
-        while self.bytes < bytes.max(1)
+        // A closed channel is always ready. Polling many would use up tokio's budget for the task, and its timers would never fire.
+        while self.error.is_none()
+            && self.bytes < bytes.max(1)
             && let Poll::Ready(Some(update)) = self.updates.poll_recv(context)
         {
             match *update {

@@ -135,7 +135,7 @@ async fn look_up_page(caller: &Caller, names: &[&str]) -> Result<Lookup, ClientE
     let sent = now(caller);
     let main = caller.client.with_timeout(READ_TIMEOUT);
     let query = names.iter().map(|name| (*name).to_owned()).collect();
-    let lookup = match caller.leaders.while_led(0, main.query_machine::<LookupProtocol>(&query)).await? {
+    let lookup = match caller.leaders.while_led(0, main.query_machine_in_bulk::<LookupProtocol>(&query)).await? {
         // To an older leader, every name is a topic or a stream.
         Err(error) if error.class() == Class::Code(Code::Refused) => {
             let topics = confirmed_topics(caller, Some(names)).await?;
