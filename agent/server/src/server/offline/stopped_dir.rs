@@ -11,7 +11,7 @@ use crate::server::data_dir::keys::SIGNING_KEY;
 use crate::server::error::Error;
 use quorate_node::bootstrap::Record;
 use quorate_node::checkpoint::{Checkpoint, RejectedCheckpoint, Store};
-use quorate_node::node::AccessFile;
+use quorate_node::node::{AccessFile, SUPERSEDED_SUFFIX};
 use quorate_raft::wal::{self, Meta, OsDisk};
 use std::fs::{self, File};
 use std::io;
@@ -38,10 +38,12 @@ fn lock_shared(lock: &File, path: &Path) -> Result<bool, Error> {
     }
 }
 
-/// Returns the lock that protects `path`. The folder of a shard is protected by that of its data directory.
+/// Returns the lock that protects `path`. The folder of a shard is protected by that of its data directory, unless it
+/// was set aside, because no agent opens it then.
 fn lock_of(path: &Path) -> PathBuf {
     let absolute = path.canonicalize().unwrap_or_default();
-    let data = absolute.parent().filter(|parent| parent.ends_with(SHARDS)).and_then(Path::parent);
+    let is_set_aside = absolute.file_name().is_some_and(|name| name.to_string_lossy().contains(SUPERSEDED_SUFFIX));
+    let data = absolute.parent().filter(|parent| parent.ends_with(SHARDS) && !is_set_aside).and_then(Path::parent);
     data.map(|data| data.join(LOCK)).filter(|lock| lock.exists()).unwrap_or_else(|| path.join(LOCK))
 }
 
