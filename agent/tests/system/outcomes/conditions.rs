@@ -102,7 +102,12 @@ pub(crate) fn run(condition: Condition, stages: &[Stage]) {
 }
 
 fn stage_of(row: &kafka::rows::Row) -> Stage {
-    if row.requests.contains(&ApiKey::CreateTopics) { Stage::NewKafkaTopics } else { Stage::First }
+    match row.requests {
+        [ApiKey::CreateTopics] => Stage::NewKafkaTopics,
+        // The first stage has a row that sets another policy on the same shard.
+        [ApiKey::AlterConfigs, ..] => Stage::NewKafkaTopics,
+        _ => Stage::First,
+    }
 }
 
 /// Builds a library that delays each sync while the file `$SLOW` exists.

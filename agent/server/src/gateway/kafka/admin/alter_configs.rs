@@ -16,7 +16,9 @@ use quorate_protocol::retention::RetentionRequest;
 use quorate_protocol::topics::TopicInfo;
 use std::time::Duration;
 
-const LOCK_TTL: Duration = Duration::from_secs(10);
+/// The bounds of the lock's time to live, which must outlast several commits on slow disks.
+const LOCK_TTL: Duration = Duration::from_secs(30);
+const LOCK_TTL_MAX: Duration = Duration::from_secs(120);
 
 /// Applies `alterations`, or only validates them. Returns their results in order.
 pub(crate) async fn alter(
@@ -48,7 +50,8 @@ async fn alter_one(caller: &Caller, admin: &Client, alteration: &Alteration, val
         return Ok(());
     }
     // Simultaneous changes would overwrite each other, or leave the shards with different policies.
-    let lock = admin.kv(STORE).lock_builder(&format!("quorate/settings/{}", topic.name), LOCK_TTL);
+    let lock =
+        admin.kv(STORE).lock_builder(&format!("quorate/settings/{}", topic.name), LOCK_TTL).ttl_max(LOCK_TTL_MAX);
     let lock = lock.acquire_within(WRITE_TIMEOUT).await.map_err(change_failed)?.ok_or(ErrorCode::RequestTimedOut)?;
     let altered = alter_shards(admin, topic, &wanted).await;
     // The lock expires if this fails.
