@@ -162,6 +162,7 @@ impl Raft {
             read_round: leader.read_rounds.round,
             busy_interval: self.options.heartbeat,
             idle_interval: self.options.heartbeat_at_rest(),
+            probe_interval_min: self.probe_interval_min,
             down_after: self.options.election_timeout_max,
             leader_since: leader.since,
         }

@@ -115,6 +115,8 @@ pub(crate) struct HeartbeatSchedule {
     pub(crate) busy_interval: Duration,
     /// Heartbeat interval for a peer that is caught up and has responded.
     pub(crate) idle_interval: Duration,
+    /// The shortest interval for a peer that is in contact by pulses, or presumed down.
+    pub(crate) probe_interval_min: Duration,
     /// A peer that has not responded for this long is presumed down. It then gets heartbeats only at the longer
     /// `idle_interval`.
     pub(crate) down_after: Duration,
@@ -134,7 +136,7 @@ impl HeartbeatSchedule {
                 }
                 let is_blocked = peer.matched < self.last && (peer.disk_full || peer.mode == ProgressState::Behind);
                 let blocked_due = peer.heartbeat_sent.after(self.down_after * BLOCKED_PEER_TIMEOUTS);
-                Some(if is_blocked { blocked_due } else { self.due(peer) })
+                Some(if is_blocked { blocked_due.max(self.due(peer)) } else { self.due(peer) })
             }
             Contact::Pulses(_) | Contact::Heartbeats => Some(self.due(peer)),
         }
@@ -150,7 +152,9 @@ impl HeartbeatSchedule {
         let is_on_time =
             peer.last_stall.is_none_or(|at| peer.heartbeat_sent.since(at) >= self.down_after * STALL_MEMORY_TIMEOUTS);
         let is_idle = is_caught_up && peer.has_responded() && is_on_time || is_down;
-        peer.heartbeat_sent.after(if is_idle { self.idle_interval } else { self.busy_interval })
+        let interval = if is_idle { self.idle_interval } else { self.busy_interval };
+        let is_probe = is_down || matches!(peer.contact, Contact::Pulses(_));
+        peer.heartbeat_sent.after(if is_probe { interval.max(self.probe_interval_min) } else { interval })
     }
 
     /// Returns whether a delay is long enough to indicate that the leader or the peer stalled.
@@ -367,6 +371,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn probe_interval_applies_only_if_no_election_timer_needs_the_heartbeat() {
+        let schedule = HeartbeatSchedule {
+            last: LogIndex(8),
+            committed: LogIndex(7),
+            read_round: 0,
+            busy_interval: Duration::from_millis(50),
+            idle_interval: Duration::from_millis(100),
+            probe_interval_min: Duration::from_secs(2),
+            down_after: Duration::from_millis(500),
+            leader_since: Mono(0),
+        };
+        let sent = Mono(1_000_000);
+        let lagging = Progress { last_response: Some(sent), heartbeat_sent: sent, ..replicating(7, 8) };
+        let interval_ms = |peer: Progress| schedule.next(&peer).unwrap().since(sent).as_millis();
+        assert_eq!(interval_ms(Progress { contact: Contact::Pulses(sent), ..lagging.clone() }), 2_000);
+        assert_eq!(interval_ms(Progress { last_response: None, ..lagging.clone() }), 2_000);
+        assert_eq!(interval_ms(lagging), 50);
+    }
+
     /// The short heartbeat interval applies to peers that lack entries or missed a heartbeat, but not to peers presumed
     /// down.
     #[test]
@@ -374,6 +398,7 @@ mod tests {
         let ms = |n: u64| Mono(n * 1_000);
         let [busy, idle_interval, down_after] = [50, 100, 500].map(Duration::from_millis);
         let schedule = HeartbeatSchedule {
+            probe_interval_min: Duration::ZERO,
             last: LogIndex(7),
             committed: LogIndex(7),
             read_round: 0,

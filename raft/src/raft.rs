@@ -47,6 +47,8 @@ pub struct Raft {
     pub(crate) has_disk_space: bool,
     /// Whether send windows adapt to the measured delay.
     pub(crate) has_adaptive_windows: bool,
+    /// The shortest interval of the heartbeats on which no election timer depends.
+    pub(crate) probe_interval_min: core::time::Duration,
     /// Time of the last message from the current leader.
     pub(crate) leader_contact: Option<Mono>,
     /// The boot id of each peer, which identifies the current run of its process. It comes from the connection

@@ -4,6 +4,8 @@
 //! of a heartbeat on the election timer, on leader stickiness and on check-quorum. It never confirms a read and never
 //! commits an entry, so rest affects only liveness.
 
+use core::time::Duration;
+
 use crate::progress::Contact;
 use crate::role::{Follower, RoleState};
 use crate::{LogIndex, Mono, NodeId, Raft, Term, mutant};
@@ -59,6 +61,12 @@ impl Raft {
             }
             RoleState::Follower(_) | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {}
         }
+    }
+
+    /// Sets the shortest interval between heartbeats to a peer that is in contact by pulses, or has stopped responding.
+    /// Those only reveal lost messages, and those of many groups would overload a host that is already slow.
+    pub fn set_probe_interval_min(&mut self, interval: Duration) {
+        self.probe_interval_min = interval;
     }
 
     /// On the leader, sends a heartbeat to each follower that is in contact by pulses.

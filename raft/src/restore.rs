@@ -68,6 +68,7 @@ impl Raft {
             has_leader_commit: false,
             needs_send_planning: false,
             has_adaptive_windows: false,
+            probe_interval_min: core::time::Duration::ZERO,
         };
         if let Some(reason) = halted {
             raft.halt(reason);

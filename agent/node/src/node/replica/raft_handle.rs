@@ -2,6 +2,7 @@
 
 use quorate_raft::{Contact, Input, Mono, NodeId, Now, Output, Position, Raft};
 use std::ops::Deref;
+use std::time::Duration;
 
 /// A Raft core that the whole node can read, and that only the replica can drive.
 #[derive(Debug)]
@@ -32,6 +33,10 @@ impl RaftHandle {
 
     pub(super) fn update_contacts(&mut self, now: Mono, contact: impl Fn(NodeId) -> Contact) {
         self.0.update_contacts(now, contact);
+    }
+
+    pub(super) fn set_probe_interval_min(&mut self, interval: Duration) {
+        self.0.set_probe_interval_min(interval);
     }
 
     pub(super) fn send_heartbeats(&mut self) {

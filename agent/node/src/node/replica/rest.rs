@@ -64,6 +64,10 @@ impl Replica {
         self.cx.raft.update_contacts(now, contact);
     }
 
+    pub(crate) fn set_probe_interval_min(&mut self, interval: Duration) {
+        self.cx.raft.set_probe_interval_min(interval);
+    }
+
     /// On the leader, sends a heartbeat to the followers that rest.
     pub(crate) fn send_heartbeats(&mut self) {
         self.cx.raft.send_heartbeats();

@@ -32,6 +32,9 @@ const ELECTIONS_MAX: usize = 16;
 const TRANSFERS_MAX: usize = 16;
 /// The number of replicas that run before the node handles further inputs.
 const RUNS_MAX: usize = 32;
+/// Each leader that sends heartbeats lengthens the interval of all by this much, so that a slow or full peer gets at most
+/// 500 a second.
+const PROBE_INTERVAL_PER_LEADER: Duration = Duration::from_millis(2);
 
 /// The open replicas, and what they share.
 #[derive(Debug, Default)]
@@ -47,6 +50,8 @@ pub(super) struct Replicas {
     elections: usize,
     transfers: usize,
     busy: u32,
+    /// The number of leaders that send heartbeats.
+    awake_leaders: u32,
     /// Whether a replica's leader, health or problems have changed since [`take_changed`](Self::take_changed).
     has_changed: bool,
     /// The earliest time at which the node ticks for such a change.
@@ -66,6 +71,7 @@ struct Usage {
     is_being_elected: bool,
     is_transferring: bool,
     is_busy: bool,
+    is_awake_leader: bool,
 }
 
 impl Usage {
@@ -79,6 +85,7 @@ impl Usage {
             is_being_elected: cx.raft.is_being_elected() && shard.rest.was_active_lately(now),
             is_transferring: cx.leading.is_transferring,
             is_busy,
+            is_awake_leader: cx.raft.is_leader() && cx.raft.poll_timeout().is_some(),
         }
     }
 }
@@ -246,6 +253,7 @@ impl Replicas {
             let is_reset = resets.iter().any(|(key, _)| key.seed == seed);
             let Some(Open { shard, usage }) = self.open.get_mut(&seed).filter(|_| !is_reset) else { continue };
             shard.replica.limit_entry_bytes(self.budgets.limits());
+            shard.replica.set_probe_interval_min(PROBE_INTERVAL_PER_LEADER * self.awake_leaders);
             if shard.replica.cx.raft.is_leader() && !mutant!(WindowNotShared) {
                 for (node, window) in &self.windows {
                     shard.replica.share_send_window(*node, window.current_share());
@@ -278,6 +286,7 @@ impl Replicas {
         self.elections = self.elections - usize::from(old.is_being_elected) + usize::from(new.is_being_elected);
         self.transfers = self.transfers - usize::from(old.is_transferring) + usize::from(new.is_transferring);
         self.busy = self.busy - u32::from(old.is_busy) + u32::from(new.is_busy);
+        self.awake_leaders = self.awake_leaders - u32::from(old.is_awake_leader) + u32::from(new.is_awake_leader);
     }
 
     /// Sends the probes that are due, and gives the busy leaders their shares of the windows that have changed.

@@ -34,11 +34,11 @@ pub(super) fn no_space_error(host: &Host, cx: &Context, now: Now) -> Option<Fail
     let configuration = &group.status().configuration;
     if lacks_space(&configuration.voters) || lacks_space(&configuration.outgoing) {
         let full = configuration.voters.union(&configuration.outgoing).copied().filter(|v| group.is_full(*v));
-        return Some(refusal(&shortages(host, cx, full.collect()), "without them there is no quorum"));
+        return Some(refusal(&group, &shortages(host, cx, full.collect()), "without them there is no quorum"));
     }
     // If a successor has free space, leadership is about to move there, so appends wait instead of failing.
     let is_stuck = cx.disk.is_low() && group.successor_with_space().is_none();
-    is_stuck.then(|| refusal(&cx.disk.shortage(&host.options), "no other voter with free space can lead now"))
+    is_stuck.then(|| refusal(&group, &cx.disk.shortage(&host.options), "no other voter with free space can lead now"))
 }
 
 fn shortages(host: &Host, cx: &Context, mut full: BTreeSet<NodeId>) -> String {
@@ -51,7 +51,26 @@ fn shortages(host: &Host, cx: &Context, mut full: BTreeSet<NodeId>) -> String {
     own.into_iter().chain(others).collect::<Vec<_>>().join(", ")
 }
 
-fn refusal(why: &str, more: &str) -> Failure {
+/// Returns whether a quorum of a shard's voters is connected and has free space. An agent that has just started, or is
+/// overloaded, takes seconds to respond in each of its shards.
+fn is_quorum_late(group: &Group<'_>) -> bool {
+    let shards = &group.host.shards;
+    let Some(shard) = group.shard.as_ref().and_then(|shard| shards.content().shards.get(&shard.number)) else {
+        return false;
+    };
+    let is_expected = |voter: NodeId| {
+        group.is_present(voter.get()) && !group.is_full(voter) && !shards.has_problem(shard, voter.get())
+    };
+    let configuration = group.raft.configuration();
+    configuration.is_true_of_a_quorum(is_expected)
+        && !configuration.is_true_of_a_quorum(|voter| is_expected(voter) && group.is_responsive(voter))
+}
+
+fn refusal(group: &Group<'_>, why: &str, more: &str) -> Failure {
+    if is_quorum_late(group) {
+        let what = format!("the shard waits for a replica with free space to respond ({why})");
+        return not_applied(Code::Unavailable, what, "retry");
+    }
     let hint = "the record was not appended; delete old records with `quorate log trim`, free space on that machine, or add an agent with a larger disk; the cluster then accepts appends again by itself";
     not_applied(Code::NoSpace, format!("the cluster accepts no appends ({why}; {more})"), hint)
 }

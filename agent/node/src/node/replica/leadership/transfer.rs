@@ -133,7 +133,7 @@ impl Transfers {
             match why {
                 // A successor with a full disk would be no better.
                 Transfer::Clock | Transfer::DiskFull => group.successor_with_space(),
-                Transfer::Flaps => group.successor().filter(|successor| !group.is_flapping(successor.get())),
+                Transfer::Flaps => group.successor_with_space().filter(|successor| !group.is_flapping(successor.get())),
                 _ => group.successor(),
             }
         };
