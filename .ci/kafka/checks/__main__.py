@@ -12,6 +12,7 @@ from . import (
     admin_clients,
     administration,
     compare,
+    connect,
     examples,
     exchange,
     faults,
@@ -24,6 +25,7 @@ from . import (
     shippers,
     speed,
     stalls,
+    tables,
 )
 from .clients import CODECS
 
@@ -67,6 +69,9 @@ def main() -> None:
         "rsyslog": shippers.check_rsyslog,
         "quix": quix.check,
         "window": quix.check_window,
+        "quix-state": lambda: tables.check("quix", "changelog__totals--changes--default"),
+        "faust": lambda: tables.check("faust", "totals-sums-changelog"),
+        "connect": connect.check,
         "services": services.check,
         "create": administration.check_creation,
         "refusals": administration.check_refusals,

@@ -12,8 +12,7 @@ def show(window: dict[str, int]) -> None:
 
 
 broker, *times = sys.argv[1:]
-# Changelog topics need compaction.
-application = Application(broker, consumer_group="hourly", auto_offset_reset="earliest", use_changelog_topics=False)
+application = Application(broker, consumer_group="hourly", auto_offset_reset="earliest")
 topic = application.topic("clicks")
 with application.get_producer() as producer:
     for time in times:
