@@ -137,6 +137,7 @@ fn run_and_print_table(args: &Args) -> ExitCode {
                         | Harness::Fences
                         | Harness::Fleet
                         | Harness::Rest
+                        | Harness::Compaction
                         | Harness::Slow => check_in_simulation(mutant, args),
                         Harness::Stories(filter) => check_in_tests(mutant, &["--lib", "--test", "main"], filter),
                         Harness::Processes(filter) | Harness::Ledger(filter) => {

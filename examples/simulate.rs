@@ -15,8 +15,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const USAGE: &str = "\
-usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest] [--minutes M] [--jobs J] [--require N] [--check-determinism]
+usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction] [--minutes M] [--jobs J] [--require N] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
@@ -28,6 +28,7 @@ usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|ac
                         fences (producer epochs, conditional commits and frequent trims),
                         fleet (long runs with events, services, restarts, pauses and reused addresses),
                         rest (shards that rest between single faults),
+                        compaction (faults at each step of a round),
                         or large (agents that are connected only to their neighbours)
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)
@@ -90,6 +91,7 @@ fn options() -> Result<Options, String> {
                     "fences" => Faults::Fences,
                     "fleet" => Faults::Fleet,
                     "rest" => Faults::Rest,
+                    "compaction" => Faults::Compaction,
                     "large" => Faults::Large,
                     other => {
                         return Err(format!(
@@ -215,6 +217,7 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
                 Faults::Fences => " --faults fences",
                 Faults::Fleet => " --faults fleet",
                 Faults::Rest => " --faults rest",
+                Faults::Compaction => " --faults compaction",
                 Faults::Large => " --faults large",
             };
             println!(

@@ -21,6 +21,8 @@ OPEN_PATHS = {"/v1/openapi.json", "/readyz"}
 # A long `wait` would not end, and a short `timeout` rightly gives 503 on a busy machine. So does `read=after=N` if the
 # record N is never appended, and one of the two shards may stay empty.
 BOUNDED = {"wait": ["0", "1ms", "10ms"], "timeout": ["20s"], "read": ["linear", "committed"]}
+# Topics with up to 128 shards each would use up the agent.
+BOUNDED["shards"] = ["1"]
 # Random names would nearly always be refused or not found, so these are generated too.
 LIKELY: dict[str, list[str | int]] = {
     "name": ["a", "b"],

@@ -77,11 +77,11 @@
 //! method documents its cancel safety.
 
 pub use quorate_client::client::{
-    AccessList, AppendBuilder, Client, ClientError, ConnectOptions, Consume, Consumer, CreatedToken, CreatedTopic,
-    EntryTail, Item, JoinTokenOptions, KeyWatch, Kv, ListBuilder, Lock, LockBuilder, Monitor, OrderedWriter, Pending,
-    Produced, Producer, PutBuilder, Query, Replies, ServiceWatch, ShardAppended, ShardError, ShardPending,
-    ShardStopped, StartError, Stopped, TIMEOUT_DEFAULT, Tail, Topic, TopicProducer, TopicProducerError, TopicStopped,
-    TopicTail, TopicWriter, Txn, Watch, Worker, WorkerGroup,
+    AccessList, AppendBuilder, Client, ClientError, CompactionRound, ConnectOptions, Consume, Consumer, CreatedToken,
+    CreatedTopic, EntryTail, Item, JoinTokenOptions, KeyWatch, Kv, ListBuilder, Lock, LockBuilder, Monitor,
+    OrderedWriter, Pending, Produced, Producer, PutBuilder, Query, Replies, ServiceWatch, ShardAppended, ShardError,
+    ShardPending, ShardStopped, StartError, Stopped, TIMEOUT_DEFAULT, Tail, Topic, TopicProducer, TopicProducerError,
+    TopicStopped, TopicTail, TopicWriter, Txn, Watch, Worker, WorkerGroup,
 };
 pub use quorate_protocol::api::{
     Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict, Effect, Failure,

@@ -455,6 +455,26 @@ mutants! {
     WindowNotShared,
     /// A log that always has writes keeps its thread of the shared pool.
     BusyLogKeepsWriter,
+    /// Compaction ignores the stream of a key.
+    StreamsShareKeys,
+    /// A carried record gets another timestamp.
+    CarriedTimeChanged,
+    /// A compacted log is trimmed to the last marker with the offset of its boundary.
+    BaseTrimmedByOffset,
+    /// A follower with a full disk takes the boundary for the first offset.
+    FullFollowerSkipsBase,
+    /// A reader continues although a tombstone that it needs was purged.
+    PurgedTombstoneIgnored,
+    /// The first round that sees a tombstone purges it.
+    TombstonePurgedEarly,
+    /// A round includes records that are younger than the minimum lag.
+    MinLagIgnored,
+    /// A round passes a pin.
+    RoundIgnoresPins,
+    /// No checkpoint markers follow a round, so an idle log keeps its old base.
+    NoMarkersAfterRound,
+    /// Full disks do not make a round due.
+    FullDisksStopRounds,
     /// Resting shards do not wake when the pulses of a connected agent stop.
     SilenceIgnored,
     /// An agent does not notice that it has missed a pulse with changes.

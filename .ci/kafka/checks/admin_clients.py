@@ -105,7 +105,7 @@ def as_admin(admin: Admin) -> list[str]:
     prefix = f"{admin.library}_"
     topic, stream = f"{prefix}public.Events", f"{prefix}empty"
     admin.expect("brokers", *admin.cluster.ports.values())
-    admin.expect(f"create {topic} 2 cleanup.policy compact", INVALID_CONFIG)
+    admin.expect(f"create {topic} 2 cleanup.policy squeeze", INVALID_CONFIG)
     for name, partitions in ((topic, 2), (stream, 1)):
         admin.expect(f"create {name} {partitions} retention.ms {DAY_MS}")
         admin.expect(f"create {name} {partitions} retention.ms 1", TOPIC_ALREADY_EXISTS)

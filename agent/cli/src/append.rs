@@ -31,7 +31,7 @@ use std::ffi::OsString;
 #[derive(Debug, Args)]
 pub struct AppendArgs {
     /// The value, or - to read values from stdin: each line is one value, unchanged
-    #[arg(value_name = "VALUE|-", allow_negative_numbers = true, required_unless_present_any = ["literal", "text"])]
+    #[arg(value_name = "VALUE|-", allow_negative_numbers = true, required_unless_present_any = ["literal", "text", "tombstone"])]
     value: Option<OsString>,
     /// The value after --, taken literally, even if it is - or begins with -
     #[arg(last = true, value_name = "VALUE")]
@@ -39,6 +39,9 @@ pub struct AppendArgs {
     /// The value as a flag, taken literally; for scripts: --value "$v"
     #[arg(id = "text", long = "value", env = "QUORATE_VALUE", value_name = "TEXT", allow_hyphen_values = true)]
     text: Option<OsString>,
+    /// Append a tombstone in place of a value, which deletes --key from a compacted topic
+    #[arg(long)]
+    tombstone: bool,
     /// The stream to append to
     #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM", default_value = STREAM_DEFAULT)]
     stream: String,
@@ -127,6 +130,10 @@ impl AppendArgs {
         let value_count =
             usize::from(self.value.is_some()) + usize::from(self.literal.is_some()) + usize::from(has_value_flag);
         match (self.value.take(), self.literal.take().or(self.text.take())) {
+            _ if self.tombstone && value_count > 0 => {
+                Err(CliError::new(Exit::Usage, "a tombstone has no value", "give only its key: --tombstone --key KEY"))
+            }
+            _ if self.tombstone => Ok(Values::One(OsString::new())),
             _ if value_count > 1 => {
                 let what =
                     "more than one value was given (VALUE, a value after -- and --value are three ways to give it)";
@@ -193,6 +200,10 @@ async fn append(global: &Global, mut args: AppendArgs, ui: &Ui) -> Result<(), Cl
         correlation: args.correlation.clone(),
         ..Record::default()
     };
+    if args.tombstone && record.effective_key().is_none() {
+        return Err(CliError::new(Exit::Usage, "--tombstone requires a key", "give it with --key"));
+    }
+    let record = if args.tombstone { record.into_tombstone() } else { record };
     record.check(0).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
     let client =
         if args.id.is_some() { find::client_with_ids(global, ui)? } else { find::client(global, AgentTarget::Any)? };
@@ -299,6 +310,7 @@ mod tests {
     fn args(value: &[&str], literal: &[&str], text: &[&str]) -> AppendArgs {
         let one = |input: &[&str]| input.first().map(OsString::from);
         AppendArgs {
+            tombstone: false,
             value: one(value),
             literal: one(literal),
             text: one(text),

@@ -43,13 +43,25 @@ async fn consume(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<(), Cli
         group::check_flags(args)?;
     }
     let command = async |logs| match logs {
-        Logs::Topic(shards) if is_group => group::run(&shards, args, ui).await,
+        Logs::Topic(shards) if is_group => {
+            warn_of_hold_back(&shards.topic().shards()[0], args, ui);
+            group::run(&shards, args, ui).await
+        }
         Logs::Topic(shards) => open_and_consume(shards.require_one("a consumer")?, args, ui).await,
         Logs::One(log) => {
             checking_stream(&log, (&args.target, args.stream.as_deref()), ui, open_and_consume(&log, args, ui)).await
         }
     };
     args.target.run_with(args.spread.apply(find::client(global, AgentTarget::Any)?), ui, command).await
+}
+
+fn warn_of_hold_back(log: &Client, args: &ConsumeArgs, ui: &Ui) {
+    if args.hold_back && log.is_compacted() {
+        ui.warn(
+            "compacted",
+            "--hold-back does not delay compaction, which deletes replaced records after the minimum lag",
+        );
+    }
 }
 
 async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
@@ -59,6 +71,7 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
         let existing = client.consumer_info(&args.name).await.map_err(|error| consumer_error(error, false))?;
         check_dead_letter(args, existing.and_then(|info| info.stream).as_deref())?;
     }
+    warn_of_hold_back(client, args, ui);
     let mut builder = client.consumer(&args.name).lease(args.lease);
     if let Some(stream) = &args.stream {
         builder = builder.stream(stream);

@@ -215,7 +215,7 @@ async fn export_log(client: &Client, output: &mut Output<'_>) -> Result<(), CliE
         }
         _ => {}
     }
-    let mut tail = client.tail(from);
+    let mut tail = last::client_for(client, selection.from.start).tail(from);
     while let Some(item) = tail.next().await.transpose().map_err(read_error)? {
         output.write(&item, &selection.machines)?;
     }
@@ -241,7 +241,7 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
     for (shard, (Selection { from, machines }, end)) in selections {
         let number = shard.shard_number();
         let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(&from, number, end));
-        ranges.extend(from.map(|from| (shard, from)));
+        ranges.extend(from.map(|from| (last::client_for(&shard, args.offset.start), from)));
         machines_of.insert(number, machines);
     }
     let (mut merged, no_machines) = (Merge::new(ranges, &RecordFilter::default()), MachineStreams::default());

@@ -133,7 +133,11 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
         excluded: 0,
     };
     let (sender, messages) = mpsc::channel(READ_AHEAD);
-    let reader = Reader::new(route, value_max, backlog, move |message| sender.blocking_send(message).is_ok());
+    let mut reader = Reader::new(route, value_max, backlog, move |message| sender.blocking_send(message).is_ok());
+    // In the export of a compacted topic, a dead letter may precede all remaining records of its original's stream.
+    if let Some(file) = file.filter(|_| destination.logs()[0].is_compacted()) {
+        reader.streams.extend(file.streams.iter().filter(|stream| selection.includes(stream)).cloned());
+    }
     // Read the input on a detached thread, because a read from a pipe cannot be cancelled. The thread ends with the
     // process.
     drop(match input {

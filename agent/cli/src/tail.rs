@@ -181,7 +181,7 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
     let range = |(shard, end): &(Client, u64)| {
         let number = shard.shard_number();
         let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(from, number, *end))?;
-        Some((shard.clone(), from))
+        Some((last::client_for(shard, args.offset.start), from))
     };
     let mut merged = Merge::new(ends.iter().filter_map(range).collect(), &only);
     let (mut printer, mut stalled) = (args.printer(ui), BTreeMap::<u32, ClientError>::new());
@@ -301,7 +301,7 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
         // the last N records that the user asked for.
         from.until = (!from.follow).then_some(last.end);
     }
-    let mut tail = client.tail_only(from.clone(), only);
+    let mut tail = last::client_for(client, args.offset.start).tail_only(from.clone(), only);
     let mut waited = None;
     let mut remaining = args.number.unwrap_or(u64::MAX);
     let mut printer = args.printer(ui);

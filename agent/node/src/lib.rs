@@ -7,6 +7,7 @@
 
 pub mod bootstrap;
 pub mod checkpoint;
+pub mod compaction;
 pub mod machine;
 pub mod node;
 #[cfg(any(test, feature = "sim"))]

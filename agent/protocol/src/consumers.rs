@@ -291,6 +291,10 @@ with_fields!(
         /// known.
         #[serde(default)]
         pub number: Option<u64>,
+        /// In a compacted shard, the boundary under which the consumer has begun to read, unless that is 0.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub boundary: Option<u64>,
     }
 );
 

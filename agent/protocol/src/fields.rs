@@ -18,6 +18,7 @@ aliases! {
     access::{AuthorityInfo, CredentialInfo, Revoked};
     api::{Counts, Divergence, MachineInfo, PinInfo, RecordFilter, SnapshotInfo, StoppedReplica};
     append_options::{AppendOptions};
+    compaction::{CompactionStatus};
     consumers::{ConsumerInfo};
     events::{
         EventMember, FactEvent, LogLine, PathsSeen, QueryEnd, QueryEvent, QueryFailure, QueryReply, RecordEvent,

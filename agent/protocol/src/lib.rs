@@ -11,6 +11,7 @@ pub mod append_options;
 pub mod capacity;
 pub mod cluster_size;
 pub mod codec;
+pub mod compaction;
 pub mod consumers;
 pub mod diagnosis;
 pub mod diagnostics;

@@ -4,6 +4,7 @@
 
 use crate::api::failure::{Code, Effect, Failure};
 use crate::capacity::TableUsage;
+use crate::compaction::{Compaction, CompactionStatus, LEVEL_COMPACTION};
 use crate::has_fields::with_fields;
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
@@ -82,19 +83,35 @@ pub struct TopicOptions {
     pub shards: u32,
     /// The number of replicas of each shard: 3 or 5. A cluster with fewer agents creates fewer.
     pub replicas: u32,
+    /// The settings of compaction, or `None` if the topic keeps all records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compaction: Option<Compaction>,
 }
 
 impl TopicOptions {
     /// Returns the options for `shards` shards with three replicas each.
     #[must_use]
     pub fn new(shards: u32) -> Self {
-        Self { shards, replicas: 3 }
+        Self { shards, replicas: 3, compaction: None }
     }
 
     /// Sets the number of replicas of each shard.
     #[must_use]
     pub fn replicas(self, replicas: u32) -> Self {
         Self { replicas, ..self }
+    }
+
+    /// Makes the topic delete the records whose keys have newer ones. Each record then needs a key.
+    #[must_use]
+    pub fn compact(self, compaction: Compaction) -> Self {
+        Self { compaction: Some(compaction), ..self }
+    }
+
+    /// Returns the feature level that such a topic needs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level(self) -> u32 {
+        if self.compaction.is_some() { LEVEL_COMPACTION } else { LEVEL_TOPICS }
     }
 
     /// Checks the options and the name of a new topic.
@@ -189,6 +206,9 @@ with_fields!(
         #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
         #[doc(hidden)]
         pub kafka: KafkaTraits,
+        /// The settings of compaction, or `None` if the topic keeps all records.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub compaction: Option<Compaction>,
     }
 );
 
@@ -249,6 +269,9 @@ with_fields!(
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         #[doc(hidden)]
         pub broken_links: Vec<[String; 2]>,
+        /// The progress of compaction, if the topic is compacted and the shard has a leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub compaction: Option<CompactionStatus>,
     }
 );
 

@@ -7,6 +7,7 @@ use super::output::{now, records, time};
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::ages::{AgeProtocol, AgeQuery};
 use quorate_protocol::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
+
 use quorate_raft::wal::EntryHeader;
 use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
@@ -49,6 +50,10 @@ pub(super) async fn young_since(client: &Client, age_us: u64, now_us: i64) -> Re
 
 /// Returns the offset of the first record written at or after `at`, or `log.next` if there is none.
 pub(super) async fn offset_at(client: &Client, log: &RetentionStatus, at: i64) -> Result<u64, ClientError> {
+    if client.is_compacted() {
+        let found = client.first_from(Start::Time(at), None).await?;
+        return Ok(found.map_or(log.next, |item| item.offset.min(log.next)).max(log.first));
+    }
     // Start with a read that may be stale. If any agent finds a matching record, that result is correct, because
     // committed records are immutable and their timestamps never decrease. Only a result of "no match" needs a
     // linearizable read. An agent with a full disk may be unable to serve such a read.

@@ -12,6 +12,7 @@ use bytesize::ByteSize;
 use clap::Args;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::{Policy, RetentionRequest, RetentionStatus};
+use quorate_protocol::compaction;
 use quorate_protocol::hints;
 use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
@@ -301,6 +302,10 @@ struct Excess {
 
 impl Excess {
     async fn read(client: &Client, log: &RetentionStatus, policy: Policy, by_age: u64) -> Result<Self, ClientError> {
+        if client.is_compacted() && policy.bytes.or(policy.records).is_some() {
+            return Err(ClientError::Failed(compaction::unsupported("limits on bytes or records")));
+        }
+
         let exact = policy.records.map_or(0, |records| log.next.saturating_sub(records)).max(by_age);
         let by_bytes = match policy.bytes {
             Some(bytes) => deletion::offset_within(client, log, bytes).await?,

@@ -486,9 +486,10 @@ mod tests {
                 let Some(long) = arg.get_long().filter(|long| !["help", "version", "yes"].contains(long)) else {
                     continue;
                 };
-                if ["topic", "shard", "key-separator", "resume"].contains(&long)
+                if ["topic", "shard", "key-separator", "resume", "tombstone"].contains(&long)
+                    || ["compact", "min-lag", "max-lag", "tombstone-retention"].contains(&long)
                     || [("export", "key"), ("backup", "all"), ("console", "port")].contains(&(command.get_name(), long))
-                    || ["revoke", "grant", "names"].contains(&command.get_name())
+                    || ["revoke", "grant", "names", "compact"].contains(&command.get_name())
                     || command.get_name() == "drop" && ["idle", "dry-run"].contains(&long)
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)
                     || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)

@@ -1,5 +1,6 @@
-//! `quorate topic`: creates, lists, shows and deletes topics.
+//! `quorate topic`: creates, lists, shows, compacts and deletes topics.
 
+mod compact;
 mod create;
 mod delete;
 mod show;
@@ -23,6 +24,8 @@ pub(crate) enum TopicCommand {
         #[arg(value_name = "NAME", value_parser = parse_topic)]
         name: String,
     },
+    /// Start a round of compaction in each shard of a compacted topic, although none is due
+    Compact(compact::CompactArgs),
     /// Permanently delete a topic with all its records, on all agents
     Delete(delete::DeleteArgs),
 }
@@ -37,6 +40,7 @@ pub(super) async fn run(global: &Global, command: &TopicCommand, ui: &Ui) -> Res
         TopicCommand::Create(args) => create::run(&client, args, ui).await,
         TopicCommand::List => show::list(&client, ui).await,
         TopicCommand::Show { name } => show::show(&client, name, ui).await,
+        TopicCommand::Compact(args) => compact::run(&client, args, ui).await,
         TopicCommand::Delete(args) => delete::run(&client, args, ui).await,
     };
     client.close().await;

@@ -7,7 +7,7 @@ use super::shards::{Shards, of_shard};
 use super::target::{Logs, Target};
 use super::{Global, confirm};
 use clap::Args;
-use quorate_client::client::{Client, ClientError};
+use quorate_client::client::{Client, ClientError, ReadLevel, RecordFilter, TailFrom, last};
 use quorate_protocol::api::{Code, Effect, Failure, RetentionRequest, RetentionStatus, Start};
 use quorate_protocol::hints;
 use quorate_protocol::offsets::{self, LogPosition};
@@ -105,7 +105,9 @@ impl Plan {
     }
 
     fn describe(&self) -> String {
-        format!("{}{}", self.deletion, self.deletion.holders_clause())
+        let live =
+            if self.client.is_compacted() { "; those that compaction has kept are current values of keys" } else { "" };
+        format!("{}{live}{}", self.deletion, self.deletion.holders_clause())
     }
 
     /// Trims the log, and returns its new first offset.
@@ -194,6 +196,14 @@ async fn resolve(client: &Client, log: &RetentionStatus, text: &str) -> Result<u
         Start::First => log.first,
         Start::End => log.next,
         Start::AfterFirst(more) => log.first.saturating_add(more),
+        Start::BeforeEnd(back) if client.is_compacted() => {
+            let from = TailFrom { read: ReadLevel::Linear, ..TailFrom::default() };
+            last::offset_range(client, (&from, &RecordFilter::default()), back)
+                .await
+                .map_err(read_error)?
+                .from
+                .min(log.next)
+        }
         Start::BeforeEnd(back) => log.next.saturating_sub(back),
         Start::Time(at) => deletion::offset_at(client, log, at).await.map_err(read_error)?,
     };

@@ -77,7 +77,7 @@ pub(crate) struct ViewArgs {
     /// Keep records from being deleted until the view has applied them, even while it is stopped
     #[arg(long, env = "QUORATE_PIN", value_parser = switch())]
     pin: bool,
-    /// Like --pin, but only until the log reaches twice the limits of `quorate log keep`
+    /// Like --pin, but only until the log reaches twice the limits of `quorate log keep`. It does not delay compaction
     #[arg(long, env = "QUORATE_HOLD_BACK", value_parser = switch())]
     hold_back: bool,
     /// Take over the view immediately, instead of waiting as a standby for the process that runs it

@@ -39,13 +39,17 @@ fn fuzzed_client_frame_about_topics_round_trips_or_is_rejected() {
         "is_created": true, "version": 6, "problems": [{"agent": "b", "shard": 4, "kind": "Lost", "what": "why"}],
     }));
     let requests = requests.into_iter().chain([Request::Bind(bind)]).map(|request| request.encode(9));
-    let responses = [Response::Topics(topics), Response::Bound { is_relayed: true }].map(|response| response.encode(9));
+    let base = Response::Base(from_json(json!({"first": 1, "boundary": 9, "purged_end": 4})));
+    let responses =
+        [Response::Topics(topics), base, Response::Bound { is_relayed: true }].map(|response| response.encode(9));
     feed(requests.chain(responses).map(|parts| parts.concat()).collect(), SERDE_BASE_MEMORY, |bytes| {
         let bytes = Bytes::copy_from_slice(bytes);
         if let Ok((id, request)) = Request::decode(bytes.clone()) {
             assert_eq!(Request::decode(request.encode(id).concat().into()), Ok((id, request)));
         }
-        if let Ok((id, response @ (Response::Topics(_) | Response::Bound { .. }))) = Response::decode(bytes) {
+        if let Ok((id, response @ (Response::Topics(_) | Response::Base(_) | Response::Bound { .. }))) =
+            Response::decode(bytes)
+        {
             assert_eq!(Response::decode(response.encode(id).concat().into()), Ok((id, response)));
         }
     });

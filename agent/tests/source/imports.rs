@@ -32,7 +32,8 @@ const LAYERS: [(&str, &[&str]); 4] = [
         &[
             "capacity codec duration has_fields hints history limits listing log producer_epoch quorum spelling units api/failure api/log_id api/measures api/progress api/tail",
             "consumers",
-            "append_options retention services shared_facts api/machine",
+            "append_options retention services shared_facts api/machine api/reason",
+            "compaction",
             "diagnostics events kv record streams topics api/ages api/pins",
             "access",
             "api",
@@ -40,7 +41,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "diagnosis fields offsets wire",
         ],
     ),
-    ("agent/node", &["bootstrap", "machine", "checkpoint", "node", "start wire", "sim"]),
+    ("agent/node", &["bootstrap", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
     ("agent/client", &["id_map mutex named_file", "trust", "client", "state"]),
     ("agent/server", &["accept config", "descriptor", "json", "gateway", "server", "backup"]),
 ];

@@ -14,8 +14,10 @@
 //! | `workers` | a group of 4 workers and of 1, and the pauses after a join, a clean stop and `kill -9` |
 //! | `grow` | the moves, pauses and records while 12 shards go from 3 agents to 6 and back |
 //! | `heal` | the moves after restarts, and the time until the replicas of a dead agent are replaced |
+//! | `updates` | a compacted shard and a plain one: disk use, bytes written and latency. `QUORATE_MIB` sets the amount |
+//! | `many-keys` | the memory of an agent before and during rounds with `QUORATE_KEYS` keys |
 //!
-//! `thousand`, `grow` and `heal` run on the loopback interface, with data in the temporary directory, and need no namespaces.
+//! `thousand` and the last four run on the loopback interface, with data in the temporary directory, and need no namespaces.
 //! `QUORATE_SHARDS` and `QUORATE_RESTARTS` change the size of `thousand`.
 //!
 //! `--seconds N` sets the length of each measurement: for `grow` the quiet period (600), and for `heal` the setting
@@ -23,6 +25,7 @@
 //! benchmark itself can be built without optimisation (`--profile dev`).
 
 mod availability;
+mod compaction;
 #[path = "../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
 mod moves;
@@ -42,7 +45,7 @@ use std::time::Duration;
 /// Runs one case. The argument overrides the length of its measurements.
 type Case = fn(Option<Duration>);
 
-const CASES: [(&str, Case); 9] = [
+const CASES: [(&str, Case); 11] = [
     ("agents", throughput::agents),
     ("overload", throughput::overload),
     ("single", throughput::single),
@@ -52,9 +55,11 @@ const CASES: [(&str, Case); 9] = [
     ("workers", workers::measure),
     ("grow", moves::grow),
     ("heal", moves::heal),
+    ("updates", compaction::updates),
+    ("many-keys", compaction::many_keys),
 ];
 /// The cases that need no namespaces.
-const ON_LOOPBACK: [&str; 3] = ["thousand", "grow", "heal"];
+const ON_LOOPBACK: [&str; 5] = ["thousand", "grow", "heal", "updates", "many-keys"];
 
 pub(crate) fn run(args: &[String]) {
     if let Ok(target) = std::env::var(workers::WORKER_VARIABLE) {

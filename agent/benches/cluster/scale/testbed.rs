@@ -116,11 +116,15 @@ impl Testbed {
 
     /// Creates a topic that uses all agents, and waits until it has settled.
     pub(crate) fn create_topic(&self, topic: &str, shards: u32) -> TopicInfo {
+        self.create_topic_with(topic, TopicOptions::new(shards))
+    }
+
+    pub(crate) fn create_topic_with(&self, topic: &str, options: TopicOptions) -> TopicInfo {
         let client = self.client();
-        let wanted = self.machines.min(3 * shards as usize);
+        let wanted = self.machines.min(3 * options.shards as usize);
         // An agent gets replicas only once it has been stable for a while. A new topic is quicker than moves.
         wait_until("all agents can take replicas", || {
-            let created = RUNTIME.block_on(client.create_topic(topic, TopicOptions::new(shards))).ok()?.info;
+            let created = RUNTIME.block_on(client.create_topic(topic, options)).ok()?.info;
             let holds = |machine: &usize| created.shards.iter().any(|s| s.target.contains(&name(*machine)));
             let is_spread = self.running().iter().filter(|machine| holds(machine)).count() == wanted;
             if !is_spread {

@@ -1,4 +1,4 @@
-//! Refuses a file before any append, if it exceeds a team's rights or shares, or has a key of another shard.
+//! Refuses a file before any append, if it exceeds a team's rights or shares, or has a wrong or missing key.
 
 use super::{destination::Destination, file::CheckedFile, file::blocking, source::Selection};
 use crate::output::{CliError, Exit, Outcome};
@@ -12,10 +12,14 @@ pub(super) async fn check(to: &Destination, file: &CheckedFile, of: Selection, b
     let topics = if own > 0 { to.logs()[0].topics().await.unwrap_or_default() } else { Vec::new() };
     let slot = topics.iter().find_map(|it| Some((it.shards.iter().position(|it| it.shard == own)?, it.shards.len())));
     let is_foreign = move |key: &str| slot.is_some_and(|(at, n)| shard_index(key.as_bytes(), n as u32) != at as u32);
+    let needs_keys = to.logs()[0].is_compacted();
     let share_of = |stream: &str| shares[0].iter().position(|share| share.covers(stream));
     if let Some(stream) = file.streams.iter().find(|stream| of.includes(stream) && share_of(stream).is_none()) {
         return Err(refusal(Exit::NotAuthorised, format!("your team may not write the stream {stream}")));
-    } else if slot.is_none() && shares.iter().flatten().all(|share| share.free >= file.streams.len() as i64) {
+    } else if slot.is_none()
+        && !needs_keys
+        && shares.iter().flatten().all(|share| share.free >= file.streams.len() as i64)
+    {
         return Ok(());
     }
     let (mut source, mut written, mut number) = (file.pass()?, std::collections::BTreeSet::new(), 0);
@@ -24,6 +28,12 @@ pub(super) async fn check(to: &Destination, file: &CheckedFile, of: Selection, b
             if !line.record.key.is_empty() && is_foreign(&line.record.key) {
                 let what = format!("line {} has a key of another shard; give --topic without --shard", source.number());
                 return Err(refusal(Exit::Error, what));
+            }
+            if needs_keys && line.record.effective_key().is_none() {
+                return Err(refusal(
+                    Exit::Error,
+                    format!("line {} has no key, but the topic is compacted", source.number()),
+                ));
             }
             number += 1;
             written.insert((by.index(&line.record, number), line.record.stream));

@@ -58,13 +58,25 @@ pub(super) struct Reader<S> {
     backlog: Option<Backlog>,
     excluded: u64,
     dropped: BTreeSet<String>,
+    /// The imported streams, as far as they are known.
+    pub(super) streams: BTreeSet<String>,
 }
 
 impl<S: FnMut(Message) -> bool> Reader<S> {
     /// Creates a reader. With a `backlog`, it sends no record before it has verified those of earlier runs.
     pub(super) fn new(route: InputRoute, value_max: usize, backlog: Option<Backlog>, send: S) -> Self {
         let (batches, dropped) = (BTreeMap::new(), BTreeSet::new());
-        Self { send, is_closed: false, route, value_max, batches, backlog, excluded: 0, dropped }
+        Self {
+            send,
+            is_closed: false,
+            route,
+            value_max,
+            batches,
+            backlog,
+            excluded: 0,
+            dropped,
+            streams: BTreeSet::new(),
+        }
     }
 
     /// Reads until the end of the input or the first error. Records before an invalid line are still sent.
@@ -84,7 +96,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
         has_id: bool,
     ) -> Result<(), CliError> {
         let (mut progress, mut skipped, mut has_reserved, mut has_kafka_key) = (Progress::default(), 0, false, false);
-        let (mut streams, mut has_retry) = (BTreeSet::new(), false);
+        let mut has_retry = false;
         // A pipe's writer may pause indefinitely, so flush before each read that can block.
         while let Some(mut line) = source.next(|| self.flush())? {
             if self.is_closed {
@@ -95,7 +107,7 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                 && imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
             if selection.includes(&line.record.stream) {
                 self.route.advance(&mut progress, source.text(), &line.record);
-                if identify(&mut line.record, source.text(), &mut streams) && !replace(&mut has_retry, true) {
+                if identify(&mut line.record, source.text(), &mut self.streams) && !replace(&mut has_retry, true) {
                     let what = "dead letters without originals become new records, unless they keep their shard number";
                     self.emit(Message::Warning("dead_letter", what.into()));
                 }

@@ -14,7 +14,8 @@ use super::source::{Received, TailSource, agent_log_id};
 use super::spread::AgentSelector;
 use super::{Client, error_from_failure};
 use bytes::Bytes;
-use quorate_protocol::api::{Code, Failure, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_protocol::api::{Code, Failure, ReadLevel, RecordFilter, Start, TailFrom, read_failed};
+use quorate_protocol::compaction::{BaseInfo, BaseVerdict, ReadGuard};
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
 use quorate_protocol::record::outlines;
@@ -52,6 +53,8 @@ pub struct EntryTail {
     /// The committed end offset in the first frame. A tail that does not follow the log reads no further after it has
     /// resumed, or else a slow one would never end.
     first_committed: Option<u64>,
+    /// The base that a compacted shard had when this tail began.
+    pub(super) first_base: Option<BaseInfo>,
     last: Option<EntryHeader>,
     /// The id of the log that the offsets refer to. The first agent that serves the tail determines it, unless the
     /// client specifies one.
@@ -122,14 +125,15 @@ impl Client {
     /// Returns a tail for [`EntryTail::next_or_progress`]. It requests whole entries if the client may read them.
     #[doc(hidden)]
     pub fn records_by_entry(&self, from: TailFrom) -> EntryTail {
-        EntryTail::new(self.clone(), from, self.team().map(|_| RecordFilter::default()))
+        EntryTail::new(self.clone(), from, (self.team().is_some() || self.is_compacted()).then(RecordFilter::default))
     }
 }
 
 impl EntryTail {
     /// Creates a tail. If `filter` is set and the agent supports record filters, the tail yields individual records.
     /// Otherwise it yields the whole entries that contain the records.
-    pub(super) fn new(client: Client, mut from: TailFrom, filter: Option<RecordFilter>) -> Self {
+    pub(super) fn new(client: Client, mut from: TailFrom, mut filter: Option<RecordFilter>) -> Self {
+        filter.iter_mut().for_each(|filter| filter.reports_base = client.is_compacted());
         // A tail that follows the log from a fixed offset eventually sees every write, so it does not need a
         // linearizable read.
         let sees_all = from.follow && matches!(from.start, Start::Offset(_));
@@ -149,6 +153,7 @@ impl EntryTail {
             next: begin,
             committed: 0,
             first_committed: None,
+            first_base: None,
             last: None,
             last_seq: None,
             source: None,
@@ -454,6 +459,7 @@ impl EntryTail {
                 self.accept_records(next, records)?;
                 Ok(Step::More)
             }
+            Response::Base(base) => self.accept_base(&session, base).await,
             Response::End { next } => {
                 self.next = self.next.max(Some(next.min(self.from.until.unwrap_or(u64::MAX))));
                 Ok(Step::Ended)
@@ -468,6 +474,43 @@ impl EntryTail {
             Response::Failed(failure) => Err(error_from_failure(failure)),
             _ => Err(ClientError::Protocol { why: "the response does not match the tail request".into() }),
         }
+    }
+
+    /// Checks that this tail can still reach the true state with the records of `base`.
+    async fn accept_base(&mut self, session: &Arc<Session>, base: BaseInfo) -> Result<Step, ClientError> {
+        // A tail that has not found its start yet has read nothing.
+        self.first_base.take_if(|_| self.next.is_none());
+        let first_base = *self.first_base.get_or_insert(base);
+        let stored = if let Start::Offset(offset) = self.from.start { Some(offset) } else { None };
+        // The lookup of one record builds no table.
+        let stored = stored.filter(|offset| self.from.until != offset.checked_add(1));
+        let since = match self.client.read_guard {
+            ReadGuard::Undecided => first_base.boundary_for(stored),
+            ReadGuard::Since(boundary) => boundary,
+            ReadGuard::Unchecked => base.boundary,
+        };
+        match base.check(since, self.next.unwrap_or(0)) {
+            BaseVerdict::Readable => {}
+            BaseVerdict::Missed(failure) => return Err(ClientError::Failed(failure)),
+            BaseVerdict::Outdated => {
+                Box::pin(self.switch_agent_after(session, Code::Unavailable)).await;
+                let what = "the agent has not applied the latest round of compaction";
+                return Ok(Step::Retry(ClientError::Failed(read_failed(Code::Unavailable, what, "ask another agent"))));
+            }
+        }
+        if let Some(until) = self.from.until.filter(|until| self.next < Some(*until))
+            && self.client.read_guard == ReadGuard::Undecided
+        {
+            base.check_end(first_base.boundary, until).map_err(ClientError::Failed)?;
+        }
+        // A read that stops at the end must include the records that have replaced others. The agent extends its own
+        // end, but not one that a resumed tail has given it.
+        if !self.from.follow && self.first_committed.is_some_and(|end| end < base.boundary) {
+            self.first_committed = Some(base.boundary);
+            self.committed = self.committed.max(base.boundary);
+            self.disconnect();
+        }
+        Ok(Step::Opened)
     }
 
     /// Checks that the agent serves the same log as the tail's earlier agents. A log restored from a backup counts as a

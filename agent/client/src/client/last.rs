@@ -4,6 +4,7 @@
 
 use crate::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom};
 use crate::mutex::lock;
+use quorate_protocol::compaction::ReadGuard;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Mutex;
@@ -49,7 +50,7 @@ pub async fn offset_range_without(
     let end = end(client, filter.read).await?;
     let first = client.status().await?.first;
     let is_filtered = filter.stream.is_some() || filter.key.is_some() || !only.is_all() || client.team().is_some();
-    if !is_filtered && is_omitted.is_none() {
+    if !is_filtered && is_omitted.is_none() && !client.is_compacted() {
         return Ok(OffsetRange { from: end.saturating_sub(n).max(first), end });
     }
     let (mut from, mut until, mut remaining, mut step) = (end, end, n, STEP);
@@ -62,6 +63,12 @@ pub async fn offset_range_without(
         (until, step) = (start, (step * GROWTH).min(STEP_MAX));
     }
     Ok(OffsetRange { from, end })
+}
+
+/// Returns the client that reads from `start`. The last N records are read by their offsets, but follow no earlier ones.
+#[must_use]
+pub fn client_for(client: &Client, start: Start) -> Client {
+    if matches!(start, Start::BeforeEnd(_)) { client.guarded(ReadGuard::Unchecked) } else { client.clone() }
 }
 
 /// Returns the offset after the last committed record, at the consistency level `read`.
@@ -87,7 +94,7 @@ async fn matches(
 ) -> Result<VecDeque<u64>, ClientError> {
     let start = Start::Offset(offset_range.from);
     let offset_range = TailFrom { start, until: Some(offset_range.end), follow: false, ..filter.clone() };
-    let mut tail = client.tail_only(offset_range, only.clone());
+    let mut tail = client.guarded(ReadGuard::Unchecked).tail_only(offset_range, only.clone());
     let mut last = VecDeque::new();
     while let Some(item) = tail.next().await.transpose()? {
         if is_omitted.is_some_and(|is_omitted| is_omitted(&item.stored.record.stream)) {
@@ -126,7 +133,7 @@ impl Newest {
             return Ok(end);
         }
         let range = TailFrom { start: Start::Offset(from), until: Some(end), follow: false, ..filter.clone() };
-        let mut tail = client.tail_only(range, only.clone());
+        let mut tail = client.guarded(ReadGuard::Unchecked).tail_only(range, only.clone());
         while let Some(item) = tail.next().await.transpose()? {
             if !is_omitted.is_some_and(|is_omitted| is_omitted(&item.stored.record.stream)) {
                 self.offer(item.time, client.shard_number(), item.offset);

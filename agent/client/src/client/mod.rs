@@ -10,6 +10,7 @@ mod attempts;
 pub(crate) mod backoff;
 mod class;
 mod closing;
+mod compaction;
 mod connect;
 mod connection;
 mod consumer;
@@ -67,6 +68,7 @@ pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
 pub use append::resumable::{InputWriter, Resumed};
 pub use class::Class;
+pub use compaction::CompactionRound;
 pub use consumer::{Consume, Consumer, ConsumerLogs, IdleConsumer};
 pub use entries::EntryTail;
 pub use error::{ClientError, StartError};
@@ -102,6 +104,7 @@ use connection::Connector;
 use error::error_from_failure;
 use quorate_certs::{Date, Identity};
 use quorate_protocol::api::{RequestKind, ResponseKind};
+use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::diagnostics::ClusterDiagnostics;
 use quorate_protocol::limits::RECORD_BYTES_MAX_DEFAULT;
 use quorate_protocol::log;
@@ -178,6 +181,8 @@ pub struct Client {
     /// Whether each read first waits until the agent has every previously acknowledged write (a read barrier), which
     /// makes reads linearizable.
     reads_own_writes: bool,
+    /// What the tails of a compacted shard assume about earlier reads.
+    read_guard: ReadGuard,
     /// Whether tails prefer followers and learners to the agent of the session.
     spreads_reads: bool,
     timeout: Duration,
@@ -277,7 +282,14 @@ impl Client {
 
     fn of(shared: impl Into<Arc<Shared>>) -> Self {
         let shared: Arc<Shared> = shared.into();
-        Self { timeout: shared.timeout, shared, log_id: None, reads_own_writes: false, spreads_reads: false }
+        Self {
+            timeout: shared.timeout,
+            shared,
+            log_id: None,
+            reads_own_writes: false,
+            read_guard: ReadGuard::Undecided,
+            spreads_reads: false,
+        }
     }
 
     /// Returns a client with another request timeout. It shares the connection.

@@ -3,6 +3,7 @@
 use super::error::ClientError;
 use super::pool::Link;
 use crate::mutex::lock;
+use quorate_protocol::compaction::Compaction;
 use quorate_protocol::topics::{ShardInfo, TopicInfo};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -15,6 +16,7 @@ const AVOID_FOR: Duration = Duration::from_secs(5);
 pub(super) struct Routes {
     /// The topic as an agent last reported it. Its shards and their log ids never change.
     topic: Mutex<Arc<TopicInfo>>,
+    pub(super) compaction: Option<Compaction>,
     /// When the routes were last requested. The lock is held during a request, so that one serves all shards.
     pub(super) requested_at: tokio::sync::Mutex<Instant>,
     /// The error for all further requests, once an agent has reported that the topic was deleted.
@@ -23,7 +25,12 @@ pub(super) struct Routes {
 
 impl Routes {
     pub(super) fn new(topic: TopicInfo) -> Self {
-        Self { topic: Mutex::new(Arc::new(topic)), requested_at: Instant::now().into(), deleted: OnceLock::new() }
+        Self {
+            compaction: topic.compaction,
+            topic: Mutex::new(Arc::new(topic)),
+            requested_at: Instant::now().into(),
+            deleted: OnceLock::new(),
+        }
     }
 
     pub(super) fn topic(&self) -> Arc<TopicInfo> {

@@ -7,6 +7,7 @@ use super::retries::Retries;
 use super::session::Session;
 use super::{Client, unexpected};
 use quorate_protocol::api::{ReadLevel, RequestKind, Start, StreamInfo, StreamsRequest, TailFrom};
+use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::kafka_names::of_team;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
@@ -55,7 +56,7 @@ impl Client {
     pub async fn first_from(&self, start: Start, stream: Option<&str>) -> Result<Option<Item>, ClientError> {
         let from =
             TailFrom { start, stream: stream.map(str::to_owned), read: ReadLevel::Linear, ..TailFrom::default() };
-        self.tail(from).next().await.transpose()
+        self.guarded(ReadGuard::Unchecked).tail(from).next().await.transpose()
     }
 
     /// Returns the oldest readable record of a stream. The future is boxed because of recursion: this method opens a

@@ -8,7 +8,7 @@ mod shard;
 
 pub use shard::Shard;
 
-use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange};
+use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange, TopicTraits};
 use super::registry::Registry;
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
@@ -146,7 +146,7 @@ impl Catalog {
 
 impl Content {
     /// Returns the topic that has the shard `number`, with its name.
-    pub(crate) fn topic_of(&self, number: u32) -> Option<(&str, &Topic)> {
+    pub fn topic_of(&self, number: u32) -> Option<(&str, &Topic)> {
         let (name, topic) = self.topics.iter().find(|(_, topic)| topic.shards().contains(&number))?;
         Some((name, topic))
     }
@@ -190,10 +190,12 @@ impl Content {
         match command {
             // Copying the level from the registry changes the empty catalog, which gives it a version.
             CatalogCommand::Enable => {}
-            CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement, kafka } => {
+            CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement, traits } => {
+                let TopicTraits { kafka, compaction } = traits;
                 let (name, alias) =
                     (kafka_names::native(&name).into_owned(), kafka_names::is_alias(&name).then_some(name));
-                let options = TopicOptions::new(placement.len() as u32).replicas(replicas);
+                let mut options = TopicOptions::new(placement.len() as u32).replicas(replicas);
+                options.compaction = compaction;
                 let (Some(last_shard), Ok(())) = (self.last_shard.checked_add(options.shards), options.check(&name))
                 else {
                     return;

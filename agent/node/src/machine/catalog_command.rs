@@ -1,5 +1,6 @@
 //! The commands that change the catalog of topics.
 
+use quorate_protocol::compaction::Compaction;
 use quorate_protocol::topics::KafkaTraits;
 use serde::{Deserialize, Serialize};
 
@@ -23,8 +24,8 @@ pub enum CatalogCommand {
         /// The initial members of each shard. The first should lead.
         placement: Vec<Vec<u64>>,
         /// Omitted below feature level 12, because older agents reject a further field.
-        #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
-        kafka: KafkaTraits,
+        #[serde(default, skip_serializing_if = "TopicTraits::is_default")]
+        traits: TopicTraits,
     },
     /// Records that every shard of a topic has had a leader.
     Ready {
@@ -94,6 +95,20 @@ pub enum CatalogCommand {
         #[serde(with = "serde_bytes")]
         catalog: Vec<u8>,
     },
+}
+
+/// The properties of a new topic that need feature level 12.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicTraits {
+    pub(crate) kafka: KafkaTraits,
+    pub(crate) compaction: Option<Compaction>,
+}
+
+impl TopicTraits {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// A new target for one shard.

@@ -7,6 +7,7 @@ use super::entry_content::{self, EntryContent};
 use super::internal_command::{Committed, InternalCommand, Renewal};
 use super::log::LogMachine;
 use super::paged_map::{self, NEVER, PagedMap};
+use super::retention::RetentionState;
 use super::sections;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
@@ -58,6 +59,9 @@ pub(crate) struct Consumer {
     /// The lease clock at the last use that `until_us` does not show, or zero. It has a checkpoint section of its own.
     #[serde(skip)]
     used_us: u64,
+    /// In a compacted shard, the consumer needs no tombstone before this offset. It is saved in a section of its own.
+    #[serde(skip)]
+    pub(crate) boundary: u64,
 }
 
 impl Consumer {
@@ -163,7 +167,7 @@ impl Consumers {
     }
 
     /// Returns whether a Kafka group has committed `consumer`, and no native client has opened it since.
-    pub(super) fn is_group_offset(&self, consumer: &Consumer) -> bool {
+    pub(crate) fn is_group_offset(&self, consumer: &Consumer) -> bool {
         consumer.claim == 0 && self.fences.get(consumer.id).has_commit
     }
 
@@ -245,6 +249,77 @@ impl Consumers {
         self.newest_token
     }
 
+    /// Returns the id and the new boundary of the consumer that `command` creates or moves in a compacted shard.
+    pub(crate) fn new_boundary(&self, command: &ConsumerRequest, retention: &RetentionState) -> Option<(u128, u64)> {
+        let base = retention.base()?;
+        let id = id_of(command.name()?);
+        let Some(consumer) = self.get(id) else { return Some((id, base.boundary)) };
+        let position = match command {
+            ConsumerRequest::Seek { position, .. } => *position,
+            ConsumerRequest::Move { position, token, .. } if *token == consumer.token => *position,
+            _ => return None,
+        };
+        // Elsewhere than at the start, the program keeps its state, and accepts only what is already purged.
+        let accepted = consumer.boundary.max(base.purged.end(consumer.stream.as_deref()));
+        Some((id, if position <= retention.first() { base.boundary } else { accepted }))
+    }
+
+    fn boundaries(&self) -> impl Iterator<Item = (u128, u64)> {
+        self.all.iter().map(|(id, consumer)| (*id, consumer.boundary)).filter(|(_, boundary)| *boundary > 0)
+    }
+
+    /// Lowers the consumers' boundaries to that of a restored log, which may have records that they never saw.
+    #[doc(hidden)]
+    pub fn limit_boundaries(&mut self, limit: u64) {
+        for (id, boundary) in Vec::from_iter(self.boundaries()) {
+            self.all.get_mut(&id).into_iter().for_each(|consumer| consumer.boundary = boundary.min(limit));
+        }
+    }
+
+    pub(super) fn apply_with(
+        &mut self,
+        at: &ApplyContext,
+        entry: &Entry,
+        retention: &RetentionState,
+    ) -> Result<(), String> {
+        match entry_content::of(at, entry, record::has_consumer_commits)? {
+            EntryContent::Commands(lease_clock_us, requests) => {
+                if at.level >= LEVEL_IDLE {
+                    self.measured_since_us.get_or_insert(lease_clock_us);
+                }
+                for request in requests {
+                    match request {
+                        InternalCommand::Consume(command) => {
+                            let restart = self.new_boundary(&command, retention);
+                            self.command(command, entry.header().time.0, lease_clock_us);
+                            if let Some((id, boundary)) = restart
+                                && let Some(consumer) = self.all.get_mut(&id)
+                            {
+                                consumer.boundary = boundary;
+                            }
+                        }
+                        InternalCommand::Renewals(all) => {
+                            all.into_iter().for_each(|one| self.renew_by_token(one, lease_clock_us))
+                        }
+                        InternalCommand::Commits(all) => {
+                            all.into_iter().for_each(|one| self.renew(one, lease_clock_us))
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            EntryContent::DedupHeaders(marks) => {
+                for (_, mark) in marks {
+                    let Some(consumer_commit) = mark.commit else { continue };
+                    self.recorded(consumer_commit);
+                    // The header has whole seconds, and an idle time must not be too long.
+                    self.record_use(consumer_commit.id, (u64::from(mark.lease_clock_s) + 1) * 1_000_000);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Applies a consumer request. The leader validated the request only against the state before this log entry. An
     /// earlier request in the same entry may since have made this request invalid. In that case this request has no
     /// effect.
@@ -284,6 +359,7 @@ impl Consumers {
                             owner,
                             chosen_lease_us,
                             used_us: 0,
+                            boundary: 0,
                         }
                     }
                 };
@@ -423,37 +499,9 @@ impl Consumers {
 impl Machine for Consumers {
     const SECTION: u16 = 9;
 
+    /// Applies `entry` to a log without a base. [`State`](super::State) knows the base.
     fn apply(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
-        match entry_content::of(at, entry, record::has_consumer_commits)? {
-            EntryContent::Commands(lease_clock_us, requests) => {
-                if at.level >= LEVEL_IDLE {
-                    self.measured_since_us.get_or_insert(lease_clock_us);
-                }
-                for request in requests {
-                    match request {
-                        InternalCommand::Consume(command) => {
-                            self.command(command, entry.header().time.0, lease_clock_us)
-                        }
-                        InternalCommand::Renewals(all) => {
-                            all.into_iter().for_each(|one| self.renew_by_token(one, lease_clock_us))
-                        }
-                        InternalCommand::Commits(all) => {
-                            all.into_iter().for_each(|one| self.renew(one, lease_clock_us))
-                        }
-                        _ => {}
-                    }
-                }
-            }
-            EntryContent::DedupHeaders(marks) => {
-                for (_, mark) in marks {
-                    let Some(consumer_commit) = mark.commit else { continue };
-                    self.recorded(consumer_commit);
-                    // The header has whole seconds, and an idle time must not be too long.
-                    self.record_use(consumer_commit.id, (u64::from(mark.lease_clock_s) + 1) * 1_000_000);
-                }
-            }
-        }
-        Ok(())
+        self.apply_with(at, entry, &RetentionState::default())
     }
 
     fn items(&self) -> usize {
@@ -479,6 +527,22 @@ impl Machine for Consumers {
             }
         }
         Some(())
+    }
+}
+
+/// Stores the boundaries of the consumers of a compacted shard.
+impl sections::ExtraSection<0x8019> for Consumers {
+    fn items(&self) -> usize {
+        self.boundaries().count()
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.boundaries().try_for_each(|item| sink(&codec::encode(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        let (id, boundary): (u128, u64) = codec::decode(item, "boundary of a consumer").ok()?;
+        self.all.get_mut(&id).map(|consumer| consumer.boundary = boundary)
     }
 }
 
@@ -689,8 +753,10 @@ mod tests {
             assert_eq!(all.uses().count(), items);
             let mut loaded = Consumers::default();
             all.save(&mut |item| loaded.load(item).ok_or(())).unwrap();
-            sections::ExtraSection::save(&all, &mut |item| sections::ExtraSection::load(&mut loaded, item).ok_or(()))
-                .unwrap();
+            sections::ExtraSection::<0x8015>::save(&all, &mut |item| {
+                sections::ExtraSection::<0x8015>::load(&mut loaded, item).ok_or(())
+            })
+            .unwrap();
             assert_eq!(loaded, all);
         }
     }

@@ -27,13 +27,18 @@
 //! 0  u16  lowest bits of the hash of the consumer's name
 //! 2  u64  token
 //! ```
+//!
+//! An entry of a compacted shard's base has two commands. The first has the kind 15, and holds records in the encoding
+//! of `wire::found`. The second is the step that describes them.
 
+use super::round_step::{Carry, RoundStep};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_protocol::append_options::OpenProducerRequest;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::ConsumerRequest;
 use quorate_protocol::record::dedup_header::ConsumerCommit;
 use quorate_protocol::retention::{DedupRetention, Policy};
+use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
@@ -60,8 +65,10 @@ const MACHINE: u16 = 10;
 const CLOCK_REPORT: u16 = 11;
 /// The command kind `DELETION_REPORT` requires feature level 11.
 const DELETION_REPORT: u16 = 12;
-/// The command kind `RENEWALS` requires feature level 12.
+/// The command kinds from `RENEWALS` to `CARRIED` require feature level 12.
 const RENEWALS: u16 = 13;
+const ROUND: u16 = 14;
+const CARRIED: u16 = 15;
 const COMMIT_BYTES: usize = 41;
 const RENEWAL_BYTES: usize = 10;
 
@@ -102,6 +109,9 @@ pub enum InternalCommand {
     /// Renews the leases of many consumers.
     #[doc(hidden)]
     Renewals(Vec<Renewal>),
+    /// Advances the compaction of a shard.
+    #[doc(hidden)]
+    Round(RoundStep),
 }
 
 /// A step of the voters' clocks, or a change in the accuracy of timestamps.
@@ -221,12 +231,50 @@ pub struct Hold {
 /// Panics if there are more than [`REQUESTS_MAX`] commands.
 #[must_use]
 pub fn encode(lease_clock_us: u64, requests: &[InternalCommand]) -> Bytes {
+    encode_after(None, lease_clock_us, requests)
+}
+
+/// Encodes an entry of a base.
+#[must_use]
+pub fn encode_carry(lease_clock_us: u64, carry: Carry, records: &[u8]) -> Bytes {
+    encode_after(Some(records), lease_clock_us, &[InternalCommand::Round(RoundStep::Carry(carry))])
+}
+
+/// Returns whether `entry` is part of a base.
+#[inline]
+#[must_use]
+pub fn is_carry(entry: &Entry) -> bool {
+    let first_kind = || entry.bytes().get(ENTRY_HEADER_BYTES + HEAD_BYTES..)?.first_chunk().copied();
+    entry.header().count == 0 && entry.header().kind == EntryKind::Normal && first_kind() == Some(CARRIED.to_le_bytes())
+}
+
+/// Returns the description and the records of an entry of a base, or `None` for any other entry.
+#[must_use]
+pub fn decode_carry(entry: &Entry) -> Option<(Carry, Bytes)> {
+    let payload = is_carry(entry).then(|| entry.payload())?;
+    let InternalCommand::Round(RoundStep::Carry(carry)) = decode(&payload).ok()?.1.pop()? else { return None };
+    let mut records = payload.slice(HEAD_BYTES + REQUEST_HEAD_BYTES - 4..);
+    let len = records.get_u32_le();
+    Some((carry, records.split_to(len as usize)))
+}
+
+fn put_command(out: &mut BytesMut, kind: u16, body: &[u8]) {
+    out.put_u16_le(kind);
+    out.put_u16_le(0);
+    out.put_u32_le(body.len() as u32);
+    out.put_slice(body);
+}
+
+fn encode_after(carried: Option<&[u8]>, lease_clock_us: u64, requests: &[InternalCommand]) -> Bytes {
     assert!(requests.len() <= REQUESTS_MAX, "too many requests for one entry");
     let mut out = BytesMut::new();
     out.put_u8(VERSION);
     out.put_bytes(0, 3);
-    out.put_u32_le(requests.len() as u32);
+    out.put_u32_le(requests.len() as u32 + u32::from(carried.is_some()));
     out.put_u64_le(lease_clock_us);
+    if let Some(records) = carried {
+        put_command(&mut out, CARRIED, records);
+    }
     for request in requests {
         let (kind, body) = match request {
             InternalCommand::Hold(hold) => (HOLD, codec::encode_named(hold)),
@@ -239,14 +287,12 @@ pub fn encode(lease_clock_us: u64, requests: &[InternalCommand]) -> Bytes {
             InternalCommand::Remember(memory) => (REMEMBER, codec::encode_named(memory)),
             InternalCommand::Expire(before) => (EXPIRE, codec::encode_named(before)),
             InternalCommand::Clock(time) => (CLOCK, codec::encode_named(time)),
+            InternalCommand::Round(step) => (ROUND, codec::encode(step)),
             InternalCommand::Machine(command) => (MACHINE, codec::encode(command)),
             InternalCommand::DeletionReport(report) => (DELETION_REPORT, codec::encode_named(report)),
             InternalCommand::ClockReport(report) => (CLOCK_REPORT, codec::encode_named(report)),
         };
-        out.put_u16_le(kind);
-        out.put_u16_le(0);
-        out.put_u32_le(body.len() as u32);
-        out.put_slice(&body);
+        put_command(&mut out, kind, &body);
     }
     out.freeze()
 }
@@ -289,6 +335,9 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<InternalCommand>), String>
             OPEN => InternalCommand::Open(codec::decode(body, "opening").map_err(|e| e.to_string())?),
             CONSUME => InternalCommand::Consume(codec::decode(body, "order of a consumer").map_err(|e| e.to_string())?),
             STREAM => InternalCommand::Stream(codec::decode(body, "policy of a stream").map_err(|e| e.to_string())?),
+            // No state machine needs the records.
+            CARRIED => continue,
+            ROUND => InternalCommand::Round(codec::decode(body, "step of a round").map_err(|e| e.to_string())?),
             COMMITS => InternalCommand::Commits(decode_commits(body).ok_or_else(broken)?),
             RENEWALS => InternalCommand::Renewals(decode_renewals(body).ok_or_else(broken)?),
             REMEMBER => InternalCommand::Remember(codec::decode(body, "setting").map_err(|e| e.to_string())?),

@@ -36,6 +36,7 @@ mod paged_map;
 pub(crate) mod pins;
 pub mod registry;
 pub mod retention;
+pub mod round_step;
 mod sections;
 pub mod settings;
 pub mod streams;
@@ -62,6 +63,7 @@ use pins::Pins;
 use quorate_protocol::api::idle::{DropIdle, IdleProtocol};
 use quorate_protocol::api::{LEVEL_FENCING, NoError, Protocol};
 use quorate_protocol::codec;
+use quorate_protocol::compaction::RoundProtocol;
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
@@ -114,6 +116,7 @@ const SECTIONS: &[Section<State>] = &[
     section!(7, Machine, keep),
     section!(8, Machine, once),
     section!(9, Machine, consumers),
+    section!(10, ExtraSection, keep.compaction),
     section!(0x8007, ExtraSection, keep),           // the clock of stream policies
     section!(0x8008, ExtraSection, once.producers), // the progress of producers
     section!(0x8009, Machine, keys),
@@ -131,6 +134,7 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8016, Machine, group_use),
     section!(0x8017, Machine, kafka),
     section!(0x8018, ExtraSection, consumers.fences), // the notes of commits
+    section!(0x8019, ExtraSection, consumers),        // their boundaries
     section!(0x80FF, ExtraSection, registry),         // see `unlisted_level.rs`
     section!(0x8100, ExtraSection, registry),
     #[cfg(test)]
@@ -144,6 +148,7 @@ const COMMAND_HANDLERS: &[CommandHandler<State>] = &[
     handler!(brokers: BrokerIds),
     handler!(group_use: GroupUse),
     DROP_IDLE,
+    REQUEST_ROUND,
     #[cfg(test)]
     handler!(example: example::Tally),
 ];
@@ -159,6 +164,14 @@ const DROP_IDLE: CommandHandler<State> = CommandHandler {
         let kept = state.drop_idle(at, codec::decode(body, "command")?);
         Ok(codec::encode_named(&Ok::<_, NoError>(kept)))
     },
+};
+
+/// Handles the request for a round of compaction, which may be what frees a full disk.
+const REQUEST_ROUND: CommandHandler<State> = CommandHandler {
+    id: RoundProtocol::ID,
+    level: RoundProtocol::LEVEL,
+    validate: |_, _, _| Ok(Validation::Write { is_allowed_on_full_disks: true }),
+    execute: |state, _, _| Ok(codec::encode_named(&Ok::<_, NoError>(state.keep.request_round().0))),
 };
 
 impl State {
@@ -274,7 +287,7 @@ impl State {
         log.apply(at, entry)?;
         keep.apply_with(entry, pins.clamp(u64::MAX))?;
         once.apply(at, entry)?;
-        consumers.apply(at, entry)?;
+        consumers.apply_with(at, entry, keep)?;
         keys.apply(at, entry)?;
         locks.apply(at, entry)?;
         pins.apply(at, entry)?;

@@ -6,11 +6,16 @@
 //! Elapsed time is measured on the lease clock, which advances only while the log has a leader.
 
 mod age;
+mod compaction;
 mod deletion_query;
 mod deletions;
+mod rounds;
 mod timeline;
 mod trim_points;
 
+pub use compaction::Base;
+use compaction::CompactionState;
+pub(crate) use compaction::Progress;
 use deletions::Deletions;
 pub(super) use timeline::Span;
 pub use trim_points::TrimPoint;
@@ -87,7 +92,7 @@ pub struct RetentionState {
     /// and only from feature level 5 (a cluster-wide format version) on.
     clock: Option<RateLimitedTime>,
     /// The total size in bytes of all entries since the first checkpoint marker (an entry at which the log can be
-    /// trimmed). Earlier entries are not counted.
+    /// trimmed). Earlier entries, and those that carry a base, are not counted.
     bytes: u64,
     trim_points: Arc<VecDeque<TrimPoint>>,
     holds: BTreeMap<String, Hold>,
@@ -97,6 +102,7 @@ pub struct RetentionState {
     streams_with_age: usize,
     pub(crate) timeline: Timeline,
     pub(crate) deletions: Deletions,
+    pub(crate) compaction: CompactionState,
     /// The position of the last applied entry.
     last: Start,
 }
@@ -156,6 +162,7 @@ impl RetentionState {
     pub fn restored(mut self, original: &Self, last: Wall) -> Self {
         let lease_clock_us = self.lease_clock_us;
         Arc::make_mut(&mut self.trim_points).iter_mut().for_each(|point| point.running_us = lease_clock_us);
+        self.compaction.tombstones.iter_mut().for_each(|group| group.since_us = lease_clock_us);
         let deletions = original.deletions.restored(self.first);
         Self { timeline: original.timeline.until(last, lease_clock_us), deletions, ..self }
     }
@@ -393,8 +400,11 @@ impl RetentionState {
         }
         // Older releases do not count bytes. Counting therefore starts at the first checkpoint marker, an entry at
         // which the log can be trimmed. That entry creates the first trim point.
-        if !self.trim_points.is_empty() {
+        if !self.trim_points.is_empty() && !internal_command::is_carry(entry) {
             self.bytes += header.encoded_len() as u64;
+        }
+        if header.count == 0 {
+            self.compaction.trim(self.first, header.next_offset());
         }
         self.last = start_of(header);
         Ok(())
@@ -448,7 +458,7 @@ impl RetentionState {
         while begin.is_some_and(|begin| trim_points.get(1).is_some_and(|second| second.index() < begin)) {
             trim_points.pop_front();
         }
-        thin(trim_points);
+        thin(trim_points, |index| self.compaction.needs_marker(index));
         self.holds.retain(|_, hold| hold.until_us > marker.running_us);
         Ok(())
     }
@@ -480,6 +490,7 @@ impl RetentionState {
                 }
                 InternalCommand::ClockReport(report) => self.timeline.apply(&report, header.time, self.lease_clock_us),
                 InternalCommand::DeletionReport(report) => self.deletions.apply_report(report, self.first),
+                InternalCommand::Round(step) => self.apply_round_step(header, step, lowest_pin),
                 InternalCommand::Open(_)
                 | InternalCommand::Consume(_)
                 | InternalCommand::Commits(_)

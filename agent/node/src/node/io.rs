@@ -8,7 +8,9 @@ use super::shard_io::{ShardInput, ShardOutput};
 use super::signing_io::{SigningInput, SigningKey};
 use crate::bootstrap::Record;
 use crate::checkpoint::{Checkpoint, RejectedCheckpoint, Written};
+use crate::compaction::{Job, JobResult};
 use crate::machine::hidden::Hidden;
+use crate::machine::retention::Base;
 use crate::machine::streams::StreamsQuery;
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::progress::ProducerState;
@@ -259,6 +261,9 @@ pub enum Input {
     /// An event that concerns the cluster's own authority.
     #[doc(hidden)]
     Signing(SigningInput),
+    /// The result of an `Output::Compact`.
+    #[doc(hidden)]
+    Compacted { token: u64, job: Box<Job>, result: JobResult },
 }
 
 impl Input {
@@ -712,6 +717,9 @@ pub enum Output {
         /// The message, which contains a signing key.
         message: PeerMessage,
     },
+    /// Runs one step of `job` on a background thread, throttled like reads for a member that catches up.
+    #[doc(hidden)]
+    Compact { token: u64, job: Box<Job> },
 }
 
 /// The position at which a log restarts after it is reset.
@@ -781,6 +789,18 @@ pub struct Published {
     pub hidden: Arc<(i64, Hidden)>,
     /// Whether this agent is low on disk space: its free space has fallen to the minimum that it keeps in reserve.
     pub is_short: bool,
+    /// The base of a compacted shard, which has the records before its boundary.
+    #[doc(hidden)]
+    pub base: Arc<Base>,
+}
+
+impl Published {
+    /// Returns whether a read from `offset` begins in the base of a compacted shard.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_in_base(&self, offset: u64) -> bool {
+        (self.first..self.base.boundary).contains(&offset)
+    }
 }
 
 impl From<Peer> for Input {

@@ -219,6 +219,7 @@ impl Node {
             | Input::Space { .. }
             | Input::WriteRefused { .. }
             | Input::Fetched { .. }
+            | Input::Compacted { .. }
             | Input::Damaged { .. }
             | Input::Repaired { .. }
             | Input::Checkpointed { .. }

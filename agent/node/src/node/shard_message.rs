@@ -3,6 +3,7 @@
 
 use crate::machine::catalog_command::Placement;
 use quorate_protocol::capacity::TableUsage;
+use quorate_protocol::compaction::CompactionStatus;
 use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
 use quorate_raft::{Term, Wall};
 use serde::{Deserialize, Serialize};
@@ -165,6 +166,8 @@ pub(crate) struct LedShard {
     pub(crate) progress: Option<MoveProgress>,
     #[serde(default, skip_serializing_if = "DownLinks::is_empty")]
     pub(crate) down_links: DownLinks,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) compaction: Option<CompactionStatus>,
 }
 
 impl LedShard {

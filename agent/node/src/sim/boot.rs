@@ -142,7 +142,11 @@ impl Machine {
             autopilot: knobs.autopilot(),
             feature_level: self.feature_level,
             checkpoint_entries: knobs.checkpoint_entries,
-            checkpoint_bytes: crate::node::CHECKPOINT_BYTES_DEFAULT,
+            checkpoint_bytes: if knobs.compacts {
+                super::compacting::CHECKPOINT_BYTES
+            } else {
+                crate::node::CHECKPOINT_BYTES_DEFAULT
+            },
             disk_reserve_bytes: knobs.disk_reserve_bytes,
         }
     }

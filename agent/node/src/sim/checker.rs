@@ -4,6 +4,7 @@
 mod access;
 mod access_observations;
 mod claims;
+pub(super) mod compaction;
 mod elections;
 mod fences;
 mod key_model;
@@ -67,6 +68,7 @@ struct CommittedEntry {
 /// it found.
 #[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
+    pub(super) compaction: compaction::CompactionModel,
     /// The log that this checker observes.
     log: LogName,
     seed: Option<u64>,
@@ -382,6 +384,7 @@ impl InvariantChecker {
             self.holders.extend(bootstrap_entry.founders().map(|member| (member.name.clone(), member.node)));
         }
         self.check_deletion(entry, at);
+        self.check_compaction(entry, at);
         match header.kind {
             // Internal commands contain no records.
             EntryKind::Normal if header.count == 0 => {
@@ -477,7 +480,8 @@ impl InvariantChecker {
             return self.check_key_records(entry.header(), &records, at);
         }
         for (offset, stored) in (entry.header().base_offset..).zip(records) {
-            let Some(value) = value_of(&stored.record.value) else {
+            let number = compaction::origin(&stored.record).map_or(&*stored.record.value, str::as_bytes);
+            let Some(value) = value_of(number) else {
                 return self.report_violation(
                     Invariant::Decodes,
                     format!("the value at offset {offset} was never written by a client"),

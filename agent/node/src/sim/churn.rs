@@ -41,6 +41,7 @@ impl Plan {
                 let kinds = [Faults::All, Faults::Topics, Faults::Access, Faults::Membership];
                 super::large_plan::enlarge(Self::draw_with(seed, kinds[seed as usize % kinds.len()]))
             }
+            Faults::Compaction => super::compacting::draw(seed),
             Faults::Rest => super::resting::draw(seed),
             Faults::Fleet => super::fleet_plan::draw(seed),
             Faults::Moves => super::move_plan::draw(seed),

@@ -295,7 +295,7 @@ pub(super) fn topic_name(topic: u8) -> String {
     format!("topic-{topic}")
 }
 
-fn topic_request(request: TopicRequest, timeout_us: u64) -> RequestBody {
+pub(super) fn topic_request(request: TopicRequest, timeout_us: u64) -> RequestBody {
     RequestBody::Ask(RequestKind::Topics { request, timeout_ms: u32::try_from(timeout_us / MS).unwrap_or(u32::MAX) })
 }
 

@@ -67,6 +67,9 @@ impl World {
         if self.plan.knobs.cuts_links {
             return self.check_broken_links();
         }
+        if self.plan.knobs.compacts {
+            return self.check_compacted_topic();
+        }
         if self.plan.knobs.rests {
             return self.check_rest();
         }

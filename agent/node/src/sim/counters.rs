@@ -274,6 +274,12 @@ impl Counters {
                 "operations beside cut links",
                 "refusals beside cut links",
             ],
+            Faults::Compaction => Vec::from_iter(super::compacting::STRUCK_STEPS.into_iter().chain([
+                "tables compared",
+                "readers that missed a tombstone",
+                "readers passed by a trim",
+                "rounds on full disks",
+            ])),
             Faults::Rest => vec![
                 "requests to resting shards",
                 "kills at rest",

@@ -149,6 +149,8 @@ pub(super) enum LogEvent {
     TrimLog(Start),
     /// Any other result of the log's storage.
     Input(Input),
+    /// One step of a round of compaction is read.
+    Compact { token: u64, job: Box<crate::compaction::Job> },
 }
 
 /// One step of an operation on the catalog file or on the folder of a shard.

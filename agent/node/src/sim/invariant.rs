@@ -260,6 +260,18 @@ invariants! {
     /// A shard's lease clock never runs faster than real time, and advances at rest. A change of the leader loses at most
     /// two seconds beyond the time without a leader.
     LeaseClockTrue = "lease-clock-true",
+    /// A base has exactly the last record of each key before its boundary, apart from tombstones that it reports as purged.
+    BaseTrue = "base-true",
+    /// A carried record equals its original, and the offsets in a base ascend.
+    CarriedUnchanged = "carried-unchanged",
+    /// A replica that serves reads has its whole base, from the log's first offset on.
+    BaseKept = "base-kept",
+    /// A reader of a compacted shard that reaches its end has the true table, or an error.
+    ReaderTrue = "reader-true",
+    /// Compaction respects the minimum lag, the retention of tombstones, and pins.
+    RoundsWait = "rounds-wait",
+    /// The disk use of a compacted shard is bounded by its live size, and full disks free their replaced records.
+    DiskBounded = "disk-bounded",
 }
 
 impl fmt::Display for Invariant {

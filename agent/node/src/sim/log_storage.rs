@@ -28,6 +28,10 @@ impl World {
                 process.reading_until = done;
                 self.push_to_log(done, machine, log, LogEvent::Fetched { token, from, to, bytes_max });
             }
+            Output::Compact { token, job } => {
+                let done = at + self.streams.timing[machine].between(100, 5_000);
+                self.push_to_log(done, machine, log, LogEvent::Compact { token, job });
+            }
             Output::Repair { id, entries } => {
                 let done = at + self.streams.timing[machine].between(200, 10_000);
                 self.push_to_log(done, machine, log, LogEvent::Repair { id, entries });
@@ -82,6 +86,11 @@ impl World {
             }
             LogEvent::Repair { id, entries } => self.repair(machine, log, id, entries),
             LogEvent::InstallRepair { id, proven } => self.install_repair(machine, log, id, proven),
+            LogEvent::Compact { token, mut job } => {
+                let result = job.step(&open.reader);
+                self.report_damage(machine, log);
+                self.feed_log(machine, log, Input::Compacted { token, job, result });
+            }
             LogEvent::TrimLog(start) => self.trim_log(machine, log, start),
             LogEvent::Input(input) => self.feed_log(machine, log, input),
         }

@@ -10,6 +10,7 @@
 //! | `access_plan` | generates plans with an own authority |
 //! | `slow_plan`, `slow_progress` | generates plans whose disks or links stay slow; their progress checks |
 //! | `broken_links` | cuts links between followers for good, and checks the reported fault tolerance |
+//! | `compacting`, `base_readers` | strike the rounds of a compacted shard, and read its bases |
 //! | `resting` | lets shards rest between single faults, and checks their elections and lease clocks |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
@@ -76,6 +77,7 @@ mod access_storage;
 mod action;
 mod agent_identity;
 mod audit;
+mod base_readers;
 mod boot;
 mod bootstrap;
 mod bootstrap_file;
@@ -89,6 +91,7 @@ mod checkpoints;
 mod churn;
 mod client;
 mod clock;
+mod compacting;
 mod consumer;
 mod convergence;
 mod counters;

@@ -49,6 +49,8 @@ pub enum Harness {
     Fleet,
     /// Generated runs in which shards rest between single faults.
     Rest,
+    /// Generated runs with a compacted shard.
+    Compaction,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -264,6 +266,16 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::RestNotCredited
         | Mutant::FollowerRestNotCredited
         | Mutant::RestCreditedTwice => Harness::Rest,
+        Mutant::StreamsShareKeys
+        | Mutant::CarriedTimeChanged
+        | Mutant::BaseTrimmedByOffset
+        | Mutant::FullFollowerSkipsBase
+        | Mutant::PurgedTombstoneIgnored
+        | Mutant::TombstonePurgedEarly
+        | Mutant::MinLagIgnored
+        | Mutant::RoundIgnoresPins
+        | Mutant::NoMarkersAfterRound
+        | Mutant::FullDisksStopRounds => Harness::Compaction,
         Mutant::HoldersNotPinned => Harness::Large,
         // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
         Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
@@ -312,6 +324,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Fences) => Faults::Fences,
         Some(Harness::Fleet) => Faults::Fleet,
         Some(Harness::Rest) => Faults::Rest,
+        Some(Harness::Compaction) => Faults::Compaction,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);
@@ -385,6 +398,27 @@ mod tests {
             (Mutant::FollowerRestNotCredited, Some(Invariant::LeaseClockTrue)),
             (Mutant::RestCreditedTwice, Some(Invariant::LeaseClockTrue)),
         ];
+        assert_caught(expected);
+    }
+
+    #[test]
+    #[ignore = "`.ci/full-tests` runs it"]
+    fn deliberate_bugs_in_compaction_are_caught() {
+        assert_caught([
+            (Mutant::StreamsShareKeys, Some(Invariant::BaseTrue)),
+            (Mutant::CarriedTimeChanged, Some(Invariant::CarriedUnchanged)),
+            (Mutant::BaseTrimmedByOffset, Some(Invariant::KeptStays)),
+            (Mutant::FullFollowerSkipsBase, Some(Invariant::BaseKept)),
+            (Mutant::PurgedTombstoneIgnored, Some(Invariant::ReaderTrue)),
+            (Mutant::TombstonePurgedEarly, Some(Invariant::RoundsWait)),
+            (Mutant::MinLagIgnored, Some(Invariant::RoundsWait)),
+            (Mutant::RoundIgnoresPins, Some(Invariant::RoundsWait)),
+            (Mutant::NoMarkersAfterRound, Some(Invariant::DiskBounded)),
+            (Mutant::FullDisksStopRounds, Some(Invariant::DiskBounded)),
+        ]);
+    }
+
+    fn assert_caught<const N: usize>(expected: [(Mutant, Option<Invariant>); N]) {
         let caught = expected.map(|(mutant, _)| (mutant, hunt(mutant, 0..40)));
         println!("{caught:?}");
         assert_eq!(caught.map(|(mutant, caught)| (mutant, caught.map(|(_, by)| by))), expected);

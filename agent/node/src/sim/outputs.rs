@@ -21,6 +21,7 @@ impl World {
         match output {
             Output::Write { .. }
             | Output::Fetch { .. }
+            | Output::Compact { .. }
             | Output::Repair { .. }
             | Output::Checkpoint(_)
             | Output::Begin(_)

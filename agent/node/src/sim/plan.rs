@@ -41,6 +41,8 @@ pub enum Faults {
     Fleet,
     /// Shards that rest between single faults.
     Rest,
+    /// A compacted shard, with faults at each step of its rounds.
+    Compaction,
 }
 
 /// The description of one simulation run.
@@ -199,6 +201,9 @@ pub struct Knobs {
     /// Whether the run ends with shards that rest between single faults, instead of the usual final checks.
     #[serde(default)]
     pub rests: bool,
+    /// Whether the run ends with a compacted shard under faults, instead of the usual final checks.
+    #[serde(default)]
+    pub compacts: bool,
 }
 
 fn replicas_max() -> usize {
@@ -259,6 +264,7 @@ impl Knobs {
             is_fleet: false,
             tombstone_us: 0,
             rests: false,
+            compacts: false,
         }
     }
 
@@ -298,6 +304,19 @@ pub(super) fn letter(agent: usize) -> char {
 }
 
 impl Plan {
+    /// Returns a plan for `n` agents whose clients and faults come from its final checks.
+    pub(super) fn without_steps(seed: u64, n: usize, knobs: Knobs) -> Self {
+        let agent = |at| AgentPlan {
+            start_us: at as u64 * 10 * MS,
+            bootstrap: at == 0,
+            join: (0..n).collect(),
+            pace: super::clock::NOMINAL_RATE,
+            ..AgentPlan::default()
+        };
+        let (script, consumers, steps) = (Vec::new(), Vec::new(), Vec::new());
+        Self { seed, agents: (0..n).map(agent).collect(), knobs, script, consumers, calm_at_us: 5 * SECOND, steps }
+    }
+
     /// Returns the rate of the fastest clock, in thousandths of real time.
     pub(super) fn clock_rate_max(&self) -> u64 {
         self.clock_rates().fold(NOMINAL_RATE, u64::max)

@@ -14,6 +14,7 @@ use quorate_protocol::api::idle::{GroupUseProtocol, IdleProtocol};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
 use quorate_protocol::api::{CommandProtocol, LEVEL_FENCING, Protocol};
 use quorate_protocol::codec;
+use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, LogIndex, Run, Wall};
@@ -113,6 +114,9 @@ impl ReplayState {
         replay_commands(&mut state.example, view, at, entry)?;
         state.group_use.apply(at, entry)?;
         replay_uses_and_drops(state, entry)?;
+        if commands_of::<RoundProtocol>(entry)?.is_some_and(|(_, requests)| !requests.is_empty()) {
+            state.keep.request_round();
+        }
         Ok(())
     }
 

@@ -5,10 +5,10 @@
 
 use super::checker::KnownShard;
 use super::client::OperationKind;
-use super::clock::NOMINAL_RATE;
+
 use super::invariant::Invariant;
 use super::logs::LogName;
-use super::plan::{Action, AgentPlan, Knobs, MS, Plan, SECOND, letter};
+use super::plan::{Action, Knobs, MS, Plan, SECOND, letter};
 use super::random::{Random, random_index};
 use super::world::World;
 use crate::node::ShardKey;
@@ -35,15 +35,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     knobs.idle_us = random.pick(&[4 * SECOND, 30 * SECOND]).unwrap_or(knobs.idle_us);
     // No replica moves away from an agent that is down.
     knobs.replace_after_us = 3_600 * SECOND;
-    let agent = |at| AgentPlan {
-        start_us: at as u64 * 10 * MS,
-        bootstrap: at == 0,
-        join: (0..n).collect(),
-        pace: NOMINAL_RATE,
-        ..AgentPlan::default()
-    };
-    let (script, consumers, steps) = (Vec::new(), Vec::new(), Vec::new());
-    Plan { seed, agents: (0..n).map(agent).collect(), knobs, script, consumers, calm_at_us: 5 * SECOND, steps }
+    Plan::without_steps(seed, n, knobs)
 }
 
 /// A shard's leader and its lease clock, as seen at one time.

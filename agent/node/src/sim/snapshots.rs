@@ -23,9 +23,10 @@ const RESET_RESTART_US: u64 = 20 * MS;
 
 impl World {
     /// Deletes the entries before `start` from the machine's log. Checks that a trim has already made all their records
-    /// unreadable, and that a checkpoint on this disk includes the effects of those entries.
+    /// unreadable or a base has replaced them, and that a checkpoint on this disk includes their effects.
     pub(super) fn trim_log(&mut self, machine: usize, log: LogName, start: Start) {
         let (at, first) = (self.at, self.checker_of(log).map_or(0, |checker| checker.first_offset()));
+        let is_replaced = self.checker_of(log).is_some_and(|it| it.compaction.has_replaced(start.position.index));
         let Some((_, open)) = self.machines[machine].replica_mut(log) else { return };
         if open.syncing.is_some() {
             return self.push_to_log(at + 100, machine, log, LogEvent::TrimLog(start));
@@ -39,7 +40,7 @@ impl World {
         let has_state = checkpoints
             .as_ref()
             .map_or(true, |checkpoints| checkpoints.iter().any(|index| *index > start.position.index));
-        if start.next_offset > first || !has_state {
+        if start.next_offset > first && !is_replaced || !has_state {
             let what = format!(
                 "{} deletes entries up to {}, but the first offset is {first} and its checkpoints are {checkpoints:?}",
                 log.on(machine),

@@ -26,6 +26,8 @@ const FENCE_SEEDS: Range<u64> = 0..3;
 const FLEET_SEEDS: Range<u64> = 0..2;
 /// The seeds of the runs in which shards rest.
 const REST_SEEDS: Range<u64> = 0..20;
+/// The seeds of the runs with a compacted shard.
+const COMPACTION_SEEDS: Range<u64> = 0..30;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -212,16 +214,27 @@ fn simulations_of_fleets_violate_no_invariant() {
 #[test]
 #[ignore = "`.ci/full-tests` runs it"]
 fn simulations_with_resting_shards_violate_no_invariant() {
-    let seeds = selected_seeds(REST_SEEDS);
-    let all = Campaign { seeds, faults: Faults::Rest, jobs: 2, within: None, check_determinism_every: 0 };
+    assert_campaign_passes(Faults::Rest, REST_SEEDS);
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn simulations_with_compaction_violate_no_invariant() {
+    assert_campaign_passes(Faults::Compaction, COMPACTION_SEEDS);
+}
+
+/// Runs the `seeds`, and prints the trace if a single one was selected and fails.
+fn assert_campaign_passes(faults: Faults, seeds: Range<u64>) {
+    let seeds = selected_seeds(seeds);
+    let all = Campaign { seeds, faults, jobs: 2, within: None, check_determinism_every: 0 };
     let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
     println!("{}", totals.counters);
     if totals.failed > 0 && totals.worlds == 1 {
-        let report = run(Plan::draw_with(all.seeds.start, Faults::Rest), true);
+        let report = run(Plan::draw_with(all.seeds.start, faults), true);
         println!("{}\n{}", report.plan, report.trace.join("\n"));
     }
-    assert_eq!(totals.failures, [], "run `simulate --faults rest --seed N`");
-    assert_eq!(totals.counters.rarer_than_for(Faults::Rest, 1), [""; 0], "never happened");
+    assert_eq!(totals.failures, [], "run `simulate --faults {} --seed N`", format!("{faults:?}").to_lowercase());
+    assert_eq!(totals.counters.rarer_than_for(faults, 1), [""; 0], "never happened");
 }
 
 #[test]

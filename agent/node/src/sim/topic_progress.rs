@@ -149,7 +149,7 @@ impl World {
         &mut self,
         within_us: u64,
         invariant: Invariant,
-        problem: impl Fn(&mut Self) -> Option<String>,
+        mut problem: impl FnMut(&mut Self) -> Option<String>,
     ) {
         let deadline = self.at + within_us;
         while self.checker.violation().is_none()

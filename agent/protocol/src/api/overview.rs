@@ -4,6 +4,7 @@ use super::measures::{DiskSpace, Histogram};
 use super::members::Member;
 use super::status::Status;
 use crate::capacity::TableUsage;
+use crate::compaction::CompactionStatus;
 use crate::has_fields::with_fields;
 use crate::kv::Usage;
 use crate::services::Service;
@@ -75,6 +76,8 @@ pub struct ShardMetrics {
     pub space: DiskSpace,
     /// On the leader, the consumers that lag most, with their lags in records.
     pub lags: Vec<(String, u64)>,
+    /// Set if the topic is compacted.
+    pub compaction: Option<CompactionStatus>,
 }
 
 /// An agent's metrics of state machines and pins.

@@ -23,6 +23,10 @@ pub enum Reason {
     CommandInDoubt,
     /// The agent or the caller has reached its limit on readers.
     TooManyReaders,
+    /// Compaction has purged a tombstone that the reader needs.
+    MissedTombstones,
+    /// A record for a compacted topic has no key.
+    NeedsKey,
 }
 
 impl Reason {
@@ -37,6 +41,8 @@ impl Reason {
             Self::ShardRecovered => "open the topic again, or restart the command; ",
             Self::NoSpaceForKeys => "nothing was changed; ",
             Self::CommandInDoubt => "repeat the command: that is safe, even if the first one was carried out",
+            Self::MissedTombstones => "discard the state that was built from the records, and read them again: ",
+            Self::NeedsKey => "give each record a key",
             Self::TooManyReaders => "close one of them, or ask another agent",
         }
     }

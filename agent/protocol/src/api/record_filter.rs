@@ -27,6 +27,10 @@ with_fields!(
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         #[doc(hidden)]
         pub placeholders: bool,
+        /// Requests a frame that describes the base of a compacted shard, at the start and whenever it changes.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        #[doc(hidden)]
+        pub reports_base: bool,
     }
 );
 
@@ -47,7 +51,7 @@ impl RecordFilter {
     /// Returns `true` if the filter matches every record.
     #[must_use]
     pub fn is_all(&self) -> bool {
-        matches!(self, Self { kind: None, correlation: None, headers, key_prefix: None, placeholders: _ } if headers.is_empty())
+        matches!(self, Self { kind: None, correlation: None, headers, key_prefix: None, placeholders: _, reports_base: _ } if headers.is_empty())
     }
 
     /// Returns `true` if the filter matches `record`.

@@ -217,6 +217,8 @@ causes! {
     ClusterTooLarge = 189, Warning, "the cluster is larger than the tested size";
     /// A log has used four fifths of its stream names or more, or a team of its share.
     StreamsNearLimit = 186, Warning, "stream names are running out";
+    /// A round of compaction is due in a shard, but cannot run.
+    CannotCompact = 191, Warning, "a shard cannot be compacted";
     /// A bounded table, or a team's share of it, is four fifths full or more.
     TableNearlyFull = 155, Warning, "a table is nearly full";
     /// An API token expires soon, and its owner has no later one.

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 8] = [
+pub const NOTICES: [Cause; 9] = [
     Cause::ConsumerLostRecords,
     Cause::PinBlocksRetention,
     Cause::ReplicaDiverged,
     Cause::ReplicaStopped,
     Cause::StreamsNearLimit,
+    Cause::CannotCompact,
     Cause::TableNearlyFull,
     Cause::TokenEndsSoon,
     Cause::ClientLockedOut,
@@ -102,6 +103,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         }
         Cause::KeysNearLimit => finding.next("raise the limit with `quorate kv limit`, or delete keys, which removes them on all agents"),
         Cause::StreamsNearLimit => finding.next("see which names are used: `quorate stream list`; give short-lived entities a key in a shared stream"),
+        Cause::CannotCompact => finding.next("free disk space, or move the pin; the round then continues by itself"),
         Cause::TokenEndsSoon => finding
             .next("give the application a new token: `quorate token create api NAME --role ROLE`")
             .next("or, if it is no longer used: `quorate revoke --id ID`, with the id from `quorate token list`"),

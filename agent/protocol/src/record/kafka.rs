@@ -11,6 +11,23 @@ pub const KEY_BASE64: &str = "kafka.key64";
 pub const NULL_VALUE: &str = "kafka.null";
 
 impl Record {
+    /// Creates a tombstone in the default stream: a record without a value, which deletes `key` from a compacted topic.
+    #[must_use]
+    pub fn tombstone(key: impl Into<String>) -> Self {
+        Self { key: key.into(), ..Self::of("") }.into_tombstone()
+    }
+
+    /// Replaces the value by the mark of a tombstone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_tombstone(mut self) -> Self {
+        self.value.clear();
+        if self.effective_value().is_some() {
+            self.headers.push((NULL_VALUE.into(), String::new()));
+        }
+        self
+    }
+
     /// Returns the key that the writer gave: the field `key`, or a Kafka producer's key, which may be empty or binary.
     pub fn effective_key(&self) -> Option<Cow<'_, [u8]>> {
         let mut headers = self.headers.iter().filter(|(name, _)| name == KEY || name == KEY_BASE64);
@@ -29,7 +46,7 @@ impl Record {
         })
     }
 
-    /// Returns the value, or `None` for a tombstone: a record that a Kafka producer wrote with a null value.
+    /// Returns the value, or `None` for a tombstone: the deletion of its key, which Kafka writes as a null value.
     pub fn effective_value(&self) -> Option<&[u8]> {
         (!self.value.is_empty() || self.headers.iter().all(|(name, _)| name != NULL_VALUE)).then_some(&self.value)
     }

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::codec::Malformed;
-use crate::record::{Record, Stored, read_one};
+use crate::record::{Outline, Record, Stored, outline_one, read_one};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const MALFORMED: Malformed = Malformed("records");
@@ -75,6 +75,15 @@ impl Found {
         Record { stream: stream.into(), ..Record::default() }.encode(&mut self.bytes);
     }
 
+    /// Adds a decoded record.
+    #[doc(hidden)]
+    pub fn put_stored(&mut self, position: RecordPosition, stored: &Stored) {
+        self.put(position, &[]);
+        let seq_at = self.bytes.len() + 4;
+        stored.record.encode(&mut self.bytes);
+        self.bytes[seq_at..seq_at + 8].copy_from_slice(&stored.seq.to_le_bytes());
+    }
+
     /// Returns the encoded records.
     #[must_use]
     pub fn freeze(self) -> Bytes {
@@ -96,18 +105,27 @@ pub fn decode_found(mut bytes: Bytes) -> Result<Vec<(RecordPosition, Stored)>, M
 }
 
 /// Returns the encoding of those records in `bytes` that `is_kept` accepts.
-pub fn retain_found(
+pub fn retain_found(bytes: Bytes, is_kept: impl Fn(&Outline<'_>) -> bool) -> Result<Bytes, Malformed> {
+    let mut kept = Found::default();
+    visit_found(bytes, |position, outline, record| {
+        if is_kept(outline) {
+            kept.put(position, record);
+        }
+    })?;
+    Ok(kept.freeze())
+}
+
+/// Calls `visit` with the position, the outline and the encoding of each record in `bytes`.
+pub fn visit_found(
     mut bytes: Bytes,
-    is_kept: impl Fn(&crate::record::Outline<'_>) -> bool,
-) -> Result<Bytes, Malformed> {
-    let (mut kept, mut position) = (Found::default(), RecordPosition::default());
+    mut visit: impl FnMut(RecordPosition, &Outline<'_>, &Bytes),
+) -> Result<(), Malformed> {
+    let mut position = RecordPosition::default();
     while !bytes.is_empty() {
         let record = take_record(&mut bytes, &mut position)?;
-        if is_kept(&crate::record::outline_one(&record).map_err(|_| MALFORMED)?) {
-            kept.put(position, &record);
-        }
+        visit(position, &outline_one(&record).map_err(|_| MALFORMED)?, &record);
     }
-    Ok(kept.freeze())
+    Ok(())
 }
 
 /// Removes the next record from `bytes`, and advances `position` from the previous record to this one.

@@ -43,6 +43,7 @@
 //! 82 TOPICS        MessagePack `TopicResponse` with field names
 //! 83 BOUND         u8 1 if the agent has no replica of the shard and relays the stream, else 0
 //! 84 MEMBERS       MessagePack `Listing` of `Member` with field names
+//! 85 BASE          MessagePack `BaseInfo` with field names; only if the `RecordFilter` requests it
 //! ```
 //! Integers are little-endian. A response has the id of its request. If a frame cannot be decoded as a request, the
 //! agent responds with FAILED and id 0, and ends the stream but not the connection. An agent does not trust the hop
@@ -58,6 +59,7 @@ use super::fields::FrameReader;
 use crate::api::progress::ProducerState;
 pub use crate::api::*;
 use crate::codec::{Malformed, decode, encode, encode_named};
+use crate::compaction::BaseInfo;
 use crate::events::Notification;
 use crate::listing::Listing;
 use crate::topics::{Bind, TopicResponse};
@@ -153,6 +155,9 @@ pub enum Response {
         /// The matching records, in the format of [`found`](super::found).
         records: Bytes,
     },
+    /// The base of a compacted shard, from which the next records come (frame kind 85).
+    #[doc(hidden)]
+    Base(BaseInfo),
 }
 
 const APPEND: u8 = 1;
@@ -180,6 +185,7 @@ const MACHINE: u8 = 81;
 const TOPICS: u8 = 82;
 const BOUND: u8 = 83;
 const MEMBERS: u8 = 84;
+const BASE: u8 = 85;
 
 fn frame_header(kind: u8, id: u64, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(9 + capacity);
@@ -302,6 +308,7 @@ impl Response {
             Self::Machine(body) => with_body(MACHINE, id, body),
             Self::Topics(topics) => with_body(TOPICS, id, &encode_named(topics)),
             Self::Bound { is_relayed } => with_body(BOUND, id, &[u8::from(*is_relayed)]),
+            Self::Base(base) => with_body(BASE, id, &encode_named(base)),
             Self::Members(listing) => with_body(MEMBERS, id, &encode_named(listing)),
             Self::Found { committed, next, records } => {
                 let mut out = frame_header(FOUND, id, 16);
@@ -342,6 +349,7 @@ impl Response {
             MACHINE => Self::Machine(fields.rest()),
             TOPICS => Self::Topics(decode(&fields.rest(), "answer")?),
             BOUND => Self::Bound { is_relayed: fields.u8()? != 0 },
+            BASE => Self::Base(decode(&fields.rest(), "answer")?),
             MEMBERS => Self::Members(decode(&fields.rest(), "answer")?),
             FOUND => Self::Found { committed: fields.u64()?, next: fields.u64()?, records: fields.rest() },
             _ => return Err(Malformed("response kind")),

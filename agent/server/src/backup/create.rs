@@ -1,6 +1,7 @@
 //! Creates a backup through a client. Meanwhile, a retention hold keeps the cluster from deleting the records that are
 //! being copied.
 
+use super::base::BaseCopy;
 use super::error::CreateError;
 use super::hold::{self, Hold, ReleaseHandle, ReleaseLink};
 use crate::server::offline::backup_format::{Header, ShardOrigin, Summary, Writer};
@@ -9,6 +10,7 @@ use crate::server::wall_clock::now_us;
 use quorate_certs::ClusterId;
 use quorate_client::client::Client;
 use quorate_node::checkpoint;
+use quorate_node::machine::retention::RetentionState;
 use quorate_protocol::api::{ReadLevel, Start, Status, TailFrom};
 use quorate_protocol::codec;
 use quorate_raft::wal::Entry;
@@ -75,10 +77,18 @@ impl Backup {
         // Restrict the client to this log id. Otherwise a reconnect could reach a log that was restored from a backup,
         // in which the same offsets may refer to different records.
         let client = client.of_log(&hex::encode(log_id));
+        // A continuation needs every record since the previous backup.
+        let boundary = client.base_info(None, ReadLevel::Linear).await.map_err(CreateError::Read)?.boundary;
+        let since = since.filter(|since| since.summary.next >= boundary);
         let range =
             since.map_or(hold::Range::All { first: status.first }, |since| hold::Range::From(since.summary.next));
         let (release, handle) = hold::release_pair();
         Ok((Self { client, status, log_id, origin, range, release }, handle))
+    }
+
+    /// Returns whether the backup will need no earlier one.
+    pub fn is_full(&self) -> bool {
+        matches!(self.range, hold::Range::All { .. })
     }
 
     /// Writes the backup to `file`, then flushes and returns `file`. The caller must fsync it.
@@ -128,7 +138,11 @@ async fn write<W: Write + Send + 'static>(
     // Decoding a large state takes seconds, during which the runtime must keep the connection and the hold alive.
     let checking = tokio::task::spawn_blocking(move || Ok((check_state(&state, log_id, first), state)));
     let (covered, state) = join_blocking(checking).await?;
-    let StateSummary { next: covered, has_keys, has_pins } = covered?;
+    let StateSummary { next: covered, has_keys, has_pins, retention } = covered?;
+    let base = BaseCopy::new(client, &retention, from);
+    if base.is_some() && from != first {
+        return Err(CreateError::Compacted);
+    }
     let end = covered.max(acknowledged);
     // Facts belong to the cluster, so only the backup of the main log has them.
     let facts =
@@ -150,6 +164,7 @@ async fn write<W: Write + Send + 'static>(
         has_keys,
         has_pins,
         origin,
+        boundary: base.as_ref().map(BaseCopy::boundary),
     };
     // Hash and write on a separate thread, because file writes can block. Meanwhile the runtime must keep serving the
     // connection and renewing the hold that protects the records from deletion.
@@ -162,7 +177,7 @@ async fn write<W: Write + Send + 'static>(
         }
         Ok(writer)
     });
-    let copied = copy(client, (from..end, status.bytes), chunks, on_event).await;
+    let copied = copy(client, (from..end, status.bytes), base, chunks, on_event).await;
     on_event(CreateEvent::CopyEnded);
     let writer = join_blocking(writing).await?;
     copied?;
@@ -174,12 +189,13 @@ async fn join_blocking<T>(task: tokio::task::JoinHandle<io::Result<T>>) -> Resul
 }
 
 /// What a backup needs to know about its state snapshot.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct StateSummary {
     /// The offset after the last record that the snapshot covers.
     next: u64,
     has_keys: bool,
     has_pins: bool,
+    retention: RetentionState,
 }
 
 /// Checks that the snapshot `state` can be restored. `state` may be empty only if the log was never trimmed.
@@ -191,7 +207,7 @@ fn check_state(state: &[u8], log_id: [u8; 16], first: u64) -> Result<StateSummar
     let state = saved.map(|saved| saved.state).filter(|state| state.log.next_offset() >= first);
     let state = state.ok_or(CreateError::UnusableState)?;
     let (has_keys, has_pins) = (state.keys != Default::default(), state.pins.lowest().is_some());
-    Ok(StateSummary { next: state.log.next_offset(), has_keys, has_pins })
+    Ok(StateSummary { next: state.log.next_offset(), has_keys, has_pins, retention: state.keep })
 }
 
 /// Reads the entries in `offsets` and sends them to the writer thread. `size` is an estimate for the progress bar.
@@ -199,11 +215,22 @@ fn check_state(state: &[u8], log_id: [u8; 16], first: u64) -> Result<StateSummar
 async fn copy(
     client: &Client,
     (offsets, size): (Range<u64>, u64),
+    base: Option<BaseCopy>,
     chunks: Sender<Vec<Entry>>,
     on_event: &impl Fn(CreateEvent),
 ) -> Result<(), CreateError> {
-    let Range { start: from, end } = offsets;
+    let Range { start: mut from, end } = offsets;
     on_event(CreateEvent::CopyStarted { estimated_bytes: size });
+    if let Some(mut base) = base {
+        from = base.boundary();
+        while let Some(entry) = base.next_entry().await? {
+            on_event(CreateEvent::Copied { bytes: entry.bytes().len() as u64 });
+            // The writer has failed, and reports why.
+            if chunks.send(vec![entry]).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
     let tail =
         TailFrom { start: Start::Offset(from), until: Some(end), read: ReadLevel::Linear, ..TailFrom::default() };
     let mut entries = client.entries(tail);

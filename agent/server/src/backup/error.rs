@@ -28,4 +28,6 @@ pub enum CreateError {
     Incomplete { end: u64 },
     /// The destination could not be written.
     Write(io::Error),
+    /// A round of compaction has replaced records that the backup needs.
+    Compacted,
 }

@@ -11,6 +11,7 @@
 //!
 //! The server writes the restored data directory, because it owns that layout.
 
+mod base;
 mod create;
 mod error;
 mod hold;

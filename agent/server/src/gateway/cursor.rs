@@ -6,6 +6,8 @@
 //! stream   = the name in hex, if one whole stream is read
 //! position = offset [ "s" next sequence number ] [ "u" end of the range ] [ "f" consumer's fencing token ]
 //!            [ "l" consumer's lease in milliseconds, unless it is the default ]
+//!            [ "b" boundary of a compacted shard at the start of the reading ]
+//!            [ "r" the same for a range, even if it starts at a stored offset ]
 //! ```
 
 use super::problem::{Problem, ProblemCode};
@@ -68,6 +70,10 @@ pub(super) struct Position {
     pub(super) fence: Option<u64>,
     /// The duration of the consumer's lease, unless it is the default.
     pub(super) lease_ms: Option<u64>,
+    /// In a compacted shard, the boundary under which the reader has begun, unless that is 0.
+    pub(super) boundary: Option<u64>,
+    /// The boundary when a range was requested, unless that is 0.
+    pub(super) range_boundary: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,8 +111,9 @@ impl Cursor {
                 Some((rest, number)) => number.parse().ok().inspect(|_| text = rest).map(Some),
                 None => Some(None),
             };
+            let (range_boundary, boundary) = (suffix('r')?, suffix('b')?);
             let (lease_ms, fence, until, next_seq) = (suffix('l')?, suffix('f')?, suffix('u')?, suffix('s')?);
-            Some(Position { next: text.parse().ok()?, next_seq, until, fence, lease_ms })
+            Some(Position { next: text.parse().ok()?, next_seq, until, fence, lease_ms, boundary, range_boundary })
         };
         Some(Self {
             tag: tag.parse().ok()?,
@@ -131,9 +138,11 @@ impl fmt::Display for Cursor {
         if let Some(stream) = &self.stream {
             write!(f, ".{}", hex::encode(stream))?;
         }
-        for Position { next, next_seq, until, fence, lease_ms } in &self.positions {
+        for Position { next, next_seq, until, fence, lease_ms, boundary, range_boundary } in &self.positions {
             write!(f, "-{next}")?;
-            for (letter, number) in [('s', next_seq), ('u', until), ('f', fence), ('l', lease_ms)] {
+            for (letter, number) in
+                [('s', next_seq), ('u', until), ('f', fence), ('l', lease_ms), ('b', boundary), ('r', range_boundary)]
+            {
                 number.map_or(Ok(()), |number| write!(f, "{letter}{number}"))?;
             }
         }
@@ -149,7 +158,7 @@ mod tests {
     fn stored_cursors_keep_their_meaning() {
         let text = format!("{}.612f62-7s3f9-0u12-1f2l3000", LogTag::of(&["ab", "cd"]));
         let positions = vec![
-            Position { next: 7, next_seq: Some(3), until: None, fence: Some(9), lease_ms: None },
+            Position { next: 7, next_seq: Some(3), until: None, fence: Some(9), ..Position::default() },
             Position { until: Some(12), ..Position::default() },
             Position { next: 1, fence: Some(2), lease_ms: Some(3000), ..Position::default() },
         ];

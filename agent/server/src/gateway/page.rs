@@ -13,6 +13,7 @@ use axum::Extension;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use quorate_client::client::{Client, ClientError};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -125,7 +126,15 @@ impl Page<'_> {
         let waits_until = Instant::now() + self.wait;
         let is_complete = |cursor: &Cursor| cursor.positions.iter().all(|at| at.until.is_some_and(|it| at.next >= it));
         ends.iter_mut().zip(&cursor.positions).for_each(|(end, at)| *end = (*end).min(at.until.unwrap_or(u64::MAX)));
+        let was_complete = is_complete(&cursor);
         let mut at_end = self.search(&selection, &mut cursor, &ends).await?;
+        // Compaction may have replaced some of the records by ones beyond those ends.
+        if at_end && !is_complete(&cursor) {
+            at_end = cursor.positions.iter().zip(selection.bases().await?).all(|(at, base)| at.next >= base.boundary);
+        }
+        if is_complete(&cursor) && !was_complete {
+            check_range_end(&selection, &cursor).await?;
+        }
         if at_end && self.records == 0 && !self.wait.is_zero() && !is_complete(&cursor) {
             let mut reader = Reader::start(&selection, cursor, None);
             while self.records == 0 && timeout_at(waits_until, reader.fill()).await.unwrap_or(Ok(false))? {
@@ -143,7 +152,7 @@ impl Page<'_> {
         let busy = |_| Problem::busy("too many pages are being read", "send fewer requests at a time");
         let _search = timeout(self.timeout, self.quota.searches.wait_for(1)).await.map_err(busy)?;
         let (started, start) = (Instant::now(), cursor.clone());
-        let mut is_dense = selection.is_all();
+        let mut is_dense = selection.is_all() && !selection.logs.iter().any(Client::is_compacted);
         loop {
             let unread = || cursor.positions.iter().zip(ends).filter(|(at, end)| at.next < **end);
             if unread().count() == 0 || self.remaining == 0 {
@@ -209,4 +218,13 @@ impl Page<'_> {
         }
         Ok(())
     }
+}
+
+/// Fails if compaction has passed the end of a range while it was read, as a native tail does.
+async fn check_range_end(selection: &Selection, cursor: &Cursor) -> Result<(), Problem> {
+    for (at, base) in cursor.positions.iter().zip(selection.bases().await?) {
+        let checked = at.until.map_or(Ok(()), |until| base.check_end(at.range_boundary.unwrap_or(0), until));
+        checked.map_err(|failure| Problem::of_read(ClientError::Failed(failure)))?;
+    }
+    Ok(())
 }

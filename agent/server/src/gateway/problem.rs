@@ -170,6 +170,10 @@ impl Problem {
         if let ClientError::Trimmed { position, first } = error {
             return Self::trimmed(position, first);
         }
+        if error.has_reason(Reason::MissedTombstones) {
+            let hint = "discard the state that was built from the records, and read from the start, or seek the consumer there";
+            return Self::new(ProblemCode::Trimmed, error.what(), hint);
+        }
         let code = match error.class() {
             Class::Code(Code::NoQuorum | Code::Unknown | Code::Late) => ProblemCode::NoQuorum,
             Class::Code(Code::NotAuthorised) => ProblemCode::NotAuthorised,

@@ -5,6 +5,7 @@ use super::problem::Problem;
 use super::selection::Selection;
 use quorate_client::client::tails::{Batch, Tails};
 use quorate_client::client::{Item, ReadLevel, TailFrom, gaps};
+use quorate_protocol::compaction::ReadGuard;
 use std::time::Duration;
 
 /// How long a reader that waits for new records retries after a failure. Its client can then try another agent.
@@ -32,7 +33,8 @@ impl Reader {
             }
             // An agent without the log may read from another one than that which has reported the end.
             let read = ends.map_or(ReadLevel::Committed, |ends| ReadLevel::After(ends[log] - 1));
-            let client = if ends.is_some() { client.clone() } else { client.with_timeout(FOLLOW_TIMEOUT) };
+            let client = client.guarded(ReadGuard::Since(position.boundary.unwrap_or(0)));
+            let client = if ends.is_some() { client } else { client.with_timeout(FOLLOW_TIMEOUT) };
             let from = TailFrom { until, follow: ends.is_none(), read, ..selection.from.clone() };
             let start = gaps::Cursor { position: position.next, next_seq: position.next_seq };
             tails.add_at(&client, from, &selection.filter, start);

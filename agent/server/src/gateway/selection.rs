@@ -11,6 +11,7 @@ use crate::json::time::now;
 use futures_util::future::try_join_all;
 use quorate_client::client::last::{self, Newest};
 use quorate_client::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom, gaps};
+use quorate_protocol::compaction::{BaseInfo, ReadGuard};
 use quorate_protocol::limits::{check_key, check_readable_stream};
 use quorate_protocol::offsets::{self, LogPosition};
 use serde::Deserialize;
@@ -174,8 +175,20 @@ impl Selection {
         let numbers: Vec<_> =
             self.logs.iter().zip(&starts).map(|(log, next)| self.next_seq(log, *next, quota)).collect();
         let numbers = try_join_all(numbers).await.map_err(Problem::of_read)?;
-        let position = |(next, next_seq)| Position { next, next_seq, until, ..Position::default() };
-        let positions = starts.into_iter().zip(numbers).map(position).collect();
+        let position = |((next, next_seq), base): ((u64, _), BaseInfo)| {
+            let is_stored = matches!(start, Start::Offset(_)) && until != next.checked_add(1);
+            let boundary = base.boundary_for(is_stored.then_some(next));
+            let range_boundary = until.and(Some(base.boundary)).filter(|boundary| *boundary > 0);
+            Position {
+                next,
+                next_seq,
+                until,
+                range_boundary,
+                boundary: (boundary > next).then_some(boundary),
+                ..Position::default()
+            }
+        };
+        let positions = starts.into_iter().zip(numbers).zip(self.bases().await?).map(position).collect();
         let cursor = Cursor { tag, stream: self.whole_stream().map(str::to_owned), positions };
         Ok(Located { selection: self, cursor, ends })
     }
@@ -188,13 +201,25 @@ impl Selection {
         if info.ends_before(next) {
             return Ok(Some(info.records + 1));
         }
-        match log.tail(TailFrom { start: Start::Offset(next), ..self.from.clone() }).next().await {
+        match log
+            .guarded(ReadGuard::Unchecked)
+            .tail(TailFrom { start: Start::Offset(next), ..self.from.clone() })
+            .next()
+            .await
+        {
             Some(Ok(first)) => Ok(Some(first.stored.seq)),
             // The reader reports the trim.
             Some(Err(error)) if log.is_trim(&error) => Ok(None),
             Some(Err(error)) => Err(error),
             None => Ok(Some(info.records + 1)),
         }
+    }
+
+    /// Describes the base of each log.
+    pub(super) async fn bases(&self) -> Result<Vec<BaseInfo>, Problem> {
+        let requests: Vec<_> =
+            self.logs.iter().map(|log| log.base_info(self.from.stream.as_deref(), self.from.read)).collect();
+        try_join_all(requests).await.map_err(Problem::of_read)
     }
 
     /// Returns the end of each log, at the read level.

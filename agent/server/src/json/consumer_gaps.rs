@@ -28,7 +28,8 @@ pub(super) async fn find(client: &Client, timeout: Duration) -> Option<Gaps> {
     let start = Instant::now();
     let list = async || timeout_at(start + timeout, client.consumers()).await.ok()?.ok();
     let mut lagging = list().await?;
-    lagging.retain(|consumer| consumer.lag != Some(0));
+    // Compaction leaves jumps in sequence numbers. The leader of such a shard reports what its consumers have lost.
+    lagging.retain(|consumer| consumer.lag != Some(0) && !client.is_compacted());
     if lagging.is_empty() {
         return Some(Gaps { problems: Vec::new(), unchecked: 0 });
     }

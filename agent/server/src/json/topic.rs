@@ -1,6 +1,9 @@
 //! Topics and their shards as JSON.
 
-use quorate_client::client::Client;
+use super::time::time;
+use quorate_client::client::{Client, CreatedTopic, Topic};
+use quorate_protocol::compaction::{Compaction, CompactionStatus};
+use quorate_protocol::duration;
 use quorate_protocol::topics::{MoveInfo, ShardInfo, TopicInfo, TopicState};
 use serde::Serialize;
 
@@ -51,6 +54,9 @@ pub struct TopicObject<'a> {
     pub(crate) state: TopicState,
     pub(crate) replicas: u32,
     pub shards: Vec<ShardObject<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    pub compaction: Option<CompactionObject>,
 }
 
 /// One log of a topic. `first`, `next` and `bytes` are null while it has no leader.
@@ -82,6 +88,59 @@ pub struct ShardObject<'a> {
     pub bytes: Option<u64>,
     #[cfg_attr(test, schema(value_type = Option<MoveSchema>, required))]
     pub moving: Option<&'a MoveInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    pub compaction: Option<ShardCompactionObject>,
+}
+
+/// The settings of a compacted topic, as durations such as `90s`.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Compaction))]
+#[doc(hidden)]
+pub struct CompactionObject {
+    pub min_lag: String,
+    pub max_lag: String,
+    pub tombstone_retention: String,
+}
+
+/// The progress of compaction in a shard that has a leader.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ShardCompaction))]
+#[doc(hidden)]
+pub struct ShardCompactionObject {
+    /// The offset before which each key has at most one record.
+    pub boundary: u64,
+    /// The records that the last round found live.
+    live_records: u64,
+    pub live_bytes: u64,
+    rounds: u64,
+    /// When the last round ended.
+    #[cfg_attr(test, schema(required))]
+    pub last_round: Option<String>,
+}
+
+/// A topic that was created, or existed with the same settings.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CreatedTopic))]
+#[doc(hidden)]
+pub struct CreatedObject<'a> {
+    v: u32,
+    name: &'a str,
+    shards: Vec<u32>,
+    replicas: u32,
+    created: bool,
+}
+
+/// The shards in which a round of compaction was requested.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Rounds))]
+#[doc(hidden)]
+pub struct RoundsObject<'a> {
+    v: u32,
+    name: &'a str,
+    shards: Vec<u32>,
+    /// Whether the rounds are known to have ended.
+    finished: bool,
 }
 
 /// The condition of a topic or a shard.
@@ -125,7 +184,45 @@ impl<'a> TopicsObject<'a> {
 impl<'a> TopicObject<'a> {
     pub fn of(topic: &'a TopicInfo) -> Self {
         let shards = topic.shards.iter().map(ShardObject::of).collect();
-        Self { v: 1, name: &topic.name, state: topic.state, replicas: topic.replicas, shards }
+        Self {
+            v: 1,
+            name: &topic.name,
+            state: topic.state,
+            replicas: topic.replicas,
+            shards,
+            compaction: topic.compaction.map(Into::into),
+        }
+    }
+}
+
+impl From<Compaction> for CompactionObject {
+    fn from(settings: Compaction) -> Self {
+        Self {
+            min_lag: duration::written(settings.min_lag),
+            max_lag: duration::written(settings.max_lag),
+            tombstone_retention: duration::written(settings.tombstone_retention),
+        }
+    }
+}
+
+impl From<CompactionStatus> for ShardCompactionObject {
+    fn from(CompactionStatus { boundary, live_records, live_bytes, rounds, last_round, .. }: CompactionStatus) -> Self {
+        Self { boundary, live_records, live_bytes, rounds, last_round: last_round.map(|at| time(at, 0)) }
+    }
+}
+
+#[doc(hidden)]
+impl<'a> CreatedObject<'a> {
+    pub fn of(CreatedTopic { info, is_new, .. }: &'a CreatedTopic) -> Self {
+        let shards = info.shards.iter().map(|shard| shard.shard).collect();
+        Self { v: 1, name: &info.name, shards, replicas: info.replicas, created: *is_new }
+    }
+}
+
+#[doc(hidden)]
+impl<'a> RoundsObject<'a> {
+    pub fn of(topic: &'a Topic, finished: bool) -> Self {
+        Self { v: 1, name: topic.name(), shards: topic.shards().iter().map(Client::shard_number).collect(), finished }
     }
 }
 
@@ -146,6 +243,7 @@ impl<'a> ShardObject<'a> {
             next: from_leader(info.next),
             bytes: from_leader(info.bytes),
             moving: info.moving.as_ref(),
+            compaction: info.compaction.map(Into::into),
         }
     }
 }

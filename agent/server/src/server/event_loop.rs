@@ -402,6 +402,7 @@ impl EventLoop {
             | Output::Checkpoint(_)
             | Output::ReadState { .. }
             | Output::CheckState { .. }
+            | Output::Compact { .. }
             | Output::ForgetStates
             | Output::MarkState { .. } => self.main.execute(output),
             Output::Shard { seed, output } => {

@@ -51,6 +51,7 @@ impl Replica {
             Output::Fetch { token, from, to, bytes_max, whom } => {
                 self.disk.fetch(Fetch { token, from, to, bytes_max, whom });
             }
+            Output::Compact { token, job } => self.disk.compact(token, job),
             Output::Repair { id, entries } => self.disk.repair(id, entries),
             Output::Begin(start) => self.disk.advance_start(start),
             Output::ForbidOlder => self.disk.forbid_older_versions(),

@@ -3,10 +3,11 @@
 
 use super::access::rights::Rights;
 use bytes::{Bytes, BytesMut};
+use quorate_node::compaction::{RecordRef, position_in};
 use quorate_node::node::Published;
 use quorate_protocol::api::{RecordFilter, TailFrom};
 use quorate_protocol::record::{self, Outline};
-use quorate_protocol::wire::found::{Found, RecordPosition};
+use quorate_protocol::wire::found::Found;
 use quorate_protocol::wire::rpc::Response;
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry};
 use std::ops::Range;
@@ -54,6 +55,22 @@ impl TailFilter {
     pub(super) fn includes_other_streams(&self) -> bool {
         self.stream.is_some() && self.only.is_none()
     }
+
+    /// Returns the filter of a client that accepts single records. Any other needs whole entries.
+    pub(super) fn records(&self) -> Option<&RecordFilter> {
+        self.only.as_deref()
+    }
+
+    fn has_stream_and_key(&self, outline: &Outline<'_>) -> bool {
+        self.stream.as_ref().is_none_or(|stream| stream == outline.stream)
+            && self.key.as_ref().is_none_or(|key| outline.key().is_ok_and(|record_key| record_key == key))
+    }
+
+    /// Returns whether the client may read a record in `buffer`, and its other filters match.
+    fn admits(&self, outline: &Outline<'_>, buffer: &Bytes) -> bool {
+        self.rights.as_ref().is_none_or(|rights| rights.can_read_record(outline))
+            && self.records().is_none_or(|only| only.is_all() || is_taken(only, outline, buffer))
+    }
 }
 
 /// A frame, and how far the log was searched for it.
@@ -97,13 +114,16 @@ impl<'a> FrameBuilder<'a> {
         // Send whole entries, which is cheaper, unless some records must be left out. Records must also be left out at
         // the start of a trimmed log, because the first entry may still contain trimmed records.
         let starts_at_trim_point = published.first > 0 && offsets.start == published.first;
-        let leaves_out = filter.is_filtered() || !published.hidden.1.is_empty() || starts_at_trim_point;
+        let leaves_out = filter.is_filtered()
+            || !published.hidden.1.is_empty()
+            || starts_at_trim_point
+            || offsets.start < published.base.boundary;
         let by_record = filter.only.is_some() && leaves_out;
         let body = if by_record { Body::Records(Found::default()) } else { Body::Entries(BytesMut::new()) };
         Self { filter, offsets, published, body }
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         match &self.body {
             Body::Entries(bytes) => bytes.len(),
             Body::Records(found) => found.len(),
@@ -121,13 +141,10 @@ impl<'a> FrameBuilder<'a> {
     /// Adds the matching records of `entry`. `candidates` are records of the entry with their offsets, and must include
     /// all that can match. The entry's checksums have already been verified, and every member has applied it.
     pub(super) fn add<'e>(&mut self, entry: &'e Entry, candidates: impl Iterator<Item = (u64, Outline<'e>)>) {
-        let TailFilter { stream, key, only, rights } = self.filter;
-        let mut matching = candidates.filter(|(_, outline)| {
-            stream.as_ref().is_none_or(|stream| stream == outline.stream)
-                && key.as_ref().is_none_or(|key| outline.key().is_ok_and(|record_key| record_key == key))
-        });
+        let filter = self.filter;
+        let mut matching = candidates.filter(|(_, outline)| filter.has_stream_and_key(outline));
         let header = entry.header();
-        let (found, only) = match (&mut self.body, only) {
+        let (found, only) = match (&mut self.body, &filter.only) {
             (Body::Records(found), Some(only)) => (found, only),
             (Body::Records(_), None) => unreachable!("only a client with a record filter gets records"),
             (Body::Entries(entries), _) => {
@@ -143,16 +160,12 @@ impl<'a> FrameBuilder<'a> {
         for (offset, outline) in &mut matching {
             let is_hidden = self.published.hidden.1.has(outline.stream, outline.seq(), header.time.0);
             let is_selected = self.offsets.contains(&offset)
-                && rights.as_ref().is_none_or(|rights| rights.can_read_record(&outline))
                 && (!is_hidden || only.placeholders)
-                && (only.is_all() || is_taken(only, &outline, entry));
+                && filter.admits(&outline, entry.bytes());
             if !is_selected {
                 continue;
             }
-            // The header holds the Lamport time of the entry's last record.
-            let lamport = header.lamport.saturating_sub(header.next_offset() - 1 - offset);
-            let position =
-                RecordPosition { offset, term: header.term.0, time: header.time.0, lamport, shard: header.shard };
+            let position = position_in(header, offset);
             if is_hidden {
                 last_hidden = Some((position, outline.stream));
                 continue;
@@ -164,6 +177,19 @@ impl<'a> FrameBuilder<'a> {
         }
         if let Some((position, stream)) = last_hidden {
             found.put_placeholder(position, stream);
+        }
+    }
+
+    /// Adds a record of a base, if it matches. A compacted shard hides no records.
+    pub(super) fn add_carried(&mut self, RecordRef { position, outline, raw, buffer }: RecordRef<'_>) {
+        let Body::Records(found) = &mut self.body else {
+            unreachable!("a base is refused to readers of whole entries")
+        };
+        if self.offsets.contains(&position.offset)
+            && self.filter.has_stream_and_key(outline)
+            && self.filter.admits(outline, buffer)
+        {
+            found.put(position, raw);
         }
     }
 
@@ -196,9 +222,9 @@ pub(super) fn records_of<'a>(entry: &'a Entry, stream: Option<&'a str>) -> impl 
 }
 
 /// Applies a filter to a record. Most records that a watch of keys rejects need not be decoded for that.
-fn is_taken(filter: &RecordFilter, outline: &Outline<'_>, entry: &Entry) -> bool {
+fn is_taken(filter: &RecordFilter, outline: &Outline<'_>, buffer: &Bytes) -> bool {
     let is_related =
         |prefix: &String| outline.key().is_ok_and(|key| key.starts_with(prefix) || prefix.starts_with(key));
     filter.key_prefix.as_ref().is_none_or(is_related)
-        && outline.read(entry.bytes()).is_ok_and(|stored| filter.takes(&stored.record))
+        && outline.read(buffer).is_ok_and(|stored| filter.takes(&stored.record))
 }

@@ -46,6 +46,9 @@ struct FileObject {
     file: String,
     #[serde(flatten)]
     contents: Contents,
+    /// Whether the file replaces those of its shard in earlier directories.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    replaces_earlier: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -175,12 +178,12 @@ impl Run<'_> {
             file::write(&log?, origin, &self.dir.join(&name), previous.as_ref(), self.ui).await
         };
         match written.await {
-            Ok(contents) => {
+            Ok(file::Written { contents, is_full_instead }) => {
                 // A closed output must not end the backup with exit code 0 before all logs are saved.
                 if !self.ui.is_json() {
                     let _ = self.ui.line(&format!("{name}: {}", contents.line())).and_then(|()| self.ui.flush());
                 }
-                self.files.push(FileObject { shard, file: name, contents });
+                self.files.push(FileObject { shard, file: name, contents, replaces_earlier: is_full_instead });
             }
             Err(error) if shard == 0 && matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => {
                 return Err(error);
@@ -260,11 +263,16 @@ pub(super) fn chains(dirs: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError>
     let mut manifests: Vec<Manifest> = dirs.iter().map(|dir| Manifest::read(dir)).collect::<Result<_, _>>()?;
     let shards: BTreeSet<u32> = manifests.last().iter().flat_map(|last| &last.files).map(|file| file.shard).collect();
     let chain = |shard: u32| {
-        let listed = dirs.iter().zip(&mut manifests).filter_map(|(dir, manifest)| {
-            let at = manifest.files.iter().position(|file| file.shard == shard)?;
-            Some((dir.join(input::file_name(shard)), manifest.files.remove(at).contents))
-        });
-        (shard, listed.collect())
+        let mut chain = Chain::new();
+        for (dir, manifest) in dirs.iter().zip(&mut manifests) {
+            let Some(at) = manifest.files.iter().position(|file| file.shard == shard) else { continue };
+            let FileObject { contents, replaces_earlier, .. } = manifest.files.remove(at);
+            if replaces_earlier {
+                chain.clear();
+            }
+            chain.push((dir.join(input::file_name(shard)), contents));
+        }
+        (shard, chain)
     };
     Ok(shards.into_iter().map(chain).collect())
 }

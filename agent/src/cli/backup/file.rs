@@ -35,6 +35,13 @@ impl Contents {
     }
 }
 
+/// A backup file that was written.
+pub(super) struct Written {
+    pub(super) contents: Contents,
+    /// Whether it replaces the previous backup, which it was meant to continue.
+    pub(super) is_full_instead: bool,
+}
+
 /// Backs up the log of `client` to `path`. `origin` describes the log if it is a shard, and `since` is the backup to
 /// continue.
 pub(super) async fn write(
@@ -43,8 +50,9 @@ pub(super) async fn write(
     path: &Path,
     since: Option<&VerifiedBackup>,
     ui: &Ui,
-) -> Result<Contents, CliError> {
+) -> Result<Written, CliError> {
     let (backup, hold) = Backup::prepare(client, origin, since).await.map_err(create_error)?;
+    let is_full_instead = since.is_some() && backup.is_full();
     let file = NewFile::create(path)?;
     let on_signal = interrupt::on_signal(move || hold.release_blocking())
         .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
@@ -56,7 +64,11 @@ pub(super) async fn write(
         check_written(&path, &summary)?;
     }
     finish(file, path)?;
-    Ok(Contents::new(from, &summary))
+    if is_full_instead {
+        let what = format!("{} is a full backup, because compaction has passed the previous one", input::name(path));
+        ui.warn("full_backup", &what);
+    }
+    Ok(Written { contents: Contents::new(from, &summary), is_full_instead })
 }
 
 /// Gives `file` its final name, `path`.
@@ -123,6 +135,9 @@ fn create_error(error: CreateError) -> CliError {
         CreateError::Incomplete { end } => {
             let what = format!("the agent stopped sending records before offset {end}");
             CliError::new(Exit::NoQuorum, what, "try again, or ask another agent")
+        }
+        CreateError::Compacted => {
+            CliError::new(Exit::Conflict, "the shard was compacted during the backup", "try again")
         }
         CreateError::Write(error) => write_error(error),
     }

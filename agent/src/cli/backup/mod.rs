@@ -145,7 +145,7 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
         }
     };
     let (shard, topic) = origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
-    let contents = file::write(&client, origin, &args.file, since.as_ref(), ui).await?;
+    let contents = file::write(&client, origin, &args.file, since.as_ref(), ui).await?.contents;
     let (what, next) = ("the backup has no records of", "`quorate backup DIR --all` saves them too");
     let topics_left_out = if shard.is_none() { warn_of_topics(&client, what, next, ui).await } else { Vec::new() };
     match (is_stdout, ui.is_json()) {

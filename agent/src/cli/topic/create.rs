@@ -7,9 +7,12 @@ use crate::cli::target::parse_topic;
 use clap::Args;
 use quorate_client::client::Client;
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol, Meaning};
+use quorate_protocol::compaction::Compaction;
+use quorate_protocol::duration;
 use quorate_protocol::kafka_names::{STORE, created_key};
 use quorate_protocol::topics::TopicOptions;
-use serde::Serialize;
+use quorate_server::json::topic::CreatedObject;
+use std::time::Duration;
 
 /// Arguments of `quorate topic create`.
 #[derive(Debug, Args)]
@@ -23,26 +26,32 @@ pub(crate) struct CreateArgs {
     /// The number of replicas of each shard: 3 or 5
     #[arg(long, env = "QUORATE_REPLICAS", value_name = "N", default_value_t = 3)]
     replicas: u32,
+    // These flags choose what is deleted, so they read no environment variable.
+    /// Delete the records whose keys have newer ones. Each record then needs a key. It never changes
+    #[arg(long)]
+    compact: bool,
+    /// With --compact: keep every record for at least this long [default: 1m]
+    #[arg(long, requires = "compact", value_name = "DURATION", value_parser = duration::parse)]
+    min_lag: Option<Duration>,
+    /// With --compact: compact new records after this long, even if they are few [default: 7d]
+    #[arg(long, requires = "compact", value_name = "DURATION", value_parser = duration::parse)]
+    max_lag: Option<Duration>,
+    /// With --compact: keep a tombstone for this long after its first round [default: 1d]
+    #[arg(long, requires = "compact", value_name = "DURATION", value_parser = duration::parse)]
+    tombstone_retention: Option<Duration>,
 }
 
 impl CreateArgs {
     fn options(&self) -> TopicOptions {
-        TopicOptions::new(self.shards).replicas(self.replicas)
+        let options = TopicOptions::new(self.shards).replicas(self.replicas);
+        let compaction = Compaction::or_defaults(self.min_lag, self.max_lag, self.tombstone_retention);
+        if self.compact { options.compact(compaction) } else { options }
     }
 
     /// Validates the size of the topic.
     pub(super) fn check(&self) -> Result<(), CliError> {
         self.options().check(&self.name).map_err(|failure| CliError::new(Exit::Usage, failure.what, failure.hint))
     }
-}
-
-#[derive(Serialize)]
-struct CreatedObject<'a> {
-    v: u32,
-    name: &'a str,
-    shards: Vec<u32>,
-    replicas: u32,
-    created: bool,
 }
 
 pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(), CliError> {
@@ -62,7 +71,7 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
         warn_of_hidden_streams(client, name, meaning, ui).await;
     }
     if ui.is_json() {
-        return ui.json(&CreatedObject { v: 1, name, shards, replicas, created: created.is_new });
+        return ui.json(&CreatedObject::of(&created));
     }
     let numbers = number_range(shards.into_iter());
     ui.line(&match created.is_new {

@@ -8,9 +8,12 @@ use crate::cli::target::lookup_error;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicResponse, TopicState};
-use quorate_server::json::topic::{ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures};
+use quorate_server::json::topic::{
+    CompactionObject, ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures,
+};
 
-fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
+fn shard_cells(shard: &ShardObject<'_>) -> [String; 12] {
+    let compaction = shard.compaction.as_ref();
     // Without a leader's report, the catalog still knows where the replicas are.
     let mut replicas =
         if shard.voters.is_empty() { shard.target.to_vec() } else { [shard.voters, shard.learners].concat() };
@@ -25,6 +28,9 @@ fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
         cell(shard.next),
         cell(shard.bytes.map(bytes)),
         cell(shard.moving.map(describe_move)),
+        cell(compaction.map(|it| it.boundary)),
+        cell(compaction.map(|it| bytes(it.live_bytes))),
+        cell(compaction.and_then(|it| it.last_round.as_deref())),
     ]
 }
 
@@ -72,7 +78,15 @@ pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), Cli
         return ui.json(&object);
     }
     let header = ["SHARD", "STATE", "LEADER", "REPLICAS", "TOLERATES", "FIRST", "NEXT", "BYTES", "MOVING"];
-    ui.line(&table(header, object.shards.iter().map(shard_cells)))?;
+    let of_compaction = ["BOUNDARY", "LIVE", "COMPACTED"].into_iter().filter(|_| object.compaction.is_some());
+    let header: Vec<&str> = header.into_iter().chain(of_compaction).collect();
+    let rows = object.shards.iter().map(|shard| shard_cells(shard).into_iter().take(header.len()));
+    ui.line(&table(header.iter().copied(), rows))?;
+    if let Some(CompactionObject { min_lag, max_lag, tombstone_retention }) = &object.compaction {
+        ui.note(&format!(
+            "minimum lag {min_lag}, maximum lag {max_lag}, retention of tombstones {tombstone_retention}"
+        ));
+    }
     if matches!(topic.state, TopicState::Degraded | TopicState::Unavailable) {
         ui.note(&format!("the topic {name} is {}; `quorate doctor` shows why", topic.state));
     }

@@ -10,7 +10,7 @@ use quorate::{Identity, Item};
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// The flags that make an agent serve the port on loopback.
-pub(super) const KAFKA: [&str; 2] = ["--kafka", "0"];
+pub(crate) const KAFKA: [&str; 2] = ["--kafka", "0"];
 /// Likewise, in a new cluster with `topics=own`.
 pub(super) const OWN: [&str; 4] = ["--kafka", "0", "--kafka-topics", "own"];
 
@@ -70,7 +70,7 @@ pub(super) fn kafka_addr(cluster: &Cluster, agent: &str) -> SocketAddr {
 
 /// Creates an API token for the identity `name`.
 #[track_caller]
-pub(super) fn token(cluster: &Cluster, name: &str, role: &str) -> String {
+pub(crate) fn token(cluster: &Cluster, name: &str, role: &str) -> String {
     wait_until("the token is created", || {
         let created = cluster.run_via("n1", &["token", "create", "api", name, "--role", role]);
         (created.code == 0).then(|| created.out.trim().to_owned())

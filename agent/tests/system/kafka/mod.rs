@@ -2,8 +2,9 @@
 
 mod admin;
 mod batch;
+pub(crate) mod compaction;
 mod connection;
-mod fixture;
+pub(crate) mod fixture;
 mod requests;
 pub(crate) mod rows;
 

@@ -82,8 +82,8 @@ fn create_topics_refuses_existing_names_and_what_it_cannot_honour() {
         (create_topic("new", 0, 1), InvalidPartitions, ""),
         (create_topic("new", 129, 1), InvalidPartitions, "128"),
         (create_topic("new", 2, 6), InvalidReplicationFactor, "5"),
-        (with_policy(1, "compact"), InvalidConfig, "cleanup.policy"),
-        (with_policy(2, "compact,delete"), InvalidConfig, "cleanup.policy"),
+        (with_policy(1, "squeeze"), InvalidConfig, "cleanup.policy"),
+        (with_policy(2, "compact,squeeze"), InvalidConfig, "cleanup.policy"),
     ] {
         for validate_only in [true, false] {
             let refused = kafka.call(&request.clone().with_validate_only(validate_only)).topics.remove(0);

@@ -65,6 +65,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/backup.md", "quorate backup monday --all", RESTORED_CLUSTER),
     ("docs/backup.md", "# on the first machine", RESTORED_CLUSTER),
     ("docs/cli.md", "quorate tail", WITH_AGENT),
+    ("docs/compaction.md", "quorate topic", WITH_AGENT),
     ("docs/consumers.md", "seq 1 5", WITH_AGENT),
     ("docs/topics.md", "quorate topic", WITH_AGENT),
     (

@@ -119,6 +119,10 @@ pub(crate) const WAVES: [&[Row]; 6] = [
     ],
     &[
         row("topic create created --shards 1", "Create {", "topic created").no_team(ADMIN).at(NewTopics),
+        row("POST /v1/topics/create?name=http&shards=1", "Create {", "topic http").no_team(ADMIN).at(NewTopics),
+        acknowledged("topic compact table", MACHINE).after(&["topic create table --shards 1 --compact"]).no_team(ADMIN),
+        acknowledged("POST /v1/topics/compact?name=table", MACHINE).after(&["topic create table --shards 1 --compact"])
+            .no_team(ADMIN),
         row("topic delete deleted --yes", "Delete {", "topic deleted").after(&["topic create deleted --shards 1"])
             .no_team(ADMIN).at(AfterReads),
         row("log keep --topic sharded --records 9 --yes", "ask: Keep", "policies of shards")

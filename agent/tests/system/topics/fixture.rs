@@ -42,13 +42,15 @@ pub(crate) fn shard_folders(cluster: &Cluster, name: &str) -> BTreeMap<u32, Path
 /// Creates a topic, and waits until all replicas of its shards acknowledge appends.
 #[track_caller]
 pub(crate) fn create_topic(cluster: &Cluster, name: &str, shards: u32) -> TopicInfo {
+    create_topic_with(cluster, name, TopicOptions::new(shards))
+}
+
+#[track_caller]
+pub(crate) fn create_topic_with(cluster: &Cluster, name: &str, options: TopicOptions) -> TopicInfo {
     let client = cluster.client(&cluster.running()[0]);
     // The leader refuses while gossip suspects an agent, for example one that has just restarted.
     wait_until(&format!("the topic {name} is created"), || {
-        cluster
-            .block_on(client.create_topic(name, TopicOptions::new(shards)))
-            .inspect_err(|error| eprintln!("{error}"))
-            .ok()
+        cluster.block_on(client.create_topic(name, options)).inspect_err(|error| eprintln!("{error}")).ok()
     });
     wait_until(&format!("the topic {name} is ready"), || {
         let topics = cluster.block_on(client.topics()).ok()?;

@@ -13,6 +13,8 @@ pub(crate) mod fixture;
 mod autoscaler;
 mod binding;
 mod commands;
+#[cfg(unix)]
+mod compaction;
 mod groups;
 mod library;
 mod moves;

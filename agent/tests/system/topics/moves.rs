@@ -31,12 +31,12 @@ fn impatient_cluster(agents: usize) -> Cluster {
     cluster
 }
 
-fn join(cluster: &mut Cluster, name: &str) {
+pub(super) fn join(cluster: &mut Cluster, name: &str) {
     let seed = cluster.addr(&cluster.running()[0]).to_string();
     cluster.start(name, &[&HTTP[..], &["--join", &seed]].concat());
 }
 
-fn configure(cluster: &Cluster, settings: &str) {
+pub(super) fn configure(cluster: &Cluster, settings: &str) {
     let line = format!("autopilot config {settings}");
     wait_until("the settings are stored", || (run(cluster, &cluster.running()[0], &line).code == 0).then_some(()));
 }
@@ -48,7 +48,7 @@ fn run(cluster: &Cluster, via: &str, line: &str) -> CommandOutput {
 
 /// Waits until the only topic, as the first running agent lists it, satisfies `holds`.
 #[track_caller]
-fn wait_topic(cluster: &Cluster, what: &str, mut holds: impl FnMut(&TopicInfo) -> bool) -> TopicInfo {
+pub(super) fn wait_topic(cluster: &Cluster, what: &str, mut holds: impl FnMut(&TopicInfo) -> bool) -> TopicInfo {
     let (client, mut last) = (cluster.pinned(&cluster.running()[0]), String::new());
     wait_until(what, || {
         let topic = cluster.block_on(client.topics()).ok()?.pop()?;

@@ -9,6 +9,20 @@ pub struct Position {
     /// The sequence number of the last applied record in the view's stream. It is 0 before the first record, and for a
     /// view of the whole log.
     pub number: u64,
+    /// While the view reads the base of a compacted shard: the boundary under which it has begun. Otherwise 0.
+    pub(super) boundary: u64,
+}
+
+impl Position {
+    /// Returns this position as the table can hold it: the column `number` has either that field or the boundary.
+    pub(super) fn storable(self) -> Self {
+        if self.offset < self.boundary { Self { number: 0, ..self } } else { Self { boundary: 0, ..self } }
+    }
+
+    /// Returns the value of the column `number`, in which a boundary is negative.
+    pub(super) fn number_column(self) -> i64 {
+        if self.boundary > 0 { -self.boundary.cast_signed() } else { self.number.cast_signed() }
+    }
 }
 
 /// The start of the `log_id` in the own row of a view of a topic. The topic's name follows.
@@ -44,9 +58,10 @@ impl Cursor {
         "SET log_id = $1, build = $2, token = 0 WHERE name = $3 AND build = $4 AND next_offset = $5";
 
     pub(super) fn from_columns(row: &str, log_id: String, stream: Option<String>, numbers: [i64; 4]) -> Self {
-        let [offset, number, token, build] = numbers.map(i64::cast_unsigned);
+        let [offset, _, token, build] = numbers.map(i64::cast_unsigned);
+        let [number, boundary] = [numbers[1].max(0), numbers[1].min(0)].map(i64::unsigned_abs);
         let shard = row.split_once('/').map(|(_, shard)| shard.parse().unwrap_or(0));
-        Self { shard, log_id, stream, position: Position { offset, number }, token, build }
+        Self { shard, log_id, stream, position: Position { offset, number, boundary }, token, build }
     }
 
     /// Returns the name of a row of the view `view`.
@@ -66,6 +81,7 @@ impl Cursor {
 
     /// Returns the columns from `next_offset` to `build`.
     pub(super) fn numbers(&self) -> [i64; 4] {
-        [self.position.offset, self.position.number, self.token, self.build].map(u64::cast_signed)
+        [self.position.offset, self.position.number_column().cast_unsigned(), self.token, self.build]
+            .map(u64::cast_signed)
     }
 }

@@ -8,6 +8,8 @@ use super::error::ViewError;
 use super::report::Notice;
 use quorate_client::client::gaps::{Cursor, Located};
 use quorate_client::client::{Item, Start, TailFrom};
+use quorate_protocol::api::ReadLevel;
+use quorate_protocol::compaction::ReadGuard;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
@@ -95,7 +97,9 @@ struct Reader {
 impl Reader {
     async fn run(mut self) {
         let mut backoff = Backoff::default();
-        while !self.is_done() {
+        // An earlier feed may have extended the end, and stopped before it.
+        let mut is_end_checked = !self.definition.client.is_compacted();
+        while !std::mem::replace(&mut is_end_checked, true) || !self.is_done() {
             let result = match self.read().await {
                 // A trim has overtaken the tail. The next attempt finds out whether it deleted any of these records.
                 Err(ViewError::Client(error)) if self.definition.client.is_trim(&error) => Ok(()),
@@ -115,16 +119,19 @@ impl Reader {
 
     async fn read(&mut self) -> Result<(), ViewError> {
         let until = self.until.unwrap_or(u64::MAX);
+        if self.definition.client.is_compacted() {
+            self.resume_in_compacted_shard().await?;
+        }
         match locate(&self.definition, self.position).await? {
             Located::Intact(offset) => self.skip_to(offset.min(until)).await,
             Located::Gap(resume) => {
                 self.accept_gap(resume.position)?;
-                self.send(Vec::new(), position_at(resume)).await;
+                self.send(Vec::new(), position_at(resume, self.position.boundary)).await;
             }
         }
         let (start, stream) = (Start::Offset(self.position.offset), self.definition.stream.clone());
         let from = TailFrom { start, stream: stream.clone(), until: self.until, follow: true, ..TailFrom::default() };
-        let tail = self.definition.client.records_by_entry(from);
+        let tail = self.definition.client.guarded(ReadGuard::Since(self.position.boundary)).records_by_entry(from);
         let mut tail = if self.until.is_none() { tail.persistent() } else { tail };
         if let Some(group) = self.definition.tail_group {
             tail.join_group(group);
@@ -146,12 +153,32 @@ impl Reader {
             let mut position = self.position;
             for item in items.iter().filter(|_| stream.is_some()) {
                 // A record whose number was already applied shows that the stored position is wrong.
-                if cursor_at(position).has_gap_before(item) || item.stored.seq <= position.number {
+                if cursor_at(position).has_gap_before(&self.definition.client, item)
+                    || item.stored.seq <= position.number
+                {
                     self.accept_gap(item.offset)?;
                 }
                 position.number = item.stored.seq;
             }
             self.send(items, Position { offset: end.min(until), ..position }).await;
+        }
+        // Compaction may have replaced some of the records by later ones.
+        if self.until.is_some() {
+            self.until = Some(until.max(boundary(&self.definition).await?));
+        }
+        Ok(())
+    }
+
+    /// Completes the position with what the table does not store.
+    async fn resume_in_compacted_shard(&mut self) -> Result<(), ViewError> {
+        let (position, current) = (&mut self.position, boundary(&self.definition).await?);
+        // A restored shard may have a lower boundary.
+        position.boundary = if position.offset == 0 { current } else { position.boundary.min(current) };
+        if let Some(stream) = &self.definition.stream
+            && let Some(info) = self.definition.client.read_your_writes().stream_info(stream).await?
+            && info.ends_before(position.offset)
+        {
+            position.number = position.number.max(info.records);
         }
         Ok(())
     }
@@ -180,7 +207,9 @@ impl Reader {
             acquired.forget();
         }
         self.position = end;
-        let _ = self.sender.send(Ok((Batch { entries: usize::from(!items.is_empty()), items, end }, permits)));
+        let _ = self
+            .sender
+            .send(Ok((Batch { entries: usize::from(!items.is_empty()), items, end: end.storable() }, permits)));
     }
 }
 
@@ -195,7 +224,13 @@ pub(super) async fn locate(definition: &Definition, position: Position) -> Resul
     if position.offset > end || info.as_ref().is_some_and(|info| info.records < position.number) {
         return Err(ViewError::AheadOfLog { offset: position.offset });
     }
+    let client = client.guarded(ReadGuard::Since(position.boundary));
     Ok(cursor_at(position).locate(&client, stream.zip(info.as_ref()), end).await?)
+}
+
+/// Returns the offset from which the view's log has all records, which is 0 unless it is compacted.
+pub(super) async fn boundary(definition: &Definition) -> Result<u64, ViewError> {
+    Ok(definition.client.base_info(definition.stream.as_deref(), ReadLevel::Linear).await?.boundary)
 }
 
 /// Converts a view's position. Only a view of one stream may use the sequence number of the result.
@@ -203,6 +238,10 @@ fn cursor_at(position: Position) -> Cursor {
     Cursor { position: position.offset, next_seq: Some(position.number + 1) }
 }
 
-pub(super) fn position_at(cursor: Cursor) -> Position {
-    Position { offset: cursor.position, number: cursor.next_seq.map_or(0, |next_seq| next_seq.saturating_sub(1)) }
+pub(super) fn position_at(cursor: Cursor, boundary: u64) -> Position {
+    Position {
+        offset: cursor.position,
+        number: cursor.next_seq.map_or(0, |next_seq| next_seq.saturating_sub(1)),
+        boundary,
+    }
 }

@@ -7,7 +7,7 @@ use super::cursor::{Cursor, Position};
 use super::database::Live;
 use super::definition::{Backoff, Definition};
 use super::error::ViewError;
-use super::feed::{Feed, locate, position_at};
+use super::feed::{Feed, boundary, locate, position_at};
 use super::progress::Progress;
 use super::report::Notice;
 use quorate_client::client::gaps::Located;
@@ -155,10 +155,11 @@ async fn open_consumer(definition: &Definition, is_obsolete: bool) -> Result<Con
 /// Returns the position at which a new view begins. The default table derives nothing from earlier records, so it may
 /// begin at the oldest one that remains.
 pub(super) async fn first_position(definition: &Definition) -> Result<Position, ViewError> {
-    match locate(definition, Position::default()).await? {
-        Located::Intact(offset) => Ok(Position { offset, number: 0 }),
+    let boundary = boundary(definition).await?;
+    match locate(definition, Position { boundary, ..Position::default() }).await? {
+        Located::Intact(offset) => Ok(Position { offset, number: 0, boundary }.storable()),
         Located::Gap(first) if definition.skips_trimmed || definition.database.0.has_default_table() => {
-            Ok(position_at(first))
+            Ok(position_at(first, boundary).storable())
         }
         Located::Gap(first) => Err(ViewError::Incomplete { first: first.position }),
     }

@@ -7,8 +7,8 @@ use super::cursor::Position;
 use super::database::{Purpose, Scratch};
 use super::definition::{Backoff, Definition};
 use super::error::ViewError;
-use super::feed::Feed;
-use super::report::TableComparison;
+use super::feed::{Feed, boundary};
+use super::report::{Notice, TableComparison};
 use super::sources::{Source, Sources};
 use quorate_protocol::limits::check_readable_stream;
 use std::pin::pin;
@@ -52,6 +52,7 @@ async fn attempt_until_done(
     slot: &mut Option<Box<dyn Scratch>>,
 ) -> Result<Replayed, ViewError> {
     let stored = definition.connect().await?.cursors().await?;
+    check_compaction(definition, &sources, purpose).await?;
     let checked = match purpose {
         Purpose::Check => {
             sources.logs.iter_mut().for_each(|source| source.definition.skips_trimmed = false);
@@ -80,6 +81,24 @@ async fn attempt_until_done(
     }
 }
 
+/// Warns if compaction has deleted records that the live view may have applied. Its default table cannot be checked then.
+async fn check_compaction(definition: &Definition, sources: &Sources, purpose: Purpose) -> Result<(), ViewError> {
+    for source in &sources.logs {
+        if boundary(&source.definition).await? == 0 {
+            continue;
+        }
+        if matches!(purpose, Purpose::Check) && definition.database.0.has_default_table() {
+            return Err(ViewError::invalid(
+                "the table cannot be checked, because compaction has deleted some of its records; use a mapping that keeps one row for each key",
+            ));
+        }
+        let text = "only the last record of each key is replayed, so tables that count or list older ones will differ";
+        (definition.notify)(&Notice::Warning { code: "view_compacted", text: text.into() });
+        break;
+    }
+    Ok(())
+}
+
 struct Replay<'a> {
     sources: &'a Sources,
     scratch: &'a mut dyn Scratch,
@@ -102,6 +121,10 @@ impl Replay<'_> {
                 return Err(ViewError::Rebuilt);
             }
             self.apply_until(index, position.offset).await?;
+            if self.positions[index].offset > position.offset {
+                let what = "compaction has passed the view, so its state cannot be replayed; let it catch up first";
+                return Err(ViewError::invalid(what).in_shard(self.sources.logs[index].definition.shard));
+            }
         }
         Ok(Replayed { positions: live, tables: self.scratch.compare().await? })
     }

@@ -1,7 +1,7 @@
 //! The [`Consumer`] handle, through which the owner reads records and commits its position.
 
 use super::lease::{Lease, runtime_ended};
-use super::reader::{ConsumerReader, resolve_cursor};
+use super::reader::{ConsumerReader, check_stored_offset, resolve_cursor, with_guard_of};
 use super::request::to_owner_error;
 use crate::client::error::ClientError;
 use crate::client::gaps::Cursor;
@@ -305,6 +305,7 @@ impl Consumer {
     /// If the future is dropped, the seek either has no effect or completes in the background.
     /// [`position`](Self::position) shows which, and the consumer remains usable.
     pub async fn seek(&mut self, to: Start) -> Result<(), ClientError> {
+        check_stored_offset(&self.client, to, self.stream.as_deref()).await?;
         let to = resolve_cursor(&self.client, to, self.stream.as_deref()).await?;
         self.lease.seek(to)?;
         (self.returned, self.skipped) = (None, None);
@@ -394,9 +395,14 @@ impl Consumer {
         let (lease, seek, returned) =
             (self.lease.watcher().clone(), self.lease.last_seek(), self.skipped.or(self.returned));
         let (client, stream, until) = (self.client.clone(), self.stream.clone(), self.until);
+        let name = reading.is_none().then(|| self.name.clone());
         Fetch::Running(tokio::spawn(async move {
             let fetch = async {
                 let start = lease.start_of(seek).await?;
+                let client = match name {
+                    Some(name) => Box::pin(with_guard_of(client, &name)).await?,
+                    None => client,
+                };
                 let open = || Box::new(ConsumerReader::new(client, stream, returned.unwrap_or(start), until));
                 reading.get_or_insert_with(open).next_chunk().await.map_err(to_owner_error)
             };

@@ -18,7 +18,7 @@ use crate::client::nonce::new_nonce;
 use lease::Lease;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start, WriteEffect};
 use quorate_protocol::consumers::{LEASE_DEFAULT, check_lease};
-use reader::resolve_cursor;
+use reader::{check_stored_offset, resolve_cursor};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -257,6 +257,7 @@ impl Consume {
                 // The position is not resolved before the first attempt, because an existing consumer does not need it,
                 // and it may have been trimmed long ago.
                 (Err(ClientError::Failed(Failure { code: Code::NotFound, .. })), Some(spec)) => {
+                    check_stored_offset(&client, spec, stream.as_deref()).await.map_err(|error| error.after(effect))?;
                     let resolved = resolve_cursor(&client, spec, stream.as_deref()).await;
                     (start, begin) = (Some(resolved.map_err(|error| error.after(effect))?), None);
                 }

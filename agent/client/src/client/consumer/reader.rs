@@ -4,8 +4,11 @@ use crate::client::error::ClientError;
 use crate::client::gaps::Cursor;
 use crate::client::item::Item;
 use crate::client::tail::Tail;
-use crate::client::{Client, backoff};
-use quorate_protocol::api::{Code, Commit, ConsumerInfo, Effect, Failure, Reason, Start, TailFrom};
+use crate::client::{Client, backoff, last};
+use quorate_protocol::api::{
+    Code, Commit, ConsumerInfo, Effect, Failure, ReadLevel, Reason, RecordFilter, Start, TailFrom,
+};
+use quorate_protocol::compaction::ReadGuard;
 use quorate_raft::mutant;
 use std::pin::pin;
 use std::time::Duration;
@@ -42,6 +45,8 @@ enum ReaderState {
     /// The tail has reached the offset at which reading ends. The reader must still check whether the stream's
     /// retention policy hid unread records just before that offset.
     Ended,
+    /// The tail has ended, but compaction may have replaced some of its records by later ones.
+    AtEnd,
     /// Records are missing before this offset.
     Gap(u64),
 }
@@ -78,14 +83,21 @@ impl ConsumerReader {
                     ReaderState::Open(self.client.tail(from).persistent())
                 }
                 ReaderState::Open(tail) => match next_unless_refused(tail, self.client.timeout()).await {
-                    Some(Ok(item)) if self.cursor.has_gap_before(&item) => ReaderState::Gap(item.offset),
+                    Some(Ok(item)) if self.cursor.has_gap_before(&self.client, &item) => ReaderState::Gap(item.offset),
                     Some(Ok(item)) => {
                         self.cursor = Cursor::after(&item, self.stream.is_some());
                         return Ok(Some(item));
                     }
                     Some(Err(error)) if self.client.is_trim(&error) => ReaderState::Trimmed,
                     Some(Err(error)) => return Err(error),
-                    None => ReaderState::Ended,
+                    None => ReaderState::AtEnd,
+                },
+                ReaderState::AtEnd => match self.client.base_info(self.stream(), ReadLevel::Linear).await?.boundary {
+                    boundary if self.until.is_some_and(|until| until < boundary) => {
+                        self.until = Some(boundary);
+                        ReaderState::Closed
+                    }
+                    _ => ReaderState::Ended,
                 },
                 ReaderState::Ended => {
                     let (Some(stream), Some(until)) = (self.stream(), self.until) else { return Ok(None) };
@@ -146,6 +158,17 @@ pub(super) async fn resolve_cursor(client: &Client, start: Start, stream: Option
             let hint = format!("begin at {end} or before");
             return Err(ClientError::Failed(Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }));
         }
+        // The first offset shows the leader that the consumer starts without a state.
+        (Start::First, _) if client.is_compacted() => {
+            let position = client.base_info(stream, ReadLevel::Linear).await?.first;
+            let oldest = if stream.is_some() { client.first_from(start, stream).await? } else { None };
+            return Ok(Cursor { position, next_seq: oldest.map(|item| item.stored.seq) });
+        }
+        (Start::BeforeEnd(back), _) if client.is_compacted() => {
+            let from = TailFrom { stream: stream.map(Into::into), read: ReadLevel::Linear, ..TailFrom::default() };
+            let last = Box::pin(last::offset_range(client, (&from, &RecordFilter::default()), back)).await?;
+            client.first_from(Start::Offset(last.from), stream).await?
+        }
         (Start::BeforeEnd(back), Some(stream)) => {
             let before = client.stream_info(stream).await?.map_or(0, |info| info.records.saturating_sub(back));
             let mut tail = client.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
@@ -160,4 +183,25 @@ pub(super) async fn resolve_cursor(client: &Client, start: Start, stream: Option
     };
     let position = found.as_ref().map_or(end, |item| item.offset);
     Ok(Cursor { position, next_seq: stream.and(found).map(|item| item.stored.seq) })
+}
+
+/// Returns `client` with the boundary that the consumer `name` got when it was created or last moved.
+pub(super) async fn with_guard_of(client: Client, name: &str) -> Result<Client, ClientError> {
+    while client.is_compacted() {
+        match client.consumer_info(name).await {
+            Err(error) if error.is_temporary() => backoff::pause().await,
+            info => return Ok(client.guarded(ReadGuard::Since(info?.and_then(|info| info.boundary).unwrap_or(0)))),
+        }
+    }
+    Ok(client)
+}
+
+/// Fails if `start` is an offset, which a program may have stored with its state, and tombstones after it are purged.
+pub(super) async fn check_stored_offset(
+    client: &Client,
+    start: Start,
+    stream: Option<&str>,
+) -> Result<(), ClientError> {
+    let Start::Offset(offset) = start else { return Ok(()) };
+    Box::pin(client.check_tombstones(stream, offset)).await.map(drop)
 }

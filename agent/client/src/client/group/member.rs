@@ -5,7 +5,7 @@ use super::slot::Slot;
 use crate::client::consumer::{Consume, Consumer};
 use crate::client::error::ClientError;
 use crate::client::{Client, backoff};
-use quorate_protocol::api::{Directive, Start, WorkerRequest};
+use quorate_protocol::api::{Directive, ReadLevel, Start, WorkerRequest};
 use quorate_protocol::log;
 use std::sync::Arc;
 use std::time::Duration;
@@ -210,6 +210,7 @@ impl Member {
     async fn is_processed(&self, until: u64) -> Result<bool, ClientError> {
         let shard = &self.slot.client;
         let Some(info) = shard.consumer_info(&self.settings.name).await? else { return Ok(false) };
+        let until = until.max(shard.base_info(info.stream.as_deref(), ReadLevel::Linear).await?.boundary);
         if info.position >= until {
             return Ok(true);
         }

@@ -129,7 +129,7 @@ impl Feed {
             self.tail.shrink_if_idle();
             let result = self.read_turn(items).await.map(|has_items| has_items || !self.tail.has_ended());
             for (index, item) in items.iter().enumerate() {
-                if cursor.has_gap_before(item) {
+                if cursor.has_gap_before(&self.client, item) {
                     let gap = ClientError::Trimmed { position: cursor.position, first: item.offset };
                     items.truncate(index);
                     return Err(gap);

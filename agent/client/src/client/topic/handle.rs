@@ -1,11 +1,12 @@
 //! The handle of a topic, which selects shards by key.
 
+use crate::client::compaction::CompactionRound;
 use crate::client::error::ClientError;
 use crate::client::pool::{Lane, first_success};
 use crate::client::routes::{Route, Routes, is_same_topic};
 use crate::client::shard_stream::list_on;
 use crate::client::{Client, new_nonce, unexpected};
-use quorate_protocol::api::Appended;
+use quorate_protocol::api::{Appended, WriteEffect};
 use quorate_protocol::limits::shown;
 use quorate_protocol::record::Record;
 use quorate_protocol::topics::{KafkaTraits, TopicFilter, TopicInfo, shard_index};
@@ -236,6 +237,21 @@ impl Topic {
              append them separately"
         );
         Err(ClientError::Invalid { why })
+    }
+
+    /// Starts a round of compaction in each shard, like [`Client::compact`]. Returns the rounds in any order.
+    ///
+    /// # Errors
+    /// Fails if the topic is not compacted, or a shard has not stored the request. The call can be repeated.
+    pub async fn compact(&self) -> Result<Vec<CompactionRound>, ClientError> {
+        let requests: JoinSet<_> =
+            self.shards().iter().cloned().map(|shard| async move { shard.compact().await }).collect();
+        let results = requests.join_all().await;
+        let effects = results
+            .iter()
+            .map(|result| result.as_ref().map_or_else(|error| error.effect().into(), |_| WriteEffect::Applied));
+        let effect = effects.max().unwrap_or_default();
+        results.into_iter().map(|result| result.map_err(|error| error.after(effect))).collect()
     }
 
     /// Returns the topic's current state, as reported by the leader of each shard. For a shard whose leader cannot be

@@ -212,6 +212,9 @@ impl Client {
         let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
         let level = match request {
             TopicRequest::Kafka(_) => RequiredLevel { level: LEVEL_KAFKA_TOPICS.into(), what: "serve this request" },
+            TopicRequest::Create { options, .. } if options.compaction.is_some() => {
+                RequiredLevel { level: options.level().into(), what: "compact topics" }
+            }
             _ => REQUIRED_LEVEL,
         };
         match self.request(retries.at_level(level), kind).await? {

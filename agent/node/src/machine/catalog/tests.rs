@@ -31,7 +31,7 @@ impl Cluster {
     fn create(&mut self, name: &str, nonce: u8) {
         let (name, nonce, placement) = (name.into(), [nonce; 16], vec![vec![1, 2, 3], vec![2, 3, 1]]);
         self.apply(Command::Catalog(CatalogCommand::Create {
-            kafka: Default::default(),
+            traits: Default::default(),
             name,
             replicas: 3,
             nonce,

@@ -68,7 +68,7 @@ fn gap(from: &TrimPoint, to: &TrimPoint) -> [u64; 3] {
 }
 
 /// Drops closely spaced trim points if the table exceeds its limit.
-pub(super) fn thin(trim_points: &mut VecDeque<TrimPoint>) {
+pub(super) fn thin(trim_points: &mut VecDeque<TrimPoint>, is_needed: impl Fn(LogIndex) -> bool) {
     if trim_points.len() <= TRIM_POINTS_MAX {
         return;
     }
@@ -79,10 +79,28 @@ pub(super) fn thin(trim_points: &mut VecDeque<TrimPoint>) {
     let newest = all.len() - NEWEST_KEPT;
     let mut retained = all[..OLDEST_KEPT].to_vec();
     for pair in all[OLDEST_KEPT..=newest].windows(2) {
-        if !retained.last().is_some_and(|before| is_small(gap(before, &pair[1]))) {
+        if is_needed(pair[0].index()) || !retained.last().is_some_and(|before| is_small(gap(before, &pair[1]))) {
             retained.push(pair[0]);
         }
     }
     retained.extend(&all[newest..]);
     *trim_points = retained.into();
+}
+
+/// Drops most of the points before the entry `start`, if there are many. Compaction has deleted their entries, so they
+/// only show the ages of offsets.
+pub(super) fn thin_before(trim_points: &mut VecDeque<TrimPoint>, start: LogIndex) {
+    let count = trim_points.partition_point(|point| point.index() < start);
+    if count as u64 <= PARTS {
+        return;
+    }
+    let distance_us = trim_points[count - 1].running_us.saturating_sub(trim_points[0].running_us) / (PARTS / 2);
+    let mut next_us = 0;
+    trim_points.retain(|point| {
+        let is_kept = point.index() >= start || point.running_us >= next_us;
+        if is_kept {
+            next_us = point.running_us + distance_us + 1;
+        }
+        is_kept
+    });
 }

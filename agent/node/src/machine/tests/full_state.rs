@@ -59,9 +59,11 @@ impl FullLog {
     /// Returns the state as it is served for a backup, which adds the sections with the feature level.
     pub(super) fn backup_state(mut self) -> State {
         self.state.registry.list_level_at_most(9);
-        // A commit would also change the released sections, which the golden file has.
+        // Their commands would also change the released sections, which the golden file has.
         let note = CommitNote { leader_epoch: 1, metadata: "note".into() };
         self.state.load(0x8018, &codec::encode(&(id_of("group"), note))).unwrap();
+        self.state.load(0x8019, &codec::encode(&(id_of("reader"), 2))).unwrap();
+        self.state.keep.compaction.requested = Some(LogIndex(1));
         self.state
     }
 
@@ -84,7 +86,7 @@ impl FullLog {
             nonce: [7; 16],
             record_bytes_max: 1 << 20,
             placement: vec![vec![1, 2]],
-            kafka: Default::default(),
+            traits: Default::default(),
         }));
         let command = AccessCommand::Grant(Grant::new("red", Right::Read, Resource::Stream, "blue/"));
         self.change_registry(&Command::Access(Box::new(AccessChange { by: "admin".into(), now: 1, command })));

@@ -7,7 +7,7 @@
 //! progress: the bytes in flight (a few MiB), the next segment (64 MiB), checkpoints and the segments' auxiliary
 //! (sidecar) files, and whatever a fast disk writes between two polls (100 ms). A large state adds the space for
 //! its checkpoints, without which a trim could not free anything. Users' state machines add the space for their next
-//! snapshots, without which their pins could not move.
+//! snapshots, without which their pins could not move. A compacted shard adds its live size, which a round copies.
 //!
 //! Shards stop earlier than the main log, so that the main log can still commit the deletion of a topic that has filled
 //! the disk.
@@ -159,7 +159,17 @@ impl DiskUsage {
     /// Returns how many bytes snapshots may still use. That includes half of the configured reserve, because the size of
     /// a machine's first snapshot is unknown.
     pub(crate) fn snapshot_space(&self, reserve: u64) -> u64 {
-        let untouchable = self.checkpoint_bytes + self.configured(reserve) / 2 + self.left_for_others(reserve);
+        self.space_leaving(reserve, self.left_for_others(reserve))
+    }
+
+    /// Returns how many bytes the base of a compacted shard may still use. That includes the shards' margin, because their
+    /// last appends may have taken as much of its reserve.
+    pub(crate) fn base_space(&self, reserve: u64) -> u64 {
+        self.space_leaving(reserve, self.configured(reserve))
+    }
+
+    fn space_leaving(&self, reserve: u64, for_others: u64) -> u64 {
+        let untouchable = self.checkpoint_bytes + self.configured(reserve) / 2 + for_others;
         if self.is_write_blocked { 0 } else { self.free().saturating_sub(untouchable) }
     }
 

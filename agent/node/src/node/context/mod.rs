@@ -44,6 +44,7 @@ use crate::node::replica::confirmations::Confirmations;
 use crate::node::replica::raft_handle::RaftHandle;
 use quorate_protocol::api::{Code, Failure, Reason};
 use quorate_protocol::codec;
+use quorate_protocol::compaction::Compaction;
 use quorate_protocol::kv::locks::LockName;
 use quorate_protocol::retention::Policy;
 use quorate_raft::wal::{Entry, EntryKind};
@@ -104,6 +105,16 @@ impl Context {
     pub(crate) fn awaits_log(&self, host: &Host) -> bool {
         host.has_seen_log && self.log_id.is_none()
     }
+
+    /// Returns the settings of compaction, if this log is a shard of a compacted topic.
+    pub(crate) fn compaction(&self) -> Option<Compaction> {
+        self.shard.as_ref()?.compaction
+    }
+
+    /// Returns whether this disk is full, and only entries that use its reserve can free space.
+    pub(crate) fn needs_reserve(&self) -> bool {
+        self.disk.is_low() && (self.state.pins.has_machines() || self.state.keep.compaction.round.is_some())
+    }
 }
 
 /// The progress of the state machines.
@@ -124,18 +135,18 @@ pub(crate) struct Applied {
     pub(crate) results: Vec<(Position, Vec<u8>)>,
 }
 
-/// Whether a leader may start an automatic transfer. The shards of an agent take turns.
+/// Whether a leader may start an automatic transfer, or a round of compaction. The shards of an agent take turns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum TransferTurn {
+pub(crate) enum SharedTurn {
     #[default]
     Granted,
     Withheld,
-    /// It is withheld, and the leader wants to transfer.
+    /// It is withheld, and the leader waits for it.
     Awaited,
 }
 
-impl TransferTurn {
-    /// Returns whether a transfer may start now, and otherwise records that one is waiting.
+impl SharedTurn {
+    /// Returns whether the work may start now, and otherwise records that it is waiting.
     pub(crate) fn claim(&mut self) -> bool {
         if *self == Self::Withheld {
             *self = Self::Awaited;
@@ -157,7 +168,7 @@ pub(crate) struct LeaderState {
     /// The time since which each learner has been in the configuration.
     pub(crate) learners_since: BTreeMap<NodeId, Mono>,
     pub(crate) is_transferring: bool,
-    pub(crate) transfer_turn: TransferTurn,
+    pub(crate) transfer_turn: SharedTurn,
     /// The error for rejected appends. Set while the leader's own disk is full and no quorum of the other voters has
     /// free space.
     pub(crate) no_space: Option<Failure>,
@@ -178,6 +189,7 @@ pub(crate) struct LeaderState {
     pub(crate) damaged: BTreeMap<u64, Mono>,
     /// Written by `access`.
     pub(crate) signing_key: KeyCopies,
+    pub(crate) compaction_turn: SharedTurn,
 }
 
 /// The agents that have the signing key of the cluster's own authority. Both sets are empty with an outside authority.

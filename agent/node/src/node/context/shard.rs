@@ -1,6 +1,8 @@
 //! The identity of a replica that belongs to a shard instead of the main log.
 
+use bytes::Bytes;
 use quorate_protocol::api::{Code, Failure, Reason};
+use quorate_protocol::compaction::Compaction;
 use quorate_protocol::limits::shown;
 use quorate_protocol::record;
 use quorate_protocol::topics::shard_index;
@@ -12,13 +14,21 @@ pub(crate) struct ShardIdentity {
     pub(crate) topic: String,
     pub(crate) first_shard: u32,
     pub(crate) shards: u32,
+    pub(crate) compaction: Option<Compaction>,
 }
 
 impl ShardIdentity {
     /// Checks that no record of a valid batch has a key of another shard. Such a record would break the order of its key.
-    pub(crate) fn check_keys(&self, batch: &[u8]) -> Result<(), Failure> {
+    /// In a compacted topic, each record needs a key.
+    pub(crate) fn check_keys(&self, batch: &Bytes) -> Result<(), Failure> {
         for outline in record::outlines(batch).into_iter().flatten().flatten() {
-            let Some(key) = outline.key().ok().filter(|key| !key.is_empty()) else { continue };
+            let Some(key) = outline.key().ok().filter(|key| !key.is_empty()) else {
+                if self.compaction.is_some() && !outline.read(batch).is_ok_and(|stored| stored.record.has_kafka_key()) {
+                    let what = format!("a record has no key, but the topic {} is compacted", self.topic);
+                    return Err(Reason::NeedsKey.refusal(Code::Invalid, what, ""));
+                }
+                continue;
+            };
             let owner = self.first_shard + shard_index(key.as_bytes(), self.shards);
             if owner != self.number {
                 let (key, topic, number) = (shown(key), &self.topic, self.number);
@@ -37,7 +47,7 @@ mod tests {
     use quorate_protocol::record::Record;
 
     fn shard(number: u32) -> ShardIdentity {
-        ShardIdentity { number, topic: "orders".into(), first_shard: 5, shards: 4 }
+        ShardIdentity { number, topic: "orders".into(), first_shard: 5, shards: 4, compaction: None }
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod candidates;
 mod health;
 mod links;
 mod removal;
+mod reserves;
 mod role_changes;
 mod stability;
 mod successors;
@@ -18,6 +19,8 @@ pub(crate) use candidates::Vacancy;
 pub(crate) use removal::Members;
 pub(crate) use role_changes::VoterChange;
 pub(crate) use tolerance::QuorumShortfall;
+
+pub(crate) use reserves::Fit;
 
 use super::context::Context;
 use crate::node::host::Host;

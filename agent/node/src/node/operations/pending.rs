@@ -148,7 +148,8 @@ impl PendingOperations {
                 return cx.respond(from.0, listed.map(LeaderResponse::from));
             }
             TopicRequest::Create { name, options, nonce } => {
-                let level = if kafka_names::is_alias(&name) { LEVEL_FENCING } else { LEVEL_TOPICS };
+                let level =
+                    if kafka_names::is_alias(&name) { LEVEL_FENCING } else { LEVEL_TOPICS }.max(options.level());
                 let checked = options.check(&kafka_names::native(&name)).and_then(|()| cx.needs_level(host, level));
                 checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
             }

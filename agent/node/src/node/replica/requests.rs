@@ -205,6 +205,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Keys(request) if request.has_id_for_prefix() => Some(LEVEL_STRICT_IDS),
         LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
         LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
+        LeaderRequest::Topics(TopicRequest::Create { options, .. }) => Some(options.level()),
         LeaderRequest::Topics(TopicRequest::Kafka(_)) => Some(LEVEL_KAFKA_TOPICS),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),

@@ -28,7 +28,7 @@ impl Replica {
             || cx.leading.is_transferring
             || cx.raft.durable() < last
             || cx.raft.is_leader() && has_leader_work()
-            || cx.disk.is_low() && cx.state.pins.has_machines()
+            || cx.needs_reserve()
             || self.log.has_work()
     }
 

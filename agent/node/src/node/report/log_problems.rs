@@ -12,6 +12,7 @@ use crate::node::replica::Replica;
 use crate::node::replica::shares::{StreamWarning, TableMeter};
 use quorate_protocol::api::LEVEL_FENCING;
 use quorate_protocol::capacity::TableUsage;
+use quorate_protocol::compaction::BaseVerdict;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::reported::PIN_GRACE;
 use quorate_protocol::hints::for_shard;
@@ -50,6 +51,7 @@ impl LogProblems {
         let blocking_pin = self.blocking_pin.take();
         if replica.has_valid_state() && cx.in_raft(host) && (shard == 0 || cx.raft.is_leader()) {
             found.extend(self.notices(host, cx, replica.log().first_offset(cx), blocking_pin, now));
+            found.extend(replica.log().compaction_problem(cx, now).map(|text| (Some(Cause::CannotCompact), text)));
             // Older agents receive the notices of shards, and would count an unknown one as a problem.
             if shard == 0 || cx.state.registry.level() >= LEVEL_FENCING {
                 let warning = self.streams.check(host, &cx.state.log, replica.appends().team_streams());
@@ -83,7 +85,11 @@ impl LogProblems {
         let hidden = LazyCell::new(|| Hidden::at(&cx.state, cx.stream_time(host, now), cx.lease_clock.us()));
         // A running consumer may have read records that were deleted before its next commit.
         let stopped = cx.state.consumers.iter().filter(|consumer| consumer.until_us <= cx.overdue_us());
-        let lost = stopped.filter(|consumer| has_lost_records(&cx.state.log, first, &hidden, consumer)).count();
+        let lost = stopped
+            .filter(|consumer| {
+                has_lost_records(&cx.state.log, first, &hidden, consumer) || has_lost_tombstones(cx, consumer)
+            })
+            .count();
 
         let (pins, state) = (&cx.state.pins, cx.state.view(now.wall, cx.lease_clock.us()));
         let (diverged, machines): (Vec<_>, Vec<_>) = pins.machines(&state, "").partition(|it| it.divergence.is_some());
@@ -118,4 +124,13 @@ fn has_lost_records(log: &LogMachine, first: u64, hidden: &Hidden, consumer: &Co
     let unread = log.stream(name).filter(|stream| stream.time != 0 && stream.last >= consumer.position);
     let number = if consumer.number > 0 { consumer.number } else { u64::MAX };
     unread.is_some_and(|stream| stream.last < first || hidden.has(name, number, stream.time))
+}
+
+/// Returns whether compaction has purged a tombstone that `consumer` needs. Kafka's groups accept that.
+fn has_lost_tombstones(cx: &Context, consumer: &Consumer) -> bool {
+    let Some(base) = cx.state.keep.base().filter(|_| !cx.state.consumers.is_group_offset(consumer)) else {
+        return false;
+    };
+    let info = base.info(cx.state.keep.first(), consumer.stream.as_deref());
+    matches!(info.check(consumer.boundary, consumer.position), BaseVerdict::Missed(_))
 }

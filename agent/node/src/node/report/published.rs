@@ -49,6 +49,9 @@ impl Publisher {
             next.readable = cx.state.log.next_offset() + u64::from(mutant!(Canary));
             next.readable_index = cx.applied.index;
             next.first = log.first_offset(cx);
+            if cx.compaction().is_some() {
+                next.base = Arc::clone(&cx.state.keep.compaction.base);
+            }
         }
         if is_tick || !next.current {
             let knows_commit = cx.raft.knows_commit() || cx.raft.committed() > self.initial_commit;
@@ -63,6 +66,7 @@ impl Publisher {
             next.has_log = (cx.in_raft(host) || cx.applied.index > LogIndex::ZERO && !is_outside)
                 && !log.divergence.is_outvoted()
                 && !cx.applied.lacks_state
+                && !log.lacks_base(cx)
                 && !cx.is_outside_shard;
             next.record_bytes_max = cx.record_bytes_max;
             next.stopping = host.lifecycle.is_leaving || host.lifecycle.is_stopping;

@@ -69,7 +69,16 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
     let shards: Vec<ShardInfo> = topic.shards().map(info).collect();
     let state = shards.iter().map(|shard| shard.state).max().unwrap_or(TopicState::Ready);
     let (replicas, alias) = (topic.options.replicas, topic.alias.clone());
-    fields::TopicInfo { name: name.to_owned(), state, replicas, shards, alias, kafka: topic.kafka }.build()
+    fields::TopicInfo {
+        name: name.to_owned(),
+        state,
+        replicas,
+        shards,
+        alias,
+        kafka: topic.kafka,
+        compaction: topic.options.compaction,
+    }
+    .build()
 }
 
 fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard: &Shard) -> ShardInfo {
@@ -125,6 +134,7 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         next: led.map_or(0, |led| led.next),
         bytes: led.map_or(0, |led| led.bytes),
         moving,
+        compaction: led.and_then(|led| led.compaction),
         addrs: holders_by_preference(host, catalog, shard).filter_map(|node| addr_of(host, node)).collect(),
         impaired,
         broken_links: broken.iter().filter_map(|link| sorted(&mut link.iter()).try_into().ok()).collect(),
@@ -157,8 +167,8 @@ fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
     let of_shards = host.shards.reports.values().flat_map(|report| &report.nearly_full);
     let nearly_full = host.shards.tables().filter(|usage| usage.is_nearly_full()).chain(of_shards);
     response.nearly_full = nearly_full.take(PROBLEMS_MAX).cloned().collect();
-    let code = Some(Cause::StreamsNearLimit.code());
-    (response.notices, response.reported) = response.reported.drain(..).partition(|it| it.code == code);
+    let codes = [Cause::StreamsNearLimit, Cause::CannotCompact].map(|cause| Some(cause.code()));
+    (response.notices, response.reported) = response.reported.drain(..).partition(|it| codes.contains(&it.code));
 }
 
 /// Returns where this agent relays the streams for each shard.

@@ -302,7 +302,13 @@ impl Shards {
             catalog.shards.get(&key.number).is_some_and(|shard| !shard.is_deleted && shard.seed() == key.seed);
         let Some((name, topic)) = catalog.topic_of(key.number).filter(|_| is_live) else { return };
         let (first_shard, shards) = (topic.first_shard, topic.options.shards);
-        let identity = ShardIdentity { number: key.number, topic: name.to_owned(), first_shard, shards };
+        let identity = ShardIdentity {
+            number: key.number,
+            topic: name.to_owned(),
+            first_shard,
+            shards,
+            compaction: topic.options.compaction,
+        };
         self.openings += 1;
         let random = [host.options.seed, host.boot(), key.seed, self.openings].map(u64::to_le_bytes);
         let seed = xxhash_rust::xxh3::xxh3_64(random.as_flattened());

@@ -5,7 +5,7 @@ use super::moves;
 use super::pulses::Pulses;
 use super::rest::{Pace, Rest};
 use super::schedule::{Deadlines, NEVER};
-use crate::node::context::{Requester, ShardIdentity, Signal, TransferTurn};
+use crate::node::context::{Requester, ShardIdentity, SharedTurn, Signal};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use crate::node::host::Host;
@@ -77,6 +77,7 @@ pub(super) struct Turn {
     /// Whether it may start an election although it is idle, or the agent is crowded.
     pub(super) may_campaign: bool,
     pub(super) may_transfer: bool,
+    pub(super) may_compact: bool,
     pub(super) busy_replicas: u32,
 }
 
@@ -88,6 +89,7 @@ pub(super) struct Ran {
     /// Whether its election timer has expired, but the election must wait for its turn.
     pub(super) awaits_election: bool,
     pub(super) awaits_transfer: bool,
+    pub(super) awaits_compaction: bool,
     /// Whether it is in use, or has just got a request.
     pub(super) is_wanted: bool,
 }
@@ -255,7 +257,8 @@ impl OpenShard {
         self.catch_up(host, pulses, now);
         self.rest.set_busy_replicas(turn.busy_replicas);
         let cx = &mut self.replica.cx;
-        cx.leading.transfer_turn = if turn.may_transfer { TransferTurn::Granted } else { TransferTurn::Withheld };
+        cx.leading.transfer_turn = if turn.may_transfer { SharedTurn::Granted } else { SharedTurn::Withheld };
+        cx.leading.compaction_turn = if turn.may_compact { SharedTurn::Granted } else { SharedTurn::Withheld };
         let is_wanted = std::mem::take(&mut self.has_request) || self.rest.is_in_use(now.mono);
         // A candidate has had its turn, and gives it up when its election times out.
         let has_turn = turn.may_campaign || cx.raft.is_being_elected();
@@ -284,7 +287,8 @@ impl OpenShard {
             has_changed: has_changed | (std::mem::replace(&mut self.current_leader, leader) != leader),
             awaits_election: self.election_deadline(host).is_some_and(|at| at <= now.mono)
                 && (self.rest.is_crowded() || !self.rest.is_in_use(now.mono)),
-            awaits_transfer: self.replica.cx.leading.transfer_turn == TransferTurn::Awaited,
+            awaits_transfer: self.replica.cx.leading.transfer_turn == SharedTurn::Awaited,
+            awaits_compaction: self.replica.cx.leading.compaction_turn == SharedTurn::Awaited,
             is_wanted,
         }
     }
@@ -340,6 +344,7 @@ impl OpenShard {
             counts: cx.counts.all(now.mono),
             space: cx.disk.status(host.options.disk_reserve_bytes),
             lags: largest_lags(cx),
+            compaction: cx.compaction().map(|_| cx.state.keep.compaction.status()),
         }
     }
 
@@ -383,6 +388,7 @@ impl OpenShard {
             placement: cx.state.registry.placement().clone(),
             progress: self.duties.progress.measure(&group),
             down_links: group.down_links(),
+            compaction: cx.compaction().map(|_| cx.state.keep.compaction.status()),
         })
     }
 

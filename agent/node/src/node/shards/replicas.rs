@@ -49,6 +49,7 @@ pub(super) struct Replicas {
     next_round: Mono,
     elections: usize,
     transfers: usize,
+    compactions: usize,
     busy: u32,
     /// The number of leaders that send heartbeats.
     awake_leaders: u32,
@@ -70,6 +71,7 @@ struct Usage {
     bytes: EntryBytes,
     is_being_elected: bool,
     is_transferring: bool,
+    is_compacting: bool,
     is_busy: bool,
     is_awake_leader: bool,
 }
@@ -84,6 +86,7 @@ impl Usage {
             // An election that makes no progress must not keep the others waiting.
             is_being_elected: cx.raft.is_being_elected() && shard.rest.was_active_lately(now),
             is_transferring: cx.leading.is_transferring,
+            is_compacting: shard.replica.log().is_compacting(),
             is_busy,
             is_awake_leader: cx.raft.is_leader() && cx.raft.poll_timeout().is_some(),
         }
@@ -228,6 +231,7 @@ impl Replicas {
             self.run_queue(host, main, now, (Queue::UrgentElection, ELECTIONS_PER_ROUND), &mut resets);
             self.run_queue(host, main, now, (Queue::Election, ELECTIONS_PER_ROUND), &mut resets);
             self.run_queue(host, main, now, (Queue::Transfer, TRANSFERS_MAX), &mut resets);
+            self.run_queue(host, main, now, (Queue::Compaction, 1), &mut resets);
         }
         self.divide_windows(main, now.mono);
         resets
@@ -245,9 +249,16 @@ impl Replicas {
         let round = ROUND_INTERVAL.min(host.options.raft.heartbeat / 2);
         for _ in 0..count.min(self.schedule.len(queue)) {
             let may_campaign = matches!(queue, Queue::Election | Queue::UrgentElection);
-            let turn = Turn { may_campaign, may_transfer: self.transfers < TRANSFERS_MAX, busy_replicas: self.busy };
-            let is_blocked =
-                may_campaign && self.elections >= ELECTIONS_MAX || queue == Queue::Transfer && !turn.may_transfer;
+            let may_compact = queue == Queue::Compaction && self.compactions == 0;
+            let turn = Turn {
+                may_campaign,
+                may_compact,
+                may_transfer: self.transfers < TRANSFERS_MAX,
+                busy_replicas: self.busy,
+            };
+            let is_blocked = may_campaign && self.elections >= ELECTIONS_MAX
+                || queue == Queue::Transfer && !turn.may_transfer
+                || queue == Queue::Compaction && !may_compact;
             let Some(seed) = (!is_blocked).then(|| self.schedule.pop(queue)).flatten() else { return };
             // The old log must not run again after the decision to replace it.
             let is_reset = resets.iter().any(|(key, _)| key.seed == seed);
@@ -259,7 +270,7 @@ impl Replicas {
                     shard.replica.share_send_window(*node, window.current_share());
                 }
             }
-            if queue == Queue::Transfer {
+            if matches!(queue, Queue::Transfer | Queue::Compaction) {
                 shard.replica.cx.request_tick(now);
             }
             let ran = shard.run(host, &mut self.pulses, now, turn);
@@ -274,6 +285,9 @@ impl Replicas {
             if ran.awaits_transfer {
                 self.schedule.push(Queue::Transfer, seed);
             }
+            if ran.awaits_compaction {
+                self.schedule.push(Queue::Compaction, seed);
+            }
             self.schedule.set_deadlines(seed, shard.deadlines(host, now.mono, round, ran.awaits_election));
             let used = Usage::of(shard, now.mono);
             let before = std::mem::replace(usage, used);
@@ -285,6 +299,7 @@ impl Replicas {
         self.budgets.replace(old.bytes, new.bytes);
         self.elections = self.elections - usize::from(old.is_being_elected) + usize::from(new.is_being_elected);
         self.transfers = self.transfers - usize::from(old.is_transferring) + usize::from(new.is_transferring);
+        self.compactions = self.compactions - usize::from(old.is_compacting) + usize::from(new.is_compacting);
         self.busy = self.busy - u32::from(old.is_busy) + u32::from(new.is_busy);
         self.awake_leaders = self.awake_leaders - u32::from(old.is_awake_leader) + u32::from(new.is_awake_leader);
     }

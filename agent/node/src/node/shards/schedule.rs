@@ -27,10 +27,12 @@ pub(super) enum Queue {
     UrgentElection,
     /// It wants to transfer its leadership, but too many transfers are in progress.
     Transfer,
+    /// It wants to compact, but this agent leads another round.
+    Compaction,
 }
 
 /// The number of queues.
-const QUEUES: usize = 5;
+const QUEUES: usize = 6;
 
 #[derive(Debug)]
 struct Entry {

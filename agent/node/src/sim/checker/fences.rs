@@ -34,7 +34,12 @@ impl InvariantChecker {
     pub(in crate::sim) fn check_deletions_of(&mut self, checkpoint: &Checkpoint) {
         let (deletions, first) = (&checkpoint.state.keep.deletions, checkpoint.state.keep.first());
         let wrong = self.fencing.streams.keys().find_map(|stream| {
-            let allowed = self.fencing.deleted_end(stream, deletions.unreported.unwrap_or(first))..=first;
+            let reported = deletions.unreported.unwrap_or(first);
+            let least = match self.compaction.settings {
+                Some(_) => self.compaction.end_of_needed(stream, reported),
+                None => self.fencing.deleted_end(stream, reported),
+            };
+            let allowed = least..=first;
             let end = deletions.end(stream);
             (!allowed.contains(&end))
                 .then(|| format!("the deleted records of {stream} end at {end}, not in {allowed:?}"))

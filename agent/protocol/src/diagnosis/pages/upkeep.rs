@@ -91,6 +91,17 @@ pub(in crate::diagnosis) const KeysNearLimit: Page = Page {
     avoid: "Do not trim the log because of this: a trim deletes old changes, but no key.",
 };
 
+pub(in crate::diagnosis) const CannotCompact: Page = Page {
+    meaning: "The shard keeps its replaced records, and grows with every append. No record is lost.",
+    detection: "Its leader cannot read an entry, the disks have no space for a copy of the live records, or a pin has delayed a round for a minute.",
+    steps: &[
+        "If space is missing, free as much as `quorate topic show NAME` lists as live, on each replica.",
+        "If a pin is named, start the view that owns it, or remove it: `quorate log unpin NAME --shard N`.",
+        "An unreadable entry is repaired from another replica, so start those that are down.",
+    ],
+    avoid: "Do not trim the shard to gain space unless its oldest keys may be lost: a trim also deletes live records.",
+};
+
 pub(in crate::diagnosis) const StreamsNearLimit: Page = Page {
     meaning: "A log counts every stream name that was ever used, because sequence numbers must not restart. At the limit, appends to new streams are refused. Existing streams continue to work.",
     detection: "The main log or a shard has 800,000 of its million streams, or a team has 80% of its share.",

@@ -8,6 +8,7 @@ use crate::topics::{MoveInfo, ReplicaProblem, ReplicaProblemKind, ShardInfo, Top
 pub(super) fn topic(states: &[TopicState]) -> ShardCase {
     let names: Vec<String> = ["n1", "n2", "n3"].map(Into::into).into();
     let shard = |(shard, state): (u32, &TopicState)| ShardInfo {
+        compaction: None,
         shard,
         log_id: [0; 16],
         state: *state,
@@ -29,6 +30,7 @@ pub(super) fn topic(states: &[TopicState]) -> ShardCase {
     let (state, shards) = (*states.iter().max().unwrap(), (1..).zip(states).map(shard).collect());
     ShardCase {
         topics: vec![TopicInfo {
+            compaction: None,
             name: "t".into(),
             state,
             replicas: 3,

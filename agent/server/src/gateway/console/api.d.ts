@@ -101,6 +101,7 @@ declare namespace Api {
     next: number | null;
     bytes: number | null;
     moving: Move | null;
+    compaction?: { live_bytes: number; last_round: string | null };
   }
 
   interface Key extends Value { key: string; revision: number; ttl_s?: number | null }

@@ -8,13 +8,7 @@ use super::error::{Error, ErrorCode};
 use super::partition::Partition;
 use super::time_index::{TimeIndexes, Wanted};
 use quorate_client::client::{ClientError, ReadLevel, RecordFilter, Start, TailFrom};
-use quorate_protocol::api::deletions::{DeletedEnd, DeletionProtocol};
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// How long a request waits for the leader to record which streams a trim has affected.
-const REPORT_WAIT: Duration = Duration::from_secs(1);
-const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+use quorate_protocol::api::deletions::DeletedEnd;
 
 impl Partition {
     /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached.
@@ -85,6 +79,9 @@ impl Partition {
     async fn earliest(&self) -> Result<Option<u64>, ClientError> {
         let stream = match &self.stream {
             Some(stream) if self.log.is_fencing().await? => stream,
+            None if self.log.is_compacted() => {
+                return Ok(Some(self.log.base_info(None, ReadLevel::Linear).await?.first));
+            }
             stream => return Ok(self.log.first_from(Start::First, stream.as_deref()).await?.map(|item| item.offset)),
         };
         let from = TailFrom { stream: Some(stream.clone()), read: ReadLevel::Linear, ..TailFrom::default() };
@@ -97,25 +94,14 @@ impl Partition {
             }
         }
         drop(tail);
-        Ok(if hidden_end.is_some() { hidden_end } else { Some(self.deleted_end(stream).await?.max) })
-    }
-
-    async fn deleted_end(&self, stream: &str) -> Result<DeletedEnd, ClientError> {
-        let (stream, deadline) = (stream.to_owned(), Instant::now() + REPORT_WAIT);
-        loop {
-            let end = self.log.query_machine::<DeletionProtocol>(&stream).await?;
-            if end.min == end.max || Instant::now() >= deadline {
-                return Ok(end);
-            }
-            sleep(REPORT_POLL_INTERVAL).await;
-        }
+        Ok(if hidden_end.is_some() { hidden_end } else { Some(self.log.deleted_end(stream).await?.max) })
     }
 
     /// Returns where a reader at `position` continues after its tail has reported a trim up to `first`.
     pub(super) async fn skip_trim(&self, position: u64, first: u64) -> Result<u64, Error> {
         let stream = self.stream.as_ref().ok_or(ErrorCode::OffsetOutOfRange)?;
         let end = match self.log.is_fencing().await.map_err(Error::of_read)? {
-            true => self.deleted_end(stream).await.map_err(Error::of_read)?,
+            true => self.log.deleted_end(stream).await.map_err(Error::of_read)?,
             false => DeletedEnd { min: 0, max: 0, log_first: first },
         };
         if (end.max..end.log_first).contains(&position) {

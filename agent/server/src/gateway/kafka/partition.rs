@@ -9,6 +9,7 @@ use crate::gateway::caller::Caller;
 use futures_util::{StreamExt, stream};
 use quorate_client::client::Client;
 use quorate_protocol::api::kafka_lookup::StreamView;
+use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::limits::STREAM_DEFAULT;
 use quorate_protocol::topics::{KafkaTraits, TOPIC_SHARDS_MAX};
 
@@ -41,7 +42,7 @@ impl Partition {
             }),
             Target::Topic(topic) => {
                 usize::try_from(index).ok().and_then(|at| topic.shards().get(at)).map(|shard| Self {
-                    log: shard.with_timeout(READ_TIMEOUT),
+                    log: shard.with_timeout(READ_TIMEOUT).guarded(ReadGuard::Unchecked),
                     stream: Some(scoped(caller, STREAM_DEFAULT)).filter(|stream| stream != STREAM_DEFAULT),
                     has_siblings: topic.shards().len() > 1,
                     traits: topic.kafka_traits(),

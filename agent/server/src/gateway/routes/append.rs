@@ -46,6 +46,8 @@ struct RecordParams {
     header: Vec<String>,
     /// Identifies the request that the record belongs to.
     correlation: Option<String>,
+    /// Append a tombstone, which deletes `key` from a compacted topic. The body must be empty.
+    tombstone: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -109,7 +111,7 @@ async fn append(
     call: Call<(RecordParams, OptionParams, TargetParams)>,
     body: Body,
 ) -> Result<Json<AppendedObject>, Problem> {
-    let (RecordParams { stream, key, r#type, header, correlation }, options, target) = &call.params;
+    let (RecordParams { stream, key, r#type, header, correlation, tombstone }, options, target) = &call.params;
     let record = Record {
         stream: stream.as_deref().unwrap_or(STREAM_DEFAULT).into(),
         key: key.clone().unwrap_or_default(),
@@ -118,11 +120,15 @@ async fn append(
         correlation: correlation.clone().unwrap_or_default(),
         ..Record::default()
     };
+    let record = if *tombstone == Some(true) { record.into_tombstone() } else { record };
     record.check(0).map_err(|why| Problem::usage(why.to_string(), "correct the request"))?;
     call.require(Role::Append)?;
     let mut payload = call.body(body, call.value_limit()).await?;
-    let batch = encode_batch([&Record { value: payload.take(), ..record }].into_iter())
-        .map_err(|_| call.value_limit().exceeded())?;
+    let record = Record { value: payload.take(), ..record };
+    if *tombstone == Some(true) && (record.effective_key().is_none() || !record.value.is_empty()) {
+        return Err(Problem::usage("a tombstone has a key and no value", "give `key`, and send an empty body"));
+    }
+    let batch = encode_batch([&record].into_iter()).map_err(|_| call.value_limit().exceeded())?;
     send(&call, &batch, options, target).await
 }
 

@@ -221,7 +221,13 @@ fn open_problem(error: ClientError, name: &str, is_partial: bool) -> Problem {
 }
 
 fn position_of(info: &ConsumerInfo) -> Position {
-    Position { next: info.position, next_seq: info.number, fence: Some(info.token), ..Position::default() }
+    Position {
+        next: info.position,
+        next_seq: info.number,
+        fence: Some(info.token),
+        boundary: info.boundary,
+        ..Position::default()
+    }
 }
 
 fn commit_of(name: &str, at: Position) -> Commit {

@@ -9,6 +9,7 @@ mod lists;
 mod locks;
 mod read;
 mod store;
+mod topics;
 
 use crate::gateway::route_table::Routes;
 
@@ -22,5 +23,6 @@ pub(super) fn all() -> Routes {
         .merge(locks::routes())
         .merge(lists::routes())
         .merge(cluster::routes())
+        .merge(topics::routes())
         .merge(events::routes())
 }

@@ -77,6 +77,7 @@ async fn check_not_trimmed(Located { selection, cursor, ends }: &Located, quota:
     for (index, (log, position)) in selection.logs.iter().zip(&cursor.positions).enumerate() {
         let may_have_gap = match selection.whole_stream().zip(position.next_seq) {
             _ if position.next >= ends[index] => false,
+            _ if log.is_compacted() => true,
             Some((stream, next_seq)) => {
                 let info = log.stream_info(stream).await.map_err(Problem::of_read)?;
                 info.is_some_and(|info| info.records >= next_seq)

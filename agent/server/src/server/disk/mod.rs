@@ -29,6 +29,7 @@ use index::StreamIndex;
 use open_log::OpenLog;
 use pool::{Registration, WriterPool};
 use quorate_node::checkpoint::Store;
+use quorate_node::compaction::Job;
 use quorate_node::node::{FetchFor, Input, RepairFailed};
 use quorate_protocol::api::ScrubState;
 use quorate_raft::wal::{Entry, Error, Reader, RepairProgress, Repaired, Repairer, Start, Writer};
@@ -219,6 +220,12 @@ impl Disk {
         };
         let log = Arc::clone(&self.log);
         queue.push(move |pace| readers::fetch(&log, fetch, &pace.peer_reads));
+    }
+
+    /// Queues one step of a round of compaction.
+    pub(super) fn compact(&self, token: u64, job: Box<Job>) {
+        let log = Arc::clone(&self.log);
+        self.workers.bulk_reads.push(move |pace| readers::compact(&log, token, job, &pace.peer_reads));
     }
 
     /// Queues other disk work for the reader thread, which keeps such work in order and does not delay log writes.

@@ -5,6 +5,7 @@
 
 use super::open_log::OpenLog;
 use super::pace::{Protects, RateLimiter, RateLimits, Throttle};
+use quorate_node::compaction::{Job, JobResult};
 use quorate_node::node::{FetchFor, Input};
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
@@ -84,4 +85,16 @@ pub(super) fn fetch(log: &OpenLog, Fetch { token, from, to, bytes_max, whom }: F
     log.report_damage();
     log.done.input(Input::Fetched { token, entries });
     pace.throttle(whom, bytes);
+}
+
+/// Runs one step of `job`. Only the carried records are throttled, because only they reach the network and other disks.
+pub(super) fn compact(log: &OpenLog, token: u64, mut job: Box<Job>, pace: &PeerReadLimiters) {
+    let Some(result) = log.with_files(|| job.step(&log.reader)) else { return };
+    let bytes = match &result {
+        JobResult::Carried(entries) => entries.iter().map(|(carry, _)| carry.size.bytes).sum(),
+        JobResult::Scanned { .. } | JobResult::Failed(_) => 0,
+    };
+    log.report_damage();
+    log.done.input(Input::Compacted { token, job, result });
+    pace.throttle(FetchFor::CatchUp, bytes);
 }

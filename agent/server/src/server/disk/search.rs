@@ -4,6 +4,7 @@
 
 use super::index::{EntryRun, IndexCursor, StreamIndex};
 use crate::server::tail_frame::{FRAME_BYTES, Frame, FrameBuilder, TailFilter, records_of};
+use quorate_node::compaction::{BaseReader, CARRY_BYTES};
 use quorate_node::node::Published;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::{Entry, Error, Reader};
@@ -24,6 +25,7 @@ pub(in crate::server) struct TailScan {
     index_cursor: Option<IndexCursor>,
     /// The index of the first entry that the previous step did not read, and the offset at which that step ended.
     resume_at: Option<(LogIndex, u64)>,
+    base_reader: BaseReader,
     /// Bytes of log read so far.
     #[cfg(test)]
     read: usize,
@@ -36,6 +38,7 @@ impl TailScan {
             filter,
             index_cursor,
             resume_at: None,
+            base_reader: BaseReader::default(),
             #[cfg(test)]
             read: 0,
         }
@@ -49,6 +52,9 @@ impl TailScan {
         offsets: Range<u64>,
         published: &Published,
     ) -> Result<Option<Frame>, Error> {
+        if offsets.start < published.base.boundary {
+            return self.step_in_base(reader, offsets, published);
+        }
         // Try to continue at the entry where the previous step ended. If that fails, seek to the requested offset
         // instead. Entries that hold no records may lie between the two positions. If such an entry is trimmed or
         // corrupt, the read must still succeed.
@@ -60,6 +66,28 @@ impl TailScan {
         reader
             .seek_offset(offsets.start)?
             .map_or(Ok(None), |next_index| self.step_from(reader, next_index, &offsets, published))
+    }
+
+    /// Reads the base up to the first of its entries that has a matching record.
+    fn step_in_base(
+        &mut self,
+        reader: &Reader,
+        offsets: Range<u64>,
+        published: &Published,
+    ) -> Result<Option<Frame>, Error> {
+        let base = &published.base;
+        let mut frame = FrameBuilder::new(&self.filter, offsets.clone(), published);
+        let mut next = offsets.start;
+        for _ in 0..STEP_BYTES / CARRY_BYTES {
+            let Some(end) = self.base_reader.read(reader, base, next, |record| frame.add_carried(record))? else {
+                break;
+            };
+            next = end;
+            if frame.len() > 0 || next >= base.boundary.min(offsets.end) {
+                break;
+            }
+        }
+        Ok((next > offsets.start).then(|| frame.finish(next)))
     }
 
     fn step_from(

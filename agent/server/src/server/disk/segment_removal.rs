@@ -20,7 +20,9 @@ pub(super) const SPEED: RateLimits = RateLimits {
 const STEPS_PER_SECOND: u64 = 32;
 
 /// Removes obsolete files of `log`, and drops their entries from the per-stream index.
-pub(super) fn remove(log: &OpenLog, mut files: Outdated, pace: &RateLimiter) {
+///
+/// `speed` multiplies the limit of `pace`.
+pub(super) fn remove(log: &OpenLog, mut files: Outdated, pace: &RateLimiter, speed: u64) {
     log.streams.trim(log.reader.first_index());
     // Files left over at shutdown are removed at the next start.
     while !log.is_stopping() {
@@ -31,7 +33,7 @@ pub(super) fn remove(log: &OpenLog, mut files: Outdated, pace: &RateLimiter) {
             // writes stop, and also when they speed up, because removal must outpace them.
             !log.is_stopping() && pace.rate() < 4 * step * STEPS_PER_SECOND
         };
-        match files.remove_next_slowly(step, keep_stepping) {
+        match files.remove_next_slowly(step * speed, keep_stepping) {
             Ok(true) => {}
             Ok(false) => break,
             Err(error) => {

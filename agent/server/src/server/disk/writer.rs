@@ -6,6 +6,7 @@ use super::open_log::OpenLog;
 use super::space::{self, SpaceMonitor};
 use super::workers::{JobQueue, Pace, Workers};
 use super::{segment_removal, segment_repair};
+use quorate_node::machine::internal_command::is_carry;
 use quorate_node::node::{Input, RepairFailed};
 use quorate_protocol::log;
 use quorate_raft::wal::{Batch, Error, Options, Proven, Queue, Start, WriteBlocked, Writer};
@@ -90,6 +91,8 @@ pub(super) struct LogWriter {
     space: Arc<SpaceMonitor>,
     /// Bytes of entries queued since the last fsync.
     unsynced: u64,
+    /// Whether an entry of a base was written.
+    has_base: bool,
     /// The queue of the thread that removes obsolete log files.
     removals: JobQueue,
     /// When to retry the first queued write, if it is blocked.
@@ -137,6 +140,7 @@ impl LogWriter {
             pace: Arc::clone(&workers.pace),
             space,
             unsynced: 0,
+            has_base: false,
             removals: workers.removals.clone(),
             retry_at: None,
             awaiting_repair_since: None,
@@ -229,7 +233,14 @@ impl LogWriter {
     }
 
     fn push(&mut self, WriteJob { ticket, batch }: WriteJob) {
-        self.unsynced += batch.append.iter().map(|entry| entry.bytes().len() as u64).sum::<u64>();
+        for entry in &batch.append {
+            // A base does not count as growth, because that would raise its own rate limit.
+            if is_carry(entry) {
+                self.has_base = true;
+            } else {
+                self.unsynced += entry.bytes().len() as u64;
+            }
+        }
         self.queue.push(ticket, batch);
     }
 
@@ -322,8 +333,10 @@ impl LogWriter {
                     let (shard, first) = (self.shard, start.position.index.next());
                     log::info!(shard, "the log on this disk begins at entry {first} from now on");
                     let log = Arc::clone(&self.log);
+                    // Up to half of the bytes of a compacted log are bases.
+                    let speed = if self.has_base { 2 } else { 1 };
                     self.removals.push(move |pace| {
-                        log.with_files(|| segment_removal::remove(&log, files, &pace.removal));
+                        log.with_files(|| segment_removal::remove(&log, files, &pace.removal, speed));
                     });
                 }
                 Err(error @ Error::Refused(_)) => log::error!("old entries of the log were not removed: {error}"),

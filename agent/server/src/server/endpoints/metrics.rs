@@ -250,6 +250,12 @@ fn encode_shards(page: &mut Page<'_>, shards: &[ShardMetrics]) -> fmt::Result {
         "Time for which a move of the shard has made no progress; reported only by its leader, during a move",
         |shard| shard.move_stalled_secs.map(f64::from),
     )?;
+    gauges("quorate_shard_live_bytes", "Bytes of the records that the last round of compaction found live", |shard| {
+        Some(shard.compaction?.live_bytes as f64)
+    })?;
+    gauges("quorate_shard_last_compaction_timestamp_seconds", "When the last round of compaction ended", |shard| {
+        Some(shard.compaction?.last_round? as f64 / 1e6)
+    })?;
     let changes = shards.iter().map(|shard| (shard.counts.leader_changes, labels(shard)));
     page.counters("quorate_shard_leader_changes", "Leader changes that this replica has observed", changes)?;
     let appends = shards.iter().flat_map(|shard| appends_by_result(&shard.counts, &labels(shard)));

@@ -181,7 +181,9 @@ impl Subscription {
         let state = lock(&self.state);
         let mut fed = Fed { found: None, published: Arc::clone(&state.published), round: state.round };
         let group = state.cache.group(self.group);
-        let Some(start) = group.skip_from(offsets.start).filter(|_| offsets.start >= self.first) else { return fed };
+        // A reader must get no replaced record from below the boundary, because it may never get the tombstone.
+        let first = self.first.max(fed.published.base.boundary);
+        let Some(start) = group.skip_from(offsets.start).filter(|_| offsets.start >= first) else { return fed };
         let offsets = start..offsets.end;
         if let Some(frame) = group.shared_frame(filter, &offsets, &fed.published) {
             return Fed { found: Some(frame), ..fed };

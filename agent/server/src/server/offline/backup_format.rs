@@ -3,7 +3,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUORBACK` |
-//! | 4 | version: 1, or 2 if the saved state has keys, machines or pins (little-endian, like all integers here) |
+//! | 4 | version: 1; 2 if the saved state has keys, machines or pins; 3 with a base (little-endian, like all integers here) |
 //! | 4 | length of the header |
 //! | | the header: a [`Header`] as MessagePack with field names |
 //! | | the saved state: a checkpoint in its on-disk format, with the length given in the header |
@@ -17,8 +17,11 @@
 //! still restore the records. It would drop keys, state machines and pins without notice, so a file with any of them
 //! has version 2, with the same layout. Versions that read that format refuse a state above their feature level.
 //!
+//! The entries of a compacted shard begin with those of its base, which have the boundary as their offset.
+//!
 //! This module only encodes and decodes. It does not access agents or data directories.
 
+use quorate_node::machine::internal_command::decode_carry;
 use quorate_protocol::codec;
 use quorate_raft::wal::Entry;
 use ring::digest::{Context, SHA256};
@@ -29,6 +32,7 @@ use std::io::{self, Read, Write};
 pub const MAGIC: &[u8; 8] = b"QUORBACK";
 const VERSION: u32 = 1;
 const VERSION_WITH_NEWER_STATE: u32 = 2;
+const VERSION_WITH_BASE: u32 = 3;
 const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// The maximum total size of the entries in one chunk.
 const CHUNK_BYTES_MAX: u32 = 64 << 20;
@@ -100,6 +104,9 @@ pub struct Header {
     /// The shard that was backed up, or `None` for the main log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<ShardOrigin>,
+    /// If the file begins with the base of a compacted shard: the offset from which it has all records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) boundary: Option<u64>,
 }
 
 /// The position of a shard in its topic. It determines the shard's keys, also if no backup of the main log exists.
@@ -246,7 +253,12 @@ impl<W: Write> Writer<W> {
         let mut to = Hashed::new(to);
         let encoded = codec::encode_named(header);
         to.put(MAGIC)?;
-        to.put(&if header.has_keys || header.has_pins { VERSION_WITH_NEWER_STATE } else { VERSION }.to_le_bytes())?;
+        let version = match header {
+            Header { boundary: Some(_), .. } => VERSION_WITH_BASE,
+            Header { has_keys: true, .. } | Header { has_pins: true, .. } => VERSION_WITH_NEWER_STATE,
+            _ => VERSION,
+        };
+        to.put(&version.to_le_bytes())?;
         to.put(&(encoded.len() as u32).to_le_bytes())?;
         to.put(&encoded)?;
         Ok(Self { to, entries: 0, records: 0, next: header.from })
@@ -274,7 +286,7 @@ impl<W: Write> Writer<W> {
             self.to.put(entry.bytes())?;
             let end = entry.header().next_offset();
             self.entries += 1;
-            self.records += end.saturating_sub(self.next);
+            self.records += decode_carry(entry).map_or(end.saturating_sub(self.next), |(carry, _)| carry.size.records);
             self.next = end;
         }
         Ok(())
@@ -319,7 +331,7 @@ impl<R: Read> Reader<R> {
         let mut from = Hashed::new(from);
         from.check_magic()?;
         match from.read_u32()? {
-            VERSION | VERSION_WITH_NEWER_STATE => {}
+            VERSION | VERSION_WITH_NEWER_STATE | VERSION_WITH_BASE => {}
             version => return Err(BackupError::Newer(version)),
         }
         let len = from.read_u32()?;
@@ -346,6 +358,9 @@ impl<R: Read> Reader<R> {
                 self.chunk = self.next_chunk()?.map(Vec::into_iter);
                 continue;
             };
+            if let Some(boundary) = self.header.boundary.filter(|boundary| self.next < *boundary) {
+                return self.count_carry(&entry, boundary).map(|()| Some(entry));
+            }
             let (base, end) = (entry.header().base_offset, entry.header().next_offset());
             // The first entry may start before the backup's first offset, because the entry's leading records may have
             // been trimmed.
@@ -359,6 +374,17 @@ impl<R: Read> Reader<R> {
             return Ok(Some(entry));
         }
         Ok(None)
+    }
+
+    /// Checks that `entry` continues the base.
+    fn count_carry(&mut self, entry: &Entry, boundary: u64) -> Result<(), BackupError> {
+        let from = if self.entries == 0 { 0 } else { self.next };
+        let carried = decode_carry(entry).filter(|(carry, _)| carry.from == from && carry.next <= boundary);
+        let (carry, _) = carried.ok_or_else(|| damaged(format!("its base is incomplete at offset {}", self.next)))?;
+        self.entries += 1;
+        self.records += carry.size.records;
+        self.next = carry.next;
+        Ok(())
     }
 
     fn next_chunk(&mut self) -> Result<Option<Vec<Entry>>, BackupError> {
@@ -426,6 +452,7 @@ mod tests {
             facts_bytes: Some(facts.len() as u64),
             has_keys: false,
             has_pins: false,
+            boundary: None,
             origin: None,
         };
         let mut writer = Writer::begin(Vec::new(), &header).unwrap();

@@ -26,6 +26,8 @@ use quorate_node::checkpoint::Checkpoint;
 use quorate_node::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Delta};
 use quorate_node::machine::catalog::Catalog;
 use quorate_node::machine::registry::{Command, Registration, Registry};
+use quorate_node::machine::retention::RetentionState;
+use quorate_node::machine::{ApplyContext, Machine};
 use quorate_node::node::Bootstrap;
 use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::access::LEVEL_ACCESS;
@@ -77,6 +79,8 @@ pub struct RecoveryPlan {
     pub damage: Option<Damage>,
     /// How the recovery affects keys and locks.
     pub keys: KeyLosses,
+    /// Whether the state refers to records before the start of the log, as after a reset that has not caught up.
+    lacks_oldest_records: bool,
     /// The checkpoint that covers the trimmed entries, if the log is trimmed.
     checkpoint: Option<Box<Checkpoint>>,
 }
@@ -176,6 +180,7 @@ pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -
         let why = "none of them matches the readable part of the log".to_owned();
         return Err(Error::StateLost { path: dir.path().to_path_buf(), why });
     }
+
     // The checkpoint of a newer log may have sections that this program would drop.
     let level = scan.registry.level();
     if level > FEATURE_LEVEL {
@@ -184,13 +189,14 @@ pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -
         return Err(Error::Foreign { path: dir.path().to_path_buf(), what, next });
     }
     let Some(log_id) = meta.log_id else { return Ok(None) };
+    let base = scan.retention.as_ref().and_then(RetentionState::base);
     Ok(Some(RecoveryPlan {
         meta,
         log_id,
         entries: scan.entries,
-        records: scan.records,
+        records: base.map_or(scan.records, |base| base.size.records + last.next_offset() - base.boundary),
         last,
-        last_record: scan.last_record,
+        last_record: scan.last_record.or(base.map(|_| last.time)),
         bytes: scan.bytes,
         configuration: scan.configuration,
         registry: scan.registry,
@@ -203,6 +209,7 @@ pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -
         records_after_damage: scan.records_lost,
         damage: verified.damaged.into_iter().next(),
         keys: scan.keys,
+        lacks_oldest_records: scan.retention.is_some_and(|it| !it.is_served_from(scan.start.position.index)),
         checkpoint: scan.checkpoint,
     }))
 }
@@ -244,6 +251,10 @@ pub fn recover_shards(
         target.check(plan.last.shard, &plan.log_id)?;
         if (plan.meta.cluster, plan.meta.node) != (target.cluster, target.node) {
             let (what, next) = ("belongs to another node".into(), "recover it in the data directory that it came from");
+            return Err(Error::Foreign { path: folder.path().into(), what, next });
+        }
+        if plan.lacks_oldest_records && target.is_compacted(plan.last.shard) {
+            let (what, next) = ("lacks the compacted records".into(), "recover another replica, or restore a backup");
             return Err(Error::Foreign { path: folder.path().into(), what, next });
         }
         let log = NewShardLog::stage(target.path(), plan.last.shard, &plan.log_id)?;
@@ -316,6 +327,9 @@ struct LogScan {
     records_lost: u64,
     keys: KeyLosses,
     broken: bool,
+
+    /// The state of retention after the last kept entry, from the first matching checkpoint on.
+    retention: Option<RetentionState>,
 }
 
 impl LogScan {
@@ -378,12 +392,15 @@ impl LogScan {
             }
             Control::None => {}
         }
+        self.retention
+            .take_if(|retention| retention.apply(&ApplyContext { level: self.registry.level() }, entry).is_err());
         if let Some(at) = self.checkpoints.iter().position(|checkpoint| checkpoint.last == *header) {
             let checkpoint = self.checkpoints.swap_remove(at);
             self.registry = checkpoint.state.registry.clone();
             self.catalog = checkpoint.state.catalog.clone();
             self.access = checkpoint.state.access.clone();
             self.keys.observe_state(&checkpoint.state);
+            self.retention = Some(checkpoint.state.keep.clone());
             self.checkpoint = Some(Box::new(checkpoint));
         }
         self.keys.observe_entry(entry, false);

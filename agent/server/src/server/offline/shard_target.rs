@@ -34,6 +34,11 @@ impl<'a> ShardTarget<'a> {
         self.dir.path()
     }
 
+    /// Returns whether the agent's catalog has the shard `number` in a compacted topic.
+    pub(super) fn is_compacted(&self, number: u32) -> bool {
+        self.stored.catalog.content().topic_of(number).is_some_and(|(_, topic)| topic.options.compaction.is_some())
+    }
+
     /// Fails if a log that is made from the log `source` cannot become the shard `number` on this agent.
     pub(super) fn check(&self, number: u32, source: &[u8; 16]) -> Result<(), Error> {
         let refused = |what, next| Err(Error::Foreign { path: self.path().into(), what, next });

@@ -28,6 +28,7 @@ use quorate_protocol::api::{
     RequestKind, RetentionRequest, StreamsRequest, WorkerRequest,
 };
 use quorate_protocol::codec::{self, Malformed};
+use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::consumers::{CONSUMERS_PAGE_MAX, FencedCommit};
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::fields;
@@ -215,7 +216,7 @@ fn needs_admin(request: &MachineRequest) -> bool {
         (request.machine, request.is_query),
         (BrokerIdProtocol::ID | GroupUseProtocol::ID, false) | (StreamPolicyProtocol::ID, true)
     );
-    is_of_broker || request.overrides_owner
+    is_of_broker || request.overrides_owner || request.machine == RoundProtocol::ID && !request.is_query
 }
 
 fn role_for_keys(action: &Action) -> Role {

@@ -1,6 +1,7 @@
-//! Crosses every writer of records with every reader, in the main log and in a topic.
+//! Crosses every writer of records with every reader, in the main log, in a topic and in a compacted topic.
 //!
-//! Each reader must get each record that is meant for it once, with its key, in the order of that key.
+//! Each reader must get each record that is meant for it once, with its key, in the order of that key. After a round of
+//! compaction, only the last record of each key is meant for it.
 
 mod readers;
 mod writers;
@@ -9,12 +10,13 @@ use super::connection::Connection;
 use super::fixture::{KAFKA, log_in, token, wait_for_features};
 use crate::harness::api::{API, Api, addr_in};
 use crate::harness::cluster::{Cluster, wait_until};
-use crate::topics::fixture::{create_topic, shard_client, values};
+use crate::topics::fixture::{create_topic, create_topic_with, shard_client, values};
+use quorate::topics::{Compaction, TopicOptions};
 use readers::{READERS, RESTORED_READERS, Reader};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use std::{fs, thread};
 
-const TOPIC: &str = "orders";
 const SHARDS: i32 = 3;
 /// The stream of dead letters.
 const DEAD: &str = "dead";
@@ -25,9 +27,14 @@ const NULL: &str = "NULL";
 enum Log {
     Main,
     Topic,
+    Compacted,
 }
 
 impl Log {
+    fn topic(self) -> &'static str {
+        if self == Self::Compacted { "table" } else { "orders" }
+    }
+
     fn pick<T>(self, main: T, topic: T) -> T {
         if self == Self::Main { main } else { topic }
     }
@@ -47,7 +54,7 @@ struct Series {
 /// A record's key and value, as a reader has received them.
 type Received = (String, String);
 
-/// The main log or the topic, with the clients that reach it.
+/// The main log or a topic, with the clients that reach it.
 struct Subject<'a> {
     cluster: &'a Cluster,
     token: &'a str,
@@ -59,7 +66,7 @@ impl Subject<'_> {
     #[track_caller]
     fn run(&self, words: &str, more: &[&str]) -> String {
         let mut args: Vec<_> = words.split_whitespace().chain(more.iter().copied()).collect();
-        args.extend(self.log.pick(vec![], vec!["--topic", TOPIC]));
+        args.extend(self.log.pick(vec![], vec!["--topic", self.log.topic()]));
         args.extend(["--format", "json", "--timeout", "60s"]);
         self.cluster.run_via("n1", &args).ok().to_owned()
     }
@@ -74,7 +81,7 @@ impl Subject<'_> {
 
     /// Completes a route that has a query.
     fn url(&self, route: &str) -> String {
-        self.log.pick(format!("/v1/{route}"), format!("/v1/{route}&topic={TOPIC}"))
+        self.log.pick(format!("/v1/{route}"), format!("/v1/{route}&topic={}", self.log.topic()))
     }
 
     fn kafka(&self) -> Connection {
@@ -110,7 +117,8 @@ impl Series {
         if self.key == NULL && log == Log::Topic {
             values.sort();
         }
-        let expected: Vec<_> = (0..times).flat_map(|_| &self.values).collect();
+        let replaced = if log == Log::Compacted { self.values.len() - 1 } else { 0 };
+        let expected: Vec<_> = (0..times).flat_map(|_| &self.values[replaced..]).collect();
         let keys: BTreeSet<_> = own().map(|(key, _)| key).filter(|key| **key != self.key).collect();
         let mut faults = Vec::new();
         faults.extend((values != expected).then(|| format!("{values:?} instead of {expected:?}")));
@@ -119,9 +127,9 @@ impl Series {
     }
 }
 
-/// Calls `work` concurrently for the main log and the topic, and returns the results in that order.
-fn in_both_logs<T: Send>(cluster: &Cluster, token: &str, work: impl Fn(&Subject) -> T + Sync) -> [T; 2] {
-    let subjects = [Log::Main, Log::Topic].map(|log| Subject { cluster, token, log });
+/// Calls `work` concurrently for each log, and returns the results in their order.
+fn in_all_logs<T: Send>(cluster: &Cluster, token: &str, work: impl Fn(&Subject) -> T + Sync) -> [T; 3] {
+    let subjects = [Log::Main, Log::Topic, Log::Compacted].map(|log| Subject { cluster, token, log });
     thread::scope(|scope| subjects.each_ref().map(|it| scope.spawn(|| work(it))).map(|it| it.join().unwrap()))
 }
 
@@ -131,10 +139,13 @@ fn every_reader_gets_the_records_of_every_writer_once_with_their_keys_in_order()
     let (ports, handler) = ([KAFKA, API].concat(), readers::handler_flag(&cluster));
     cluster.start("n1", &[&["--bootstrap", "--event-handler", &handler], &ports[..]].concat());
     wait_for_features(&cluster);
-    let topic = create_topic(&cluster, TOPIC, SHARDS as u32);
+    let topic = create_topic(&cluster, Log::Topic.topic(), SHARDS as u32);
+    let options = TopicOptions::new(SHARDS as u32).compact(Compaction::default().min_lag(Duration::ZERO));
+    let table = create_topic_with(&cluster, Log::Compacted.topic(), options);
     let before = token(&cluster, "before", "admin");
-    let written = in_both_logs(&cluster, &before, writers::write_all);
-    let mut failures = in_both_logs(&cluster, &before, |it| it.failures(READERS, &written[it.log as usize])).concat();
+    let written = in_all_logs(&cluster, &before, writers::write_all);
+    cluster.run_via("n1", &["topic", "compact", &table.name, "--wait", "--timeout", "60s"]).ok();
+    let mut failures = in_all_logs(&cluster, &before, |it| it.failures(READERS, &written[it.log as usize])).concat();
 
     let [backup, data] = [cluster.path("backup"), cluster.data("n1")].map(|path| path.to_str().unwrap().to_owned());
     cluster.run_via("n1", &["backup", &backup, "--all"]).ok();
@@ -144,11 +155,11 @@ fn every_reader_gets_the_records_of_every_writer_once_with_their_keys_in_order()
     cluster.start("n1", &ports);
     wait_until("the port is open", || (cluster.log("n1").matches("Kafka port is served").count() == 2).then_some(()));
     let after = token(&cluster, "after", "admin");
-    for shard in topic.shards {
+    for shard in topic.shards.iter().chain(&table.shards) {
         // Waits until the shard serves.
         values(&cluster, &shard_client(&cluster, "n1", shard.shard));
     }
-    let restored = in_both_logs(&cluster, &after, |it| it.failures(RESTORED_READERS, &written[it.log as usize]));
+    let restored = in_all_logs(&cluster, &after, |it| it.failures(RESTORED_READERS, &written[it.log as usize]));
     failures.extend(restored.concat());
     assert!(failures.is_empty(), "{} cells fail:\n{}", failures.len(), failures.join("\n"));
 }

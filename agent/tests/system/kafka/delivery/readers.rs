@@ -1,6 +1,6 @@
 //! The columns of the table: every way to read records, and which records are meant for each.
 
-use super::{DEAD, Log, NULL, Received, SHARDS, Series, Subject, TOPIC};
+use super::{DEAD, Log, NULL, Received, SHARDS, Series, Subject};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::database::Db;
 use crate::kafka::requests::{LATEST, Partition};
@@ -107,7 +107,7 @@ fn consume(from: &Subject, name: &str) -> Vec<Received> {
 fn library(from: &Subject, name: &str) -> Vec<Received> {
     let (client, mut all) = (from.cluster.client("n1"), Vec::new());
     from.cluster.block_on(async {
-        let topic = client.topic(TOPIC).await.unwrap();
+        let topic = client.topic(from.log.topic()).await.unwrap();
         for log in from.log.pick(std::slice::from_ref(&client), topic.shards()) {
             let consumer = log.consumer(name).begin(Start::First).open().await.unwrap();
             let mut consumer = consumer.until_end().await.unwrap();
@@ -172,12 +172,12 @@ fn partitions(topic: &str) -> Vec<Partition<'_>> {
 }
 
 fn kafka(from: &Subject, _: &str) -> Vec<Received> {
-    fetch(from, &from.log.pick(vec![("default", 0), (DEAD, 0)], partitions(TOPIC)))
+    fetch(from, &from.log.pick(vec![("default", 0), (DEAD, 0)], partitions(from.log.topic())))
 }
 
 /// Exports records, and reads them from another topic. Dead letters without their originals are a retry there.
 fn imported(from: &Subject, name: &str, flags: &str) -> Vec<Received> {
-    let (file, topic) = (from.path(name), &format!("{name}-{}", from.log.pick("main", "topic")));
+    let (file, topic) = (from.path(name), &format!("{name}-{}", from.log as usize));
     create_topic(from.cluster, topic, SHARDS as u32);
     from.run(&format!("export {flags}"), &[&file]);
     from.cluster.run_via("n1", &["import", &file, "--topic", topic, "--timeout", "60s"]).ok();
@@ -190,7 +190,9 @@ fn imported(from: &Subject, name: &str, flags: &str) -> Vec<Received> {
 /// Runs and checks a view, and returns the key and the expression `value` for each row of the table `name`.
 fn view(from: &Subject, name: &str, value: &str, flags: &[&str]) -> Vec<Received> {
     let db = Db::Sqlite(from.path(name));
-    for mode in ["--until-end", "--check"] {
+    // The default table lists all records, so it cannot be checked after a round.
+    let can_check = from.log != Log::Compacted || !flags.is_empty();
+    for mode in ["--until-end"].into_iter().chain(can_check.then_some("--check")) {
         from.run(&format!("view sqlite --name {name} {mode}"), &[&["--url", db.url()], flags].concat());
     }
     let rows = db.query(&format!("SELECT key, CAST({value} AS text) FROM \"{name}\" ORDER BY rowid"));
@@ -223,7 +225,7 @@ pub(super) fn handler_flag(cluster: &Cluster) -> String {
 
 /// Handlers follow only the main log. They run in its order, so a last event shows that they have finished.
 fn handler(from: &Subject, _: &str) -> Vec<Received> {
-    if from.log == Log::Topic {
+    if from.log != Log::Main {
         return Vec::new();
     }
     from.run("event --durable last last", &[]);

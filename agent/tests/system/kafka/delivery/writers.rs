@@ -1,6 +1,6 @@
 //! The rows of the table: every way to write a record.
 
-use super::{DEAD, Log, NULL, Series, Subject, TOPIC};
+use super::{DEAD, Log, NULL, Series, Subject};
 use crate::kafka::batch::{Batch, Message};
 use quorate::limits::KEY_BYTES_MAX;
 use quorate::state::{Context, StateMachine};
@@ -38,7 +38,7 @@ pub(super) fn write_all(to: &Subject) -> Vec<Series> {
     thread::scope(|scope| {
         let mut running = Vec::new();
         for &(name, stream, keys, write) in WRITERS.iter().filter(|it| to.log == Log::Main || it.1 == "default") {
-            for key in keys {
+            for key in keys.iter().filter(|key| to.log != Log::Compacted || !matches!(key, Key::Absent)) {
                 let name = format!("{name}-{key:?}").to_lowercase();
                 let key = match key {
                     Key::Absent => NULL.to_owned(),
@@ -83,12 +83,12 @@ fn kafka(to: &Subject, series: &mut Series) {
     for value in &series.values {
         let message = if value == NULL { Message::default() } else { Message::of(value) };
         let message = Message { key: key_of(series).map(|key| key.to_owned().into()), ..message };
-        kafka.produce(to.log.pick(("default", 0), (TOPIC, 1)), &Batch::new(&[message])).unwrap();
+        kafka.produce(to.log.pick(("default", 0), (to.log.topic(), 1)), &Batch::new(&[message])).unwrap();
     }
 }
 
 fn tombstone(to: &Subject, series: &mut Series) {
-    series.values[1] = NULL.into();
+    series.values[if to.log == Log::Compacted { 2 } else { 1 }] = NULL.into();
     kafka(to, series);
 }
 

@@ -123,7 +123,7 @@ impl Live for LiveTables {
             let (statement, [offset, _, token, build]) = (tx.prepare_cached(&sql).await?, from.numbers());
             let row = Cursor::row(name, from.shard);
             let values: [&(dyn ToSql + Sync); 6] =
-                [&to.offset.cast_signed(), &to.number.cast_signed(), &row, &offset, &token, &build];
+                [&to.offset.cast_signed(), &to.number_column(), &row, &offset, &token, &build];
             // Both requests are sent at once, in this order.
             let ((), advanced) = try_join(tx.batch_execute("BEGIN"), tx.execute(&statement, &values)).await?;
             if connection.is_shared {

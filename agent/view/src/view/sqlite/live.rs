@@ -124,7 +124,7 @@ impl Live for LiveTables {
             let sql = "UPDATE quorate_views SET next_offset = ?1, number = ?2 \
                 WHERE name = ?3 AND next_offset = ?4 AND token = ?5 AND build = ?6";
             let (row, [offset, _, token, build]) = (Cursor::row(name, from.shard), from.numbers());
-            let values = params![to.offset.cast_signed(), to.number.cast_signed(), row, offset, token, build];
+            let values = params![to.offset.cast_signed(), to.number_column(), row, offset, token, build];
             if tx.prepare_cached(sql)?.execute(values)? != 1 {
                 return Ok(false);
             }

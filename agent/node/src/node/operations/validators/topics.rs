@@ -1,7 +1,7 @@
 //! Validates the creation and deletion of topics.
 
 use crate::machine::catalog::{Phase, Topic};
-use crate::machine::catalog_command::CatalogCommand;
+use crate::machine::catalog_command::{CatalogCommand, TopicTraits};
 use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
@@ -67,7 +67,10 @@ pub(super) fn creation(
         nonce,
         record_bytes_max: group.record_bytes_max as u64,
         placement,
-        kafka: KafkaTraits { keeps_timestamps, is_successor: group.state.kafka.incarnation(name) > 0 },
+        traits: TopicTraits {
+            kafka: KafkaTraits { keeps_timestamps, is_successor: group.state.kafka.incarnation(name) > 0 },
+            compaction: options.compaction,
+        },
     };
     write(command, format!("creating the topic {name} with {} shards", options.shards))
 }
@@ -148,6 +151,10 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
     if topic.phase == Phase::Deleting {
         let what = format!("the topic {name} is being deleted, which waits for {}", unconfirmed(group, topic));
         return conflict(what, "start those agents, or remove them with `quorate remove`");
+    }
+    if topic.options.compaction != options.compaction {
+        let what = format!("the topic {name} exists with other settings of compaction, and those never change");
+        return conflict(what, "create a topic with another name, and copy the records");
     }
     if topic.options != options {
         let TopicOptions { shards, replicas, .. } = topic.options;

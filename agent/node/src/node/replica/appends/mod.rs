@@ -205,6 +205,10 @@ impl Appends {
         }
         if cx.raft.is_leader() {
             if let Some(failure) = cx.leading.no_space.clone().filter(|_| !pending.is_from_replica()) {
+                // A voter with free space is about to respond.
+                if failure.code.is_retryable() {
+                    return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
+                }
                 return fail(cx, &pending, failure);
             }
             // Hold the append back in two cases: a newly elected leader must first apply an entry of its own term, and

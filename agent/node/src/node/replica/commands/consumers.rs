@@ -156,6 +156,7 @@ fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
         holds_bytes: 0,
         owner: is_owned.then(|| consumer.owner.to_string()),
         number,
+        boundary: Some(consumer.boundary).filter(|boundary| *boundary > 0),
     }
     .build()
 }
@@ -229,7 +230,11 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
             None => unknown(name),
             // Even a seek to the current position must refuse the fenced commits in flight.
             Some(consumer) if admits_commits(name) && !validator.is_owned(consumer) => Verdict::Write(()),
-            Some(consumer) if consumer.position == *position && (*number == 0 || consumer.number == *number) => {
+            Some(consumer)
+                if consumer.position == *position
+                    && (*number == 0 || consumer.number == *number)
+                    && all.new_boundary(request, &cx.state.keep).is_none_or(|(_, new)| new == consumer.boundary) =>
+            {
                 Verdict::Done(vec![info(validator, consumer)])
             }
             Some(consumer) if validator.is_owned(consumer) => owned(name),

@@ -10,6 +10,7 @@ use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
 use quorate_protocol::api::{Code, Failure, MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 use quorate_protocol::codec::{self, Malformed};
+use quorate_protocol::compaction::{self, RoundProtocol};
 
 /// Checks the command's size, and returns the feature level that it needs.
 pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
@@ -28,6 +29,14 @@ pub(super) fn validate(validator: &Validator<'_>, request: &MachineRequest) -> V
     let Some(handler) = State::command_handler(*machine) else {
         return Verdict::Refused(unknown_machine(request));
     };
+    let creates_machine = || matches!(codec::decode(body, "command"), Ok(PinCommand::Create { .. }));
+    match (*machine, validator.cx.compaction()) {
+        (PinProtocol::ID, Some(_)) if creates_machine() => {
+            return Verdict::Refused(compaction::unsupported("state machines"));
+        }
+        (RoundProtocol::ID, None) => return Verdict::Refused(compaction::not_compacted()),
+        _ => {}
+    }
     let leading = &validator.cx.leading;
     match (handler.validate)(&validator.cx.state, validator.state_view(), body) {
         // Commands would use up the reserved space that a trim needs.

@@ -22,9 +22,10 @@ use quorate_protocol::api::pins::PinProtocol;
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
 use quorate_protocol::codec::{self, Malformed};
+use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::kv::LEVEL_KEYS;
 use quorate_protocol::kv::locks::LockProtocol;
-use quorate_raft::Wall;
+use quorate_raft::{LogIndex, Wall};
 
 /// All queries. A function returns `None` to make its query wait: it is evaluated again later, until its timeout.
 const QUERIES: &[&dyn EncodedQuery] = &[
@@ -41,6 +42,10 @@ const QUERIES: &[&dyn EncodedQuery] = &[
     &Query::<GroupAdmissionProtocol>::new(|at, group| Some(kafka_groups::refusal(at.host, at.state, &group)))
         .at_any_level(),
     &Query::<DeletionProtocol>::new(|at, stream| Some(at.state.keep.deletions.deleted_end(at.view, &stream))),
+    &Query::<RoundProtocol>::new(|at, request| {
+        let compaction = &at.state.keep.compaction;
+        Some(compaction.has_covered(LogIndex(request)).then(|| compaction.status()))
+    }),
     &Query::<StreamPolicyProtocol>::new(|at, stream| {
         Some(at.state.keep.streams().get(&stream).copied().unwrap_or_default())
     }),

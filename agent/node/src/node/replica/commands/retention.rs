@@ -9,6 +9,7 @@ use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::log::{RetentionChange, retention_status};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::compaction;
 use quorate_protocol::limits::{check_stream, printable};
 use quorate_protocol::retention::{DedupRetention, RetentionRequest, RetentionStatus};
 
@@ -25,6 +26,12 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
         // Wait until all committed entries are applied, because one of them may trim records or protect them from
         // deletion.
         _ if !cx.is_applied() => Verdict::Wait,
+        RetentionRequest::Keep(policy) if cx.compaction().is_some() && policy.bytes.or(policy.records).is_some() => {
+            Verdict::Refused(compaction::unsupported("limits on bytes or records"))
+        }
+        RetentionRequest::Stream { policy, .. } if cx.compaction().is_some() && !policy.is_off() => {
+            Verdict::Refused(compaction::unsupported("stream policies"))
+        }
         RetentionRequest::Keep(policy) if retention.policy() == *policy => done(),
         RetentionRequest::Keep(policy) => {
             Verdict::Write(Write::Marker(RetentionChange { policy: Some(*policy), first: None }))

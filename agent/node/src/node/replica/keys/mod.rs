@@ -24,6 +24,7 @@ use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::compaction;
 use quorate_protocol::kv::LEVEL_KEYS;
 use quorate_protocol::kv::request::{Action, KeysRequest};
 use quorate_raft::{Mono, Now};
@@ -109,6 +110,9 @@ fn admit(
     request: &KeysRequest,
     has_state: bool,
 ) -> Result<Server, Failure> {
+    if cx.compaction().is_some() && !request.is_read() {
+        return Err(compaction::unsupported("key-value stores"));
+    }
     let is_forwarded = matches!(requester, Requester::Agent { .. });
     if !is_forwarded {
         if host.lifecycle.is_leaving || host.lifecycle.is_stopping {

@@ -71,6 +71,13 @@ fn refusal(group: &Group<'_>, why: &str, more: &str) -> Failure {
         let what = format!("the shard waits for a replica with free space to respond ({why})");
         return not_applied(Code::Unavailable, what, "retry");
     }
-    let hint = "the record was not appended; delete old records with `quorate log trim`, free space on that machine, or add an agent with a larger disk; the cluster then accepts appends again by itself";
+    // A trim would delete the current values of keys.
+    let remedy = match group.compaction() {
+        Some(_) => "wait for compaction",
+        None => "delete old records with `quorate log trim`",
+    };
+    let hint = format!(
+        "the record was not appended; {remedy}, free space on that machine, or add an agent with a larger disk; the cluster then accepts appends again by itself"
+    );
     not_applied(Code::NoSpace, format!("the cluster accepts no appends ({why}; {more})"), hint)
 }

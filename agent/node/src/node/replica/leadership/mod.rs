@@ -181,7 +181,8 @@ impl Leadership {
             }
         }
         // Free space is reported only when it changes, so compare the last report with the new reserve.
-        if let Some((space, is_write_blocked)) = cx.disk.reserve_for_snapshots(cx.state.pins.snapshot_reserve()) {
+        let reserve = cx.state.pins.snapshot_reserve() + cx.state.keep.compaction.reserve_bytes();
+        if let Some((space, is_write_blocked)) = cx.disk.reserve_for_snapshots(reserve) {
             self.on_space_report(host, cx, now, space, is_write_blocked);
         }
         if let Some(space) = cx.disk.outdated_shortage(host.options.disk_reserve_bytes) {

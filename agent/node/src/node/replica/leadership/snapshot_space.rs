@@ -1,4 +1,5 @@
-//! Reports to the leader how much of a full disk's reserve is left for the snapshots of users' state machines.
+//! Reports to the leader how much of a full disk's reserve is left for the snapshots of users' state machines, or
+//! for the next base of a compacted shard.
 //!
 //! The leader must know this before it proposes an entry. An entry that does not fit would block the trim behind it.
 
@@ -24,8 +25,8 @@ pub(super) struct SpaceReporter {
 impl SpaceReporter {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         cx.leading.snapshot_space.retain(|_, space| space.is_current(now.mono));
-        // A log with a machine is at a feature level at which every member understands the report.
-        if !cx.disk.is_low() || !cx.state.pins.has_machines() {
+        // Such a log is at a feature level at which every member understands the report.
+        if !cx.needs_reserve() {
             self.interval = None;
             return;
         }
@@ -34,7 +35,9 @@ impl SpaceReporter {
         }
         let ended = self.interval.replace((cx.raft.durable(), now.mono.after(REPORT_EVERY)));
         let (Some((after, _)), Some(leader), Some(seed)) = (ended, cx.raft.leader(), cx.log_seed()) else { return };
-        let bytes = cx.disk.snapshot_space(host.options.disk_reserve_bytes);
+        let reserve = host.options.disk_reserve_bytes;
+        let bytes =
+            if cx.compaction().is_some() { cx.disk.base_space(reserve) } else { cx.disk.snapshot_space(reserve) };
         if leader == host.me {
             cx.leading.snapshot_space.insert(leader.get(), SnapshotSpace { after, bytes, received_at: now.mono });
         } else {

@@ -15,6 +15,7 @@ use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::PeerMessage;
 use crate::node::state_message::StateMessage;
 use quorate_raft::{LogIndex, Mono, Now};
+use std::ops::Range;
 use std::time::Duration;
 
 /// How long commits may stall before the leader asks voters with full disks to use their reserved disk space.
@@ -31,6 +32,8 @@ const STILL_FULL_FOR: Duration = Duration::from_millis(400);
 pub(super) struct StallDetector {
     /// The commit index, and the time since which it has not advanced.
     since: Option<(LogIndex, Mono)>,
+    /// When to ask next for the entries that end a round of compaction.
+    round_due: Mono,
 }
 
 impl StallDetector {
@@ -39,6 +42,7 @@ impl StallDetector {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         let (committed, last) = (cx.raft.committed(), cx.raft.last().index);
         cx.leading.using_reserve.retain(|_, until| now.mono < *until);
+        self.ask_to_end_round(host, cx, now);
         if !cx.raft.is_leader() || committed >= last {
             self.since = None;
             return;
@@ -49,17 +53,33 @@ impl StallDetector {
             self.since = Some((committed, now.mono));
         } else if now.mono.since(since) >= timeout {
             self.since = Some((committed, now.mono));
-            ask_full_voters(host, cx, now, last);
+            ask_full_voters(host, cx, now, LogIndex::ZERO..last);
+        }
+    }
+
+    /// Lets a voter whose disk has filled during a round receive its end, without which it cannot delete the old base.
+    /// One that is further behind resets its log instead.
+    fn ask_to_end_round(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        let retention = &cx.state.keep;
+        if let Some((base, end)) = retention.base().zip(retention.marker_after_round())
+            && cx.raft.is_leader()
+            && now.mono >= self.round_due
+        {
+            self.round_due = now.mono.after(STALL_TIMEOUT);
+            let entries = base.plan.marker.prev()..end;
+            ask_full_voters(host, cx, now, entries);
         }
     }
 }
 
-fn ask_full_voters(host: &Host, cx: &mut Context, now: Now, until: LogIndex) {
+/// Asks the full voters whose logs end within `entries` to accept the rest of those.
+fn ask_full_voters(host: &Host, cx: &mut Context, now: Now, entries: Range<LogIndex>) {
+    let until = entries.end;
     let Some(seed) = cx.log_seed() else { return };
     let status = cx.raft.status();
     for (node, peer) in status.peers.iter().filter(|(node, _)| status.configuration.is_voter(**node)) {
         let is_full = peer.full || cx.leading.using_reserve.contains_key(node);
-        if is_full && peer.matched < until && host.supports(node.get()) >= Some(LEVEL_CHECKPOINT_MARKERS) {
+        if is_full && entries.contains(&peer.matched) && host.supports(node.get()) >= Some(LEVEL_CHECKPOINT_MARKERS) {
             let message = Box::new(StateMessage::Take { until, bytes: cx.raft.bytes_after(peer.matched) });
             cx.send(node.get(), Class::Peer, PeerMessage::State { seed, message });
             cx.leading.using_reserve.insert(*node, now.mono.after(STILL_FULL_FOR));

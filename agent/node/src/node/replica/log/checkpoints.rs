@@ -10,6 +10,7 @@
 
 use super::checkpoint_cost::CheckpointCost;
 use crate::checkpoint::{Checkpoint, Loaded, RejectedCheckpoint, Written};
+use crate::machine::internal_command::is_carry;
 use crate::machine::log::LogMachine;
 use crate::machine::retention::TrimPoint;
 use crate::node::context::Context;
@@ -168,11 +169,16 @@ impl Checkpoints {
             self.configuration = Some((header.index, configuration));
         }
         self.last = Some(*header);
-        self.entries += 1;
-        self.bytes += header.encoded_len() as u64;
+        if !is_carry(entry) {
+            self.entries += 1;
+            self.bytes += header.encoded_len() as u64;
+        }
         let is_marker = header.kind == EntryKind::Configuration
             && cx.state.keep.places().next_back().map(TrimPoint::index) == Some(header.index);
-        if is_marker {
+        // The old base is deleted after two checkpoints that follow its round, so the second must not replace the first.
+        let is_first_after_round =
+            |index| cx.state.keep.base().is_some_and(|base| (self.saved.next()..=index).contains(&base.sealed_at));
+        if is_marker && !self.pending.as_ref().is_some_and(|pending| is_first_after_round(pending.index())) {
             if self.pending.is_none() {
                 let members = cx.raft.configuration().members();
                 let before = members.iter().take_while(|node| **node != host.me).count() as u32;
@@ -228,8 +234,16 @@ impl Checkpoints {
         // If a save failed or a checkpoint file was rejected as unusable, take a new checkpoint as soon as there are
         // new entries.
         let needs_replacement = self.save_error.is_some() || !self.rejected.is_empty();
-        let wanted = is_due || (needs_replacement && self.has_unsaved_entries());
+        let wanted = is_due || (needs_replacement || self.keeps_old_base(cx)) && self.has_unsaved_entries();
         wanted && !self.is_saving && self.pending.is_none() && now >= self.retry_at
+    }
+
+    /// Returns whether the markers after a round have not left two checkpoints that know its base.
+    #[inline]
+    fn keeps_old_base(&self, cx: &Context) -> bool {
+        let Some(base) = cx.state.keep.base() else { return false };
+        let knowing = self.retained.iter().filter(|index| **index >= base.sealed_at);
+        knowing.count() < RETAINED_CHECKPOINTS && !cx.state.keep.awaits_markers() && !cx.applied.lacks_state
     }
 
     fn has_unsaved_entries(&self) -> bool {

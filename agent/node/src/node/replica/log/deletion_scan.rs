@@ -3,11 +3,13 @@
 //! The leader reads the deleted entries after the trim, so neither appends nor the trim wait for it. If it cannot read
 //! them, it assumes that every stream which may have had a record there has lost the last one.
 
-use crate::machine::internal_command::DeletionReport;
+use crate::machine::internal_command::{DeletionReport, decode_carry};
 use crate::machine::log::LogMachine;
+use crate::machine::retention::Base;
 use crate::node::context::Context;
 use crate::node::io::{FetchFor, Output};
 use quorate_protocol::record::outlines;
+use quorate_protocol::wire::found::visit_found;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, Now};
 use std::collections::BTreeMap;
@@ -29,6 +31,8 @@ pub(super) struct DeletionScan {
     ends: BTreeMap<Box<str>, u64>,
     /// No earlier entry has an unread record.
     next: LogIndex,
+    /// Likewise for the records in the base of a compacted shard.
+    next_in_base: LogIndex,
     read: Option<u64>,
     /// The entry of the last report.
     reported_at: LogIndex,
@@ -74,7 +78,15 @@ impl DeletionScan {
     }
 
     fn read_next(&mut self, cx: &mut Context, start: LogIndex) {
-        let (from, to) = (self.next.max(start.next()), cx.applied.index.min(cx.raft.durable()));
+        let base = &cx.state.keep.compaction.base;
+        // The base lacks the records that were trimmed before it was sealed.
+        self.assume_lost(&cx.state.log, base.first);
+        let next = if self.unread.start < base.boundary {
+            self.next_in_base.max(base.seek(self.unread.start))
+        } else {
+            self.next
+        };
+        let (from, to) = (next.max(start.next()), cx.applied.index.min(cx.raft.durable()));
         if self.read.is_none() && !self.unread.is_empty() && from <= to {
             let token = *self.read.insert(cx.token());
             cx.emit(Output::Fetch { token, from, to, bytes_max: READ_BYTES, whom: FetchFor::CatchUp });
@@ -93,8 +105,13 @@ impl DeletionScan {
         if self.read.take_if(|own| *own == token).is_none() {
             return false;
         }
-        self.assume_lost(&cx.state.log, entries.first().map_or(u64::MAX, |entry| entry.header().base_offset));
-        entries.iter().for_each(|entry| self.add(entry));
+        let base = &cx.state.keep.compaction.base;
+        if self.unread.start < base.boundary {
+            self.add_base(&cx.state.log, base, start, entries);
+        } else {
+            self.assume_lost(&cx.state.log, entries.first().map_or(u64::MAX, |entry| entry.header().base_offset));
+            entries.iter().for_each(|entry| self.add(entry));
+        }
         self.read_next(cx, start);
         if self.unread.is_empty() {
             cx.request_tick(now);
@@ -115,6 +132,27 @@ impl DeletionScan {
         self.unread.start = header.next_offset().clamp(self.unread.start, self.unread.end);
         if header.next_offset() <= self.unread.end {
             self.next = header.index.next();
+        }
+    }
+
+    /// Takes the deleted records from those of `entries` that belong to `base`.
+    fn add_base(&mut self, log: &LogMachine, base: &Base, start: LogIndex, entries: &[Entry]) {
+        let is_readable =
+            start < base.plan.marker && entries.first().is_some_and(|it| it.header().index < base.sealed_at);
+        self.assume_lost(log, if is_readable { base.first } else { base.boundary });
+        for entry in entries {
+            if let Some((carry, records)) = decode_carry(entry).filter(|(it, _)| it.marker == base.plan.marker) {
+                let _ = visit_found(records, |position, record, _| {
+                    if self.unread.contains(&position.offset) {
+                        self.ends.insert(record.stream.into(), position.offset + 1);
+                    }
+                });
+                self.unread.start = carry.next.clamp(self.unread.start, self.unread.end);
+            }
+            if self.unread.is_empty() || self.unread.start >= base.boundary {
+                return;
+            }
+            self.next_in_base = entry.header().index.next();
         }
     }
 

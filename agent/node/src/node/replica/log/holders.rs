@@ -50,7 +50,7 @@ pub(super) fn holders(host: &Host, cx: &Context) -> Vec<Holder> {
     let consumers = slowest.into_iter().map(|one| holder(HolderKind::Consumer, &one.name, Some(one.position)));
     let backups = retention.holds().filter(|hold| hold.until_us > cx.lease_clock.us());
     let backups = backups.map(|hold| holder(HolderKind::Backup, &hold.name, Some(hold.from)));
-    let begin = retention.begin().filter(|_| retention.first() > 0).map_or(LogIndex::ZERO, |place| place.before.index);
+    let begin = retention.disk_start().map_or(LogIndex::ZERO, |place| place.before.index);
     let behind =
         cx.raft.status().peers.into_iter().filter(|(node, peer)| peer.matched < begin && host.peers.is_up(node.get()));
     let members = behind.map(|(node, _)| holder(HolderKind::Member, &cx.name_of(host, node.get()), None));

@@ -1,7 +1,8 @@
 //! Decides when the leader writes a checkpoint marker, the log entry at which every member saves a checkpoint. One is
 //! written when a checkpoint is due, when records have expired, or at an operator's request.
 //!
-//! The leader writes at most one marker per second, and one at a time. Checkpoints are expensive, so between markers
+//! The leader writes one marker at a time, and at most one per second unless a round of compaction has just ended.
+//! Checkpoints are expensive, so between markers
 //! retention advances the first offset with cheaper internal commands. The larger the state, the longer retention waits
 //! for its next marker (see `checkpoint_cost`).
 
@@ -67,6 +68,7 @@ struct Expired {
 #[derive(Debug, Default)]
 pub(crate) struct MarkerScheduler {
     pub(super) expiry: Expiry,
+    pub(super) is_wanted_by_compaction: bool,
     marker_in_flight: Option<u64>,
     not_before: Mono,
     /// Whether the last marker was an operator's trim, whose files are deleted regardless of the checkpoint's cost.
@@ -95,7 +97,9 @@ impl MarkerScheduler {
         requested: Option<RetentionChange>,
     ) -> Option<(u64, DueEntry)> {
         let level = cx.state.registry.level();
-        if level < LEVEL_CHECKPOINT_MARKERS || self.marker_in_flight.is_some() || now.mono < self.not_before {
+        // The old base stays on disk until the markers after a round are written.
+        let is_early = now.mono < self.not_before && !(self.is_wanted_by_compaction && cx.state.keep.awaits_markers());
+        if level < LEVEL_CHECKPOINT_MARKERS || self.marker_in_flight.is_some() || is_early {
             return None;
         }
         let (retention, lease_clock_us) = (&cx.state.keep, cx.lease_clock.us());
@@ -116,6 +120,7 @@ impl MarkerScheduler {
             && retention.since_milestone().is_none_or(|(_, records)| records > 0);
         let is_due = requested.is_some()
             || snapshot_needs_marker
+            || self.is_wanted_by_compaction
             || checkpoints.is_due(host, cx, 1)
             || is_affordable && retention.wants_milestone(time, lease_clock_us)
             || (is_affordable || self.follows_trim || retention.policy().is_off()) && trim_needs_marker(cx)

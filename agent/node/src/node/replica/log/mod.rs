@@ -4,6 +4,7 @@
 mod apply;
 mod checkpoint_cost;
 mod checkpoints;
+mod compactor;
 mod deletion_scan;
 mod divergence;
 mod expiry;
@@ -14,6 +15,7 @@ mod repair;
 mod repair_server;
 mod replication;
 mod reset;
+mod round_schedule;
 mod snapshots;
 mod state_hashes;
 mod tail_cache;
@@ -22,6 +24,7 @@ mod writes;
 
 use crate::bootstrap::Proposal;
 use crate::checkpoint::{Checkpoint, Loaded, Written};
+use crate::compaction::{Job, JobResult};
 use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::log::LogMachine;
 use crate::node::context::Context;
@@ -32,6 +35,7 @@ use crate::node::state_message::StateMessage;
 use apply::Apply;
 use bytes::Bytes;
 use checkpoints::Checkpoints;
+use compactor::Compactor;
 use deletion_scan::DeletionScan;
 use divergence::DivergenceCheck;
 use first_election::FirstElection;
@@ -60,6 +64,7 @@ pub(crate) struct Log {
     pub(crate) snapshots: Snapshots,
     markers: MarkerScheduler,
     trimming: Trimming,
+    compactor: Compactor,
     /// The current term, and the scan that belongs to it.
     deletion_scan: (Term, DeletionScan),
     resets: LogResets,
@@ -79,6 +84,7 @@ impl Log {
             snapshots: Snapshots::default(),
             markers: MarkerScheduler::default(),
             trimming: Trimming::new(start.index),
+            compactor: Compactor::default(),
             deletion_scan: Default::default(),
             resets: LogResets::default(),
             first_election: FirstElection::default(),
@@ -114,15 +120,15 @@ impl Log {
         self.trimming.first_offset(cx)
     }
 
-    /// Returns whether a checkpoint or a repair is in progress.
+    /// Returns whether a checkpoint, a repair or a round of compaction is in progress.
     pub(super) fn has_work(&self) -> bool {
-        self.checkpoints.has_pending() || self.repair.is_active()
+        self.checkpoints.has_pending() || self.repair.is_active() || self.is_compacting() || self.compactor.wants_marker
     }
 
     /// Returns whether a component waits for the time to retry, or for a timeout.
     pub(super) fn needs_watching(&self) -> bool {
         let waits = self.checkpoints.has_failed() || self.repair.has_damage() || self.resets.has_candidate();
-        waits || self.trimming.waits_for_member()
+        waits || self.trimming.waits_for_member() || self.compactor.has_work_soon
     }
 
     /// Processes the pending outputs of the Raft core.
@@ -221,7 +227,42 @@ impl Log {
         }
         self.snapshots.tick(host, cx, now, self.trimming.last_trimmed());
         self.resets.tick(host, cx, now, self.trimming.last_trimmed());
-        self.trimming.tick(host, cx, now, self.checkpoints.retained(), self.repair.trimmed_by_peer());
+        self.compactor.tick(cx);
+        // A round reads the records that were there at its start, even if they expire meanwhile.
+        let is_read = self.is_compacting() && !cx.disk.is_low() && cx.state.keep.base().is_none();
+        if !is_read {
+            self.trimming.tick(host, cx, now, self.checkpoints.retained(), self.repair.trimmed_by_peer());
+        }
+    }
+
+    /// Proposes the entries of compaction that are due.
+    fn advance_compaction(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        let Some(settings) = cx.compaction() else { return };
+        while let Some(payload) = self.compactor.next_entry(host, cx, now, settings) {
+            let ticket = cx.token();
+            let Some(header) = self.propose(host, cx, now, ticket, (EntryKind::Normal, payload, 0)) else { break };
+            self.compactor.proposed(cx, &header);
+        }
+        self.markers.is_wanted_by_compaction = self.compactor.wants_marker;
+    }
+
+    pub(super) fn job_stepped(&mut self, cx: &mut Context, now: Now, token: u64, job: Box<Job>, result: JobResult) {
+        self.compactor.stepped(cx, now, token, job, result);
+    }
+
+    /// Returns whether this leader has its agent's turn to compact.
+    pub(crate) fn is_compacting(&self) -> bool {
+        self.compactor.is_running()
+    }
+
+    pub(crate) fn compaction_problem(&self, cx: &Context, now: Now) -> Option<String> {
+        self.compactor.problem(cx, now.mono)
+    }
+
+    /// Returns whether this disk lacks records that the state of a compacted shard refers to. After a reset, that lasts
+    /// until the latest round is applied.
+    pub(crate) fn lacks_base(&self, cx: &Context) -> bool {
+        cx.compaction().is_some() && !cx.state.keep.is_served_from(self.trimming.last_trimmed())
     }
 
     /// Observes the clocks. On the leader, proposes a report if they have made a step or timestamps are inaccurate.
@@ -263,6 +304,7 @@ impl Log {
         now: Now,
         requested: Option<RetentionChange>,
     ) -> bool {
+        self.advance_compaction(host, cx, now);
         let timestamp = self.replication.time(host, cx, now);
         // While the present is unknown, records expire only by the lease clock.
         let time =

@@ -505,13 +505,15 @@ fn needs_level_3(entry: &Entry) -> bool {
     }
 }
 
-/// Returns whether `entry` is a checkpoint marker after which a trim must free all space: the disk is low, or no record
-/// remains. Only whole segments are deleted, and never the one that has the marker.
+/// Returns whether `entry` is a checkpoint marker after which a trim must free all space: the disk is low, the shard is
+/// compacted, or no record remains. Only whole segments are deleted, and never the one that has the marker.
 fn needs_new_segment(cx: &Context, entry: &Entry) -> bool {
     let header = entry.header();
     header.kind == EntryKind::Configuration
         && CheckpointMarker::of(&entry.payload()).ok().flatten().is_some_and(|marker| {
-            cx.disk.is_low() || marker.first.unwrap_or(cx.state.keep.first()) >= header.base_offset.max(1)
+            cx.disk.is_low()
+                || cx.compaction().is_some() && header.base_offset > 0
+                || marker.first.unwrap_or(cx.state.keep.first()) >= header.base_offset.max(1)
         })
 }
 

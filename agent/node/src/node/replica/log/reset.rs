@@ -195,14 +195,14 @@ impl LogResets {
 fn announce(host: &Host, cx: &mut Context, last_trimmed: LogIndex) {
     // The trim point comes from the applied state and is therefore committed. So the leader can announce it even if the
     // lagging members are needed for a quorum and nothing new can be committed.
-    let is_trimmed = cx.state.keep.first() > 0 || last_trimmed > LogIndex::ZERO;
+    let is_trimmed = cx.state.keep.disk_start().is_some() || last_trimmed > LogIndex::ZERO;
     if !cx.raft.is_leader() || !is_trimmed || cx.applied.lacks_state || cx.applied.halted.is_some() {
         return;
     }
     // Prefer the latest trim point that preserves every readable record. After a restart, however, the applied state
     // may be older than this disk's last trim, and the state cannot catch up without a majority. In that case use the
     // point at which the log on this disk starts.
-    let latest = cx.state.keep.begin().filter(|trim_point| trim_point.before.index >= last_trimmed);
+    let latest = cx.state.keep.disk_start().filter(|trim_point| trim_point.before.index >= last_trimmed);
     let trim_point =
         latest.or_else(|| cx.state.keep.places().find(|trim_point| trim_point.before.index == last_trimmed)).copied();
     let (Some(trim_point), Some(log_id)) = (trim_point, cx.log_id) else { return };

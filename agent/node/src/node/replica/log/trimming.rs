@@ -2,9 +2,10 @@
 //! does not need them.
 //!
 //! Each member trims its own disk independently, following the first readable offset, which is the same on all members.
+//! A compacted shard is also trimmed up to the marker of its base.
 
 use super::holders::{holders, is_overridden};
-use crate::machine::retention::TrimPoint;
+use crate::machine::retention::{RetentionState, TrimPoint};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
@@ -29,8 +30,8 @@ pub(crate) struct Trimming {
     last_trimmed: LogIndex,
     /// Recent trim points (positions at which the log can be trimmed) that this disk has not used yet, oldest first.
     /// Trimming to a point requires two later checkpoints on this disk. By then the replicated state has often dropped
-    /// the point, so it is remembered here.
-    waiting: Vec<Start>,
+    /// the point, so it is remembered here. Each comes with the entry that those checkpoints must include.
+    waiting: Vec<(Start, LogIndex)>,
     /// The match index of each member, with the time at which it last changed.
     member_progress: BTreeMap<NodeId, (LogIndex, Mono)>,
     /// The members that were found to be behind the start of this log, with the time of detection.
@@ -73,7 +74,9 @@ impl Trimming {
     /// learns of a trim from a log entry. With a full disk, the agent may have no space for the entries before that
     /// one, so it adopts the announced trim point directly.
     pub(crate) fn announced(&mut self, cx: &Context, node: u64, trim_point: &TrimPoint) {
-        if cx.raft.leader().is_some_and(|leader| leader.get() == node) && cx.disk.is_low() {
+        // In a compacted shard, the records before that point may live on in a base.
+        let is_first = cx.compaction().is_none() || mutant!(FullFollowerSkipsBase);
+        if cx.raft.leader().is_some_and(|leader| leader.get() == node) && cx.disk.is_low() && is_first {
             self.announced_first = self.announced_first.max(trim_point.next_offset.min(cx.state.log.next_offset()));
         }
     }
@@ -89,12 +92,12 @@ impl Trimming {
         trimmed_by_peer: Option<LogIndex>,
     ) {
         let first = self.first_offset(cx);
-        if first == 0 {
+        if first == 0 && cx.state.keep.base().is_none() {
             // Do not trim until the first record is deleted. A log that still has all its records then also keeps its
             // bootstrap entry.
             return;
         }
-        self.remember(cx.state.keep.begin());
+        self.remember(&cx.state.keep);
         // Normally, trim only up to the older of the two checkpoints, so that nothing is lost if the newer one is
         // corrupt. Trim up to the newer one in two cases. The first is to discard damaged entries that cannot be
         // repaired. The second is a follower with a full disk, which may never receive the entry that triggers another
@@ -119,8 +122,10 @@ impl Trimming {
         let needed = cx.state.keep.deletions.unreported.filter(|_| can_wait).unwrap_or(u64::MAX);
         let known =
             cx.state.keep.places().take_while(|trim_point| trim_point.next_offset <= first).map(TrimPoint::start);
+        let waiting = self.waiting.iter().filter(|(_, included)| *included <= checkpoint_index);
         let all = known
-            .chain(self.waiting.iter().copied())
+            .filter(|_| first > 0)
+            .chain(waiting.map(|(start, _)| *start))
             .filter(|start| start.next_offset <= needed && can_trim_to(start.position.index));
         let Some(start) = all.max_by_key(|start| start.position.index).filter(|s| s.position.index > self.last_trimmed)
         else {
@@ -135,15 +140,16 @@ impl Trimming {
             }
         }
         self.last_trimmed = start.position.index;
-        self.waiting.retain(|later| later.position.index > start.position.index);
+        self.waiting.retain(|(later, _)| later.position.index > start.position.index);
         cx.raft.handle(now, Input::Begin { after: self.last_trimmed });
         cx.emit(Output::Begin(start));
     }
 
-    fn remember(&mut self, begin: Option<&TrimPoint>) {
-        let newest = self.waiting.last().map_or(self.last_trimmed, |start| start.position.index);
+    fn remember(&mut self, retention: &RetentionState) {
+        let newest = self.waiting.last().map_or(self.last_trimmed, |(start, _)| start.position.index);
+        let Some(point) = retention.disk_start().filter(|point| point.before.index > newest) else { return };
         if self.waiting.len() < WAITING_MAX {
-            self.waiting.extend(begin.filter(|trim_point| trim_point.before.index > newest).map(TrimPoint::start));
+            self.waiting.push((point.start(), retention.base().map_or(point.index(), |base| base.sealed_at)));
         }
     }
 

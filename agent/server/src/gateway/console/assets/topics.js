@@ -3,13 +3,22 @@
 import { get } from "./api.js";
 import { SeriesByKey } from "./chart.js";
 import { h } from "./dom.js";
-import { NONE, bytes, count, duration, plural, rate } from "./format.js";
+import { NONE, ago, bytes, count, duration, plural, rate } from "./format.js";
 import { poll } from "./poll.js";
 import { href } from "./screen.js";
 import { badge, card, empty, loaded, menu, sparkline, table } from "./widgets.js";
 
 /** A move that has made no progress for this long is marked as stalled. */
 const STALLED_SECONDS = 10;
+
+/** @type {import("./widgets.js").Column<Api.Shard>[]} */
+const DENSE_COLUMNS = [["Records", (it) => count(it.next === null ? null : it.next - (it.first ?? 0)), "number"]];
+
+/** @type {import("./widgets.js").Column<Api.Shard>[]} */
+const COMPACTED_COLUMNS = [
+  ["Compacted", ({ compaction }) => (compaction?.last_round ? ago(compaction.last_round) : NONE)],
+  ["Live size", ({ compaction }) => (compaction?.last_round ? bytes(compaction.live_bytes) : NONE), "number"],
+];
 
 /** @type {import("./poll.js").Resource<Api.TopicRow[]> | undefined} */
 let known;
@@ -68,7 +77,7 @@ export function topicsPage(params, signal) {
       ["Replicas", (it) => [replicas(it, alive), it.moving && move(it.moving)], "wide"],
       ["Tolerates", (it) => (it.leader ? it.tolerates : NONE), "number"],
       ["Rate", (it) => sparkline(rates.get(it.log_id), rate(rates.get(it.log_id).latest)), "number"],
-      ["Records", (it) => count(it.next === null ? null : it.next - (it.first ?? 0)), "number"],
+      ...(shards.some((it) => it.compaction) ? COMPACTED_COLUMNS : DENSE_COLUMNS),
       ["Size", (it) => (it.bytes === null ? "unknown" : bytes(it.bytes)), "number"],
     ], shards, (it) => it.shard);
 

@@ -1,5 +1,6 @@
 //! Serves AlterConfigs and IncrementalAlterConfigs. Only the retention of a topic can change.
 
+use super::cleanup;
 use super::rights::Rights;
 use super::settings::{self, TIMESTAMP_TYPE, Wanted, logs_of, unsupported};
 use super::together::together;
@@ -41,6 +42,11 @@ async fn alter_one(caller: &Caller, admin: &Client, alteration: &Alteration, val
     };
     let topic = resolve(caller, name).await?.topic();
     let wanted = parse(admin, alteration, topic.as_ref().is_none_or(|topic| topic.replicas > 3)).await?;
+    let compaction = topic.as_ref().and_then(|topic| topic.compaction);
+    wanted.cleanup.check_unchanged(compaction)?;
+    if let Some(topic) = topic.as_ref().filter(|_| compaction.is_some()) {
+        check_compacted(admin, topic, &wanted).await?;
+    }
     let keeps_timestamps = topic.as_ref().is_some_and(|topic| topic.kafka.keeps_timestamps);
     if wanted.keeps_timestamps.is_some_and(|wanted| wanted != keeps_timestamps) {
         return Err(timestamps_are_fixed());
@@ -57,6 +63,17 @@ async fn alter_one(caller: &Caller, admin: &Client, alteration: &Alteration, val
     // The lock expires if this fails.
     let _ = lock.release().await;
     altered.map_err(change_failed)
+}
+
+/// Refuses an age limit that Kafka would ignore, because here it would delete live records.
+async fn check_compacted(admin: &Client, topic: &TopicInfo, wanted: &Wanted) -> Result<(), Error> {
+    wanted.check_for_compaction()?;
+    let Some(age_ms) = wanted.age_ms.flatten().filter(|_| wanted.cleanup.deletes.is_none()) else { return Ok(()) };
+    let shards = logs_of(admin, Some(topic.clone())).map_err(change_failed)?;
+    if cleanup::only_compacts(&shards[0]).await.map_err(change_failed)? {
+        return Err(unsupported("retention.ms", age_ms, "also set cleanup.policy=compact,delete"));
+    }
+    Ok(())
 }
 
 async fn alter_shards(admin: &Client, topic: TopicInfo, wanted: &Wanted) -> Result<(), ClientError> {
@@ -77,18 +94,23 @@ fn timestamps_are_fixed() -> Error {
 
 async fn parse(admin: &Client, alteration: &Alteration, has_five_replicas: bool) -> Result<Wanted, Error> {
     let unnamed = if alteration.is_incremental { None } else { Some(None) };
-    let mut wanted = Wanted { age_ms: unnamed, bytes: unnamed, keeps_timestamps: None };
+    let mut wanted = Wanted { age_ms: unnamed, bytes: unnamed, ..Wanted::default() };
     for (key, change) in &alteration.changes {
         match (key.as_str(), change) {
-            (_, Change::Set(value)) | ("cleanup.policy", Change::Append(value)) => {
+            (_, Change::Set(value)) => {
                 wanted.set(admin, has_five_replicas, key, value).await?;
             }
             ("retention.ms", Change::Reset) => wanted.age_ms = Some(None),
             ("retention.bytes", Change::Reset) => wanted.bytes = Some(None),
             (TIMESTAMP_TYPE, Change::Reset) => return Err(timestamps_are_fixed()),
+            (cleanup::POLICY, Change::Reset) => _ = wanted.cleanup.set_policy("delete"),
+            (_, Change::Reset) if cleanup::DURATIONS.contains(&key.as_str()) => wanted.cleanup.set_duration(key, None),
             // No other setting is stored, so each has its default.
             (_, Change::Reset) => {}
-            ("cleanup.policy", Change::Subtract(value)) if value == "compact" => {}
+            (cleanup::POLICY, Change::Append(list) | Change::Subtract(list)) => {
+                let hint = wanted.cleanup.change_policy(list, matches!(change, Change::Append(_)));
+                hint.map_or(Ok(()), |hint| Err(unsupported(key, list, hint)))?;
+            }
             (_, Change::Append(value) | Change::Subtract(value)) => {
                 return Err(unsupported(key, value, "set the whole value"));
             }

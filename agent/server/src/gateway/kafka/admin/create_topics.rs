@@ -97,9 +97,14 @@ async fn plan(admin: &Client, topic: &NewTopic, lookup: &Lookup) -> Result<(Kafk
         wanted.set(admin, topic.replicas > 3, key, value).await?;
     }
     let policy = wanted.applied_to(Policy::default());
-    let options = options_of(topic, lookup.settings)?;
+    let mut options = options_of(topic, lookup.settings)?;
+    options.compaction = wanted.cleanup.compaction();
+    if options.compaction.is_some() {
+        wanted.check_for_compaction()?;
+    }
     let keeps_timestamps = wanted.keeps_timestamps.unwrap_or(lookup.settings.has_own_topics());
-    let asks_for_shards = options.shards > 1 || keeps_timestamps || lookup.settings.has_own_topics();
+    let asks_for_shards =
+        options.shards > 1 || options.compaction.is_some() || keeps_timestamps || lookup.settings.has_own_topics();
     let has_shards = asks_for_shards || lookup.has_level() && has_other_policy(admin, name, policy).await?;
     if !has_shards {
         wanted.check_for_stream(admin).await?;

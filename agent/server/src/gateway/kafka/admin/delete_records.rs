@@ -1,5 +1,6 @@
 //! Serves DeleteRecords, by trimming shards.
 
+use super::cleanup::only_compacts;
 use super::rights::Rights;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
@@ -34,5 +35,11 @@ async fn trim(caller: &Caller, admin: &Client, name: String, index: i32, offset:
     let before = if offset == -1 { Some(end) } else { u64::try_from(offset).ok().filter(|before| *before <= end) };
     let before = before.ok_or(ErrorCode::OffsetOutOfRange)?;
     let shard = admin.shard(log.shard_number()).await.map_err(Error::of_read)?;
+    if only_compacts(&shard).await.map_err(Error::of_read)? {
+        return Err(Error::new(
+            ErrorCode::PolicyViolation,
+            format!("{name} is compacted; delete its keys with tombstones"),
+        ));
+    }
     Ok(shard.keep(RetentionRequest::Trim { before }).await.map_err(change_failed)?.first)
 }

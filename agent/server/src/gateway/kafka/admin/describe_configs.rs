@@ -1,5 +1,6 @@
 //! Serves DescribeConfigs.
 
+use super::cleanup;
 use super::settings::{FIXED, Names, TIMESTAMP_TYPE, UNLIMITED, logs_of};
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::admin::{Resource, Setting};
@@ -39,6 +40,7 @@ pub(crate) async fn describe(port: &Port, caller: &Caller, resource: &Resource) 
     let cluster = if is_topic { KafkaSettings::default() } else { look_up(caller, &[]).await?.settings };
     let keeps_timestamps =
         subject.topic.as_ref().map_or(cluster.has_own_topics(), |topic| topic.kafka.keeps_timestamps);
+    let compaction = subject.topic.as_ref().and_then(|topic| topic.compaction);
     let retention = match cluster.has_own_topics() {
         true => Retention { bytes: None, age_ms: None },
         false => read_retention(port, caller, subject).await?,
@@ -57,6 +59,17 @@ pub(crate) async fn describe(port: &Port, caller: &Caller, resource: &Resource) 
         let value = limit.map_or(UNLIMITED.into(), |limit| i64::try_from(limit).unwrap_or(i64::MAX).to_string());
         setting(names, value, limit.is_none()).map(|setting| Setting { is_read_only: !is_topic, ..setting })
     };
+    let policy = match (compaction, retention.age_ms) {
+        (None, _) => "delete",
+        (Some(settings), None) if !settings.allows_deletion => "compact",
+        (Some(_), _) => "compact,delete",
+    };
+    let policy = setting(Names::both(cleanup::POLICY, "log.cleanup.policy"), policy.into(), compaction.is_none());
+    let durations =
+        compaction.into_iter().flat_map(cleanup::durations_of).zip(cleanup::DURATIONS).map(|(duration, name)| {
+            let value = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX).to_string();
+            Some(Setting { name, value, is_default: false, is_read_only: true })
+        });
     let fixed = FIXED.map(|(names, value)| setting(names, value.into(), true));
     let variable = [
         setting(Names::both(TIMESTAMP_TYPE, "log.message.timestamp.type"), timestamp_type.into(), !keeps_timestamps),
@@ -68,7 +81,7 @@ pub(crate) async fn describe(port: &Port, caller: &Caller, resource: &Resource) 
         number(Names::broker("default.replication.factor"), voters),
         number(Names::broker("num.partitions"), cluster.default_partitions() as usize),
     ];
-    Ok(fixed.into_iter().chain(variable).flatten().collect())
+    Ok([policy].into_iter().chain(fixed).chain(variable).chain(durations).flatten().collect())
 }
 
 async fn find_subject(caller: &Caller, resource: &Resource) -> Result<Subject, Error> {

@@ -9,6 +9,7 @@
 //! | `settings`, `describe_configs`, `alter_configs` | what Kafka's settings mean here, and the requests about them |
 
 pub(super) mod alter_configs;
+mod cleanup;
 pub(super) mod create_topics;
 pub(super) mod delete_records;
 pub(super) mod delete_topics;

@@ -1,14 +1,17 @@
 //! Maps Kafka's settings of a topic to retention policies and limits. Any other setting is refused, unless the cluster
 //! already behaves so.
 
+use super::cleanup::{self, Cleanup};
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{change_failed, lookup_failed};
 use futures_util::future::try_join_all;
 use quorate_client::client::{Client, ClientError};
+use quorate_protocol::compaction::LEVEL_COMPACTION;
 use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::limits::shown;
 use quorate_protocol::retention::{Policy, RetentionRequest};
 use quorate_protocol::topics::TopicInfo;
+use std::time::Duration;
 
 /// The names of one of Kafka's settings.
 #[derive(Clone, Copy)]
@@ -29,8 +32,7 @@ impl Names {
 }
 
 /// The settings that describe how every log behaves, with their values.
-pub(super) const FIXED: [(Names, &str); 4] = [
-    (Names::both("cleanup.policy", "log.cleanup.policy"), "delete"),
+pub(super) const FIXED: [(Names, &str); 3] = [
     (Names::both("compression.type", "compression.type"), "uncompressed"),
     (Names::both("flush.messages", "log.flush.interval.messages"), "1"),
     (Names::both("unclean.leader.election.enable", "unclean.leader.election.enable"), "false"),
@@ -48,6 +50,7 @@ pub(super) struct Wanted {
     pub(super) age_ms: Option<Option<u64>>,
     pub(super) bytes: Option<Option<u64>>,
     pub(super) keeps_timestamps: Option<bool>,
+    pub(super) cleanup: Cleanup,
 }
 
 pub(super) fn unsupported(key: &str, value: impl std::fmt::Display, hint: &str) -> Error {
@@ -102,7 +105,16 @@ impl Wanted {
                 Some(0 | BATCH_PREFIX_BYTES) => {}
                 _ => return Ok(Some("the agents' `record_bytes_max` applies to all topics")),
             },
-            ("cleanup.policy", _) => return Ok(Some("there is no compaction")),
+            (cleanup::POLICY, _) if value.contains("compact") && !admin.has_level(LEVEL_COMPACTION).await? => {
+                return Ok(Some("compaction needs all agents to be upgraded"));
+            }
+            (cleanup::POLICY, _) => return Ok(self.cleanup.set_policy(value)),
+            (_, Some(ms)) if cleanup::DURATIONS.contains(&key) => {
+                self.cleanup.set_duration(key, Some(Duration::from_millis(ms)))
+            }
+            (_, None) if cleanup::DURATIONS.contains(&key) => return Ok(Some("give a number of milliseconds")),
+            // It only tunes Kafka's cleaner, as the size of segments does.
+            ("min.cleanable.dirty.ratio", _) if value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {}
             _ => return Ok(Some("remove it")),
         }
         Ok(None)
@@ -110,12 +122,24 @@ impl Wanted {
 
     /// Returns `policy` with the limits that the request names.
     pub(super) fn applied_to(&self, mut policy: Policy) -> Policy {
+        // As in Kafka, the limits have no effect with `cleanup.policy=compact`.
+        if self.cleanup.deletes == Some(false) {
+            return Policy::default();
+        }
         if let Some(age_ms) = self.age_ms {
             // Programs write the largest number to mean forever.
             policy.age_us = age_ms.and_then(|ms| ms.checked_mul(1000)).filter(|us| i64::try_from(*us).is_ok());
         }
         policy.bytes = self.bytes.unwrap_or(policy.bytes);
         policy
+    }
+
+    /// Checks that a compacted topic can have the retention.
+    pub(super) fn check_for_compaction(&self) -> Result<(), Error> {
+        let bytes = self.applied_to(Policy::default()).bytes;
+        bytes.map_or(Ok(()), |bytes| {
+            Err(unsupported("retention.bytes", bytes, "a compacted topic has no limit on bytes"))
+        })
     }
 
     /// Checks that a stream can have the retention. Its policy can only hide records before the main log deletes them.

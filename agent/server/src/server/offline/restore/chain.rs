@@ -62,9 +62,27 @@ pub struct VerifiedBackup {
 /// Validates `files` as a restore does, without writing anything. Unlike in a restore, the first file may be an
 /// incremental backup. The path `-` means standard input.
 pub fn verify(files: &[PathBuf], progress: &dyn Fn(u64)) -> Result<Vec<VerifiedBackup>, UnusableBackup> {
-    let mut chain = BackupChain::open(files, progress)?;
-    while chain.next_entry()?.is_some() {}
-    Ok(chain.verified)
+    let mut verified = Vec::new();
+    for files in chains_in(files) {
+        let mut chain = BackupChain::open(files, progress)?;
+        while chain.next_entry()?.is_some() {}
+        verified.append(&mut chain.verified);
+    }
+    Ok(verified)
+}
+
+/// Splits `files` before each one that has become a full backup, because compaction had passed its predecessor.
+fn chains_in(files: &[PathBuf]) -> impl Iterator<Item = &[PathBuf]> {
+    // A pipe can be read only once.
+    let header = |path: &PathBuf| {
+        let file = path.is_file().then(|| named_file::open(path))?.ok()?;
+        Some(Reader::open(BufReader::new(file)).ok()?.0.header().clone())
+    };
+    files.chunk_by(move |earlier, later| {
+        let Some(Header { log_id, boundary: Some(boundary), .. }) = header(later) else { return true };
+        header(earlier)
+            .is_none_or(|earlier| earlier.log_id != log_id || earlier.boundary.unwrap_or(earlier.from) >= boundary)
+    })
 }
 
 /// The data in the backup files other than log entries.
@@ -147,9 +165,10 @@ pub(super) struct BackupChain<'a> {
 }
 
 impl<'a> BackupChain<'a> {
-    /// Opens the first of `files`. The others are opened only when reached, because they may be pipes that are fed one
-    /// at a time.
+    /// Opens the first of `files` that no later one replaces. Pipes among the others are opened only when reached, because
+    /// they may be fed one at a time.
     pub(super) fn open(files: &'a [PathBuf], progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
+        let files = chains_in(files).last().unwrap_or_default();
         let (path, remaining) = files.split_first().ok_or_else(|| damaged(Path::new(""), "no file was given"))?;
         let source = BackupFile::open(path, progress)?;
         let header = source.reader.header().clone();
@@ -235,7 +254,7 @@ impl<'a> BackupChain<'a> {
     /// Applies `entry` to the state, unless the state already includes it.
     fn replay(&mut self, entry: &Entry) -> Result<(), String> {
         let State { log, once, consumers, keys, pins, .. } = &mut self.contents.state;
-        if !self.has_state || entry.header().base_offset < log.next_offset() {
+        if !self.has_state || entry.header().count == 0 || entry.header().base_offset < log.next_offset() {
             return Ok(());
         }
         let at = ApplyContext { level: self.contents.level };
@@ -273,9 +292,12 @@ impl<'a> BackupChain<'a> {
         self.remaining = remaining;
         let opened = self.last.take_if(|_| remaining.is_empty());
         let source = opened.map_or_else(|| BackupFile::open(path, self.progress), Ok)?;
-        let Header { log_id, from, .. } = *source.reader.header();
+        let Header { log_id, from, boundary, .. } = *source.reader.header();
         if log_id != self.first_header().log_id {
             return Err(damaged(path, "it belongs to a different log than the previous file"));
+        }
+        if boundary.is_some() {
+            return Err(damaged(path, "it is a full backup of a compacted shard; omit the files before it"));
         }
         if from != next {
             return Err(damaged(path, format!("it continues at offset {from}, but the previous file ends at {next}")));

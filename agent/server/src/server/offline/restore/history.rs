@@ -14,12 +14,15 @@ use crate::server::error::Error;
 use crate::server::offline::backup_format::Header;
 use crate::server::offline::rebuild::{LogBuilder, fields_of, placeholder_header};
 use crate::server::offline::stopped_dir::save_staged_checkpoint;
+use bytes::Bytes;
 use quorate_certs::ClusterId;
 use quorate_node::checkpoint::Checkpoint;
 use quorate_node::machine::bootstrap::{Bootstrap, Registration};
 use quorate_node::machine::checkpoint_marker::CheckpointMarker;
+use quorate_node::machine::internal_command::{self, InternalCommand};
 use quorate_node::machine::registry::{Command, Registry};
 use quorate_node::machine::retention::RetentionState;
+use quorate_node::machine::round_step::{Carry, RoundPlan, RoundStep, TombstoneGroup};
 use quorate_node::machine::{ApplyContext, Machine, State};
 use quorate_protocol::codec;
 use quorate_raft::wal::{Entry, EntryFields, EntryHeader, EntryKind, Meta, Start};
@@ -58,6 +61,9 @@ pub(super) struct RestoredLogWriter<'a> {
     retention: RetentionState,
     runs: Vec<Run>,
     lamport: u64,
+    /// The marker of a compacted shard's base, and the offset after its last tombstone so far.
+    base_marker: LogIndex,
+    tombstone_end: u64,
 }
 
 impl<'a> RestoredLogWriter<'a> {
@@ -92,18 +98,27 @@ impl<'a> RestoredLogWriter<'a> {
             retention: RetentionState::after(&before),
             runs: vec![Run { first: before.index, term: before.term }],
             lamport: 0,
+            base_marker: before.index.next(),
+            tombstone_end: 0,
         };
         if has_markers {
-            writer.append_marker(fields.base_offset, lease_clock_us)?;
+            writer.append_marker(fields.base_offset.min(header.first), lease_clock_us)?;
         } else {
             writer.append_bootstrap()?;
         }
         writer.append_command(&Command::RaiseLevel { level })?;
+        if header.boundary.is_some() {
+            writer.append_step(RoundStep::Begin(RoundPlan::at(writer.base_marker)), lease_clock_us)?;
+        }
         Ok(writer)
     }
 
     /// Appends an entry of the backup.
     pub(super) fn push(&mut self, entry: &Entry, lease_clock_us: u64) -> Result<(), Error> {
+        if let Some((carry, records)) = internal_command::decode_carry(entry) {
+            self.last.lamport = entry.header().lamport;
+            return self.push_carry(carry, &records, lease_clock_us);
+        }
         // Insert checkpoint marker entries regularly, because retention can trim the log only at such an entry.
         if self.retention.since_milestone().is_some_and(|(bytes, _)| bytes >= MARKER_INTERVAL_BYTES) {
             self.append_marker(0, lease_clock_us)?;
@@ -112,6 +127,25 @@ impl<'a> RestoredLogWriter<'a> {
         let fields = EntryFields { index: self.last.index.next(), shard: self.ids.shard, ..fields_of(entry.header()) };
         let entry = self.log.push(fields, &entry.payload())?;
         self.apply(&entry)
+    }
+
+    /// Appends an entry of a base, and seals that after its last entry.
+    fn push_carry(&mut self, carry: Carry, records: &Bytes, lease_clock_us: u64) -> Result<(), Error> {
+        let marker = self.base_marker;
+        let is_last = carry.next == self.last.next_offset();
+        self.tombstone_end = self.tombstone_end.max(carry.tombstone_end);
+        let payload = internal_command::encode_carry(lease_clock_us, Carry { marker, ..carry }, records);
+        self.append_control(EntryKind::Normal, payload.into())?;
+        if is_last {
+            let tombstones = vec![TombstoneGroup { end: self.tombstone_end, since_us: lease_clock_us }];
+            self.append_step(RoundStep::Seal { marker, tombstones }, lease_clock_us)?;
+        }
+        Ok(())
+    }
+
+    fn append_step(&mut self, step: RoundStep, lease_clock_us: u64) -> Result<(), Error> {
+        let payload = internal_command::encode(lease_clock_us, &[InternalCommand::Round(step)]);
+        self.append_control(EntryKind::Normal, payload.into())
     }
 
     /// Appends the cluster settings, syncs the log, and saves its checkpoint.
@@ -138,6 +172,7 @@ impl<'a> RestoredLogWriter<'a> {
         let mut state = State { registry: self.registry, keep, ..contents.state.clone() };
         state.once.producers.invalidate_tokens();
         state.consumers.invalidate_tokens();
+        state.consumers.limit_boundaries(state.keep.base().map_or(0, |base| base.boundary));
         state.keys.clear_sessions();
         state.locks.release_all();
         // The topics stay listed, but no node of the new cluster is a holder, so none creates an empty shard.

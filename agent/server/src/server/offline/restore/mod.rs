@@ -121,6 +121,11 @@ pub fn restore(
     if let Some(backup) = &sources.main {
         let chain = BackupChain::open(&backup.files, progress)?;
         let header = chain.first_header();
+        if header.boundary.is_some() {
+            let what = "cannot get a compacted shard as its main log".into();
+            let next = "restore a backup of the main log that has its topic, and then this file into that directory";
+            return Err(Error::Foreign { path: target.path().into(), what, next }.into());
+        }
         let catalog = sources.catalog.as_ref().map(|source| source.of_log(&header.log_id)).transpose()?;
         let survivor = sources.access.survivor.as_ref();
         survivor.map_or(Ok(()), |survivor| survivor.check_cluster(ClusterId::from_bytes(header.cluster)))?;

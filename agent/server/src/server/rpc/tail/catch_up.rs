@@ -29,8 +29,12 @@ pub(super) enum Step {
 }
 
 /// Reads the next frame of `offsets`.
-pub(super) async fn step(context: &Context, scan: Box<TailScan>, offsets: Range<u64>) -> Result<Step, Failure> {
-    let published = Arc::clone(&context.published.borrow());
+pub(super) async fn step(
+    context: &Context,
+    scan: Box<TailScan>,
+    offsets: Range<u64>,
+    published: Arc<Published>,
+) -> Result<Step, Failure> {
     let next = offsets.start;
     if next < published.first {
         let stream = scan.filter.stream.as_deref();
@@ -39,6 +43,7 @@ pub(super) async fn step(context: &Context, scan: Box<TailScan>, offsets: Range<
         }
         return Ok(Step::RestartAt(published.first));
     }
+    let round = published.base.plan;
     match scan_frame(context, scan, offsets, published).await {
         Ok((scan, Some(frame))) => Ok(Step::Read(scan, frame)),
         // Other members have committed the entry, but it is not on this agent's disk yet. Only one disk write is
@@ -52,6 +57,8 @@ pub(super) async fn step(context: &Context, scan: Box<TailScan>, offsets: Range<
         Err(failure) if failure.code == Code::NotFound && next < context.published.borrow().first => {
             Ok(Step::RestartAt(next))
         }
+        // A round has replaced the records meanwhile.
+        Err(_) if context.published.borrow().base.plan != round => Ok(Step::RestartAt(next)),
         Err(failure) => Err(failure),
     }
 }

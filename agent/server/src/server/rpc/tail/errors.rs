@@ -1,8 +1,10 @@
 //! The errors with which a tail ends if its records are trimmed or unreadable.
 
 use crate::server::rpc::context::Context;
+use quorate_node::node::Published;
 use quorate_protocol::api::{Code, Failure, read_failed};
 use quorate_raft::{LogIndex, wal};
+use std::sync::Arc;
 
 /// Returns the error for a read of a trimmed offset.
 pub(super) fn trimmed(offset: u64, first: u64) -> Failure {
@@ -52,17 +54,28 @@ async fn corruption_failure(context: &Context, error: &wal::Error) -> Failure {
 
 /// Converts an error from reading at offset `next` to a failure for the client.
 pub(super) async fn explain_read_error(context: &Context, next: u64, error: &wal::Error) -> Failure {
+    // The offsets around an entry of a base are not those of its records, and no trim has moved the first offset.
+    if context.published.borrow().has_in_base(next) {
+        return unreadable(error);
+    }
     if !matches!(error, wal::Error::Trimmed { .. }) {
         return corruption_failure(context, error).await;
     }
     // The entry was trimmed during the read. The node publishes the new first offset before or together with the trim.
     let mut updates = context.published.clone();
-    let first = updates.wait_for(|now| now.first > next).await.map_or(next + 1, |now| now.first);
-    trimmed(next, first)
+    let is_explained = |now: &Arc<Published>| now.first > next || now.has_in_base(next);
+    let first = updates.wait_for(is_explained).await.map_or(next + 1, |now| now.first);
+    if first > next { trimmed(next, first) } else { unreadable(error) }
 }
 
 /// Returns the error of an agent that can neither serve nor proxy a tail.
 pub(in crate::server::rpc) fn no_log() -> Failure {
     let what = "this agent has no copy of the log, and no agent that has one answers";
     read_failed(Code::Unavailable, what, "retry, or ask another agent")
+}
+
+/// Returns the error for a client that would take the records before `boundary` for complete.
+pub(super) fn compacted(boundary: u64) -> Failure {
+    let what = format!("the records before offset {boundary} are compacted, and this read needs all of them");
+    read_failed(Code::Refused, what, "read single records with a current version of the program")
 }

@@ -1,6 +1,7 @@
 //! Sends a range of this agent's own log to one client: from the feed where possible, and otherwise from disk.
 
 use super::catch_up::{self, Step};
+use super::errors::compacted;
 use super::request::TailRequest;
 use crate::server::access::rights::Rights;
 use crate::server::disk::search::TailScan;
@@ -10,9 +11,12 @@ use crate::server::rpc::context::Context;
 use crate::server::rpc::outbox::Outbox;
 use crate::server::rpc::sink::{Closed, ResponseSink};
 use crate::server::tail_frame::{FRAME_BYTES, Frame, TailFilter};
+use quorate_node::node::Published;
 use quorate_protocol::api::{Code, Failure, read_failed};
+use quorate_protocol::compaction::BaseInfo;
 use quorate_protocol::wire::rpc::Response;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -42,6 +46,10 @@ pub(super) struct Reader<'a, S> {
     rights: Option<watch::Receiver<Rights>>,
     /// Whether the client understands progress frames, which carry only a position.
     accepts_progress: bool,
+    /// The end that the client has requested, unless it reads to the end of the log.
+    until: Option<u64>,
+    /// What the client knows about the base of a compacted shard.
+    reported_base: Option<BaseInfo>,
     client: &'a Caller,
     outbox: Outbox<'a, S>,
     context: &'a Context,
@@ -69,6 +77,8 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
             filter: TailFilter::new(&from, only),
             rights,
             accepts_progress,
+            until: from.until,
+            reported_base: None,
             client,
             outbox,
             context,
@@ -82,6 +92,13 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
 
     /// Sends all frames. Also returns `Ok` if the client disconnects.
     pub(super) async fn run(&mut self, subscription: &Subscription) -> Result<(), Failure> {
+        let published = Arc::clone(&self.context.published.borrow());
+        if self.filter.records().is_some_and(|only| only.reports_base)
+            && Box::pin(self.report_base(&published)).await.is_err()
+        {
+            return Ok(());
+        }
+        drop(published);
         while !self.offsets.is_empty() {
             match self.step(subscription).await {
                 Ok(()) => {}
@@ -128,6 +145,10 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
     async fn step_on_disk(&mut self) -> Result<(), Exit> {
         // A reader holds no memory while it waits for its turn, so that the readers of the feed do not queue behind it.
         self.outbox.release();
+        let published = Arc::clone(&self.context.published.borrow());
+        if published.has_in_base(self.offsets.start) {
+            self.enter_base(&published).await?;
+        }
         let turn = self.context.backlog.disk_turn(&self.client.principal, self.context.shard.is_some());
         tokio::select! {
             biased;
@@ -142,7 +163,7 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
         }
         let step = tokio::select! {
             biased;
-            step = catch_up::step(self.context, scan, self.offsets.clone()) => step.map_err(Exit::Failed)?,
+            step = catch_up::step(self.context, scan, self.offsets.clone(), published) => step.map_err(Exit::Failed)?,
             () = self.outbox.sink.closed() => return Err(Exit::Closed),
         };
         drop(turn);
@@ -153,6 +174,29 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
                 self.send(frame, None).await?;
                 self.scan = (self.offsets.start == next).then_some(scan);
             }
+        }
+        Ok(())
+    }
+
+    /// Prepares to read from the base of `published`.
+    async fn enter_base(&mut self, published: &Published) -> Result<(), Exit> {
+        let boundary = published.base.boundary;
+        // A key whose newer record lies between the end and the boundary would be missing. A client that learns about the
+        // base decides for itself whether that matters.
+        let until = self.until.unwrap_or(u64::MAX);
+        if self.filter.records().is_none_or(|only| !only.reports_base && until < boundary) {
+            return Err(Exit::Failed(compacted(boundary)));
+        }
+        self.offsets.end = self.offsets.end.max(boundary.min(until));
+        Ok(self.report_base(published).await?)
+    }
+
+    /// Describes the base to a client that has asked for it, unless it is unchanged.
+    async fn report_base(&mut self, published: &Published) -> Result<(), Closed> {
+        let info = published.base.info(published.first, self.filter.stream.as_deref());
+        if self.reported_base.replace(info) != Some(info) && self.filter.records().is_some_and(|only| only.reports_base)
+        {
+            self.outbox.send(self.id, Response::Base(info)).await?;
         }
         Ok(())
     }
@@ -172,13 +216,15 @@ impl<'a, S: ResponseSink> Reader<'a, S> {
             // A reader of the disk reserves it in its next turn.
             return if round.is_some() { self.outbox.reserve(FULL_FRAME_BYTES.max(bytes)).await } else { Ok(()) };
         }
+        // Whole entries may follow a base, and their client must know that the offsets before them have no record.
+        let is_in_base = self.reported_base.is_some_and(|base| self.offsets.start < base.boundary);
         let has_advanced = std::mem::replace(&mut self.offsets.start, frame.next) != frame.next;
         let round_at_end = round.filter(|_| frame.next >= frame.committed);
         if round_at_end.is_none() {
             self.reported_round = None;
         }
         let is_due = match round_at_end.filter(|_| self.accepts_progress) {
-            _ if bytes > 0 => true,
+            _ if bytes > 0 || is_in_base => true,
             Some(round) => self.is_progress_due(round) && !self.offsets.is_empty(),
             None => has_advanced && self.last_sent_at.elapsed() >= KEEPALIVE_INTERVAL,
         };

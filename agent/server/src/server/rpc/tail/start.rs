@@ -4,6 +4,7 @@ use super::catch_up::{DISK_POLL_INTERVAL, READ_TIMEOUT};
 use super::errors::unreadable;
 use super::request::TailRequest;
 use crate::server::rpc::context::Context;
+use quorate_node::compaction;
 use quorate_protocol::api::{Code, Failure, ReadLevel, RequestKind, ResponseKind, Start, TailFrom, read_failed};
 use quorate_protocol::wire::rpc::Response;
 use quorate_raft::Wall;
@@ -118,14 +119,21 @@ async fn offset_at(context: &Context, time: Wall, end: u64) -> Result<Option<u64
     loop {
         let published = Arc::clone(&context.published.borrow());
         let search = move |reader: &wal::Reader| {
+            let boundary = published.base.boundary;
+            if published.has_in_base(published.first) {
+                let found = compaction::offset_at(reader, &published.base, time.0)?;
+                if found != Some(boundary) {
+                    return Ok((found, false));
+                }
+            }
             // Before searching, check whether all records before `end` are on disk. If the check came after the search,
             // an entry written in between would be missed.
             let is_complete = published.readable >= end
-                && (end <= published.first
+                && (end <= published.first.max(boundary)
                     || reader.last_index() >= published.readable_index
                     || reader.seek_offset(end - 1).is_ok_and(|index| index.is_some()));
             let header = reader.seek_time(time)?.map_or(Ok(None), |index| reader.header(index))?;
-            Ok((header.map(|header| header.base_offset), is_complete))
+            Ok((header.map(|header| header.base_offset.max(boundary)), is_complete))
         };
         match context.disk.query(search).await.map_err(|error| unreadable(&error))? {
             (None, false) => tokio::time::sleep(DISK_POLL_INTERVAL).await,

@@ -77,7 +77,7 @@ pub(super) fn filter_proxied(frame: Bytes, rights: &Rights) -> Result<Response, 
             let records = retain_found(records, |record| rights.can_read_record(record));
             records.ok().map(|records| Response::Found { committed, next, records })
         }
-        Ok((_, response @ (Response::End { .. } | Response::Failed(_)))) => Some(response),
+        Ok((_, response @ (Response::End { .. } | Response::Base(_) | Response::Failed(_)))) => Some(response),
         _ => None,
     };
     let what = "this agent has no copy of the log, and cannot filter the records that another agent has sent";

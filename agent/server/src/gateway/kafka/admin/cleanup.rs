@@ -1,0 +1,79 @@
+//! Maps `cleanup.policy` and the settings of compaction, which are fixed when a topic is created.
+
+use crate::gateway::kafka::error::{Error, ErrorCode};
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::compaction::Compaction;
+use quorate_protocol::retention::RetentionRequest;
+use std::time::Duration;
+
+pub(super) const POLICY: &str = "cleanup.policy";
+/// The names of the durations, in the order of [`durations_of`].
+pub(super) const DURATIONS: [&str; 3] = ["min.compaction.lag.ms", "max.compaction.lag.ms", "delete.retention.ms"];
+
+pub(super) fn durations_of(settings: Compaction) -> [Duration; 3] {
+    [settings.min_lag, settings.max_lag, settings.tombstone_retention]
+}
+
+/// Returns whether the policy of a shard is `compact` without `delete`, so that no request may delete live records.
+pub(super) async fn only_compacts(shard: &Client) -> Result<bool, ClientError> {
+    Ok(shard.compaction().is_some_and(|it| !it.allows_deletion)
+        && shard.keep(RetentionRequest::Show).await?.policy.is_off())
+}
+
+/// What a request says about compaction. `None` means that it says nothing.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cleanup {
+    pub(super) compacts: Option<bool>,
+    /// Whether `retention.ms` and `retention.bytes` apply.
+    pub(super) deletes: Option<bool>,
+    durations: [Option<Duration>; 3],
+}
+
+impl Cleanup {
+    /// Sets the whole policy. Returns a hint if it is invalid.
+    pub(super) fn set_policy(&mut self, list: &str) -> Option<&'static str> {
+        (self.compacts, self.deletes) = (Some(false), Some(false));
+        self.change_policy(list, true)
+    }
+
+    /// Adds the words in `list` to the policy, or removes them. Returns a hint if one is invalid.
+    pub(super) fn change_policy(&mut self, list: &str, is_added: bool) -> Option<&'static str> {
+        for word in list.split(',') {
+            match word.trim() {
+                "compact" => self.compacts = Some(is_added),
+                "delete" => self.deletes = Some(is_added),
+                _ => return Some("use delete, compact, or compact,delete"),
+            }
+        }
+        None
+    }
+
+    /// Sets one of [`DURATIONS`], to its default if `value` is `None`.
+    pub(super) fn set_duration(&mut self, key: &str, value: Option<Duration>) {
+        if let Some(at) = DURATIONS.iter().position(|name| *name == key) {
+            self.durations[at] = value.or(Some(durations_of(Compaction::default())[at]));
+        }
+    }
+
+    /// Returns the settings of a new topic. As in Kafka, the durations have no effect without `compact`.
+    pub(super) fn compaction(self) -> Option<Compaction> {
+        let [min_lag, max_lag, tombstone_retention] = self.durations;
+        let mut settings = Compaction::or_defaults(min_lag, max_lag, tombstone_retention);
+        settings.allows_deletion = self.deletes == Some(true);
+        (self.compacts == Some(true)).then_some(settings)
+    }
+
+    /// Checks that the request changes nothing about the `current` settings of a topic.
+    pub(super) fn check_unchanged(self, current: Option<Compaction>) -> Result<(), Error> {
+        let mut pairs = current.into_iter().flat_map(durations_of).zip(self.durations);
+        let is_same = pairs.all(|(current, wanted)| wanted.is_none_or(|it| it.as_millis() == current.as_millis()));
+        let has_policy = current.is_some_and(|it| !it.allows_deletion) || self.deletes != Some(false);
+        if is_same && has_policy && self.compacts.is_none_or(|compacts| compacts == current.is_some()) {
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorCode::InvalidConfig,
+            "compaction and its durations are chosen when a topic is created, and never change",
+        ))
+    }
+}
