@@ -27,6 +27,9 @@ impl CompactionRound {
     ///
     /// # Errors
     /// Fails if the shard has no leader for the client's timeout. The round continues under the next leader.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     pub async fn finished(&self) -> Result<CompactionStatus, ClientError> {
         loop {
             if let Some(status) = self.client.query_machine::<RoundProtocol>(&self.request).await? {
@@ -42,6 +45,9 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the client is not that of a shard of a compacted topic. A failed request can be repeated.
+    ///
+    /// # Cancel safety
+    /// If this is cancelled, the round may still start.
     pub async fn compact(&self) -> Result<CompactionRound, ClientError> {
         if !self.is_compacted() {
             return Err(ClientError::Failed(not_compacted()));

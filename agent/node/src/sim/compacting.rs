@@ -3,6 +3,7 @@
 use super::base_readers::TableReader;
 use super::checker::compaction::{ORIGIN_HEADER, round_step};
 use super::client::{OperationKind, topic_name, topic_request};
+use super::counters::STRUCK_STEPS;
 use super::invariant::Invariant;
 use super::logs::{LogName, OpenLog};
 use super::plan::{Action, Knobs, MS, Plan, SECOND};
@@ -29,8 +30,6 @@ const STREAMS: [&str; 2] = ["left", "right"];
 const VALUE_BYTES_MAX: u64 = 200;
 /// The free space of a disk that is full for shards, but still has its reserve.
 const RESERVE_BYTES: u64 = 4 << 20;
-/// The counters of the leader's faults, in the order of a round's steps.
-pub(super) const STRUCK_STEPS: [&str; 3] = ["faults after begin", "faults after carry", "faults after seal"];
 
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::of(seed, "compaction", 0);

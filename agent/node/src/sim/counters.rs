@@ -209,6 +209,9 @@ const ACCESS_FAULTS: &[&str] = &[
     "removals done",
 ];
 
+/// The counters of the leader's faults, in the order of the steps of a round of compaction.
+pub(super) const STRUCK_STEPS: [&str; 3] = ["faults after begin", "faults after carry", "faults after seal"];
+
 /// Occurrence counts by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
@@ -274,7 +277,7 @@ impl Counters {
                 "operations beside cut links",
                 "refusals beside cut links",
             ],
-            Faults::Compaction => Vec::from_iter(super::compacting::STRUCK_STEPS.into_iter().chain([
+            Faults::Compaction => Vec::from_iter(STRUCK_STEPS.into_iter().chain([
                 "tables compared",
                 "readers that missed a tombstone",
                 "readers passed by a trim",

@@ -243,6 +243,9 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the topic is not compacted, or a shard has not stored the request. The call can be repeated.
+    ///
+    /// # Cancel safety
+    /// If this is cancelled, some shards may start a round.
     pub async fn compact(&self) -> Result<Vec<CompactionRound>, ClientError> {
         let requests: JoinSet<_> =
             self.shards().iter().cloned().map(|shard| async move { shard.compact().await }).collect();
