@@ -385,7 +385,7 @@ mod tests {
         };
         let sent = Mono(1_000_000);
         let lagging = Progress { last_response: Some(sent), heartbeat_sent: sent, ..replicating(7, 8) };
-        let interval_ms = |peer: Progress| schedule.next(&peer).unwrap().since(sent).as_millis();
+        let interval_ms = |peer: Progress| schedule.next(&peer).expect("a heartbeat is due").since(sent).as_millis();
         assert_eq!(interval_ms(Progress { contact: Contact::Pulses(sent), ..lagging.clone() }), 2_000);
         assert_eq!(interval_ms(Progress { last_response: None, ..lagging.clone() }), 2_000);
         assert_eq!(interval_ms(lagging), 50);

@@ -191,7 +191,7 @@ impl Content {
             // Copying the level from the registry changes the empty catalog, which gives it a version.
             CatalogCommand::Enable => {}
             CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement, traits } => {
-                let TopicTraits { kafka, compaction } = traits;
+                let TopicTraits { kafka, compaction } = *traits;
                 let (name, alias) =
                     (kafka_names::native(&name).into_owned(), kafka_names::is_alias(&name).then_some(name));
                 let mut options = TopicOptions::new(placement.len() as u32).replicas(replicas);

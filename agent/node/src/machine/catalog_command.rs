@@ -25,7 +25,7 @@ pub enum CatalogCommand {
         placement: Vec<Vec<u64>>,
         /// Omitted below feature level 12, because older agents reject a further field.
         #[serde(default, skip_serializing_if = "TopicTraits::is_default")]
-        traits: TopicTraits,
+        traits: Box<TopicTraits>,
     },
     /// Records that every shard of a topic has had a leader.
     Ready {

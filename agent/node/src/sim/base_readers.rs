@@ -1,6 +1,6 @@
 //! Reads a compacted shard from the replicas' disks, as the server does, and checks what the readers see.
 
-use super::checker::compaction::{CompactionModel, PlacedRecord, Table, key_of};
+use super::checker::compaction_model::{CompactionModel, PlacedRecord, Table, key_of};
 use super::invariant::Invariant;
 use super::logs::{LogName, OpenLog};
 use super::world::World;

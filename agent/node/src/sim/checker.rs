@@ -4,7 +4,8 @@
 mod access;
 mod access_observations;
 mod claims;
-pub(super) mod compaction;
+mod compaction;
+pub(super) mod compaction_model;
 mod elections;
 mod fences;
 mod key_model;
@@ -68,7 +69,7 @@ struct CommittedEntry {
 /// it found.
 #[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
-    pub(super) compaction: compaction::CompactionModel,
+    pub(super) compaction: compaction_model::CompactionModel,
     /// The log that this checker observes.
     log: LogName,
     seed: Option<u64>,
@@ -480,7 +481,7 @@ impl InvariantChecker {
             return self.check_key_records(entry.header(), &records, at);
         }
         for (offset, stored) in (entry.header().base_offset..).zip(records) {
-            let number = compaction::origin(&stored.record).map_or(&*stored.record.value, str::as_bytes);
+            let number = compaction_model::origin(&stored.record).map_or(&*stored.record.value, str::as_bytes);
             let Some(value) = value_of(number) else {
                 return self.report_violation(
                     Invariant::Decodes,

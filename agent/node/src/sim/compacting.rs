@@ -1,7 +1,7 @@
 //! Runs in which writers update and delete the keys of a compacted shard, and faults strike at each step of its rounds.
 
 use super::base_readers::TableReader;
-use super::checker::compaction::{ORIGIN_HEADER, round_step};
+use super::checker::compaction_model::{ORIGIN_HEADER, round_step};
 use super::client::{OperationKind, topic_name, topic_request};
 use super::counters::STRUCK_STEPS;
 use super::invariant::Invariant;

@@ -60,6 +60,13 @@ impl Caller {
         if code == 504 && text.contains("it was sent to a leader, which did not answer") {
             (code, text) = self.call(cluster, row, log, granted);
         }
+        // On slow disks, a new topic takes longer than the longest timeout of HTTP. Its creation is idempotent, so
+        // repetitions give it the 180 s that the command has.
+        for _ in 0..2 {
+            if code == 504 && row.stage == Stage::NewTopics {
+                (code, text) = self.call(cluster, row, log, granted);
+            }
+        }
         if matches!(code, 4 | 403) {
             return false;
         }

@@ -30,6 +30,8 @@ enum Log {
     Compacted,
 }
 
+const LOGS: [Log; 3] = [Log::Main, Log::Topic, Log::Compacted];
+
 impl Log {
     fn topic(self) -> &'static str {
         if self == Self::Compacted { "table" } else { "orders" }
@@ -129,7 +131,7 @@ impl Series {
 
 /// Calls `work` concurrently for each log, and returns the results in their order.
 fn in_all_logs<T: Send>(cluster: &Cluster, token: &str, work: impl Fn(&Subject) -> T + Sync) -> [T; 3] {
-    let subjects = [Log::Main, Log::Topic, Log::Compacted].map(|log| Subject { cluster, token, log });
+    let subjects = LOGS.map(|log| Subject { cluster, token, log });
     thread::scope(|scope| subjects.each_ref().map(|it| scope.spawn(|| work(it))).map(|it| it.join().unwrap()))
 }
 
@@ -145,7 +147,11 @@ fn every_reader_gets_the_records_of_every_writer_once_with_their_keys_in_order()
     let before = token(&cluster, "before", "admin");
     let written = in_all_logs(&cluster, &before, writers::write_all);
     cluster.run_via("n1", &["topic", "compact", &table.name, "--wait", "--timeout", "60s"]).ok();
-    let mut failures = in_all_logs(&cluster, &before, |it| it.failures(READERS, &written[it.log as usize])).concat();
+    // The readers of all logs at once would starve a single agent on a slow machine.
+    let read = |cluster: &Cluster, token: &str, readers: &[Reader]| {
+        LOGS.map(|log| Subject { cluster, token, log }.failures(readers, &written[log as usize])).concat()
+    };
+    let mut failures = read(&cluster, &before, READERS);
 
     let [backup, data] = [cluster.path("backup"), cluster.data("n1")].map(|path| path.to_str().unwrap().to_owned());
     cluster.run_via("n1", &["backup", &backup, "--all"]).ok();
@@ -159,7 +165,6 @@ fn every_reader_gets_the_records_of_every_writer_once_with_their_keys_in_order()
         // Waits until the shard serves.
         values(&cluster, &shard_client(&cluster, "n1", shard.shard));
     }
-    let restored = in_all_logs(&cluster, &after, |it| it.failures(RESTORED_READERS, &written[it.log as usize]));
-    failures.extend(restored.concat());
+    failures.extend(read(&cluster, &after, RESTORED_READERS));
     assert!(failures.is_empty(), "{} cells fail:\n{}", failures.len(), failures.join("\n"));
 }

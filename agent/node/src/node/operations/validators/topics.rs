@@ -67,10 +67,10 @@ pub(super) fn creation(
         nonce,
         record_bytes_max: group.record_bytes_max as u64,
         placement,
-        traits: TopicTraits {
+        traits: Box::new(TopicTraits {
             kafka: KafkaTraits { keeps_timestamps, is_successor: group.state.kafka.incarnation(name) > 0 },
             compaction: options.compaction,
-        },
+        }),
     };
     write(command, format!("creating the topic {name} with {} shards", options.shards))
 }
