@@ -94,6 +94,9 @@ def check() -> None:
         call = Generated(document, f"http://127.0.0.1:{port}", token)
         use_records(call)
         use_keys(call)
+        created = call("create_topic", name="t", shards=1, compact=True)
+        call("append_record", topic="t", key="k", tombstone=True, body=b"")
+        expect(call("compact_topic", name="t").shards, created.shards)
         for report in ("list_streams", "list_members", "get_status", "list_services", "list_topics", "diagnose"):
             call(report)
         expect(call.unused, set())
