@@ -1,4 +1,4 @@
-//! Requests rounds of compaction, and tells readers about the base of a compacted shard.
+//! Requests rounds of compaction, and the description of a compacted shard's base.
 
 use super::entries::EntryTail;
 use super::error::ClientError;

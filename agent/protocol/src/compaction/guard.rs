@@ -8,7 +8,7 @@ use crate::api::reason::Reason;
 use quorate_raft::mutant;
 use serde::{Deserialize, Serialize};
 
-/// What a replica tells a reader about its base, before it sends records from it.
+/// The description of a base, which a replica sends before the records in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseInfo {
     /// The first readable offset.

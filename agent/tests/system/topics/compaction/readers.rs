@@ -44,7 +44,7 @@ pub(super) struct Reader {
     pub(super) name: String,
     token: String,
     pub(super) table: Table,
-    /// How often it was told that it has missed a tombstone.
+    /// The number of errors about missed tombstones.
     pub(super) restarts: u32,
     must_restart: bool,
     /// The next offset of each shard.
