@@ -81,6 +81,15 @@ impl Clock {
     }
 }
 
+/// Lets every task run once that is ready on this thread.
+///
+/// The event loop is the runtime's main future, so after `yield_now` alone it would continue after five tasks. With a
+/// thousand client streams, the tasks of the connections would then wait for seconds, and peers would appear to fail.
+async fn yield_to_all_tasks() {
+    tokio::task::yield_now().await;
+    let _ = tokio::spawn(async {}).await;
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LoopExit {
     /// A shutdown was requested.
@@ -159,7 +168,7 @@ impl EventLoop {
             let deadline = self.node.poll_timeout().unwrap_or(Mono(u64::MAX));
             // Replicas wait to run. The timer would fire at once, and the connections on this thread would starve.
             if deadline == Mono(0) {
-                tokio::task::yield_now().await;
+                yield_to_all_tasks().await;
             }
             if let Some(at) = self.arm_timer(timer.as_mut(), deadline) {
                 fires_at = at;

@@ -13,6 +13,7 @@ use super::error::Error;
 use super::open_files::reserve_open_files;
 use super::replica::{self, Replica};
 use super::rpc::diagnostics::leader_status::LeaderStatusCache;
+use super::rpc::relay_pool::RelayPool;
 use super::rpc::shard_table::{self, LocalShard, Opening, ShardTable};
 use quorate_node::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
 use quorate_protocol::api::Failure;
@@ -110,6 +111,8 @@ pub(super) struct Shards {
     urgent_permits: Arc<Semaphore>,
     delete_permits: Arc<Semaphore>,
     save_permit: Arc<Semaphore>,
+    /// The connections over which the replicas request the status of their leaders.
+    status_connections: RelayPool,
 }
 
 impl Shards {
@@ -134,6 +137,7 @@ impl Shards {
             urgent_permits: Arc::new(Semaphore::new(URGENT_OPENINGS_MAX)),
             delete_permits: Arc::new(Semaphore::new(DELETIONS_MAX)),
             save_permit: Arc::new(Semaphore::new(1)),
+            status_connections: RelayPool::default(),
         }
     }
 
@@ -289,7 +293,7 @@ impl Shards {
         });
         let (disk, writer) = Disk::start_in(&threads.writers, files, key.number, threads.workers.clone(), done);
         let bind = Bind { shard: key.number, log_id, relayed_for: None };
-        let replica = Replica::new(disk.clone(), LeaderStatusCache::of_shard(bind));
+        let replica = Replica::new(disk.clone(), LeaderStatusCache::of_shard(bind, self.status_connections.clone()));
         let local = LocalShard::new(Arc::clone(&opening), replica.published.subscribe(), disk, replica.feeder.feed());
         self.table.send_modify(|table| drop(table.open.insert(key, local)));
         self.open.insert(key.seed, OpenReplica { opening, replica, writer });

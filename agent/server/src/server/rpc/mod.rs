@@ -29,7 +29,7 @@ mod permissions;
 mod pipeline;
 pub(super) mod quic;
 mod relay;
-mod relay_pool;
+pub(super) mod relay_pool;
 pub(super) mod remote_streams;
 pub(super) mod saved_state;
 pub(super) mod services;

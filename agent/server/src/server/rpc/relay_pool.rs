@@ -45,7 +45,7 @@ const IDLE_INTERVALS_MAX: u32 = 30;
 
 /// The relay connections of an agent. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RelayPool(Arc<Mutex<Vec<Slot>>>);
+pub(in crate::server) struct RelayPool(Arc<Mutex<Vec<Slot>>>);
 
 #[derive(Debug)]
 struct Slot {
@@ -195,12 +195,6 @@ async fn send_bind(connection: &RpcConnection, bind: Bind) -> Option<(RpcStream,
     stream.send(Request::Bind(bind).encode(1)).await.ok()?;
     let (_, response) = Response::decode(stream.recv().await.ok()??).ok()?;
     Some((stream, response))
-}
-
-/// Like [`send_bind`], but returns the stream only if it was bound.
-pub(super) async fn open_bound(connection: &RpcConnection, bind: Bind) -> Option<RpcStream> {
-    let (stream, response) = send_bind(connection, bind).await?;
-    matches!(response, Response::Bound { .. }).then_some(stream)
 }
 
 /// Closes `connection` when its agent stops responding, or when it has been idle for long or has left the pool.

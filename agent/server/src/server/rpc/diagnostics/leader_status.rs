@@ -3,12 +3,12 @@
 //!
 //! Requests to the leader have a short timeout, and the result is cached for one second.
 
-use crate::server::rpc::relay_pool::open_bound;
+use crate::server::rpc::relay_pool::{OWN_REQUESTS, RelayPool};
 use quorate_protocol::api::{RequestKind, ResponseKind, Status};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_transport::rpc::{RpcClient, RpcConnection};
+use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -34,7 +34,7 @@ pub(in crate::server) struct LeaderStatusCache(Arc<CacheState>);
 #[derive(Debug, Default)]
 struct CacheState {
     /// The shard whose status is cached, or `None` for the main log.
-    shard: Option<Bind>,
+    shard: Option<(Bind, RelayPool)>,
     /// Locked during a request, so that concurrent callers share its result.
     cached: Mutex<Option<CachedStatus>>,
     /// The log offsets from the most recent status that any replica reported.
@@ -85,17 +85,22 @@ impl CachedStatus {
 
 impl CacheState {
     async fn request(&self, rpc: &RpcClient, source: SocketAddr, limit: Duration) -> Option<Box<Status>> {
+        if let Some((bind, connections)) = &self.shard {
+            let (stream, _lease) = connections.bind(rpc.clone(), source, OWN_REQUESTS, bind.clone()).await.ok()?;
+            return fetch_status(stream).await;
+        }
         let mut slot = self.reusable.lock().await;
         // The slot is empty during the request, so that a timeout discards the connection.
         if let Some(reusable) = slot.take().filter(|reusable| reusable.source == source)
             && let Some(connection) = reusable.connection.upgrade()
-            && let Some(status) = fetch_status(&connection, self.shard.clone()).await
+            && let Ok(stream) = connection.open().await
+            && let Some(status) = fetch_status(stream).await
         {
             *slot = Some(reusable);
             return Some(status);
         }
         let connection = rpc.connect(source, limit).await.ok()?;
-        let status = fetch_status(&connection, self.shard.clone()).await?;
+        let status = fetch_status(connection.open().await.ok()?).await?;
         *slot = self.is_large.load(Ordering::Relaxed).then(|| Reusable::new(source, connection));
         Some(status)
     }
@@ -131,8 +136,10 @@ impl CacheState {
 
 impl LeaderStatusCache {
     /// Creates a cache for the status of the shard that `bind` names. The default is one for the main log.
-    pub(in crate::server) fn of_shard(bind: Bind) -> Self {
-        Self(Arc::new(CacheState { shard: Some(bind), ..CacheState::default() }))
+    ///
+    /// All shards must share `connections`. A handshake for each of a thousand would overload the leader.
+    pub(in crate::server) fn of_shard(bind: Bind, connections: RelayPool) -> Self {
+        Self(Arc::new(CacheState { shard: Some((bind, connections)), ..CacheState::default() }))
     }
 
     /// Sets whether the cluster is so large that requests should share a connection. An open connection takes a part of
@@ -191,11 +198,7 @@ impl LeaderStatusCache {
     }
 }
 
-async fn fetch_status(connection: &RpcConnection, shard: Option<Bind>) -> Option<Box<Status>> {
-    let mut stream = match shard {
-        Some(bind) => open_bound(connection, bind).await?,
-        None => connection.open().await.ok()?,
-    };
+async fn fetch_status(mut stream: RpcStream) -> Option<Box<Status>> {
     stream.send(Request::Ask(RequestKind::Status).encode(1)).await.ok()?;
     match Response::decode(stream.recv().await.ok()??) {
         Ok((1, Response::Answer(ResponseKind::Status(status)))) => Some(status),
