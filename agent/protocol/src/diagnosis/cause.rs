@@ -227,6 +227,8 @@ causes! {
     ClientLockedOut = 157, Warning, "a client is locked out by rotations of the authority";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
+    /// An agent has refused its configuration at the last reload, and runs with an earlier one.
+    ReloadRefused = 158, Warning, "an agent has refused its new configuration";
 }
 
 impl Cause {

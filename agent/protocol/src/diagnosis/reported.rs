@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 9] = [
+pub const NOTICES: [Cause; 10] = [
     Cause::ConsumerLostRecords,
     Cause::PinBlocksRetention,
     Cause::ReplicaDiverged,
@@ -18,6 +18,7 @@ pub const NOTICES: [Cause; 9] = [
     Cause::TableNearlyFull,
     Cause::TokenEndsSoon,
     Cause::ClientLockedOut,
+    Cause::ReloadRefused,
 ];
 /// How long the owner of a pin that blocks retention is given to move it. A replica starts a snapshot within about four
 /// seconds.
@@ -50,10 +51,11 @@ pub(super) fn topics_by_shard<'a>(topics: impl Iterator<Item = &'a TopicInfo>) -
     shards.chain([(0, None)]).collect()
 }
 
-/// Describes a notice about credentials, whose text names them.
+/// Describes a notice about credentials, whose text names them, or about one agent's configuration.
 pub(super) fn of_access(notice: &LogProblem) -> Finding {
     let cause = cause_of(notice.code.as_deref());
-    with_steps(Finding::new(cause, "access", cause.title()).evidence(&notice.text))
+    let about = if notice.agent.is_empty() { "access" } else { &notice.agent };
+    with_steps(Finding::new(cause, about, cause.title()).evidence(&notice.text))
 }
 
 /// Describes `problems`, of which there is at least one.
@@ -110,6 +112,9 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::ClientLockedOut => finding
             .next("revoke the key that `quorate access list` marks: `quorate revoke --id ID`")
             .next("if the client is still needed, let it log in again: `quorate token create client NAME --role ROLE`"),
+        Cause::ReloadRefused => finding
+            .next(format!("correct the file on {about} before it restarts: `quorate agent --config FILE --check` validates it"))
+            .next("then send SIGHUP again"),
         Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
         Cause::ReplicaDiverged => {
             finding.next("see the difference and the way out: `quorate machine show NAME`")
