@@ -81,6 +81,14 @@ def use_keys(call: Generated) -> None:
     expect(call("release_lock", name="l", fence=fence).released, True)
 
 
+def use_services(call: Generated) -> None:
+    call("add_service", body=call.models.AddServiceBody.from_dict({"name": "web", "id": "w", "checks": []}))
+    call("add_check", id="w", body=call.models.AddCheckBody.from_dict({"id": "c", "ttl": "1m"}))
+    expect(call("renew_service", check="c").services[0].state, "healthy")
+    expect(call("set_maintenance", id="w").services[0].state, "failing")
+    expect(call("remove_service", name="web").services, [])
+
+
 def check() -> None:
     with Fleet() as fleet:
         cluster = Cluster(fleet, 1)
@@ -94,6 +102,7 @@ def check() -> None:
         call = Generated(document, f"http://127.0.0.1:{port}", token)
         use_records(call)
         use_keys(call)
+        use_services(call)
         created = call("create_topic", name="t", shards=1, compact=True)
         call("append_record", topic="t", key="k", tombstone=True, body=b"")
         expect(call("compact_topic", name="t").shards, created.shards)

@@ -109,6 +109,16 @@ impl Raft {
         self.configurations.current().configuration.quorum_value(heard).unwrap_or(leader.since)
     }
 
+    /// Returns when this node last heard from its leader or, if it leads, from a quorum.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_heard_at(&self) -> Option<Mono> {
+        match &self.role {
+            RoleState::Leader(leader) => Some(self.quorum_contact(leader)),
+            _ => self.leader_contact,
+        }
+    }
+
     /// Steps down at the caller's request, if this node is the leader.
     pub(crate) fn step_down(&mut self) {
         if let RoleState::Leader(_) = &self.role {

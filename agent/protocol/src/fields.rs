@@ -26,7 +26,7 @@ aliases! {
     };
     kv::{Change, Compared, Deleted, KeyValue, LockInfo, Page, TxnResult, Usage};
     retention::{DedupRetention, Holder, RetentionStatus};
-    services::{Instances, Service, ServiceDefinition};
+    services::{CheckDefinition, CheckStatus, Instances, Service, ServiceDefinition};
     streams::{StreamInfo};
     topics::{MoveInfo, ShardInfo, TopicInfo};
 }

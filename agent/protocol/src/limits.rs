@@ -129,7 +129,7 @@ pub fn check_name(name: &str) -> Result<(), Illegal> {
 }
 
 /// Validates that `name` is a single DNS label. `what` describes the name in the error.
-pub(crate) fn check_dns_label(what: &'static str, name: &str) -> Result<(), Illegal> {
+pub fn check_dns_label(what: &'static str, name: &str) -> Result<(), Illegal> {
     let ok = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let is_edge = |b: Option<&u8>| b.copied().is_some_and(ok);
     let bytes = name.as_bytes();

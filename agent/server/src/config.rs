@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod api;
 mod bounds;
+pub(crate) mod checks;
 mod file;
 mod handlers;
 pub mod issued;
@@ -19,12 +20,13 @@ mod text;
 pub mod token;
 
 pub use addresses::host_and_port;
+pub use checks::Check;
 pub use handlers::{Handler, HandlerFormat};
 pub use options::host_name;
 pub use options::reject_wrong_certs_path;
 pub use options::{AgentHooks, AgentOptions, is_loopback};
+pub use services::CheckedService;
 pub use services::split_service;
-pub use services::{Check, CheckedService};
 
 use quorate_certs::CertsError;
 use quorate_protocol::kafka_settings::KafkaTopics;
@@ -164,6 +166,8 @@ pub struct Config {
     /// The address of the DNS endpoint for service lookups. Disabled by default.
     #[serde(deserialize_with = "addresses::deserialize_optional_socket")]
     pub dns: Option<SocketAddr>,
+    /// A domain that `dns` serves in addition to `quorate`, such as `consul`.
+    pub dns_domain: Option<String>,
     /// The address of the HTTP API and the web console. Disabled by default. Only loopback is served without TLS.
     #[serde(deserialize_with = "api::deserialize_address")]
     pub api: Option<SocketAddr>,
@@ -181,6 +185,11 @@ pub struct Config {
     pub kafka_advertise: Option<String>,
     /// The Kafka setting `topics` of a cluster that this agent creates. With `expect`, give it to all initial members.
     pub kafka_topics: Option<KafkaTopics>,
+    /// The address of the port for Consul's clients. Disabled by default. It uses TLS like `api`, with the same certificate.
+    #[serde(deserialize_with = "api::deserialize_address")]
+    pub consul: Option<SocketAddr>,
+    /// A file with the API token for requests to `consul` that have none. It needs a loopback address.
+    pub consul_token_file: Option<PathBuf>,
     /// Key-value labels that are visible to all members.
     pub tags: BTreeMap<String, String>,
 }
@@ -219,12 +228,15 @@ impl Default for Config {
             service: Vec::new(),
             http: None,
             dns: None,
+            dns_domain: None,
             api: None,
             api_certs: None,
             api_origin: Vec::new(),
             kafka: None,
             kafka_advertise: None,
             kafka_topics: None,
+            consul: None,
+            consul_token_file: None,
             tags: BTreeMap::new(),
         }
     }

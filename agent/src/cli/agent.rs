@@ -86,11 +86,14 @@ pub(crate) struct AgentArgs {
     /// The address at which to answer DNS queries for services, such as 127.0.0.1:7353 [default: none]
     #[arg(long, env = "QUORATE_DNS", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
     dns: Option<SocketAddr>,
+    /// A domain that --dns serves in addition to quorate, such as consul [default: none]
+    #[arg(long, env = "QUORATE_DNS_DOMAIN", value_name = "DOMAIN", value_parser = unquoted(StringValueParser::new()))]
+    dns_domain: Option<String>,
     /// The TCP address at which to serve the HTTP API and the web console. A port alone, such as 7381, means loopback;
     /// other addresses use TLS [default: none]
     #[arg(long, env = "QUORATE_API", value_name = "ADDR", value_parser = unquoted(api::address))]
     api: Option<SocketAddr>,
-    /// The directory with cert.pem and key.pem for --api and --kafka, which are reloaded on SIGHUP [default: a certificate from the
+    /// The directory with cert.pem and key.pem for --api, --kafka and --consul, which are reloaded on SIGHUP [default: a certificate from the
     /// cluster's own authority; none on loopback]
     #[arg(long, env = "QUORATE_API_CERTS", value_name = "DIR")]
     api_certs: Option<PathBuf>,
@@ -120,6 +123,13 @@ pub(crate) struct AgentArgs {
     /// share [default: streams]
     #[arg(long, env = "QUORATE_KAFKA_TOPICS", value_name = "MODE", value_parser = unquoted(str::parse::<KafkaTopics>))]
     kafka_topics: Option<KafkaTopics>,
+    /// The TCP address at which to serve Consul's clients. A port alone, such as 8500, means loopback; other addresses use
+    /// TLS [default: none]
+    #[arg(long, env = "QUORATE_CONSUL", value_name = "ADDR", value_parser = unquoted(api::address))]
+    consul: Option<SocketAddr>,
+    /// A file with the API token for requests to --consul that have none; only on loopback
+    #[arg(long, env = "QUORATE_CONSUL_TOKEN_FILE", value_name = "FILE")]
+    consul_token_file: Option<PathBuf>,
     /// The highest feature level (cluster-wide format version) that this agent advertises. While any agent keeps the
     /// cluster at the previous version's level, all agents can be rolled back to that version [default: the highest
     /// that the agent supports]
@@ -276,6 +286,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     }
     config.http = args.http.or(config.http);
     config.dns = args.dns.or(config.dns);
+    config.dns_domain = args.dns_domain.or(config.dns_domain);
     config.api = args.api.or(config.api);
     config.api_certs = args.api_certs.or(config.api_certs);
     if !args.api_origin.is_empty() {
@@ -284,6 +295,8 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.kafka = args.kafka.or(config.kafka);
     config.kafka_advertise = args.kafka_advertise.or(config.kafka_advertise);
     config.kafka_topics = args.kafka_topics.or(config.kafka_topics);
+    config.consul = args.consul.or(config.consul);
+    config.consul_token_file = args.consul_token_file.or(config.consul_token_file);
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
     config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
     if !args.tag.is_empty() {
@@ -312,6 +325,7 @@ fn load(path: &Path) -> Result<(Config, String), ConfigError> {
         ("certs", &mut config.certs),
         ("token_file", &mut config.token_file),
         ("api_certs", &mut config.api_certs),
+        ("consul_token_file", &mut config.consul_token_file),
     ];
     for (key, configured) in paths {
         if let Some(configured) = configured {

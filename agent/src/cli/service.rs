@@ -11,7 +11,7 @@ use quorate_client::named_file;
 use quorate_protocol::duration;
 use quorate_protocol::fields;
 use quorate_protocol::listing::Completeness;
-use quorate_protocol::services::{Instances, ServiceDefinition};
+use quorate_protocol::services::{CheckDefinition, CheckState, Instances, ServiceDefinition};
 use quorate_server::config::{CheckedService, split_service};
 use quorate_server::json::service::ServicesObject;
 use std::io::Read;
@@ -24,9 +24,21 @@ const HEADER_FILE_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
-    /// Add a service to an agent, or replace the one with this name and address; it persists across restarts
+    /// Add a service to an agent, or replace the one with the same id; it persists across restarts
     Add(Box<AddArgs>),
-    /// Remove a service that was added with `service add`
+    /// Add a check to an instance, or one for all instances of the agent
+    AddCheck {
+        /// The id of the check, and its target as in `service add --check`
+        #[arg(value_name = "ID=CHECK", value_parser = |text: &str| check(text).map(Box::new))]
+        check: Box<CheckDefinition>,
+        /// The id of the instance
+        #[arg(long, value_name = "ID", required_unless_present = "whole_agent")]
+        id: Option<String>,
+        /// Let the check decide about all present and future instances of the agent
+        #[arg(long, conflicts_with = "id")]
+        whole_agent: bool,
+    },
+    /// Remove a service or a check that was added at run time
     Remove {
         #[command(flatten)]
         which: ServiceSelector,
@@ -35,7 +47,7 @@ pub(crate) enum ServiceCommand {
     /// restarts
     Maintenance {
         /// The name of the service
-        #[arg(value_name = "NAME", value_parser = services::name, required_unless_present = "all")]
+        #[arg(value_name = "NAME", value_parser = services::name, required_unless_present_any = ["all", "id", "whole_agent"])]
         name: Option<String>,
         /// Only the instance at this address
         #[arg(value_name = "ADDRESS")]
@@ -43,6 +55,12 @@ pub(crate) enum ServiceCommand {
         /// All services that the agent currently has
         #[arg(long, conflicts_with = "name")]
         all: bool,
+        /// The instance with this id
+        #[arg(long, value_name = "ID", conflicts_with = "all")]
+        id: Option<String>,
+        /// All present and future services of the agent
+        #[arg(long, conflicts_with_all = ["name", "all", "id"])]
+        whole_agent: bool,
         /// The reason for the maintenance, visible on all members
         #[arg(long, value_name = "TEXT", conflicts_with = "undo")]
         reason: Option<String>,
@@ -57,17 +75,26 @@ pub(crate) enum ServiceCommand {
         /// Mark the service as failing instead of healthy, with this reason
         #[arg(long, value_name = "REASON")]
         fail: Option<String>,
+        /// With --check: report a warning with this reason; the service stays healthy
+        #[arg(long, value_name = "REASON", conflicts_with_all = ["fail", "name", "id"])]
+        warn: Option<String>,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ServiceSelector {
     /// The name of the service
-    #[arg(value_name = "NAME", value_parser = services::name)]
-    name: String,
+    #[arg(value_name = "NAME", value_parser = services::name, required_unless_present_any = ["id", "check"])]
+    name: Option<String>,
     /// Only the instance at this address
     #[arg(value_name = "ADDRESS")]
     address: Option<String>,
+    /// The instance with this id
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// Only the check with this id
+    #[arg(long, value_name = "ID", conflicts_with_all = ["name", "id"])]
+    check: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -105,6 +132,25 @@ pub(crate) struct AddArgs {
     /// A tag visible to all members; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     tag: Vec<(String, String)>,
+    /// The id of the instance, which is unique within its agent [default: NAME@ADDRESS]
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// Any text, which Consul's clients see as a tag; may be repeated
+    #[arg(long, value_name = "TEXT")]
+    label: Vec<String>,
+    /// Metadata, which unlike a tag selects nothing in DNS; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    meta: Vec<(String, String)>,
+    /// Check this in place of the address: :9000, :9000/health, a URL, or ttl:30s; may be repeated. The address then needs
+    /// no port
+    #[arg(long, value_name = "[ID=]CHECK", value_parser = check, conflicts_with = "ttl")]
+    check: Vec<CheckDefinition>,
+    /// Count the service as healthy while its agent runs
+    #[arg(long, conflicts_with_all = ["check", "ttl"])]
+    no_check: bool,
+    /// Remove the instance once a --check has been failing for this long
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "check", conflicts_with_all = ["ttl", "no_check"])]
+    remove_after: Option<Duration>,
 }
 
 /// Runs a `quorate service` subcommand. The affected services are printed only in JSON format.
@@ -114,13 +160,24 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
     let client = find::client(global, AgentTarget::One)?;
     let changed = match command {
         ServiceCommand::Add(_) => client.add_service(definition).await,
+        ServiceCommand::AddCheck { check, id, .. } => client.add_check(id.as_deref(), *check).await,
+        ServiceCommand::Remove { which: ServiceSelector { check: Some(id), .. } } => client.remove_check(&id).await,
         ServiceCommand::Remove { which } => client.remove_service(which).await.map(|()| Vec::new()),
-        ServiceCommand::Maintenance { name, address, reason, undo, .. } => {
+        ServiceCommand::Maintenance { name, address, id, whole_agent, reason, undo, .. } => {
             let reason = (!undo).then(|| reason.unwrap_or_default());
-            client.set_maintenance(fields::Instances { name, address }.build(), reason.as_deref()).await
+            if whole_agent {
+                client.set_agent_maintenance(reason.as_deref()).await
+            } else {
+                client.set_maintenance(fields::Instances { name, address, id }.build(), reason.as_deref()).await
+            }
         }
-        ServiceCommand::Renew { which, fail: Some(reason) } => client.fail_service(which, &reason).await,
-        ServiceCommand::Renew { which, fail: None } => client.renew_service(which).await,
+        ServiceCommand::Renew { which: ServiceSelector { check: Some(id), .. }, fail, warn } => match (fail, warn) {
+            (Some(reason), _) => client.report_check(&id, CheckState::Failing, &reason).await,
+            (None, Some(reason)) => client.report_check(&id, CheckState::Warning, &reason).await,
+            (None, None) => client.report_check(&id, CheckState::Passing, "").await,
+        },
+        ServiceCommand::Renew { which, fail: Some(reason), .. } => client.fail_service(which, &reason).await,
+        ServiceCommand::Renew { which, fail: None, .. } => client.renew_service(which).await,
     };
     client.close().await;
     let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
@@ -130,14 +187,18 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
 
 impl From<ServiceSelector> for Instances {
     fn from(which: ServiceSelector) -> Self {
-        quorate_protocol::fields::Instances { name: Some(which.name), address: which.address }.build()
+        fields::Instances { name: which.name, address: which.address, id: which.id }.build()
     }
 }
 
 /// Builds the service definition and validates it with the same rules as the agent.
 fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
     let invalid = |why: String| CliError::new(Exit::Usage, why, "see `quorate service add --help`");
-    let text = args.address.as_ref().map_or_else(|| args.name.clone(), |address| format!("{}={address}", args.name));
+    let needs_address = args.check.is_empty() && !args.no_check && args.ttl.is_none();
+    let text = match &args.address {
+        None if needs_address || args.name.contains('=') => args.name.clone(),
+        address => format!("{}={}", args.name, address.as_deref().unwrap_or_default()),
+    };
     let ca_file = args.ca_file.as_deref().map(std::path::absolute).transpose();
     let mut definition = fields::ServiceDefinition {
         ttl: args.ttl.map(duration::written),
@@ -147,6 +208,10 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
         ca_file: ca_file.map_err(|error| invalid(format!("--ca-file: {error}")))?,
         server_name: args.server_name.clone(),
         tags: args.tag.iter().cloned().collect(),
+        id: args.id.clone(),
+        labels: args.label.clone(),
+        meta: args.meta.iter().cloned().collect(),
+        checks: args.no_check.then(Vec::new),
         ..split_service(&text).map_err(invalid)?.into()
     }
     .build();
@@ -159,8 +224,46 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
             definition = definition.header(name.trim(), value.trim());
         }
     }
+    if !args.check.is_empty() {
+        move_options_to_checks(&mut definition, args);
+    }
     CheckedService::try_from(definition.clone()).map_err(invalid)?;
     Ok(definition)
+}
+
+/// Gives each `--check` the options that apply to it. An option that applies to none stays, and is refused later.
+fn move_options_to_checks(definition: &mut ServiceDefinition, args: &AddArgs) {
+    let given = definition.clone();
+    for mut check in args.check.iter().cloned() {
+        check.remove_after = args.remove_after.map(duration::written);
+        if check.ttl.is_none() {
+            check.every = definition.every.take().or(given.every.clone());
+            check.timeout = definition.timeout.take().or(given.timeout.clone());
+            check.failures = definition.failures.take().or(given.failures);
+        }
+        if check.http.is_some() {
+            definition.headers.clear();
+            check.headers = given.headers.clone();
+        }
+        if check.http.as_ref().is_some_and(|url| url.starts_with("https:")) {
+            check.ca_file = definition.ca_file.take().or(given.ca_file.clone());
+            check.server_name = definition.server_name.take().or(given.server_name.clone());
+        }
+        definition.checks.get_or_insert_default().push(check);
+    }
+}
+
+/// Parses `[ID=]CHECK`.
+fn check(text: &str) -> Result<CheckDefinition, duration::DurationError> {
+    // An equals sign after a slash belongs to the query of a URL.
+    let (id, target) = text.split_once('=').filter(|(id, _)| !id.contains('/')).unwrap_or(("", text));
+    let check = match target.strip_prefix("ttl:") {
+        Some(ttl) => CheckDefinition::ttl(duration::parse(ttl)?),
+        None if target.split('/').next().is_some_and(|scheme| scheme.ends_with(':')) => CheckDefinition::http(target),
+        None if target.contains('/') => CheckDefinition::http(format!("http://{target}")),
+        None => CheckDefinition::tcp(target),
+    };
+    Ok(check.id(id))
 }
 
 fn read_headers(path: &str) -> Result<String, CliError> {

@@ -7,7 +7,8 @@ use super::output::{self, CliError, Exit, Ui};
 use clap::Args;
 use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::listing::Listing;
-use quorate_protocol::services::{Service, ServiceState, check_name};
+use quorate_protocol::services::registration::check_service_name;
+use quorate_protocol::services::{Service, ServiceState};
 use quorate_server::json::service::{ServicesObject, why_unavailable};
 
 /// Arguments of `quorate services`.
@@ -22,7 +23,7 @@ pub(crate) struct ServicesArgs {
 }
 
 pub(super) fn name(text: &str) -> Result<String, quorate_protocol::limits::Illegal> {
-    check_name(text).map(|()| text.to_owned())
+    check_service_name(text).map(|()| text.to_owned())
 }
 
 /// Lists service instances.
@@ -67,6 +68,15 @@ fn table(services: &[&Service]) -> String {
         let (address, agent) = (printable(address), printable(agent));
         [printable(name), address, agent, state.word().into(), output::time(*since, 0), reason]
     };
+    if services.iter().any(|service| service.details.is_some()) {
+        let with_id = |service: &&Service| {
+            let [name, address, agent, state, since, reason] = row(service);
+            let id = printable(service.details.as_ref().map_or("-", |details| &details.id));
+            [name, address, agent, state, since, id, reason]
+        };
+        let header = ["SERVICE", "ADDRESS", "AGENT", "STATE", "SINCE", "ID", "REASON"];
+        return super::table::table(header, services.iter().map(with_id));
+    }
     super::table::table(["SERVICE", "ADDRESS", "AGENT", "STATE", "SINCE", "REASON"], services.iter().map(row))
 }
 

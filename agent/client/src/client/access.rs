@@ -6,7 +6,7 @@ use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
 use quorate_protocol::access::{
-    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialInfo, DnsNameChange, Grant, NewToken,
+    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialInfo, DnsNameChange, Grant, NewToken, Resource,
     RevokeTarget, Revoked,
 };
 use quorate_protocol::api::RequestKind;
@@ -38,7 +38,7 @@ impl Client {
             let AccessResponse::List(page) = self.access(&AccessRequest::List { after }).await? else {
                 return Err(unexpected("access list"));
             };
-            list.grants.extend(page.grants);
+            list.grants.extend(page.grants.into_iter().map(Grant::decoded));
             list.credentials.extend(page.credentials);
             after = page.next;
             if after.is_none() {
@@ -86,7 +86,10 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the grant may still be added. The request is idempotent.
     pub async fn grant(&self, grant: &Grant) -> Result<bool, ClientError> {
-        self.change_grant(&AccessRequest::Grant(grant.clone())).await
+        if grant.resource == Resource::Service {
+            grant.check().map_err(|why| ClientError::Invalid { why })?;
+        }
+        self.change_grant(&AccessRequest::Grant(grant.encoded())).await
     }
 
     /// Removes a grant, and returns whether it existed. Needs the role `admin`.
@@ -94,7 +97,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the grant may still be removed. The request is idempotent.
     pub async fn remove_grant(&self, grant: &Grant) -> Result<bool, ClientError> {
-        self.change_grant(&AccessRequest::RemoveGrant(grant.clone())).await
+        self.change_grant(&AccessRequest::RemoveGrant(grant.encoded())).await
     }
 
     async fn change_grant(&self, request: &AccessRequest) -> Result<bool, ClientError> {

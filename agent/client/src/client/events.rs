@@ -1,5 +1,4 @@
-//! Client methods for events, queries to all members, event subscriptions, service discovery and the gossiped key-value
-//! facts.
+//! Client methods for events, queries to all members, event subscriptions and the gossiped key-value facts.
 
 use super::connection::{RecvHalf, SendHalf};
 use super::error::ClientError;
@@ -13,14 +12,14 @@ use futures_core::Stream;
 use quorate_protocol::api::{Code, Overview, RequestKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply};
 use quorate_protocol::fields;
-use quorate_protocol::listing::{Completeness, LEVEL_COMPLETENESS, Listing};
+
 use quorate_protocol::record::Record;
-use quorate_protocol::services::Service;
+
 use quorate_protocol::shared_facts::Fact;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -145,65 +144,6 @@ impl Client {
         Ok(Watch(watch))
     }
 
-    /// Returns the service instances that the connected agent knows, or only those called `name`. No quorum is
-    /// required.
-    ///
-    /// The list includes unhealthy instances: check [`Service::state`]. It may be incomplete or stale, which
-    /// [`service_listing`](Self::service_listing) reports.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn services(&self, name: Option<&str>) -> Result<Vec<Service>, ClientError> {
-        Ok(self.service_listing(name).await?.items)
-    }
-
-    /// Like [`services`](Self::services), but also returns whether the list is complete.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn service_listing(&self, name: Option<&str>) -> Result<Listing<Service>, ClientError> {
-        let deadline = Instant::now() + self.timeout;
-        self.service_lists(name, false, deadline).await.map(|(first, _)| first)
-    }
-
-    /// Like [`services`](Self::services), but yields the current list and then a new one after each change.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn follow_services(&self, name: Option<&str>) -> Result<ServiceWatch, ClientError> {
-        let deadline = Instant::now() + self.timeout;
-        let (first, streams) = self.service_lists(name, true, deadline).await?;
-        let (lists, watch) = mpsc::channel(1);
-        tokio::spawn(follow_services(self.clone(), name.map(str::to_owned), first, streams, lists));
-        Ok(ServiceWatch { listings: watch, last: None })
-    }
-
-    /// Requests the service list. Returns the first list and the stream on which updates may follow.
-    async fn service_lists(
-        &self,
-        name: Option<&str>,
-        follow: bool,
-        deadline: Instant,
-    ) -> Result<(Listing<Service>, (RecvHalf, SendHalf)), ClientError> {
-        let request = |level| {
-            let name = name.map(str::to_owned);
-            Ok(match level {
-                LEVEL_COMPLETENESS.. => RequestKind::ServiceListing { name, follow },
-                _ => RequestKind::Services { name, follow },
-            })
-        };
-        loop {
-            let attempt = async {
-                let (mut recv, send) = self.open_stream_for_level(request, deadline).await?;
-                Ok((next_services(&mut recv, Some(deadline)).await?, (recv, send)))
-            };
-            match attempt.await {
-                Err(error) if self.wait_before_retry(&error, deadline).await => {}
-                result => return result,
-            }
-        }
-    }
-
     /// Returns the connected agent's status, counters and latency histograms.
     ///
     /// # Cancel safety
@@ -322,7 +262,7 @@ impl Client {
 
     /// Decides whether to retry after `error`. Returns `false` if the error is permanent or no time is left. Otherwise
     /// waits for the backoff, switches agents if the current one is unavailable, and returns `true`.
-    async fn wait_before_retry(&self, error: &ClientError, deadline: Instant) -> bool {
+    pub(super) async fn wait_before_retry(&self, error: &ClientError, deadline: Instant) -> bool {
         if !error.is_temporary() || !backoff::pause_before(deadline).await {
             return false;
         }
@@ -336,111 +276,9 @@ impl Client {
     }
 }
 
-/// A subscription that yields the whole service list, initially and after each change. Read it with
-/// [`next`](Self::next) or as a [`Stream`].
-///
-/// If the agent fails, the subscription continues at another agent.
-#[derive(Debug)]
-pub struct ServiceWatch {
-    listings: mpsc::Receiver<Result<Listing<Service>, ClientError>>,
-    /// The services that were returned last.
-    last: Option<Vec<Service>>,
-}
-
-impl ServiceWatch {
-    /// Returns the next service list. Errors are final: after one, this returns `None`.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe: if the future is dropped, no change is lost.
-    pub async fn next(&mut self) -> Option<Result<Vec<Service>, ClientError>> {
-        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
-    }
-
-    /// Like [`next`](Self::next), but also returns whether the list is complete, and also returns when only that has
-    /// changed.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe: if the future is dropped, no change is lost.
-    pub async fn next_listing(&mut self) -> Option<Result<Listing<Service>, ClientError>> {
-        let listing = self.listings.recv().await?;
-        Some(listing.inspect(|listing| self.last = Some(listing.items.clone())))
-    }
-}
-
-impl Stream for ServiceWatch {
-    type Item = Result<Vec<Service>, ClientError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            match ready!(self.listings.poll_recv(context)) {
-                Some(Ok(listing)) if self.last.as_ref() == Some(&listing.items) => {}
-                Some(Ok(listing)) => return Poll::Ready(Some(Ok(self.last.insert(listing.items).clone()))),
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => return Poll::Ready(None),
-            }
-        }
-    }
-}
-
 /// Returns the record that stores a durable event.
 pub fn durable_event_record(name: &str, payload: &[u8]) -> Record {
     Record { stream: EVENTS_STREAM.into(), key: name.to_owned(), kind: "event".into(), ..Record::of(payload.to_vec()) }
-}
-
-/// Receives one service list, which may span several frames.
-pub(super) async fn next_services(
-    recv: &mut RecvHalf,
-    deadline: Option<Instant>,
-) -> Result<Listing<Service>, ClientError> {
-    let mut listing = Listing::new(Vec::new(), Completeness::Unknown);
-    loop {
-        match next(recv, deadline).await? {
-            Notification::Completeness(completeness) => listing.completeness = completeness,
-            Notification::Services { services, is_last } => {
-                listing.items.extend(services);
-                if is_last {
-                    return Ok(listing);
-                }
-            }
-            _ => return Err(unexpected("services")),
-        }
-    }
-}
-
-/// Forwards service lists from an agent to the subscriber, and fails over to another agent when necessary.
-async fn follow_services(
-    client: Client,
-    name: Option<String>,
-    mut last: Listing<Service>,
-    mut streams: (RecvHalf, SendHalf),
-    lists: mpsc::Sender<Result<Listing<Service>, ClientError>>,
-) {
-    if lists.send(Ok(last.clone())).await.is_err() {
-        return;
-    }
-    loop {
-        let notification = tokio::select! {
-            notification = next_services(&mut streams.0, None) => notification,
-            () = lists.closed() => return,
-        };
-        let services = match notification {
-            Ok(services) => services,
-            Err(error) if !error.is_temporary() => return drop(lists.send(Err(error)).await),
-            Err(_) => match client.service_lists(name.as_deref(), true, Instant::now() + client.timeout).await {
-                Ok((services, new_streams)) => {
-                    streams = new_streams;
-                    services
-                }
-                Err(error) => return drop(lists.send(Err(error)).await),
-            },
-        };
-        if services != last {
-            last.clone_from(&services);
-            if lists.send(Ok(services)).await.is_err() {
-                return;
-            }
-        }
-    }
 }
 
 /// A subscription to an agent's log output. Created by [`Client::monitor`].
@@ -554,7 +392,7 @@ impl Stream for Watch {
 }
 
 /// Receives the agent's next notification on the stream.
-async fn next(recv: &mut RecvHalf, deadline: Option<Instant>) -> Result<Notification, ClientError> {
+pub(super) async fn next(recv: &mut RecvHalf, deadline: Option<Instant>) -> Result<Notification, ClientError> {
     let late = || ClientError::TimedOut { why: "the agent did not respond in time".into() };
     let received = match deadline {
         Some(deadline) => timeout_at(deadline, recv.recv()).await.map_err(|_| late())?,

@@ -1,27 +1,29 @@
 //! Changes to the services of one agent: registration, maintenance and TTL checks.
 
 use super::Client;
+use super::discovery::ServiceStream;
 use super::error::ClientError;
-use super::events::next_services;
 use super::level::RequiredLevel;
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec::encode_named;
-use quorate_protocol::services::{Instances, LEVEL_SERVICE_REQUESTS, Service, ServiceDefinition, ServiceRequest};
+use quorate_protocol::services::{
+    CheckDefinition, CheckState, Instances, LEVEL_SERVICE_DETAILS, LEVEL_SERVICE_REQUESTS, Service, ServiceDefinition,
+    ServiceRequest,
+};
+use std::path::PathBuf;
 use tokio::time::Instant;
 
 /// Services belong to one agent, so these methods require a client that is [pinned](super::ConnectOptions::pinned) to
 /// that agent, and fail with [`ClientError::Invalid`] otherwise. They need no quorum and are safe to retry. The
 /// returned lists contain the affected services.
 impl Client {
-    /// Registers a service, or replaces the one with the same name and address. The registration persists across
+    /// Registers a service, or replaces the one with the same [id](ServiceDefinition::id). The registration persists across
     /// restarts of the agent.
     ///
     /// # Cancel safety
     /// If the future is dropped, the service may still be added.
     pub async fn add_service(&self, service: ServiceDefinition) -> Result<Vec<Service>, ClientError> {
-        if service.ca_file.as_ref().is_some_and(|path| path.to_str().is_none()) {
-            return Err(ClientError::Invalid { why: "the path of the CA file is not UTF-8".into() });
-        }
+        require_utf8(service.checks.iter().flatten().map(|check| &check.ca_file).chain([&service.ca_file]))?;
         self.change_services(ServiceRequest::Add(Box::new(service))).await
     }
 
@@ -69,19 +71,90 @@ impl Client {
         self.change_services(ServiceRequest::Renew { instances: instances.into(), failure: Some(reason.into()) }).await
     }
 
-    async fn change_services(&self, request: ServiceRequest) -> Result<Vec<Service>, ClientError> {
+    /// Adds or replaces a check of the instance with the id `instance`. With `None`, the check concerns all instances of the
+    /// agent. It needs an [id](CheckDefinition::id) of its own.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the check may still be added.
+    pub async fn add_check(&self, instance: Option<&str>, check: CheckDefinition) -> Result<Vec<Service>, ClientError> {
+        require_utf8([&check.ca_file])?;
+        self.change_services(ServiceRequest::AddCheck { instance: instance.map(Into::into), check: check.into() }).await
+    }
+
+    /// Removes a check that was added at run time.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the check may still be removed.
+    pub async fn remove_check(&self, id: &str) -> Result<Vec<Service>, ClientError> {
+        self.change_services(ServiceRequest::RemoveCheck { id: id.into() }).await
+    }
+
+    /// Sets the state of one [TTL check](CheckDefinition::ttl), with a text that all clients can read.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the state may still be set.
+    pub async fn report_check(&self, id: &str, state: CheckState, output: &str) -> Result<Vec<Service>, ClientError> {
+        self.change_services(ServiceRequest::ReportCheck { id: id.into(), state, output: output.into() }).await
+    }
+
+    /// Like [`set_maintenance`](Self::set_maintenance), for all present and future services of the agent.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn set_agent_maintenance(&self, reason: Option<&str>) -> Result<Vec<Service>, ClientError> {
+        self.change_services(ServiceRequest::AgentMaintenance { reason: reason.map(Into::into) }).await
+    }
+
+    #[doc(hidden)]
+    pub async fn change_services(&self, request: ServiceRequest) -> Result<Vec<Service>, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        let listing = self.send_change(&request, deadline).await?.next_listing(Some(deadline)).await;
+        listing.map(|listing| listing.items).map_err(unknown_if_timed_out)
+    }
+
+    /// Changes the services of the agent in this process, and returns the `sequence` of a directory that has the change.
+    #[doc(hidden)]
+    pub async fn change_directory(&self, request: &ServiceRequest) -> Result<u64, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        let ask = |_| Ok(RequestKind::ChangeInstances { request: encode_named(request) });
+        let mut stream = ServiceStream::new(self.open_stream_for_level(ask, deadline).await?);
+        Ok(stream.next_directory(Some(deadline)).await.map_err(unknown_if_timed_out)?.status.sequence)
+    }
+
+    async fn send_change(&self, request: &ServiceRequest, deadline: Instant) -> Result<ServiceStream, ClientError> {
         if !self.shared.pinned {
             return Err(ClientError::Invalid {
                 why: "services belong to one agent, so the client must be pinned".into(),
             });
         }
-        let deadline = Instant::now() + self.timeout;
-        let needed = RequiredLevel { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" };
-        let ask = |level| needed.check(level).map(|()| RequestKind::ChangeServices { request: encode_named(&request) });
-        let (mut recv, _send) = self.open_stream_for_level(ask, deadline).await?;
-        next_services(&mut recv, Some(deadline)).await.map(|listing| listing.items).map_err(|error| match error {
-            ClientError::TimedOut { why } => ClientError::Unknown { why },
-            error => error,
-        })
+        let needed = match request.is_basic() {
+            true => RequiredLevel { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" },
+            false => {
+                RequiredLevel { level: LEVEL_SERVICE_DETAILS.into(), what: "use such names, ids, labels or checks" }
+            }
+        };
+        let ask = |level| {
+            needed.check(level)?;
+            let request = encode_named(request);
+            Ok(match level >= LEVEL_SERVICE_DETAILS.into() {
+                true => RequestKind::ChangeInstances { request },
+                false => RequestKind::ChangeServices { request },
+            })
+        };
+        self.open_stream_for_level(ask, deadline).await.map(ServiceStream::new)
     }
+}
+
+fn unknown_if_timed_out(error: ClientError) -> ClientError {
+    match error {
+        ClientError::TimedOut { why } => ClientError::Unknown { why },
+        error => error,
+    }
+}
+
+fn require_utf8<'a>(ca_files: impl IntoIterator<Item = &'a Option<PathBuf>>) -> Result<(), ClientError> {
+    if ca_files.into_iter().flatten().any(|path| path.to_str().is_none()) {
+        return Err(ClientError::Invalid { why: "the path of the CA file is not UTF-8".into() });
+    }
+    Ok(())
 }

@@ -8,6 +8,7 @@ use quorate_membership::NAME_BYTES_MAX;
 use quorate_protocol::codec::Malformed;
 use quorate_protocol::events;
 use quorate_protocol::services::Offer;
+use quorate_protocol::services::registration::Registration;
 use quorate_protocol::shared_facts::{self, Fact};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -120,6 +121,19 @@ pub enum BroadcastMessage {
         /// In a response, the clock of the request.
         request: Option<ClockReading>,
     },
+    /// Replicates instances with their details. Requires feature level 12.
+    #[doc(hidden)]
+    Registrations(SyncMessage<Registration>),
+}
+
+/// A message that replicates the agents' maps of `T`. The variants correspond to `ServicesHash`, `ServicesHeld` and
+/// `Services` of [`BroadcastMessage`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum SyncMessage<T> {
+    Hash(u64),
+    Versions { asks: bool, next: Vec<(u64, ProcessRun, u64)> },
+    Changes { changes: Changes<T>, pass_on: bool },
 }
 
 /// A time on the monotonic clock of one process, in microseconds since its start. Earlier times are negative.
@@ -177,7 +191,7 @@ pub type ProcessRun = (u64, u64);
 
 /// A range of changes to the services of one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changes {
+pub struct Changes<T = Offer> {
     /// The agent's node id.
     pub node: u64,
     /// Identifies the agent process that made the changes, by its boot epoch (start count) and random boot id.
@@ -187,7 +201,14 @@ pub struct Changes {
     /// The number of the last change in this range.
     pub version: u64,
     /// Each service that changed in the range, with the number of its latest change.
-    pub offers: Vec<(u64, Offer)>,
+    pub offers: Vec<(u64, T)>,
+}
+
+impl<T> Changes<T> {
+    fn is_valid(&self, is_legal: fn(&T) -> bool) -> bool {
+        let is_new = |at: u64| at > self.after && at <= self.version;
+        self.node != 0 && self.after <= self.version && self.offers.iter().all(|(at, it)| is_new(*at) && is_legal(it))
+    }
 }
 
 /// An event or query that is delivered once to every member.
@@ -272,17 +293,16 @@ impl BroadcastMessage {
                 output.len().max(error.as_ref().map_or(0, String::len)) <= events::PAYLOAD_BYTES_MAX
             }
             Self::Facts { facts, .. } => facts.iter().all(|(key, fact)| shared_facts::is_legal(key, fact)),
-            Self::Services { changes, .. } => {
-                let is_new = |at: u64| at > changes.after && at <= changes.version;
-                changes.node != 0
-                    && changes.after <= changes.version
-                    && changes.offers.iter().all(|(at, offer)| is_new(*at) && offer.is_legal())
+            Self::Services { changes, .. } => changes.is_valid(Offer::is_legal),
+            Self::Registrations(SyncMessage::Changes { changes, .. }) => changes.is_valid(Registration::is_legal),
+            Self::ServicesHeld { next, .. } | Self::Registrations(SyncMessage::Versions { next, .. }) => {
+                next.iter().all(|(node, ..)| *node != 0)
             }
-            Self::ServicesHeld { next, .. } => next.iter().all(|(node, ..)| *node != 0),
             Self::FactsHash { .. }
             | Self::FactsHeld { .. }
             | Self::FactsWanted { .. }
             | Self::ServicesHash { .. }
+            | Self::Registrations(SyncMessage::Hash(_))
             | Self::Clock { .. } => true,
         };
         if is_valid { Ok(self) } else { Err(Malformed("news")) }

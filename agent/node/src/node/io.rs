@@ -21,6 +21,8 @@ use quorate_protocol::api::{
 use quorate_protocol::events::{Event, Notification, QueryEvent};
 use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::retention::RetentionStatus;
+use quorate_protocol::services::directory::Directory;
+use quorate_protocol::services::registration::Registration;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
 use quorate_protocol::topics::TopicResponse;
@@ -232,6 +234,14 @@ pub enum Input {
     LocalAddress(std::net::IpAddr),
     /// The current definition and health of a service that this agent offers.
     Offered(Offer),
+    /// The instances of this agent that have changed, with their details. The first such input has all of them.
+    #[doc(hidden)]
+    Registered {
+        /// The number of this change, which the directory then has in its status.
+        sequence: u64,
+        /// The new announcements.
+        changed: Vec<Registration>,
+    },
     /// The result of saving the gossiped key-value facts, as requested by `Output::SaveFacts`.
     FactsSaved {
         /// The id of the `SaveFacts`.
@@ -640,6 +650,9 @@ pub enum Output {
     },
     /// The complete current list of the cluster's services, sorted by name.
     Services(Arc<[Service]>),
+    /// A new version of the directory. There is none before the first `Input::Registered`.
+    #[doc(hidden)]
+    Directory(Arc<Directory>),
     /// The completeness of the lists of members and services has changed. They are incomplete at the start.
     #[doc(hidden)]
     Completeness(Completeness),

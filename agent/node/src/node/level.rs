@@ -16,7 +16,7 @@
 //! | 9 | the access table: its commands, its checkpoint section, and its distribution to all agents |
 //! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after`; consumers' leases of other durations |
 //! | 11 | producers' epochs and recent batches; conditional commits; each stream's last deleted offset; topics' Kafka names; DNS names in API certificates |
-//! | 12 | the time of each event; absences in the registry; the completeness of member and service lists; idle times of consumers; compact renewals; appending to the files `access` and `facts.json`; resting shards, and higher limits on shards; the Kafka ports' settings, deleted names, producers' timestamps and the metadata of commits |
+//! | 12 | the time of each event; absences in the registry; the completeness of member and service lists; idle times of consumers; compact renewals; appending to the files `access` and `facts.json`; resting shards, and higher limits on shards; the Kafka ports' settings, deleted names, producers' timestamps and the metadata of commits; compaction; ids, labels and several checks of services |
 //!
 //! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9; version 0.1.2 at level 10;
 //! version 0.1.3 at level 11. A format that version 0.1.3 cannot read needs level 12.

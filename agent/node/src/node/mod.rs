@@ -238,6 +238,7 @@ impl Node {
             }
             Input::LocalAddress(ip) => host.local_address = Some(ip),
             Input::Offered(offer) => self.broadcast.update_local_service(host, offer),
+            Input::Registered { sequence, changed } => self.broadcast.register(host, cx, sequence, changed),
             Input::Request(request) => self.request(now, request),
             Input::DialFailed { node } => self.links.dial_failed(now, node),
             Input::TagsSaved { id, result } => self.operations.tags_saved(cx, id, result),
@@ -363,6 +364,11 @@ impl Node {
         self.broadcast.services()
     }
 
+    #[cfg(test)]
+    pub(crate) fn directory(&self) -> Option<&quorate_protocol::services::directory::Directory> {
+        self.broadcast.directory()
+    }
+
     /// Returns whether this node's lists of members and services are complete.
     #[cfg(test)]
     pub(crate) fn completeness(&self) -> quorate_protocol::listing::Completeness {
@@ -434,6 +440,7 @@ impl Node {
         let is_idle = is_ending && self.replica.is_idle() && self.shards.is_idle(&self.host, now);
         self.access.tick(&self.host, &mut self.replica.cx, now);
         self.host.access = self.access.table().cloned();
+        self.host.known_level = self.replica.cx.state.registry.level().max(self.access.level_of_leader());
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
         self.replica.tick_commands(&self.host, now);
         self.process_pending(now);
@@ -443,7 +450,7 @@ impl Node {
         self.broadcast.tick(&self.host, &mut self.replica.cx, now);
         self.process_pending(now);
         self.update_completeness(now);
-        self.notices.tick(&mut self.host, &self.replica.cx, self.broadcast.facts(), self.broadcast.services(), now);
+        self.notices.tick(&mut self.host, &self.replica.cx, &self.broadcast, now);
     }
 
     /// Decides again whether the lists of members and services are complete, and publishes a change.

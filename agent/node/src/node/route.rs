@@ -266,7 +266,8 @@ impl Node {
             | RequestKind::Monitor { .. }
             | RequestKind::Services { .. }
             | RequestKind::ServiceListing { .. }
-            | RequestKind::ChangeServices { .. } => {
+            | RequestKind::ChangeServices { .. }
+            | RequestKind::ChangeInstances { .. } => {
                 let body = "watching needs a stream of its own";
                 self.replica.cx.answer(id, Err(not_applied(Code::Invalid, body, "")));
             }

@@ -88,7 +88,11 @@ impl World {
                 self.on_query_received(machine, run_id, id);
                 self.feed(machine, Input::QueryAnswered { id, answer: Some(query.payload) });
             }
-            Output::Services(_) | Output::Completeness(_) | Output::ServiceAddress(_) | Output::StoppedServices(_) => {}
+            Output::Services(_)
+            | Output::Directory(_)
+            | Output::Completeness(_)
+            | Output::ServiceAddress(_)
+            | Output::StoppedServices(_) => {}
             Output::JoinedLog { log_id } => {
                 process.log_id = Some(log_id);
                 if !self.machines[machine].foreign {

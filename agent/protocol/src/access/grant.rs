@@ -2,7 +2,12 @@
 
 use super::credential::check_team;
 use crate::limits::{KEY_BYTES_MAX, check_stream};
+use crate::services::registration::check_service_name;
 use serde::{Deserialize, Serialize};
+
+/// A grant for services is stored as one for the keys of this store. Released agents and clients could not decode an
+/// access table, or a backup, with another kind of grant.
+pub const SERVICE_GRANTS: &str = "quorate:services";
 
 /// What a grant allows. `Write` includes `Read`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,10 +42,12 @@ pub enum Resource {
     Consumer,
     /// Locks.
     Lock,
+    /// The names of services, which every team may list. [`Right::Write`] allows it to register them.
+    Service,
 }
 
 impl Resource {
-    /// Returns `stream`, `key`, `consumer` or `lock`.
+    /// Returns `stream`, `key`, `consumer`, `lock` or `service`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -48,6 +55,7 @@ impl Resource {
             Self::Key => "key",
             Self::Consumer => "consumer",
             Self::Lock => "lock",
+            Self::Service => "service",
         }
     }
 }
@@ -98,7 +106,29 @@ impl Grant {
                 Err("streams that begin with $ have the keys of all teams: grant a prefix of keys instead".into())
             }
             Resource::Stream if !self.prefix.is_empty() => check_stream(&self.prefix).map_err(|why| why.to_string()),
-            Resource::Stream | Resource::Consumer | Resource::Lock => Ok(()),
+            Resource::Service if self.right == Right::Read => Err("every team may list services: grant write".into()),
+            Resource::Service if !self.prefix.is_empty() => {
+                check_service_name(&self.prefix).map_err(|why| why.to_string())
+            }
+            Resource::Stream | Resource::Consumer | Resource::Lock | Resource::Service => Ok(()),
         }
+    }
+
+    /// Returns the grant as it is sent and stored. See [`SERVICE_GRANTS`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encoded(&self) -> Self {
+        match self.resource {
+            Resource::Service => Self { resource: Resource::Key, ..self.clone() }.in_store(SERVICE_GRANTS),
+            _ => self.clone(),
+        }
+    }
+
+    /// Reverses [`encoded`](Self::encoded).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn decoded(self) -> Self {
+        let is_service = self.store == SERVICE_GRANTS && self.right == Right::Write;
+        if is_service { Self { resource: Resource::Service, ..self }.in_store("") } else { self }
     }
 }

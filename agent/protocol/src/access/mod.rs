@@ -8,7 +8,7 @@ mod request;
 pub use credential::check_team;
 pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole};
 pub use dns_names::{DnsNameChange, NAMES_MAX as DNS_NAMES_MAX, dns_name};
-pub use grant::{Grant, Resource, Right};
+pub use grant::{Grant, Resource, Right, SERVICE_GRANTS};
 #[doc(hidden)]
 pub use request::AccessCall;
 pub use request::JoinTerms;

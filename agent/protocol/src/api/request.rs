@@ -238,14 +238,24 @@ pub enum RequestKind {
     /// supports feature level 12.
     #[doc(hidden)]
     MemberListing,
-    /// Like [`Services`](Self::Services), but `Notification::Completeness` precedes each list. Requires an agent that
-    /// supports feature level 12.
+    /// Like [`Services`](Self::Services), but answered with `Notification::Directory`. Requires an agent that supports
+    /// feature level 12.
     #[doc(hidden)]
     ServiceListing {
         /// If set, lists only the instances of the service with this name.
         name: Option<String>,
-        /// Whether to send the list again whenever it or its completeness changes.
+        /// Whether to send each later change too.
         follow: bool,
+        /// Whether to send the whole directory, with the members that have no instances.
+        is_whole: bool,
+    },
+    /// Like [`ChangeServices`](Self::ChangeServices), but answered with `Notification::Directory`. Requires an agent that
+    /// supports feature level 12.
+    #[doc(hidden)]
+    ChangeInstances {
+        /// A `ServiceRequest`, encoded as MessagePack with field names.
+        #[serde(with = "serde_bytes")]
+        request: Vec<u8>,
     },
 }
 

@@ -9,7 +9,7 @@ pub use filter::{Filter, KINDS};
 pub use object::{EventObject, PayloadObject, ServiceObject};
 
 use crate::has_fields::with_fields;
-use crate::listing::Completeness;
+
 use crate::services::Service;
 use crate::shared_facts::Fact;
 use serde::{Deserialize, Serialize};
@@ -256,9 +256,15 @@ pub enum Notification {
         /// Whether the output was truncated.
         is_truncated: bool,
     },
-    /// The completeness of the service list that follows. Sent only for `RequestKind::ServiceListing`.
+    /// Changes of the directory of services. Sent only for the requests that say so.
     #[doc(hidden)]
-    Completeness(Completeness),
+    Directory {
+        /// A list of `DirectoryChange`, encoded as MessagePack with field names.
+        #[serde(with = "serde_bytes")]
+        changes: Vec<u8>,
+        /// Whether the changes complete a version.
+        is_last: bool,
+    },
 }
 
 with_fields!(

@@ -3,7 +3,7 @@
 
 use super::{Event, EventMember, FactEvent};
 use crate::codec::base64;
-use crate::services::Service;
+use crate::services::{Service, ServiceDetails};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use time::OffsetDateTime;
@@ -59,12 +59,14 @@ pub struct ServiceObject<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
     reason: &'a str,
     tags: &'a BTreeMap<String, String>,
+    #[serde(flatten)]
+    details: &'a Option<Box<ServiceDetails>>,
 }
 
 impl<'a> From<&'a Service> for ServiceObject<'a> {
     fn from(service: &'a Service) -> Self {
-        let Service { name, address, agent, state, since, reason, tags } = service;
-        Self { name, address, agent, state: state.word(), since: rfc3339(*since), reason, tags }
+        let Service { name, address, agent, state, since, reason, tags, details } = service;
+        Self { name, address, agent, state: state.word(), since: rfc3339(*since), reason, tags, details }
     }
 }
 

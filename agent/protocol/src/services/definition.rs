@@ -1,5 +1,7 @@
 //! The definition of a service, as used in the configuration, in requests and in `services.json`.
 
+use super::check::{CheckDefinition, add_header};
+use super::registration::fits_offer;
 use crate::duration::written;
 use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,7 @@ with_fields!(
     pub struct ServiceDefinition {
         #[doc(hidden)]
         pub name: String,
+        #[serde(default)]
         #[doc(hidden)]
         pub address: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,11 +57,29 @@ with_fields!(
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         #[doc(hidden)]
         pub tags: BTreeMap<String, String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub id: Option<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[doc(hidden)]
+        pub labels: Vec<String>,
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        #[doc(hidden)]
+        pub meta: BTreeMap<String, String>,
+        /// If set, these replace the check of `address`.
+        #[serde(default, alias = "check", skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub checks: Option<Vec<CheckDefinition>>,
+        /// A JSON object with the fields that only Consul's clients read, such as `Weights`.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        #[doc(hidden)]
+        pub consul_fields: String,
     }
 );
 
 impl ServiceDefinition {
-    /// Defines the service `name` at `address`: `HOST:PORT`, or `:PORT` on the agent's machine.
+    /// Defines the service `name` at `address`: `HOST:PORT`, or `:PORT` on the agent's machine. If no check
+    /// needs the port, the address may also be `HOST`, or empty for the agent's machine.
     pub fn new(name: impl Into<String>, address: impl Into<String>) -> Self {
         Self { name: name.into(), address: address.into(), ..Self::default() }
     }
@@ -105,11 +126,7 @@ impl ServiceDefinition {
 
     /// Adds a header to the requests of an HTTP or HTTPS check. The values of a repeated name are joined with commas.
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        let (name, value) = (name.into(), value.into());
-        match self.headers.iter_mut().find(|(existing, _)| existing.eq_ignore_ascii_case(&name)) {
-            Some((_, values)) => *values = format!("{values}, {value}"),
-            None => drop(self.headers.insert(name, value)),
-        }
+        add_header(&mut self.headers, name.into(), value.into());
         self
     }
 
@@ -117,5 +134,36 @@ impl ServiceDefinition {
     pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.tags.insert(key.into(), value.into());
         self
+    }
+
+    /// Sets the id, which is unique within the agent. The default is `NAME@ADDRESS`.
+    pub fn id(self, id: impl Into<String>) -> Self {
+        Self { id: Some(id.into()), ..self }
+    }
+
+    /// Adds a label: any text, which Consul's clients see as a tag.
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        self.labels.push(label.into());
+        self
+    }
+
+    /// Adds metadata. Unlike tags and labels, it selects nothing in DNS.
+    pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.meta.insert(key.into(), value.into());
+        self
+    }
+
+    /// Replaces the check of the service's address by `checks`, which must all pass. With none, the service is healthy
+    /// while its agent runs.
+    pub fn checks(self, checks: impl IntoIterator<Item = CheckDefinition>) -> Self {
+        Self { checks: Some(checks.into_iter().collect()), ..self }
+    }
+
+    /// Returns whether agents below feature level 12 accept the definition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_basic(&self) -> bool {
+        let has_details = !self.labels.is_empty() || !self.meta.is_empty() || !self.consul_fields.is_empty();
+        self.id.is_none() && self.checks.is_none() && !has_details && fits_offer(&self.name, &self.address)
     }
 }

@@ -1,11 +1,14 @@
 //! Requests that change the services of one agent. They are encoded with field names, so they may gain optional fields.
 
+use super::check::{CheckDefinition, CheckState};
 use super::definition::ServiceDefinition;
 use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
 /// The minimum feature level (cluster-wide format version) at which agents support service changes at run time.
 pub const LEVEL_SERVICE_REQUESTS: u64 = 5;
+/// The feature level that introduced ids, labels, metadata and several checks.
+pub const LEVEL_SERVICE_DETAILS: u32 = 12;
 
 with_fields!(
     /// Selects services of one agent.
@@ -19,6 +22,9 @@ with_fields!(
         pub name: Option<String>,
         #[doc(hidden)]
         pub address: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub id: Option<String>,
     }
 );
 
@@ -26,19 +32,24 @@ impl Instances {
     /// Selects all services of the agent.
     #[must_use]
     pub fn all() -> Self {
-        Self { name: None, address: None }
+        Self { name: None, address: None, id: None }
+    }
+
+    /// Selects the instance with this id.
+    pub fn with_id(id: impl Into<String>) -> Self {
+        Self { id: Some(id.into()), ..Self::all() }
     }
 }
 
 impl From<&str> for Instances {
     fn from(name: &str) -> Self {
-        Self { name: Some(name.into()), address: None }
+        Self { name: Some(name.into()), ..Self::all() }
     }
 }
 
 impl From<(&str, &str)> for Instances {
     fn from((name, address): (&str, &str)) -> Self {
-        Self { name: Some(name.into()), address: Some(address.into()) }
+        Self { name: Some(name.into()), address: Some(address.into()), id: None }
     }
 }
 
@@ -57,4 +68,48 @@ pub enum ServiceRequest {
         instances: Instances,
         failure: Option<String>,
     },
+    /// Like `Add`, but keeps those checks of an existing instance that the definition does not replace.
+    Merge(Box<ServiceDefinition>),
+    /// Adds or replaces a check of the instance with this id, or else of the agent.
+    AddCheck {
+        instance: Option<String>,
+        check: Box<CheckDefinition>,
+    },
+    RemoveCheck {
+        id: String,
+    },
+    /// Renews one TTL check.
+    ReportCheck {
+        id: String,
+        state: CheckState,
+        output: String,
+    },
+    /// Like `Maintenance`, for all present and future instances of the agent.
+    AgentMaintenance {
+        reason: Option<String>,
+    },
+}
+
+impl ServiceRequest {
+    /// Returns whether agents below feature level 12 understand the request.
+    #[must_use]
+    pub fn is_basic(&self) -> bool {
+        match self {
+            Self::Add(definition) => definition.is_basic(),
+            Self::Remove(instances) | Self::Maintenance { instances, .. } | Self::Renew { instances, .. } => {
+                instances.id.is_none()
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the agent would store something that a release below feature level 12 cannot read.
+    #[must_use]
+    pub fn stores_details(&self) -> bool {
+        match self {
+            Self::Add(definition) => !definition.is_basic(),
+            Self::Merge(_) | Self::AddCheck { .. } | Self::RemoveCheck { .. } | Self::AgentMaintenance { .. } => true,
+            Self::Remove(_) | Self::Maintenance { .. } | Self::Renew { .. } | Self::ReportCheck { .. } => false,
+        }
+    }
 }

@@ -89,3 +89,18 @@ pub(super) fn deserialize_origins<'de, D: Deserializer<'de>>(from: D) -> Result<
     let origins = texts.iter().flat_map(|text| text.split(',')).filter(|text| !text.trim().is_empty());
     origins.map(|text| origin(text).map_err(de::Error::custom)).collect()
 }
+
+/// The name of the only datacenter, for Consul's clients.
+pub(crate) const DATACENTER: &str = "dc1";
+
+/// Validates a DNS domain, and returns it in lower case, without dots at its ends.
+pub(crate) fn dns_domain(text: &str) -> Result<String, String> {
+    /// Leaves space for the names below it.
+    const BYTES_MAX: usize = 128;
+    let domain = text.trim_matches('.').to_ascii_lowercase();
+    if domain.len() > BYTES_MAX {
+        return Err(format!("a domain has at most {BYTES_MAX} bytes"));
+    }
+    let checked = domain.split('.').try_for_each(|label| quorate_protocol::limits::check_dns_label("label", label));
+    checked.map(|()| domain).map_err(|why| why.to_string())
+}

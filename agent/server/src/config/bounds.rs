@@ -100,14 +100,7 @@ impl Config {
             let why = format!("at most {SERVICES_MAX} are allowed, got {}", self.service.len());
             return bad("service", why, "move some of them to other agents");
         }
-        let mut seen = BTreeSet::new();
-        if let Some(duplicate) = self.service.iter().find(|service| !seen.insert((&service.name, &service.address))) {
-            return bad(
-                "service",
-                format!("{} at {} is given twice", duplicate.name, duplicate.address),
-                "give it once",
-            );
-        }
+        self.validate_discovery()?;
         if let Err(why) = limits::check_tags(&self.tags) {
             return bad("tags", why, "write tags as key=value");
         }
@@ -131,6 +124,32 @@ impl Config {
         }
         self.validate_own_authority()?;
         self.validate_tunables()
+    }
+
+    fn validate_discovery(&self) -> Result<(), InvalidKey> {
+        let mut ids = BTreeSet::new();
+        if let Some(duplicate) = self.service.iter().find(|service| !ids.insert(service.id())) {
+            let why = format!("{} at {} is given twice", duplicate.name, duplicate.address);
+            return bad("service", why, "give it once, or give each instance an id of its own");
+        }
+        let mut check_ids = BTreeSet::new();
+        for check in self.service.iter().flat_map(|service| service.health_checks()) {
+            if !check_ids.insert(check.id().to_owned()) {
+                return bad("service", format!("the check {} is given twice", check.id()), "give it another id");
+            }
+            if check.remove_after.is_some() {
+                return bad("service", "the agent cannot remove a configured service", "omit remove_after");
+            }
+        }
+        if let Some(Err(why)) = self.dns_domain.as_deref().map(super::api::dns_domain) {
+            return bad("dns_domain", why, "correct it");
+        }
+        let is_public = self.consul.is_some_and(|addr| !addr.ip().to_canonical().is_loopback());
+        if is_public && self.consul_token_file.is_some() {
+            let why = "requests without a token are served only on loopback";
+            return bad("consul_token_file", why, "give `consul` only a port, or let the clients send tokens");
+        }
+        Ok(())
     }
 
     fn validate_own_authority(&self) -> Result<(), InvalidKey> {

@@ -1,29 +1,27 @@
 //! Configuration of local services and their health checks. They are set with `[[service]]` in the file or `--service`
 //! on the command line.
 
+use super::checks::{
+    Check, FAILURES_DEFAULT, HealthCheck, INTERVAL_DEFAULT, TIMEOUT_DEFAULT, check_address, check_id, is_path,
+    with_default_port,
+};
 use super::paths::unquoted;
-use hyper::header::{HeaderName, HeaderValue};
+use quorate_protocol::fields;
 use quorate_protocol::limits::{check_tags, shown};
-use quorate_protocol::services::{ADDRESS_BYTES_MAX, ServiceDefinition, TAGS_BYTES_MAX, check_name, tags_bytes};
-use quorate_protocol::{duration, fields};
+use quorate_protocol::services::registration::{
+    DESCRIPTION_BYTES_MAX, Description, WHOLE_AGENT, check_service_name, default_check_id, default_id, join_address,
+    split_address,
+};
+use quorate_protocol::services::{CHECKS_MAX, CheckDefinition, ServiceDefinition, TAGS_BYTES_MAX, tags_bytes};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Default interval between health checks.
-const INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
-/// Minimum interval between health checks. More frequent checks would put noticeable load on the service.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Default timeout of a health check.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-/// Default number of consecutive failed checks after which a service counts as failing.
-const FAILURES_DEFAULT: u32 = 2;
-/// Maximum total size of a check's HTTP headers, in bytes. Servers reject requests that are much larger.
-const HEADERS_BYTES_MAX: usize = 8 << 10;
-
 /// A local service that this agent health-checks.
+///
+/// For an id, labels, metadata or several checks, convert a [`ServiceDefinition`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "ServiceDefinition", into = "ServiceDefinition")]
 #[non_exhaustive]
@@ -48,63 +46,169 @@ pub struct CheckedService {
     pub ca_file: Option<PathBuf>,
     /// The name that an HTTPS check expects in the certificate; by default the host of the request.
     pub server_name: Option<String>,
+    id: Option<String>,
+    labels: Vec<String>,
+    meta: BTreeMap<String, String>,
+    consul_fields: String,
+    /// If set, these replace the check that the public fields describe.
+    checks: Option<Vec<HealthCheck>>,
 }
 
-/// A kind of health check for a service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Check {
-    /// Passes if the service accepts a TCP connection.
-    Tcp,
-    /// Passes if a `GET` of this path returns a status from 200 to 399.
-    Http(String),
-    /// Passes if this shell command exits with status 0.
-    Command(String),
-    /// Like [`Http`](Self::Http), but over TLS.
-    Https(String),
-    /// Passes if a program has reported the service as healthy (renewed it) within this duration.
-    Ttl(Duration),
+impl CheckedService {
+    /// Returns the entry that has the checks of the whole agent.
+    pub(crate) fn of_agent(checks: Vec<HealthCheck>) -> Self {
+        Self {
+            name: WHOLE_AGENT.into(),
+            address: String::new(),
+            check: Check::Tcp,
+            every: INTERVAL_DEFAULT,
+            timeout: TIMEOUT_DEFAULT,
+            failures: FAILURES_DEFAULT,
+            tags: BTreeMap::new(),
+            headers: BTreeMap::new(),
+            ca_file: None,
+            server_name: None,
+            id: Some(WHOLE_AGENT.into()),
+            labels: Vec::new(),
+            meta: BTreeMap::new(),
+            consul_fields: String::new(),
+            checks: Some(checks),
+        }
+    }
+
+    pub(crate) fn id(&self) -> String {
+        self.id.clone().unwrap_or_else(|| default_id(&self.name, &self.address))
+    }
+
+    pub(crate) fn description(&self) -> Description {
+        let definition = ServiceDefinition::from(self.clone());
+        let is_basic = definition.is_basic();
+        let ServiceDefinition { name, address, tags, labels, meta, consul_fields, .. } = definition;
+        Description { id: self.id(), name, address, tags, labels, meta, consul_fields, is_basic }
+    }
+
+    pub(crate) fn health_checks(&self) -> Vec<HealthCheck> {
+        self.checks.clone().unwrap_or_else(|| vec![self.single_check()])
+    }
+
+    /// Returns the check that the public fields describe.
+    fn single_check(&self) -> HealthCheck {
+        let Self { address, check, every, timeout, failures, headers, ca_file, server_name, .. } = self.clone();
+        let target = match &check {
+            Check::Tcp => CheckDefinition::tcp(&address),
+            Check::Http(path) => CheckDefinition::http(format!("http://{address}{path}")),
+            Check::Https(path) => CheckDefinition::http(format!("https://{address}{path}")),
+            Check::Ttl(ttl) => CheckDefinition::ttl(*ttl),
+            Check::Command(line) => {
+                fields::CheckDefinition { command: Some(line.clone()), ..Default::default() }.build()
+            }
+        };
+        let definition = target.id(default_check_id(&self.id())).every(every).timeout(timeout).failures(failures);
+        let definition = fields::CheckDefinition { headers, ca_file, server_name, ..definition.into() }.build();
+        HealthCheck { definition, address, check, every, timeout, failures, remove_after: None }
+    }
+
+    /// Replaces all checks, unless they are invalid together.
+    pub(crate) fn with_checks(self, checks: Vec<CheckDefinition>) -> Result<Self, String> {
+        let bytes: usize = checks.iter().map(|it| it.id.len() + it.name.len() + it.notes.len()).sum();
+        if checks.len() > CHECKS_MAX || bytes > DESCRIPTION_BYTES_MAX {
+            return Err(format!(
+                "checks: the limits are {CHECKS_MAX}, and {DESCRIPTION_BYTES_MAX} bytes of ids, names and notes"
+            ));
+        }
+        let mut ids = BTreeSet::new();
+        if let Some(repeated) = checks.iter().find(|check| !ids.insert(&check.id)) {
+            return Err(format!("checks: the id {} is given twice", shown(&repeated.id)));
+        }
+        let checks = checks.into_iter().map(HealthCheck::try_from).collect::<Result<_, _>>()?;
+        let Self { name, address, tags, id, labels, meta, consul_fields, .. } = self;
+        Ok(Self { name, address, tags, id, labels, meta, consul_fields, ..Self::of_agent(checks) })
+    }
+
+    fn check_description(&self) -> Result<(), String> {
+        self.id.as_deref().map_or(Ok(()), check_id)?;
+        check_tags(&self.tags).map_err(|error| format!("tags: {error}"))?;
+        if tags_bytes(&self.tags) > TAGS_BYTES_MAX {
+            return Err(format!("tags: a service may have at most {TAGS_BYTES_MAX} bytes of them"));
+        }
+        if self.description().bytes().max(default_check_id(&self.id()).len()) > DESCRIPTION_BYTES_MAX {
+            return Err(format!(
+                "the id, tags, labels and metadata have at most {DESCRIPTION_BYTES_MAX} bytes together"
+            ));
+        }
+        Ok(())
+    }
 }
 
 impl TryFrom<ServiceDefinition> for CheckedService {
     type Error = String;
 
     fn try_from(definition: ServiceDefinition) -> Result<Self, String> {
-        check_name(&definition.name).map_err(|error| error.to_string())?;
-        check_address(&definition.address)?;
+        check_service_name(&definition.name).map_err(|error| error.to_string())?;
         let check = parse_check(&definition)?;
-        let ServiceDefinition { name, address, every, timeout, failures, ca_file, server_name, headers, tags, .. } =
-            definition;
-        let every = every.map_or(Ok(INTERVAL_DEFAULT), |text| span("every", &text, INTERVAL_MIN))?;
-        let timeout = timeout.map_or(Ok(TIMEOUT_DEFAULT), |text| span("timeout", &text, Duration::from_millis(1)))?;
-        let failures = failures.unwrap_or(FAILURES_DEFAULT);
-        if failures == 0 {
-            return Err("failures: at least one failure is needed".into());
+        let ServiceDefinition {
+            name,
+            address,
+            every,
+            timeout,
+            failures,
+            ca_file,
+            server_name,
+            headers,
+            tags,
+            id,
+            labels,
+            meta,
+            checks,
+            consul_fields,
+            ..
+        } = definition;
+        if checks.is_none() && check.connects() || !is_host(&address) {
+            check_address(&address)?;
         }
-        check_tags(&tags).map_err(|error| format!("tags: {error}"))?;
-        if tags_bytes(&tags) > TAGS_BYTES_MAX {
-            return Err(format!("tags: a service may have at most {TAGS_BYTES_MAX} bytes of them"));
+        let options =
+            fields::CheckDefinition { every, timeout, failures, ca_file, server_name, headers, ..Default::default() }
+                .build();
+        if checks.is_some() && (check != Check::Tcp || options != CheckDefinition::default()) {
+            return Err(
+                "a service with a list of checks has options such as http, ttl and every only in that list".into()
+            );
         }
-        if !headers.is_empty() && !matches!(check, Check::Http(_) | Check::Https(_)) {
-            return Err("headers: only an HTTP or HTTPS check sends them".into());
+        let HealthCheck { definition, address, check, every, timeout, failures, .. } =
+            HealthCheck::new(options, address, check)?;
+        let CheckDefinition { headers, ca_file, server_name, .. } = definition;
+        let service = Self {
+            name,
+            address,
+            check,
+            every,
+            timeout,
+            failures,
+            tags,
+            headers,
+            ca_file,
+            server_name,
+            id,
+            labels,
+            meta,
+            consul_fields,
+            checks: None,
+        };
+        service.check_description()?;
+        let Some(mut checks) = checks else { return Ok(service) };
+        let prefix = default_check_id(&service.id());
+        let is_single = checks.len() == 1;
+        for (number, check) in (1..=CHECKS_MAX).zip(&mut checks).filter(|(_, check)| check.id.is_empty()) {
+            check.id = if is_single { prefix.clone() } else { format!("{prefix}:{number}") };
         }
-        check_headers(&headers)?;
-        if (ca_file.is_some() || server_name.is_some()) && !matches!(check, Check::Https(_)) {
-            return Err("only an HTTPS check uses a CA file or a server name".into());
-        }
-        let is_name = |name: &&String| tokio_rustls::rustls::pki_types::ServerName::try_from(name.as_str()).is_ok();
-        if let Some(name) = server_name.as_ref().filter(|name| !is_name(name)) {
-            return Err(format!("server_name: {} is neither a host name nor an IP address", shown(name)));
-        }
-        Ok(Self { name, address, check, every, timeout, failures, tags, headers, ca_file, server_name })
+        service.with_checks(checks)
     }
 }
 
-fn span(key: &str, text: &str, min: Duration) -> Result<Duration, String> {
-    match duration::parse(text) {
-        Ok(span) if span < min => Err(format!("{key}: at least {} is needed", duration::written(min))),
-        read => read.map_err(|error| format!("{key}: {error}")),
-    }
+/// Returns whether `address` is empty, or a valid host without a port.
+fn is_host(address: &str) -> bool {
+    let (host, port) = split_address(address);
+    port.is_none() && host.parse::<u32>().is_err() && check_address(&join_address(host, Some(1))).is_ok()
 }
 
 fn parse_check(definition: &ServiceDefinition) -> Result<Check, String> {
@@ -116,32 +220,22 @@ fn parse_check(definition: &ServiceDefinition) -> Result<Check, String> {
         (None, None, None, None) => Ok(Check::Tcp),
         (Some(http), None, None, None) => path("http", http).map(Check::Http),
         (None, Some(https), None, None) => path("https", https).map(Check::Https),
-        (None, None, Some(command), None) if command.trim().is_empty() => Err("command: it is empty".into()),
-        (None, None, Some(command), None) => Ok(Check::Command(command.clone())),
-        (None, None, None, Some(ttl)) => span("ttl", ttl, INTERVAL_MIN).map(Check::Ttl),
+        (None, None, Some(command), None) => Check::command(command),
+        (None, None, None, Some(ttl)) => Check::ttl(ttl),
         _ => Err("a service has only one check: http, https, command or ttl".into()),
     }
 }
 
-/// Validates the HTTP headers of a check. Errors never include a header value, which may be a secret.
-fn check_headers(headers: &BTreeMap<String, String>) -> Result<(), String> {
-    if tags_bytes(headers) > HEADERS_BYTES_MAX {
-        return Err(format!("headers: a check may have at most {HEADERS_BYTES_MAX} bytes of them"));
-    }
-    headers.iter().try_for_each(|(name, value)| {
-        HeaderName::from_str(name).map_err(|_| format!("headers: {} is not the name of a header", shown(name)))?;
-        HeaderValue::from_str(value)
-            .map(drop)
-            .map_err(|_| format!("headers: the value of {name} has a control character"))
-    })
-}
-
 impl From<CheckedService> for ServiceDefinition {
     fn from(service: CheckedService) -> Self {
-        let CheckedService { name, address, check, every, timeout, failures, tags, headers, ca_file, server_name } =
-            service;
-        let plain = Self::new(name, address).into();
-        let definition = fields::ServiceDefinition { ca_file, server_name, headers, tags, ..plain }.build();
+        let CheckedService { name, address, tags, id, labels, meta, consul_fields, .. } = service;
+        let plain =
+            fields::ServiceDefinition { name, address, tags, id, labels, meta, consul_fields, ..Default::default() };
+        if let Some(checks) = service.checks {
+            return plain.build().checks(checks.into_iter().map(Into::into));
+        }
+        let CheckedService { check, every, timeout, failures, headers, ca_file, server_name, .. } = service;
+        let definition = fields::ServiceDefinition { ca_file, server_name, headers, ..plain }.build();
         let definition = definition.every(every).timeout(timeout).failures(failures);
         match check {
             Check::Tcp => definition,
@@ -179,31 +273,13 @@ pub fn split_service(text: &str) -> Result<ServiceDefinition, String> {
         Some(at) if !target[..at].ends_with(':') => (&target[..at], Some(&target[at..])),
         _ => (target, None),
     };
-    let default_port = url.filter(|_| !address.contains(':') || address.ends_with(']')).map(|(_, port)| port);
     let definition =
-        ServiceDefinition::new(name, default_port.map_or(address.into(), |port| format!("{address}:{port}")));
+        ServiceDefinition::new(name, url.map_or(address.into(), |(_, port)| with_default_port(address, port)));
     Ok(match (secure, path) {
         (Some(_), path) => definition.https(path.unwrap_or("/")),
         (None, Some(path)) => definition.http(path),
         (None, None) => definition,
     })
-}
-
-/// Validates a service address. `:PORT` refers to this machine.
-fn check_address(address: &str) -> Result<(), String> {
-    let port = address.strip_prefix(':');
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    match port {
-        Some(port) if is_port(port) => Ok(()),
-        Some(_) => Err(format!("address: {} has no valid port", shown(address))),
-        None if is_port(address) => Err(format!("address: write the port as :{address}")),
-        None if address.len() > ADDRESS_BYTES_MAX => Err("address: it is too long".into()),
-        None => super::host_and_port(address).map_err(|why| format!("address: {why}")),
-    }
-}
-
-fn is_path(text: &str) -> bool {
-    text.starts_with('/') && text.bytes().all(|b| b.is_ascii_graphic())
 }
 
 #[cfg(test)]
@@ -234,7 +310,7 @@ mod tests {
     fn malformed_service_flag_is_rejected_with_reason() {
         for (text, why) in [
             ("web", "web=:8080"),
-            ("Web=:8080", "service name"),
+            ("w/b=:8080", "service name"),
             ("web=8080", "write the port as :8080"),
             ("web=:http", "no valid port"),
             ("web=:0", "no valid port"),

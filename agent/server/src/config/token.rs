@@ -69,7 +69,7 @@ impl TokenSource {
             return Ok(token);
         }
         let (origin, text) = match (&self.file, &self.variable) {
-            (Some(file), _) => (file.display().to_string(), read_file(file)?),
+            (Some(file), _) => (file.display().to_string(), read_file(file, "--token-file")?),
             (None, Some(value)) => (TOKEN_VARIABLE.to_owned(), value.to_string_lossy().into_owned()),
             (None, None) => {
                 let next = format!("set {TOKEN_VARIABLE} or --token-file; `quorate token create` makes a token");
@@ -105,14 +105,16 @@ pub fn without_tokens(mut text: String) -> String {
     text
 }
 
-fn read_file(path: &Path) -> Result<String, ConfigError> {
+/// Reads the file with a token that `flag` names.
+pub(crate) fn read_file(path: &Path, flag: &str) -> Result<String, ConfigError> {
     if resembles_token(&path.to_string_lossy()) {
-        let next = format!("put the token into a file, or into {TOKEN_VARIABLE}");
-        return Err(ConfigError::new("--token-file is a token", "it must name a file", next));
+        let or_variable = if flag == "--token-file" { format!(", or into {TOKEN_VARIABLE}") } else { String::new() };
+        let next = format!("put the token into a file{or_variable}");
+        return Err(ConfigError::new(format!("{flag} is a token"), "it must name a file", next));
     }
     let (what, mut bytes) = (format!("cannot read {}", path.display()), Vec::new());
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|error| ConfigError::new(&what, error, "check the path given with --token-file"))?;
+        .map_err(|error| ConfigError::new(&what, error, format!("check the path given with {flag}")))?;
     text::decode(bytes).map_err(|text::DecodeError { why, next }| ConfigError::new(what, why, next))
 }

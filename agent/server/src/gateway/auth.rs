@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long requests may continue after the gateway was asked to stop.
-const STOP_GRACE: Duration = Duration::from_secs(1);
+pub(super) const STOP_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) struct Gate {
     pub(super) backend: Arc<dyn Backend>,
@@ -69,7 +69,7 @@ impl Gate {
     }
 
     /// Refuses a request that a browser may have sent for a page of another site, directly or by DNS rebinding.
-    fn check_is_local(&self, request: &Request) -> Result<(), Problem> {
+    pub(super) fn check_is_local(&self, request: &Request) -> Result<(), Problem> {
         let refused = |what, hint| Err(Problem::unauthenticated(what, hint).with_status(StatusCode::FORBIDDEN));
         let of_header = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
         let Some(host) = request.uri().authority().cloned().or_else(of_header).filter(is_loopback) else {
@@ -92,7 +92,7 @@ fn is_loopback(authority: &Authority) -> bool {
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-fn bearer_token(request: &Request) -> Result<Option<&str>, Problem> {
+pub(super) fn bearer_token(request: &Request) -> Result<Option<&str>, Problem> {
     let mut values = request.headers().get_all(header::AUTHORIZATION).iter();
     let Some(value) = values.next() else { return Ok(None) };
     match (value.to_str().ok().and_then(|value| value.split_once(' ')), values.next()) {

@@ -10,8 +10,9 @@
 //! | `routes`, `route_table`, `openapi` | the operations and their description |
 //! | `probes` | the health probes |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
-//! | `problem`, `response`, `reserved` | responses |
+//! | `problem`, `response`, `reserved`, `headers` | responses |
 //! | `kafka`, `leaders`, `stream_cache` | the Kafka port, which shares the listener, the callers and their limits |
+//! | `consul` | the Consul port, which shares them too |
 
 mod auth;
 pub mod backend;
@@ -19,7 +20,9 @@ mod body;
 mod call;
 pub mod caller;
 mod console;
+pub(crate) mod consul;
 mod cursor;
+mod headers;
 #[cfg(feature = "kafka")]
 pub(crate) mod kafka;
 mod lags;
@@ -46,21 +49,17 @@ mod stream_cache;
 
 use axum::body::HttpBody;
 use axum::extract::Request;
-use axum::http::header::{self, HeaderName, HeaderValue};
-use axum::http::{Method, StatusCode, Uri, Version};
+use axum::http::header::{self, HeaderValue};
+use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{Redirect, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
 use backend::Backend;
 use problem::Problem;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::watch;
-use tower_http::cors::CorsLayer;
 
-/// How long a browser may cache the result of a preflight request.
-const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
+use tokio::sync::watch;
 
 /// Returns the service for all requests. Pages from `origins` may call it. Once `stop` is true, streams end, and
 /// requests get a second to finish.
@@ -79,19 +78,7 @@ pub fn router(backend: Arc<dyn Backend>, origins: &[String], stop: watch::Receiv
         .merge(console::routes())
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(unknown_route);
-    let router = if origins.is_empty() { router } else { router.layer(cors(origins)) };
-    router.layer(middleware::from_fn(complete_response))
-}
-
-fn cors(origins: Vec<HeaderValue>) -> CorsLayer {
-    let standard = [header::AUTHORIZATION, header::CONTENT_TYPE, header::IF_MATCH, header::IF_NONE_MATCH];
-    let headers = standard.into_iter().chain([header::CACHE_CONTROL, call::IDEMPOTENCY_KEY, sse::LAST_EVENT_ID]);
-    CorsLayer::new()
-        .allow_origin(origins)
-        .allow_methods([Method::GET, Method::POST, Method::PUT, Method::DELETE])
-        .allow_headers(headers.collect::<Vec<_>>())
-        .expose_headers([header::ETAG, header::RETRY_AFTER])
-        .max_age(PREFLIGHT_MAX_AGE)
+    headers::with_layers(router, origins, &[])
 }
 
 /// Refuses a JSON object that a route would ignore. Its members are most likely meant as parameters.
@@ -102,24 +89,6 @@ async fn refuse_unexpected_json(mut request: Request, next: Next) -> Result<Resp
         return Err(Problem::usage("this route takes no body", hint));
     }
     Ok(next.run(request).await)
-}
-
-/// Refuses a request without a host (RFC 9112, section 3.2), and adds the headers of all responses.
-async fn complete_response(request: Request, next: Next) -> Response {
-    const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
-    // The health checks of some load balancers name no host.
-    let needs_host = request.version() == Version::HTTP_11 && !probes::is_probe(request.uri().path());
-    let mut response = if needs_host && !request.headers().contains_key(header::HOST) {
-        let problem = Problem::usage("the request has no header Host", "add it, as HTTP/1.1 requires");
-        ([(header::CONNECTION, "close")], problem).into_response()
-    } else {
-        body::close_if_unread(request, next).await
-    };
-    let headers = response.headers_mut();
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
-    response
 }
 
 async fn unknown_route(uri: Uri) -> Problem {

@@ -266,6 +266,11 @@ impl Problem {
         self.0.code
     }
 
+    /// Returns the status, and the cause and the next step as one line.
+    pub(super) fn into_text(self) -> (StatusCode, String) {
+        (StatusCode::from_u16(self.0.status).unwrap_or_default(), format!("{}; {}", self.0.detail, self.0.hint))
+    }
+
     /// Returns whether the cluster or this agent cannot serve now, and may do so soon.
     pub(super) fn is_outage(&self) -> bool {
         matches!(self.0.code, ProblemCode::NoQuorum | ProblemCode::Unreachable)

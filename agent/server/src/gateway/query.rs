@@ -80,6 +80,10 @@ impl Query {
         Ok(Self { values, known: Vec::new() })
     }
 
+    pub(super) fn into_values(self) -> BTreeMap<String, Vec<String>> {
+        self.values
+    }
+
     /// Takes the parameters of a struct, or of a tuple of structs.
     pub(super) fn take<P: DeserializeOwned>(&mut self) -> Result<P, Problem> {
         P::deserialize(self).map_err(|error| {

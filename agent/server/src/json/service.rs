@@ -57,6 +57,16 @@ struct ServiceSchema {
     #[schema(nullable = false)]
     reason: Option<String>,
     tags: BTreeMap<String, String>,
+    /// Absent if the instance was defined without an id, labels, metadata or a list of checks.
+    #[schema(nullable = false)]
+    id: Option<String>,
+    #[schema(required = false)]
+    labels: Vec<String>,
+    #[schema(required = false)]
+    meta: BTreeMap<String, String>,
+    /// Each has `id`, `name`, `notes`, `kind`, `output`, and the `state` `starting`, `passing`, `warning` or `failing`.
+    #[schema(required = false)]
+    checks: Vec<BTreeMap<String, String>>,
 }
 
 /// Explains why a service is unavailable, given its `instances` in a list of this `completeness`. None is healthy.

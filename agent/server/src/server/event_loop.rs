@@ -27,6 +27,7 @@ use quorate_protocol::events::{Event, PATHS_QUERY};
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
+use quorate_protocol::services::directory::Directory;
 use quorate_protocol::shared_facts::Facts;
 use quorate_protocol::wire::rpc::Response;
 use quorate_raft::{Mono, Now, Wall};
@@ -136,6 +137,7 @@ pub(super) struct EventLoop {
     pub(super) context: Context,
     pub(super) handlers: DispatchHandle,
     pub(super) services: watch::Sender<Option<Arc<[Service]>>>,
+    pub(super) directory: watch::Sender<Option<Arc<Directory>>>,
     pub(super) completeness: watch::Sender<Completeness>,
     pub(super) paths: PathProber,
     pub(super) streams: JoinSet<()>,
@@ -490,6 +492,7 @@ impl EventLoop {
                 self.publish_event(Event::Query(query.clone()));
                 self.handlers.handle_query(id, query, self.inputs.clone());
             }
+            Output::Directory(directory) => drop(self.directory.send_replace(Some(directory))),
             Output::Services(services) => drop(self.services.send_replace(Some(services))),
             Output::Completeness(completeness) => drop(self.completeness.send_replace(completeness)),
             Output::ServiceAddress(ip) => self.context.checks.set_address(ip),

@@ -21,6 +21,8 @@ pub struct Extras {
     pub http: Option<SocketAddr>,
     /// The address on which to answer DNS queries for services.
     pub dns: Option<SocketAddr>,
+    /// A domain that `dns` serves in addition to `quorate`, such as `consul`.
+    pub dns_domain: Option<String>,
     /// The address on which to serve the HTTP API and the web console. It needs the cargo feature `gateway`.
     pub api: Option<SocketAddr>,
     /// The directory with `cert.pem` and `key.pem` for the HTTP API. Without it, loopback is served without TLS, and
@@ -35,6 +37,10 @@ pub struct Extras {
     pub kafka_advertise: Option<String>,
     /// The Kafka setting `topics` of a cluster that this agent creates.
     pub kafka_topics: Option<KafkaTopics>,
+    /// The address on which to serve Consul's HTTP API, with the certificate of `api`. It needs the cargo feature `gateway`.
+    pub consul: Option<SocketAddr>,
+    /// A file with the API token for requests to `consul` that have none. It applies only on a loopback address.
+    pub consul_token_file: Option<PathBuf>,
     /// The highest feature level (cluster-wide format version) that the agent advertises. Defaults to the highest level
     /// that this release supports.
     pub feature_level_max: Option<u32>,
@@ -53,12 +59,15 @@ impl Extras {
             services: CheckedServices::new(config.service.clone()),
             http: config.http,
             dns: config.dns,
+            dns_domain: config.dns_domain.clone(),
             api: config.api,
             api_certs: config.api_certs.clone(),
             api_origins: config.api_origin.clone(),
             kafka: config.kafka,
             kafka_advertise: config.kafka_advertise.clone(),
             kafka_topics: config.kafka_topics,
+            consul: config.consul,
+            consul_token_file: config.consul_token_file.clone(),
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
             token: (!config.dev).then(|| Arc::clone(token)),

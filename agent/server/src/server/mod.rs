@@ -203,6 +203,12 @@ impl Agent {
         self.handles.ports.get(&PortKind::Kafka).copied()
     }
 
+    /// Returns the address of the Consul port, if enabled.
+    #[must_use]
+    pub fn consul(&self) -> Option<SocketAddr> {
+        self.handles.ports.get(&PortKind::Consul).copied()
+    }
+
     /// Reads the files in `api_certs` again, and uses them for new connections to the HTTP API. Does nothing without that
     /// setting.
     ///
@@ -217,7 +223,7 @@ impl Agent {
     /// change. If `name` is set, only services with that name are listed.
     #[must_use]
     pub fn services(&self, name: Option<&str>) -> ServiceLists {
-        ServiceLists::new(self.handles.services.clone(), self.handles.completeness.clone(), name)
+        ServiceLists::new(self.handles.directory.clone(), name)
     }
 
     /// Returns the agent's name.

@@ -13,6 +13,7 @@ pub(super) enum PortKind {
     Dns,
     Api,
     Kafka,
+    Consul,
 }
 
 /// The address of each enabled port.
@@ -50,6 +51,14 @@ const GATEWAY_PORTS: &[GatewayPort] = &[
         feature: "kafka",
         is_built: cfg!(feature = "kafka"),
     },
+    GatewayPort {
+        kind: PortKind::Consul,
+        flag: "--consul",
+        title: "Consul port",
+        dev_rights: "change keys and register services",
+        feature: "gateway",
+        is_built: cfg!(feature = "gateway"),
+    },
 ];
 
 impl Extras {
@@ -59,6 +68,7 @@ impl Extras {
             PortKind::Dns => &mut self.dns,
             PortKind::Api => &mut self.api,
             PortKind::Kafka => &mut self.kafka,
+            PortKind::Consul => &mut self.consul,
         }
     }
 

@@ -93,6 +93,7 @@ impl Replica {
             | Output::Happened(_)
             | Output::Asked { .. }
             | Output::Services(_)
+            | Output::Directory(_)
             | Output::Completeness(_)
             | Output::ServiceAddress(_)
             | Output::StoppedServices(_)

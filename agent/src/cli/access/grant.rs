@@ -31,7 +31,7 @@ pub(crate) struct GrantArgs {
     #[arg(long, group = "names", value_name = "PREFIX")]
     key: Option<String>,
     /// With --key: the store of the keys [default: default]
-    #[arg(long, conflicts_with_all = ["stream", "consumer", "lock"], value_name = "STORE")]
+    #[arg(long, conflicts_with_all = ["stream", "consumer", "lock", "service"], value_name = "STORE")]
     store: Option<String>,
     /// The consumers that begin with this prefix
     #[arg(long, group = "names", value_name = "PREFIX")]
@@ -39,6 +39,9 @@ pub(crate) struct GrantArgs {
     /// The locks that begin with this prefix
     #[arg(long, group = "names", value_name = "PREFIX")]
     lock: Option<String>,
+    /// With write: register the services that begin with this prefix
+    #[arg(long, group = "names", value_name = "PREFIX")]
+    service: Option<String>,
     /// Remove the grant with exactly this right and prefix
     #[arg(long)]
     remove: bool,
@@ -69,6 +72,7 @@ impl GrantArgs {
             (Resource::Key, &self.key),
             (Resource::Consumer, &self.consumer),
             (Resource::Lock, &self.lock),
+            (Resource::Service, &self.service),
         ];
         let given = flags.into_iter().find_map(|(resource, prefix)| Some((resource, prefix.as_ref()?)));
         let (resource, prefix) = given.ok_or_else(|| usage("no prefix was given".into()))?;

@@ -22,6 +22,8 @@ enum Need {
     WriteListed,
     /// Nothing, but the name is left out unless the caller may read it.
     Listed,
+    /// This role, or for a team the role `append` and a grant for the service.
+    Service(Role),
 }
 
 /// What must exist before a request. It supplies `{fence}` and `{cursor}`.
@@ -33,10 +35,14 @@ enum Given {
     Lock,
     Consumer,
     OpenConsumer,
+    /// An instance of the service `web`, whose id is the name.
+    Service,
 }
 
 /// A request: its method and URL, its body, and the above. `{name}` is the stream, key, lock or consumer.
 type Row = (&'static str, &'static str, Given, Need);
+
+const SERVICE: &str = r#"{"name":"web","id":"{name}","ttl":"1h"}"#;
 
 const ROWS: &[Row] = &[
     ("POST /v1/records?stream={name}", "value", Given::Nothing, Need::Write),
@@ -72,6 +78,12 @@ const ROWS: &[Row] = &[
     ("GET /v1/members", "", Given::Nothing, Need::Role(Role::Read)),
     ("GET /v1/status", "", Given::Nothing, Need::Role(Role::Read)),
     ("GET /v1/services", "", Given::Nothing, Need::Role(Role::Read)),
+    ("GET /v1/services/follow", "", Given::Nothing, Need::Role(Role::Read)),
+    ("POST /v1/services", SERVICE, Given::Nothing, Need::Service(Role::Admin)),
+    ("DELETE /v1/services?id={name}", "", Given::Service, Need::Service(Role::Admin)),
+    ("POST /v1/services/checks?id={name}", r#"{"id":"{name}","ttl":"1h"}"#, Given::Service, Need::Service(Role::Admin)),
+    ("POST /v1/services/maintenance?id={name}", "", Given::Service, Need::Service(Role::Admin)),
+    ("POST /v1/services/renew?id={name}", "", Given::Service, Need::Service(Role::Append)),
     ("GET /v1/topics", "", Given::Nothing, Need::Role(Role::Read)),
     ("POST /v1/topics/create?name=table&shards=1&compact=true", "", Given::Nothing, Need::NoTeam(Role::Admin)),
     ("POST /v1/topics/compact?name=table", "", Given::Nothing, Need::NoTeam(Role::Admin)),
@@ -136,6 +148,8 @@ impl Caller {
         let is_allowed = match need {
             Need::Role(needed) => role >= needed,
             Need::NoTeam(needed) => role >= needed && self.right.is_none(),
+            Need::Service(needed) if self.right.is_none() => role >= needed,
+            Need::Service(_) => role >= Role::Append && self.label.starts_with("blue/"),
             Need::Read => has(Right::Read),
             Need::WriteListed if !has(Right::Read) => return Verdict::Hidden,
             Need::Write | Need::WriteListed => role >= Role::Append && has(Right::Write),
@@ -169,6 +183,7 @@ fn prepare(owner: &Api, given: Given, name: &str, url: &str) -> String {
         Given::Record => owner.post(&format!("/v1/records?stream={name}"), "value").ok(),
         Given::Key => owner.send("PUT", &format!("/v1/kv?key={name}"), &[], b"value").ok(),
         Given::Lock => owner.post(&format!("/v1/locks/acquire?name={name}&ttl=10m"), "").ok(),
+        Given::Service => owner.post("/v1/services", SERVICE.replace("{name}", name)).ok(),
         Given::OpenConsumer => open_consumer(),
         Given::Consumer => owner
             .post(&fill("/v1/consumers/close?name={name}&fence={fence}&cursor={cursor}", &open_consumer()), "")
@@ -196,6 +211,9 @@ fn every_operation_gives_every_caller_the_documented_verdict() {
             cluster.retry_on("n1", &["grant", team, right, kind, "shared/"]);
         }
     }
+    for (team, prefix) in [("green", "other"), ("blue", "web")] {
+        cluster.retry_on("n1", &["grant", team, "write", "--service", prefix]);
+    }
     let admin = Api::at(&cluster, "n1", &api::token(&cluster, "setup", &["--role", "admin"]));
     let document = Api::new(admin.addr, None).get("/v1/openapi.json").ok();
     let paths = document["paths"].as_object().unwrap();
@@ -215,7 +233,8 @@ fn every_operation_gives_every_caller_the_documented_verdict() {
         for (row, &(request, body, given, need)) in ROWS.iter().enumerate() {
             let name = format!("{}/c{index}r{row}x", caller.prefix);
             let (method, url) = request.split_once(' ').unwrap();
-            let owner = if caller.expects(Need::Write) == Verdict::Served { &api } else { &admin };
+            let may_prepare = caller.expects(Need::Write) == Verdict::Served && !matches!(given, Given::Service);
+            let owner = if may_prepare { &api } else { &admin };
             let url = prepare(owner, given, &name, url);
             // A request that is refused before its body is read ends its connection.
             let api = Api::new(api.addr, api.token.as_deref());

@@ -116,6 +116,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/http.md", "url=", HTTP_CLIENTS),
     ("docs/http.md", "post()", HTTP_CLIENTS),
     ("docs/http.md", "quorate topic", HTTP_CLIENTS),
+    ("docs/consul.md", "quorate agent --dev", Pasted { before: "", after: "" }),
     ("docs/kafka.md", "quorate agent --dev", KAFKA_CLIENTS),
     ("docs/keys-and-locks.md", "revision=", WITH_AGENT),
     ("docs/keys-and-locks.md", "echo", WITH_AGENT),

@@ -214,7 +214,7 @@ impl Proxy {
                     } else {
                         if self.is_write(&request, &frame) {
                             write_id = Some(id);
-                            let is_service = matches!(request, Request::Ask(RequestKind::ChangeServices { .. }));
+                            let is_service = matches!(request, Request::Ask(RequestKind::ChangeInstances { .. }));
                             let mut held = self.gate.held.lock().unwrap();
                             if !self.gate.is_open() && !is_bound && !is_service && self.own.is_none() {
                                 held.push((id, request, via_gate.clone()));

@@ -6,12 +6,13 @@ use crate::outcomes::row::{Row, acknowledged, follows, row, shows};
 
 const ADMIN: &str = "it needs the role admin, which no team's member has";
 const CLUSTER: &str = "it concerns the agents, their events or their settings";
+const GRANT: &str = "it needs a grant, which `http::access` and `services::consul` test";
 const ALL_DATA: &str = "it concerns the data of all teams";
 
 const APPEND: &str = "Append {";
 const KEYS: &str = "action: Write";
 const MACHINE: &str = "is_query: false";
-const SERVICE: &str = "ChangeServices";
+const SERVICE: &str = "ChangeInstances";
 
 /// The writes, which run against the faults and under the conditions.
 ///
@@ -30,11 +31,13 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         acknowledged("facts set set 1", "change: Some").no_team(CLUSTER),
         acknowledged("facts delete deleted", "change: Some").after(&["facts set deleted 1"]).no_team(CLUSTER),
         acknowledged("tags --set zone=a", "Tags {").no_team(ADMIN),
-        acknowledged("service add added :8080 --ttl 1h", SERVICE).no_team(ADMIN),
-        acknowledged("service remove removed", SERVICE).after(&["service add removed :8080 --ttl 1h"]).no_team(ADMIN),
+        acknowledged("service add added :8080 --ttl 1h", SERVICE).no_team(GRANT),
+        acknowledged("service add-check added=ttl:1h --id checked", SERVICE)
+            .after(&["service add checked --id checked --no-check"]).no_team(GRANT),
+        acknowledged("service remove removed", SERVICE).after(&["service add removed :8080 --ttl 1h"]).no_team(GRANT),
         acknowledged("service maintenance maintained", SERVICE).after(&["service add maintained :8080 --ttl 1h"])
-            .no_team(ADMIN),
-        acknowledged("service renew renewed", SERVICE).after(&["service add renewed :8080 --ttl 1h"]).no_team(CLUSTER),
+            .no_team(GRANT),
+        acknowledged("service renew renewed", SERVICE).after(&["service add renewed :8080 --ttl 1h"]).no_team(GRANT),
         row("log trim --before 1 --yes", "Trim", "first offset").also(Shard).no_team(ADMIN).at(AfterReads),
         row("log remember --ids 100h", "Remember", "deduplication window").also(Shard).no_team(ADMIN),
         row("stream keep kept --records 5 --yes", "ask: Stream", "stream kept").after(&["append one --stream kept"])
@@ -189,6 +192,7 @@ const READS: &[Row] = &[
     shows("GET /v1/records?stream=~default&read=linear", "seed").also(Topic),
     follows("GET /v1/records/follow?stream=~default&offset=start", "seed").also(Topic),
     shows("GET /v1/services?all=true", "seed"),
+    follows("GET /v1/services/follow", "seed"),
     shows("GET /v1/status", "voters").also(Shard),
     shows("GET /v1/streams", "~default").also(Topic),
     shows("GET /v1/topics?name=events", "events"),
@@ -204,6 +208,13 @@ const PROGRAMS: &[Row] = &[
     // Against the faults, the HTTP rows run through it.
     follows("console --port 0", "url"),
     shows("consume ~group --topic events --stream ~default -o start -n 1", "seed"),
+    // These change one agent, so they cannot run through the console.
+    shows("POST /v1/services", "posted").with_input(r#"{"name":"posted","checks":[]}"#).no_team(GRANT),
+    shows("POST /v1/services/checks?id=c", "second").with_input(r#"{"id":"second","ttl":"1h"}"#)
+        .after(&["service add c --id c --no-check"]).no_team(GRANT),
+    shows("POST /v1/services/renew?name=r", "healthy").after(&["service add r --ttl 1h"]).no_team(GRANT),
+    shows("POST /v1/services/maintenance?name=m", "failing").after(&["service add m --no-check"]).no_team(GRANT),
+    shows("DELETE /v1/services?name=d", "services").after(&["service add d --no-check"]).no_team(GRANT),
     shows("transfer --shard 1", "").no_team(ADMIN).at(Transfers),
     // A view commits its position in its own database, and resumes from there.
     shows("view sqlite --url {new} --name copy --stream ~default --until-end", "").also(Topic),

@@ -61,6 +61,18 @@ impl Changes {
         }
     }
 
+    /// Passes each change before the revision `end` to `apply`.
+    #[doc(hidden)]
+    pub async fn replay_until(self, end: u64, apply: &mut (dyn FnMut(Change) + Send)) -> Result<(), ClientError> {
+        if self.position < end {
+            let mut tail = self.watched.tail(Start::Offset(self.position), Some(end));
+            while let Some(item) = tail.next().await {
+                self.watched.change_of(item?, &tail).into_iter().for_each(&mut *apply);
+            }
+        }
+        Ok(())
+    }
+
     /// Moves the position past a trim, or fails if that has deleted a change of the store.
     #[doc(hidden)]
     pub async fn skip_trimmed(&mut self) -> Result<(), ClientError> {

@@ -101,6 +101,10 @@ impl LocalCopy {
         self.save(host, cx, now);
     }
 
+    pub(super) fn level_of_leader(&self) -> u32 {
+        if self.may_append { LEVEL_APPENDED_CHANGES } else { 0 }
+    }
+
     fn set_caught_up(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.has_caught_up, true) {
             cx.emit(Output::Access(AccessOutput::CaughtUp));

@@ -48,6 +48,11 @@ impl Access {
         }
     }
 
+    /// Returns a feature level that the leader's probes prove the main log to have, or zero.
+    pub(crate) fn level_of_leader(&self) -> u32 {
+        self.copy.level_of_leader()
+    }
+
     /// Returns the table that this agent enforces, or `None` if it has no valid copy.
     pub(crate) fn table(&self) -> Option<&AccessTable> {
         self.copy.table()

@@ -36,9 +36,9 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
         AccessRequest::Rotate { generation } => rotate(group, *generation),
         AccessRequest::ApiCertificate(_) => Verdict::Refused(not_leading()),
-        AccessRequest::Grant(it) => grant(group, pending, AccessCommand::Grant(it.clone()), describe("granting", it)),
+        AccessRequest::Grant(it) => grant(group, pending, AccessCommand::Grant(it.encoded()), describe("granting", it)),
         AccessRequest::RemoveGrant(it) => {
-            grant(group, pending, AccessCommand::RemoveGrant(it.clone()), describe("withdrawing from", it))
+            grant(group, pending, AccessCommand::RemoveGrant(it.encoded()), describe("withdrawing from", it))
         }
     }
 }
@@ -124,6 +124,7 @@ fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: Str
 }
 
 fn describe(verb: &str, grant: &Grant) -> String {
+    let grant = grant.clone().decoded();
     let (team, prefix) = (printable(&grant.team), printable(&grant.prefix));
     let (right, resource) = (grant.right.as_str(), grant.resource.as_str());
     format!("{verb} the team {team} the right to {right} each {resource} that starts with \"{prefix}\"")

@@ -2,10 +2,12 @@
 //!
 //! None of it needs a leader or a quorum. Each agent stores the facts on its disk; everything else is in memory only.
 
+mod directory;
 mod disseminator;
 mod fact_sync;
 mod leader_events;
 mod list_keys;
+mod map_sync;
 mod member_events;
 mod origins;
 mod peer_clocks;
@@ -22,7 +24,7 @@ mod unsaved_facts;
 pub use list_keys::{MemberKeys, members_to_restore, services_to_restore};
 pub(crate) use queries::{ClientQuery, Response};
 
-use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage};
+use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, SyncMessage};
 use super::context::Context;
 use super::failures::not_applied;
 use super::io::{Output, QueryId, Reply};
@@ -36,6 +38,7 @@ use quorate_membership::Event as Gossip;
 use quorate_protocol::api::Code;
 use quorate_protocol::events::{self, Event, Notification, UserEvent};
 use quorate_protocol::fields;
+use quorate_protocol::services::registration::Registration;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::{Mono, Now};
@@ -131,11 +134,14 @@ impl Broadcaster {
             BroadcastMessage::FactsHeld { keys } => self.fact_sync.on_key_hashes(cx, from, &keys),
             BroadcastMessage::FactsWanted { keys } => self.fact_sync.send_facts(cx, &[from], keys, true),
             BroadcastMessage::Facts { facts, pass_on } => self.fact_sync.on_facts(cx, from, facts, pass_on),
-            BroadcastMessage::ServicesHash { hash } => self.services.on_hash(cx, from, hash),
-            BroadcastMessage::ServicesHeld { asks, next } => self.services.on_versions(host, cx, from, asks, &next),
-            BroadcastMessage::Services { changes, pass_on } => {
-                self.services.on_changes(host, cx, from, changes, pass_on)
+            BroadcastMessage::ServicesHash { hash } => self.services.on_offers(host, cx, from, SyncMessage::Hash(hash)),
+            BroadcastMessage::ServicesHeld { asks, next } => {
+                self.services.on_offers(host, cx, from, SyncMessage::Versions { asks, next })
             }
+            BroadcastMessage::Services { changes, pass_on } => {
+                self.services.on_offers(host, cx, from, SyncMessage::Changes { changes, pass_on })
+            }
+            BroadcastMessage::Registrations(message) => self.services.on_registrations(host, cx, from, message),
         }
     }
 
@@ -190,7 +196,21 @@ impl Broadcaster {
     }
 
     pub(crate) fn update_local_service(&mut self, host: &Host, offer: Offer) {
-        self.services.update_local(host, offer);
+        self.services.update_offer(host, offer);
+    }
+
+    pub(crate) fn register(&mut self, host: &Host, cx: &mut Context, sequence: u64, changed: Vec<Registration>) {
+        self.services.register(host, cx, sequence, changed);
+    }
+
+    /// Returns the number of this agent's own instances.
+    pub(crate) fn own_service_count(&self, host: &Host) -> usize {
+        self.services.own_count(host)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn directory(&self) -> Option<&quorate_protocol::services::directory::Directory> {
+        self.services.directory.as_ref().map(|builder| &*builder.published)
     }
 
     #[cfg(test)]

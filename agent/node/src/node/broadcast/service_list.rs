@@ -82,8 +82,17 @@ impl ServiceList {
                 let own = own_port(&offer.address).map(|port| SocketAddr::new(ip, port).to_string());
                 let (name, address) = (offer.name.clone(), own.unwrap_or_else(|| offer.address.clone()));
                 let (agent, reason, tags) = (agent.clone(), offer.reason.clone(), offer.tags.clone());
-                let mut service =
-                    fields::Service { name, address, agent, state, since: offer.since, reason, tags }.build();
+                let mut service = fields::Service {
+                    name,
+                    address,
+                    agent,
+                    state,
+                    since: offer.since,
+                    reason,
+                    tags,
+                    ..Default::default()
+                }
+                .build();
                 if !member.state.is_present() {
                     let reason = format!("agent {} has failed", service.agent);
                     (service.state, service.since, service.reason) = (ServiceState::Lost, member.since_wall_us, reason);
@@ -196,7 +205,7 @@ fn is_healthy(service: &Service) -> bool {
 
 /// Returns the IP address to publish for a member's services. A peer on the same machine may be connected over
 /// loopback, but other machines cannot use a loopback address.
-fn published_ip(host: &Host, member: &Member) -> IpAddr {
+pub(super) fn published_ip(host: &Host, member: &Member) -> IpAddr {
     let (connected, advertised) = (host.member_addr(member).ip().to_canonical(), member.addr.ip().to_canonical());
     let fallback = host.local_address.filter(|_| member.node == host.me.get());
     let public = if advertised.is_unspecified() { fallback } else { Some(advertised) };
@@ -221,7 +230,7 @@ fn removal_reason(
 }
 
 /// Returns the name and id of each running agent: the connected ones in a mesh, and otherwise those that gossip lists.
-fn names_in_use(host: &Host) -> BTreeSet<(String, u64)> {
+pub(super) fn names_in_use(host: &Host) -> BTreeSet<(String, u64)> {
     if !host.members.is_sparse() {
         return host.peers.up().map(|peer| (peer.name.clone(), peer.node)).collect();
     }
@@ -230,7 +239,7 @@ fn names_in_use(host: &Host) -> BTreeSet<(String, u64)> {
 
 /// Returns whether another node (data directory) has taken over the member name of `node`. An agent outside the Raft
 /// group has no member registry, or one from its time in the group, so it checks the `names` in use instead.
-fn is_superseded(host: &Host, cx: &Context, names: &BTreeSet<(String, u64)>, node: u64, name: &str) -> bool {
+pub(super) fn is_superseded(host: &Host, cx: &Context, names: &BTreeSet<(String, u64)>, node: u64, name: &str) -> bool {
     let users = || names.range((name.to_owned(), 0)..=(name.to_owned(), u64::MAX));
     let is_name_taken = || users().all(|(_, user)| *user != node) && users().next().is_some();
     match cx.state.registry.holder(name).filter(|_| cx.in_raft(host)) {

@@ -1,50 +1,109 @@
 //! The services of one agent, as a replicated map in which each entry has the sequence number of its last change.
 
-use crate::node::broadcast_message::ProcessRun;
-use quorate_protocol::services::{Offer, SERVICES_MAX};
+use crate::node::broadcast_message::{BroadcastMessage, ProcessRun, SyncMessage};
+use quorate_protocol::services::registration::Registration;
+use quorate_protocol::services::{LEVEL_SERVICE_DETAILS, Offer, SERVICES_MAX};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The tombstone of a withdrawn service is retained until this many further changes have been made. A peer that has
 /// missed more changes than that receives the whole map.
 pub(super) const TOMBSTONE_CHANGES: u64 = SERVICES_MAX as u64;
-/// Maximum number of entries in one map: its services, plus tombstones, which are dropped in batches.
-const ENTRIES_MAX: usize = 3 * SERVICES_MAX;
+/// Maximum number of entries in one map: its services, the checks of its agent, and tombstones, which are dropped in batches.
+const ENTRIES_MAX: usize = 3 * SERVICES_MAX + 1;
+
+/// The announcement of an instance. Agents replicate two kinds independently, because a released agent can relay only
+/// an [`Offer`].
+pub(super) trait Announcement: Clone + Default + PartialEq {
+    type Key: Ord + Default + std::fmt::Debug;
+    /// The feature level that both ends of a message must support, if there is any.
+    const LEVEL: Option<u32>;
+
+    fn key(&self) -> Self::Key;
+    fn is_tombstone(&self) -> bool;
+    fn size(&self) -> usize;
+    fn wrap(message: SyncMessage<Self>) -> BroadcastMessage;
+}
+
+impl Announcement for Offer {
+    type Key = (String, String);
+    const LEVEL: Option<u32> = None;
+
+    fn key(&self) -> Self::Key {
+        (self.name.clone(), self.address.clone())
+    }
+
+    fn is_tombstone(&self) -> bool {
+        self.state.is_none()
+    }
+
+    fn size(&self) -> usize {
+        self.bytes()
+    }
+
+    fn wrap(message: SyncMessage<Self>) -> BroadcastMessage {
+        match message {
+            SyncMessage::Hash(hash) => BroadcastMessage::ServicesHash { hash },
+            SyncMessage::Versions { asks, next } => BroadcastMessage::ServicesHeld { asks, next },
+            SyncMessage::Changes { changes, pass_on } => BroadcastMessage::Services { changes, pass_on },
+        }
+    }
+}
+
+impl Announcement for Registration {
+    type Key = String;
+    const LEVEL: Option<u32> = Some(LEVEL_SERVICE_DETAILS);
+
+    fn key(&self) -> Self::Key {
+        self.id().into()
+    }
+
+    fn is_tombstone(&self) -> bool {
+        self.state.is_none()
+    }
+
+    fn size(&self) -> usize {
+        self.bytes()
+    }
+
+    fn wrap(message: SyncMessage<Self>) -> BroadcastMessage {
+        BroadcastMessage::Registrations(message)
+    }
+}
 
 #[derive(Debug, Default)]
-pub(super) struct ServiceMap {
+pub(super) struct ServiceMap<T: Announcement = Offer> {
     pub(super) run: ProcessRun,
     /// The sequence number of the last change to this map. Numbering restarts when the owning agent restarts.
     pub(super) version: u64,
     /// Whether the owning agent was alive when its services were last listed. Tracked here because gossip emits no
     /// event for a member that fails before its name is known.
     pub(super) was_alive: bool,
-    /// The entries with their sequence numbers, keyed by service name and address.
-    entries: BTreeMap<(String, String), (u64, Offer)>,
+    /// The entries with their sequence numbers.
+    entries: BTreeMap<T::Key, (u64, Arc<T>)>,
     /// The number of insertions since tombstones were last dropped.
     insertions: usize,
 }
 
-fn key(offer: &Offer) -> (String, String) {
-    (offer.name.clone(), offer.address.clone())
+impl ServiceMap {
+    pub(super) fn get(&self, name: &str, address: &str) -> Option<&Offer> {
+        self.entries.get(&(name.to_owned(), address.to_owned())).map(|(_, offer)| &**offer)
+    }
 }
 
-impl ServiceMap {
+impl<T: Announcement> ServiceMap<T> {
     pub(super) fn new(run: ProcessRun) -> Self {
         Self { run, ..Self::default() }
     }
 
     /// Returns all entries, including tombstones.
-    pub(super) fn offers(&self) -> impl Iterator<Item = &Offer> {
+    pub(super) fn offers(&self) -> impl Iterator<Item = &Arc<T>> {
         self.entries.values().map(|(_, offer)| offer)
     }
 
-    pub(super) fn get(&self, name: &str, address: &str) -> Option<&Offer> {
-        self.entries.get(&(name.to_owned(), address.to_owned())).map(|(_, offer)| offer)
-    }
-
     /// Applies a change to this agent's own map. Returns `false` if it has no effect.
-    pub(super) fn change(&mut self, offer: Offer) -> bool {
-        if self.get(&offer.name, &offer.address) == Some(&offer) {
+    pub(super) fn change(&mut self, offer: T) -> bool {
+        if self.entries.get(&offer.key()).is_some_and(|(_, stored)| **stored == offer) {
             return false;
         }
         self.version += 1;
@@ -53,15 +112,15 @@ impl ServiceMap {
     }
 
     /// Returns the entries changed after sequence number `after`, in order of change.
-    pub(super) fn changes_after(&self, after: u64) -> Vec<&(u64, Offer)> {
-        let mut changes: Vec<&(u64, Offer)> = self.entries.values().filter(|(at, _)| *at > after).collect();
+    pub(super) fn changes_after(&self, after: u64) -> Vec<&(u64, Arc<T>)> {
+        let mut changes: Vec<_> = self.entries.values().filter(|(at, _)| *at > after).collect();
         changes.sort_by_key(|(at, _)| *at);
         changes
     }
 
     /// Merges a peer's entries whose last change has a sequence number in the range `(after, version]`. `after` must
     /// not exceed this map's version. Returns whether the map has changed.
-    pub(super) fn merge(&mut self, after: u64, version: u64, offers: Vec<(u64, Offer)>) -> bool {
+    pub(super) fn merge(&mut self, after: u64, version: u64, offers: Vec<(u64, T)>) -> bool {
         let (before, count) = (self.version, self.entries.len());
         if after < before {
             // Remove each local entry whose sequence number is in the received range, if the peer did not send that
@@ -76,18 +135,18 @@ impl ServiceMap {
         has_shrunk || version > before
     }
 
-    fn insert(&mut self, at: u64, offer: Offer) {
+    fn insert(&mut self, at: u64, offer: T) {
         self.insertions += 1;
         // Limit how often tombstones are purged. Otherwise a faulty peer that fills the map with live entries could
         // force a full scan on every insertion.
         if self.entries.len() >= ENTRIES_MAX && self.insertions >= SERVICES_MAX {
             self.insertions = 0;
             let forgotten = at.saturating_sub(TOMBSTONE_CHANGES);
-            self.entries.retain(|_, (at, offer)| offer.state.is_some() || *at > forgotten);
+            self.entries.retain(|_, (at, offer)| !offer.is_tombstone() || *at > forgotten);
         }
-        let key = key(&offer);
+        let key = offer.key();
         if self.entries.len() < ENTRIES_MAX || self.entries.contains_key(&key) {
-            self.entries.insert(key, (at, offer));
+            self.entries.insert(key, (at, Arc::new(offer)));
         }
     }
 }
@@ -103,7 +162,11 @@ mod tests {
     }
 
     fn send(from: &ServiceMap, after: u64, to: &mut ServiceMap) {
-        to.merge(after, from.version, from.changes_after(after).into_iter().cloned().collect());
+        to.merge(
+            after,
+            from.version,
+            from.changes_after(after).into_iter().map(|(at, it)| (*at, (**it).clone())).collect(),
+        );
     }
 
     #[test]
@@ -122,7 +185,10 @@ mod tests {
         assert_eq!(near.get("web", ":0"), None, "the tombstone is dropped");
         send(&near, 0, &mut far);
         for map in [&own, &near, &far] {
-            assert_eq!(map.offers().filter(|offer| offer.state.is_some()).collect::<Vec<_>>(), [&offer(last, true)]);
+            assert_eq!(
+                map.offers().filter(|offer| offer.state.is_some()).collect::<Vec<_>>(),
+                [&Arc::new(offer(last, true))]
+            );
             assert!(map.entries.len() <= ENTRIES_MAX);
         }
     }

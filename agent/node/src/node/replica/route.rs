@@ -58,6 +58,7 @@ impl Replica {
             | Input::QueryAnsweredInPart { .. }
             | Input::LocalAddress(_)
             | Input::Offered(_)
+            | Input::Registered { .. }
             | Input::FactsSaved { .. }
             | Input::Request(_)
             | Input::Stop

@@ -2,11 +2,10 @@
 
 use super::cluster_tables;
 use crate::machine::access::AccessTable;
+use crate::node::broadcast::Broadcaster;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::diagnosis::{Cause, format_duration, list};
-use quorate_protocol::services::Service;
-use quorate_protocol::shared_facts::Facts;
 use quorate_protocol::topics::LogProblem;
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
@@ -22,13 +21,14 @@ pub(crate) struct ClusterNotices {
 
 impl ClusterNotices {
     /// Searches again if that is due, and stores the result in `host`.
-    pub(crate) fn tick(&mut self, host: &mut Host, main: &Context, facts: &Facts, services: &[Service], now: Now) {
+    pub(crate) fn tick(&mut self, host: &mut Host, main: &Context, broadcast: &Broadcaster, now: Now) {
         if now.mono < self.due {
             return;
         }
         self.due = now.mono.after(INTERVAL);
         let now_secs = now.wall.0 / 1_000_000;
-        host.shards.cluster_tables = cluster_tables::measure(host, main, facts, services, now_secs);
+        host.shards.cluster_tables =
+            cluster_tables::measure(host, main, broadcast.facts(), broadcast.own_service_count(host), now_secs);
         host.shards.access_notices = host.access.iter().flat_map(|table| access_notices(table, now_secs)).collect();
     }
 }

@@ -5,7 +5,7 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::access::{DNS_NAMES_MAX, REVOCATIONS_MAX, ROWS_MAX};
 use quorate_protocol::capacity::{Table, TableUsage};
-use quorate_protocol::services::{SERVICES_MAX, Service};
+use quorate_protocol::services::SERVICES_MAX;
 use quorate_protocol::shared_facts::{FACTS_BYTES_MAX, Facts};
 use quorate_protocol::topics::ShardLimits;
 
@@ -14,13 +14,12 @@ pub(super) fn measure(
     host: &Host,
     main: &Context,
     facts: &Facts,
-    services: &[Service],
+    own_services: usize,
     now_secs: i64,
 ) -> Vec<TableUsage> {
     let catalog = host.shards.content();
     let limits = ShardLimits::at(main.state.registry.level().max(catalog.level));
     let shards = catalog.live_shards().count();
-    let own_services = services.iter().filter(|service| service.agent == host.options.name).count();
     let mut tables = vec![
         Table::SHARDS.usage(shards as u64, limits.cluster_shards.into()),
         Table::DELETED_SHARDS.usage((catalog.shards.len() - shards) as u64, limits.tombstones as u64),

@@ -128,3 +128,38 @@ fn first_service_list_after_restart_is_complete() {
         assert!(all_see(&w, &[2], "s2", 1, ServiceState::Healthy));
     }
 }
+
+/// The directory converges after a partition. Only the side with a leader confirms the failures that it sees.
+#[test]
+fn directory_converges_and_only_the_majority_confirms_failures() {
+    use quorate_protocol::services::registration::{Description, Registration};
+    let register = |w: &mut World, agent: usize, label: &str| {
+        let description =
+            Description { id: "a".into(), name: "My_App".into(), labels: vec![label.into()], ..Description::default() };
+        let changed = vec![Registration { description, state: Some(ServiceState::Healthy), ..Registration::default() }];
+        w.feed(agent, crate::node::Input::Registered { sequence: 1, changed });
+    };
+    let directory =
+        |w: &World, agent: usize| w.machines[agent].process.as_ref().unwrap().node.directory().unwrap().clone();
+    let all_list = |w: &World, label: &str| {
+        (0..5).map(|agent| directory(w, agent)).all(|directory| {
+            let listed = directory.listing().items.into_iter();
+            directory.status.is_synchronized
+                && listed.filter(|it| it.state == ServiceState::Healthy && it.labels == [label]).count() == 5
+        })
+    };
+    let mut w = World::formed(5);
+    (0..5).for_each(|agent| register(&mut w, agent, "old"));
+    w.wait_for("all list all instances", 10 * SECOND, |w| all_list(w, "old"));
+    w.act(&Action::Halves { left: vec![0] });
+    (0..5).for_each(|agent| register(&mut w, agent, "new"));
+    w.run_to(w.at + 30 * SECOND);
+    let failures = |agent| {
+        let failed = directory(&w, agent).agents.into_values().filter(|it| it.member.failed_at.is_some());
+        Vec::from_iter(failed.map(|it| it.member.is_failure_confirmed))
+    };
+    assert_eq!((failures(0), failures(3)), (vec![false; 4], vec![true]));
+    w.act(&Action::Heal);
+    w.wait_for("all list the new labels", 30 * SECOND, |w| all_list(w, "new"));
+    w.assert_no_violation();
+}

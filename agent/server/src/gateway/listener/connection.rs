@@ -39,7 +39,7 @@ const PLAIN_HTTP_PROBLEM: &str = concat!(
 );
 
 /// Serves a connection until it is closed. Errors are ignored, because they affect only its client.
-pub(super) async fn serve(mut socket: Socket, accepted: Accepted, router: Router) {
+pub(in crate::gateway) async fn serve(mut socket: Socket, accepted: Accepted, router: Router) {
     let unauthenticated_responses = Arc::new(Semaphore::new(UNAUTHENTICATED_RESPONSES_MAX));
     let peer = Peer { router, accepted: &accepted, unauthenticated_responses };
     // The futures are boxed, so that a connection allocates only the state of the protocol that it has reached.

@@ -13,7 +13,7 @@
 
 mod accepted;
 mod activity;
-mod connection;
+pub(super) mod connection;
 mod response;
 mod socket;
 

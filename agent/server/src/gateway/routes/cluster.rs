@@ -1,4 +1,4 @@
-//! The routes that report on the cluster: members, status, services, topics and the doctor's findings.
+//! The routes that report on the cluster: members, status, topics and the doctor's findings.
 //!
 //! None of them needs a leader. An unhealthy cluster is the content of a report, not an error.
 
@@ -10,7 +10,7 @@ use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
 use crate::json::doctor::{DoctorObject, Examination, diagnose};
 use crate::json::member::{self, MembersObject, STATES};
-use crate::json::service::{ServicesObject, why_unavailable};
+
 use crate::json::status::{Gathered, Report};
 use crate::json::topic::{TopicObject, TopicsObject, with_current_figures};
 use crate::json::warning::Warning;
@@ -21,7 +21,7 @@ use quorate_protocol::diagnosis::Case;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::limits::{check_name, shown};
 use quorate_protocol::listing::{Completeness, Listing};
-use quorate_protocol::services::{self, ServiceState};
+
 use quorate_protocol::topics::{TopicFilter, check_topic_name};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -38,7 +38,6 @@ pub(super) fn routes() -> Routes {
     routes! {
         get "/v1/members" => members,
         get "/v1/status" => status,
-        get "/v1/services" => list_services,
         get "/v1/topics" => topics,
         get "/v1/doctor" => doctor,
     }
@@ -88,7 +87,7 @@ async fn members(call: Call<MembersParams>) -> Result<Response, Problem> {
 }
 
 /// Returns the problem for a name that a list lacks. The name may still exist if that list is not complete.
-fn not_listed(what: String, hint: &str, completeness: Completeness) -> Problem {
+pub(super) fn not_listed(what: String, hint: &str, completeness: Completeness) -> Problem {
     match completeness.warning() {
         Some(warning) => Problem::not_found(format!("{what}; {warning}"), hint).with("completeness", &completeness),
         None => Problem::not_found(what, hint),
@@ -132,38 +131,6 @@ async fn status(call: Call<TargetParams>) -> Result<Response, Problem> {
     let gathered = Gathered::read(&client, client.timeout() / 2).await.map_err(Problem::of_read)?;
     let warnings = Warning::of_shards(&gathered.shards).into_iter().collect();
     Ok(Json(StatusReport { report: gathered.report(), warnings }).into_response())
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-struct ServicesParams {
-    /// Only this service. The status is 404 if no instance is left.
-    name: Option<String>,
-    /// Also list unhealthy instances, with the reason.
-    all: Option<bool>,
-}
-
-/// Lists the healthy instances of services.
-#[cfg_attr(test, utoipa::path(
-    get, path = "/v1/services", tag = "cluster", operation_id = "list_services", params(ServicesParams),
-    responses((status = OK, description = "The instances.", body = ServicesObject))
-))]
-async fn list_services(call: Call<ServicesParams>) -> Result<Response, Problem> {
-    let (name, all) = (call.params.name.as_deref(), call.params.all.unwrap_or(false));
-    name.map(services::check_name).transpose()?;
-    let Listing { items: known, completeness, .. } =
-        call.client.service_listing(name).await.map_err(Problem::of_read)?;
-    let services: Vec<_> = known.iter().filter(|it| all || it.state == ServiceState::Healthy).collect();
-    if let Some(name) = name.filter(|_| services.is_empty()) {
-        let why = why_unavailable(&known, completeness);
-        let hint = match known.len() {
-            0 => "GET /v1/services?all=true lists all services",
-            _ => "add all=true to see why",
-        };
-        let what = format!("the service {} has no healthy instance ({why})", shown(name));
-        return Err(not_listed(what, hint, completeness));
-    }
-    Ok(Json(ServicesObject::new(services, completeness)).into_response())
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ mod keys;
 mod lists;
 mod locks;
 mod read;
+mod services;
 mod store;
 mod topics;
 
@@ -23,6 +24,7 @@ pub(super) fn all() -> Routes {
         .merge(locks::routes())
         .merge(lists::routes())
         .merge(cluster::routes())
+        .merge(services::routes())
         .merge(topics::routes())
         .merge(events::routes())
 }

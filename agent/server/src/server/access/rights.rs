@@ -1,7 +1,7 @@
 //! What one team may read and write, according to one version of the access table.
 
 use quorate_node::machine::access::AccessTable;
-use quorate_protocol::access::{Resource, Right};
+use quorate_protocol::access::{Resource, Right, SERVICE_GRANTS};
 use quorate_protocol::limits::shown;
 use quorate_protocol::record::Outline;
 use quorate_protocol::record::kv::{Kind, STORE_STREAM};
@@ -17,6 +17,7 @@ pub(in crate::server) enum Namespace<'a> {
     Keys(&'a str),
     Consumers,
     Locks,
+    Services,
 }
 
 impl<'a> Namespace<'a> {
@@ -26,6 +27,7 @@ impl<'a> Namespace<'a> {
             Self::Keys(store) => (Resource::Key, store),
             Self::Consumers => (Resource::Consumer, ""),
             Self::Locks => (Resource::Lock, ""),
+            Self::Services => (Resource::Key, SERVICE_GRANTS),
         }
     }
 
@@ -36,6 +38,7 @@ impl<'a> Namespace<'a> {
             Self::Keys(_) => "key",
             Self::Consumers => "consumer",
             Self::Locks => "lock",
+            Self::Services => "service",
         }
     }
 
@@ -96,6 +99,10 @@ impl Rights {
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
         prefixes
+    }
+
+    pub(in crate::server) fn has_service_grant(&self) -> bool {
+        self.table().granted_within(self.team(), Namespace::Services.scope(), "").next().is_some()
     }
 
     /// Returns the stores in which the team has grants.

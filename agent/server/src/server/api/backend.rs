@@ -41,7 +41,7 @@ pub(in crate::server) struct AgentBackend {
     rpc: RpcClient,
     pub(super) cluster: ClusterId,
     pub(super) is_dev: bool,
-    quotas: Quotas,
+    pub(super) quotas: Quotas,
     callers: Callers,
 }
 

@@ -1,7 +1,9 @@
-//! The ports of the HTTP API and of Kafka's protocol. The gateway runs on threads of its own, so that it never delays a heartbeat.
+//! The ports of the HTTP API, and for the clients of Kafka and Consul. The gateway runs on threads of its own, so that it
+//! never delays a heartbeat.
 
 mod backend;
 mod certificate_files;
+mod consul;
 mod issued_certificate;
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -50,6 +52,7 @@ pub(super) struct ApiPorts {
     /// The certificate of `--api-certs`. Without it, ports that use TLS get one from the cluster's own authority.
     files: Option<CertificateFiles>,
     kafka_advertise: Option<String>,
+    consul_token_file: Option<std::path::PathBuf>,
     #[cfg(feature = "kafka")]
     kafka_topics: Option<quorate_protocol::kafka_settings::KafkaTopics>,
 }
@@ -78,11 +81,18 @@ impl ApiPorts {
         files: &mut Option<CertificateFiles>,
     ) -> Result<Option<Self>, Error> {
         let enabled = extras.gateway_ports();
-        if extras.api_certs.is_some() && enabled.is_empty() || !extras.api_origins.is_empty() && extras.api.is_none() {
+        if extras.api_certs.is_some() && enabled.is_empty()
+            || !extras.api_origins.is_empty() && extras.api.or(extras.consul).is_none()
+        {
             log::warn!("--api-certs and --api-origin have no effect without --api");
         }
         if extras.kafka_advertise.is_some() && extras.kafka.is_none() {
             log::warn!("--kafka-advertise has no effect without --kafka");
+        }
+        match &extras.consul_token_file {
+            Some(file) if extras.consul.is_some() => consul::check_token_file(file),
+            Some(_) => log::warn!("--consul-token-file has no effect without --consul"),
+            None => {}
         }
         if enabled.is_empty() {
             return Ok(None);
@@ -116,6 +126,7 @@ impl ApiPorts {
             origins,
             files: files.clone(),
             kafka_advertise: extras.kafka_advertise.clone(),
+            consul_token_file: extras.consul_token_file.clone(),
             #[cfg(feature = "kafka")]
             kafka_topics: extras.kafka_topics,
         }))
@@ -195,9 +206,15 @@ impl ApiPorts {
         agent: &mut ServedAgent<'_>,
     ) -> io::Result<JoinHandle<()>> {
         let addr = port.listener.local_addr();
+        let scheme = if port.uses_tls { "https" } else { "http" };
         match port.about.kind {
+            PortKind::Consul => {
+                log::info!(%addr, "the Consul port is served at {scheme}://{addr}");
+                let token_file = self.consul_token_file.clone().filter(|_| addr.ip().to_canonical().is_loopback());
+                let settings = consul::settings(backend, agent.identity, &self.origins, token_file)?;
+                Ok(tokio::spawn(crate::gateway::consul::serve(port.listener, tls, settings)))
+            }
             PortKind::Api => {
-                let scheme = if port.uses_tls { "https" } else { "http" };
                 log::info!(%addr, "the HTTP API is served at {scheme}://{addr}");
                 let stop = agent.context.stop.clone();
                 let router = crate::gateway::router(backend, &self.origins, stop.clone());

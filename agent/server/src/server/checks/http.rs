@@ -1,17 +1,19 @@
 //! Sends the request of an HTTP or HTTPS health check.
 
 use super::tls;
-use crate::config::CheckedService;
+use crate::config::checks::{HealthCheck, parse_url};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::StatusCode;
 use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
 use hyper_util::rt::TokioIo;
 use quorate_protocol::services::own_port;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
+use url::Url;
 
 /// Maximum bytes of a response body that are read. The body is drained because servers log an error if the client
 /// closes early.
@@ -19,21 +21,35 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of response headers. hyper's default of 100 rejects pages that set many cookies.
 const HEADERS_MAX: usize = 1024;
 
+/// Why a response does not pass the check.
+pub(super) enum Rejection {
+    Failed(String),
+    Warning(String),
+    /// The check must be repeated as this one.
+    Redirect(Box<HealthCheck>),
+}
+
+impl From<String> for Rejection {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
+}
+
 pub(super) struct Request<'a> {
-    pub(super) service: &'a CheckedService,
+    pub(super) check: &'a HealthCheck,
     pub(super) path: &'a str,
     pub(super) tls: Option<TlsConnector>,
 }
 
 impl Request<'_> {
     fn header(&self, name: &str) -> Option<&String> {
-        self.service.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        self.check.definition.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
     fn host(&self) -> String {
-        let CheckedService { address, server_name, .. } = self.service;
+        let address = &self.check.address;
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-        match (self.header(HOST.as_str()), server_name) {
+        match (self.header(HOST.as_str()), &self.check.definition.server_name) {
             (Some(host), _) => host.clone(),
             (None, Some(name)) if !name.contains(':') => format!("{name}:{port}"),
             _ if own_port(address).is_some() => format!("localhost:{port}"),
@@ -43,32 +59,72 @@ impl Request<'_> {
 
     /// Returns the name that the server's certificate must have.
     fn server_name(&self) -> String {
-        self.service.server_name.clone().unwrap_or_else(|| {
+        self.check.definition.server_name.clone().unwrap_or_else(|| {
             let host = self.host();
             let bracketed = host.strip_prefix('[').and_then(|rest| rest.split(']').next());
             bracketed.or(host.split(':').next()).unwrap_or_default().to_owned()
         })
     }
 
-    fn build(&self) -> Result<hyper::Request<Empty<Bytes>>, String> {
+    fn evaluate(&self, status: StatusCode, location: Option<&str>) -> Result<(), Rejection> {
+        let definition = &self.check.definition;
+        // Omit the query string: it may contain a secret, and every client can read the failure reason.
+        let reason =
+            || format!("{} {} answers {status}", self.check.method(), self.path.split('?').next().unwrap_or("/"));
+        match (status.as_u16(), location) {
+            (301..=303 | 307 | 308, Some(location)) if definition.follow_redirects => {
+                let next =
+                    self.redirected(status, location).ok_or_else(|| format!("{} with a bad location", reason()))?;
+                Err(Rejection::Redirect(Box::new(next)))
+            }
+            (200..300, _) => Ok(()),
+            (300..400, _) if !definition.consul_rules => Ok(()),
+            (429, _) if definition.consul_rules => Err(Rejection::Warning(reason())),
+            _ => Err(Rejection::Failed(reason())),
+        }
+    }
+
+    /// Returns the check that requests `location`. Another server gets no headers, because they may contain secrets.
+    fn redirected(&self, status: StatusCode, location: &str) -> Option<HealthCheck> {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let from = Url::parse(&format!("{scheme}://{}{}", self.host(), self.path)).ok()?;
+        let to = from.join(location).ok()?;
+        let (address, check) = parse_url(to.as_str()).ok()?;
+        let mut next = HealthCheck { check, ..self.check.clone() };
+        if to.origin() != from.origin() {
+            next.address = address;
+            next.definition.headers.clear();
+            next.definition.server_name = None;
+        }
+        if status < StatusCode::TEMPORARY_REDIRECT && next.method() != "HEAD" {
+            next.definition.method = None;
+            next.definition.body.clear();
+        }
+        Some(next)
+    }
+
+    fn build(&self) -> Result<hyper::Request<Full<Bytes>>, String> {
         let host = self.host();
-        let mut request = hyper::Request::get(self.path);
+        let mut request = hyper::Request::builder().method(self.check.method()).uri(self.path);
         for (name, value) in [(HOST, host.as_str()), (USER_AGENT, "quorate"), (ACCEPT, "*/*"), (CONNECTION, "close")] {
             if self.header(name.as_str()).is_none() {
                 request = request.header(name, value);
             }
         }
-        let request = self.service.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
-        request.body(Empty::new()).map_err(|error| format!("cannot build the request ({error})"))
+        let request =
+            self.check.definition.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        request
+            .body(self.check.definition.body.clone().into())
+            .map_err(|error| format!("cannot build the request ({error})"))
     }
 }
 
 /// Sends the request and evaluates the response status. Returns `None` if no response arrives by `deadline`.
-pub(super) async fn get(stream: TcpStream, request: &Request<'_>, deadline: Instant) -> Option<Result<(), String>> {
+pub(super) async fn get(stream: TcpStream, request: &Request<'_>, deadline: Instant) -> Option<Result<(), Rejection>> {
     let Some(connector) = &request.tls else { return exchange(stream, request, deadline).await };
     match timeout_at(deadline, tls::handshake(connector, request.server_name(), stream)).await.ok()? {
         Ok(stream) => exchange(stream, request, deadline).await,
-        Err(reason) => Some(Err(reason)),
+        Err(reason) => Some(Err(reason.into())),
     }
 }
 
@@ -76,7 +132,7 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &Request<'_>,
     deadline: Instant,
-) -> Option<Result<(), String>> {
+) -> Option<Result<(), Rejection>> {
     let mut verdict = None;
     let conversation = async {
         let no_answer = |error: hyper::Error| format!("no HTTP answer ({error})");
@@ -84,13 +140,8 @@ async fn exchange(
             http1::Builder::new().max_headers(HEADERS_MAX).handshake(TokioIo::new(stream)).await.map_err(no_answer)?;
         let responded = async {
             let response = sender.send_request(request.build()?).await.map_err(no_answer)?;
-            verdict = Some(match response.status().as_u16() {
-                200..400 => Ok(()),
-                // Omit the query string: it may contain a secret, and every client can read the failure reason.
-                _ => {
-                    Err(format!("GET {} answers {}", request.path.split('?').next().unwrap_or("/"), response.status()))
-                }
-            });
+            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            verdict = Some(request.evaluate(response.status(), location));
             let mut body = Limited::new(response.into_body(), BODY_BYTES_MAX);
             while let Some(Ok(_)) = body.frame().await {}
             Ok::<(), String>(())
@@ -107,7 +158,7 @@ async fn exchange(
         }
     };
     match timeout_at(deadline, conversation).await {
-        Ok(Err(reason)) => Some(Err(reason)),
+        Ok(Err(reason)) => Some(Err(reason.into())),
         _ => verdict,
     }
 }

@@ -1,23 +1,26 @@
 //! This agent's local services: their registration, health checks and maintenance mode.
 //!
-//! [`registry`] owns the state of every service and reports it to the node. [`monitor`] repeats the check of one
-//! service, and [`probe`] performs it once. [`store`] persists changes made at run time.
+//! [`registry`] owns the services, [`store`] persists their changes, and [`announcer`] reports them to the node.
+//! [`running`] owns the checks, [`monitor`] repeats one, and [`probe`] performs it once.
 
+mod announcer;
 mod budget;
 mod http;
+mod local_only;
 mod monitor;
 mod probe;
 mod registry;
 mod renewals;
+pub(super) mod request;
+mod running;
 mod store;
 mod tls;
 
 use super::extras::CheckedServices;
 use quorate_node::node::Input;
-use quorate_protocol::api::Failure;
-use quorate_protocol::services::{Offer, ServiceRequest};
 use registry::{Message, Registry};
-use std::net::IpAddr;
+use request::{Affected, ChangeRequest, Refusal};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -42,13 +45,18 @@ impl Checks {
         let _ = self.0.send(Message::NodeStarted(node));
     }
 
+    /// Sets the TCP addresses of the agent, to which restricted checks must not connect. It must precede `set_address`.
+    pub(super) fn set_listeners(&self, listeners: Vec<SocketAddr>) {
+        let _ = self.0.send(Message::Listeners(listeners));
+    }
+
     /// Sets the IP address at which services configured as `:PORT` are published. Checks do not start until it is set.
     pub(super) fn set_address(&self, ip: IpAddr) {
         let _ = self.0.send(Message::Address(ip));
     }
 
     /// Executes a request to change services, and returns the affected ones. Returns `None` if the agent is stopping.
-    pub(super) async fn request(&self, request: ServiceRequest) -> Option<Result<Vec<Offer>, Failure>> {
+    pub(super) async fn request(&self, request: ChangeRequest) -> Option<Result<Affected, Refusal>> {
         let (reply, result) = oneshot::channel();
         let _ = self.0.send(Message::Request(request, reply));
         result.await.ok()

@@ -1,13 +1,13 @@
-//! Repeats the check of one service, and reports when its health changes.
+//! Repeats one check, and reports when its state changes.
 
 use super::budget::Budget;
-use super::probe::{self, ProbeError, Reached};
+use super::probe::{self, AgentAddresses, ProbeError, Reached};
 use super::tls::TrustCache;
-use crate::config::{Check, CheckedService};
+use crate::config::checks::{Check, HealthCheck};
 use crate::server::lifecycle::shutdown::stopped;
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::log;
-use quorate_protocol::services::{ServiceState, own_port};
+use quorate_protocol::services::{CheckState, ServiceState, own_port};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +27,16 @@ const COMMAND_DESCRIPTORS: u32 = 4;
 pub(super) struct Shared {
     pub(super) budget: Budget,
     pub(super) trust: TrustCache,
-    /// The IP address at which services configured as `:PORT` are published.
-    pub(super) address: watch::Sender<Option<IpAddr>>,
+    /// Checks wait until this is known.
+    pub(super) address: watch::Sender<Option<AgentAddresses>>,
 }
 
 /// The task that periodically checks one service.
 pub(super) struct Monitor {
-    pub(super) service: CheckedService,
-    pub(super) state: ServiceState,
+    pub(super) check: HealthCheck,
+    /// What is checked, for the log.
+    pub(super) subject: String,
+    pub(super) state: CheckState,
     /// Delay between the first two checks. It varies by service, to spread checks over their interval.
     pub(super) first_interval: Duration,
     pub(super) shared: Arc<Shared>,
@@ -45,69 +47,83 @@ pub(super) struct Monitor {
 
 impl Monitor {
     /// Runs until the sender of `cancel` is dropped. `report` is called with each new state and its reason.
-    pub(super) async fn run(self, mut cancel: watch::Receiver<bool>, report: impl Fn(ServiceState, String)) {
-        let Self { service, mut state, first_interval, shared, run_lock } = self;
-        let CheckedService { name, address, .. } = &service;
+    pub(super) async fn run(self, mut cancel: watch::Receiver<bool>, report: impl Fn(CheckState, String)) {
+        let Self { check, subject, mut state, first_interval, shared, run_lock } = self;
+
         let _running = run_lock.lock().await;
-        let descriptors = |ip: IpAddr| match service.check {
+        let descriptors = |ip: IpAddr| match check.check {
             Check::Command(_) => COMMAND_DESCRIPTORS,
             // The check needs two sockets, because it may try the service's published address and loopback at the same
             // time.
-            _ if own_port(address).is_some() && !ip.is_loopback() => 2,
+            _ if own_port(&check.address).is_some() && !ip.is_loopback() => 2,
             _ => 1,
         };
         let (mut failures, mut was_slow, mut was_skipped, mut reached) = (0, false, false, Reached::Published);
         let (mut next, mut interval) = (Instant::now(), first_interval);
+        let mut successes: u32 = 0;
         let mut reported_at: Option<Instant> = None;
         let mut published = shared.address.subscribe();
         loop {
             let ready = async {
                 sleep_until(next).await;
-                let ip = published.wait_for(Option::is_some).await.ok().and_then(|ip| *ip)?;
-                Some((ip, shared.budget.acquire(descriptors(ip), was_slow).await))
+                let agent = published.wait_for(Option::is_some).await.ok().and_then(|agent| agent.clone())?;
+                Some((shared.budget.acquire(descriptors(agent.ip), was_slow).await, agent))
             };
             let ready = tokio::select! {
                 biased;
                 () = stopped(&mut cancel) => None,
                 ready = ready => ready,
             };
-            let Some((ip, _permits)) = ready else { return };
+            let Some((_permits, agent)) = ready else { return };
             let started_at = Instant::now();
             // Box the future to keep the task small while it is idle.
-            let result = Box::pin(probe::probe(&service, ip, &shared.trust, stopped(&mut cancel))).await;
-            was_slow = started_at.elapsed() >= service.timeout / 2;
+            let result = Box::pin(probe::probe(&check, &agent, &shared.trust, stopped(&mut cancel))).await;
+            was_slow = started_at.elapsed() >= check.timeout / 2;
             let was_skipped = std::mem::replace(&mut was_skipped, matches!(result, Err(ProbeError::Skipped(_))));
-            let (new_state, reason) = match result {
+            let (observed, reason) = match result {
                 Ok(now) => {
                     if std::mem::replace(&mut reached, now) != now && now == Reached::OnlyLoopback {
-                        log::warn!(
-                            "service {name} at {address} passes its check only at loopback, but is published at {ip}; make it listen there"
-                        );
+                        let what = format!("passes its check only at loopback, but is published at {}", agent.ip);
+                        log::warn!("{subject} {what}; make it listen there");
                     }
-                    failures = 0;
-                    (ServiceState::Healthy, String::new())
+                    (Some(CheckState::Passing), String::new())
                 }
-                Err(ProbeError::Failed(reason)) => {
-                    failures = service.failures.min(failures + 1);
-                    (if failures == service.failures { ServiceState::Failing } else { state }, reason)
-                }
+                Err(ProbeError::Warning(reason)) => (Some(CheckState::Warning), reason),
+                Err(ProbeError::Failed(reason)) => (Some(CheckState::Failing), reason),
                 Err(ProbeError::Skipped(error)) => {
                     if !was_skipped {
-                        log::warn!("cannot check service {name} at {address} ({error}); it stays {}", state.word());
+                        log::warn!("cannot check {subject} ({error}); it stays {}", health_of(state).word());
                     }
-                    (state, String::new())
+                    (None, String::new())
                 }
                 Err(ProbeError::Cancelled) => return,
             };
-            let is_still_failing = state == ServiceState::Failing && !reason.is_empty();
+            (failures, successes) = match observed {
+                Some(CheckState::Failing) => (check.failures.min(failures + 1), 0),
+                Some(_) => (0, successes.saturating_add(1)),
+                None => (failures, successes),
+            };
+            let is_confirmed =
+                failures == check.failures || successes >= check.definition.successes.unwrap_or(1).max(1);
+            let new_state = observed.filter(|_| is_confirmed).unwrap_or(state);
+            let is_still_failing = state == CheckState::Failing && !reason.is_empty();
             let is_due = is_still_failing && reported_at.is_none_or(|at| at.elapsed() >= REASON_INTERVAL);
             if std::mem::replace(&mut state, new_state) != new_state || is_due {
                 reported_at = Some(Instant::now());
                 report(state, reason);
             }
-            let is_retrying = failures > 0 && state != ServiceState::Failing;
-            next = started_at + if is_retrying { RETRY_INTERVAL.min(service.every) } else { interval };
-            interval = service.every.min(DURATION_MAX);
+            let is_retrying = failures > 0 && state != CheckState::Failing && !check.definition.consul_rules;
+            next = started_at + if is_retrying { RETRY_INTERVAL.min(check.every) } else { interval };
+            interval = check.every.min(DURATION_MAX);
         }
+    }
+}
+
+/// Returns the health of an instance whose worst check has `state`.
+pub(super) fn health_of(state: CheckState) -> ServiceState {
+    match state {
+        CheckState::Passing | CheckState::Warning => ServiceState::Healthy,
+        CheckState::Starting => ServiceState::Starting,
+        _ => ServiceState::Failing,
     }
 }

@@ -1,8 +1,9 @@
 //! Performs a single health check of a service.
 
-use super::http::{self, Request};
+use super::http::{self, Rejection, Request};
+use super::local_only;
 use super::tls::TrustCache;
-use crate::config::{Check, CheckedService};
+use crate::config::checks::{Check, HealthCheck};
 use crate::server::lifecycle::children::{self, Child, Exit, Group, Limits, OutputPrefix};
 use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::services::own_port;
@@ -11,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Bytes of a command's stdout and of its stderr that are searched for the failure reason.
@@ -21,6 +22,8 @@ const GRACE: Duration = Duration::from_secs(1);
 /// How long to keep reading the output pipes after a check command has exited. Background processes that it started may
 /// still hold them open.
 const LINGER: Duration = Duration::from_millis(50);
+/// The maximum number of redirects that one check follows.
+const REDIRECTS_MAX: usize = 10;
 
 /// The address at which a check passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,39 +36,61 @@ pub(super) enum Reached {
 pub(super) enum ProbeError {
     /// The service failed the check, with the given reason.
     Failed(String),
+    /// The service works, but reports a problem.
+    Warning(String),
     /// The agent lacked the resources to run the check, so the service's health is unknown.
     Skipped(String),
     Cancelled,
 }
 
-/// Checks `service` once. `ip` is the address at which a service configured as `:PORT` is published.
+/// What a check must know about its agent.
+#[derive(Clone, Debug)]
+pub(super) struct AgentAddresses {
+    /// The address at which a service configured as `:PORT` is published.
+    pub(super) ip: IpAddr,
+    pub(super) listeners: Vec<SocketAddr>,
+}
+
+/// Performs `check` once.
 pub(super) async fn probe(
-    service: &CheckedService,
-    ip: IpAddr,
+    check: &HealthCheck,
+    agent: &AgentAddresses,
     trust: &TrustCache,
     cancelled: impl Future<Output = ()>,
 ) -> Result<Reached, ProbeError> {
-    let request = match &service.check {
-        Check::Command(command) => {
-            return run_command(command, service.timeout, cancelled).await.map(|()| Reached::Published);
-        }
-        Check::Tcp | Check::Ttl(_) => None,
-        Check::Http(path) => Some(Request { service, path, tls: None }),
-        Check::Https(path) => {
-            let tls = trust.connector(service.ca_file.as_deref()).map_err(ProbeError::Failed)?;
-            Some(Request { service, path, tls: Some(tls) })
-        }
-    };
-    let attempt = Attempt { request: request.as_ref(), timeout: service.timeout.min(DURATION_MAX) };
+    if let Check::Command(command) = &check.check {
+        return run_command(command, check.timeout, cancelled).await.map(|()| Reached::Published);
+    }
     let checked = async {
-        match own_port(&service.address) {
-            Some(port) => attempt.at_own_port(SocketAddr::new(ip, port)).await,
-            None => attempt.at(&service.address).await.map(|()| Reached::Published),
+        let started = Instant::now();
+        let mut result = attempt(check, agent, trust).await;
+        for _ in 0..REDIRECTS_MAX {
+            let Err(AttemptError::BadResponse(Rejection::Redirect(mut next))) = result else { break };
+            next.timeout = check.timeout.saturating_sub(started.elapsed());
+            result = attempt(&next, agent, trust).await;
         }
+        result
     };
     tokio::select! {
-        checked = checked => checked.map_err(|error| error.into_error(service.timeout)),
+        checked = checked => checked.map_err(|error| error.into_error(check.timeout)),
         () = cancelled => Err(ProbeError::Cancelled),
+    }
+}
+
+async fn attempt(check: &HealthCheck, agent: &AgentAddresses, trust: &TrustCache) -> Result<Reached, AttemptError> {
+    let request = match &check.check {
+        Check::Tcp | Check::Ttl(_) | Check::Command(_) => None,
+        Check::Http(path) => Some(Request { check, path, tls: None }),
+        Check::Https(path) => {
+            let tls = trust.connector(check.definition.ca_file.as_deref());
+            Some(Request { check, path, tls: Some(tls.map_err(|why| AttemptError::BadResponse(why.into()))?) })
+        }
+    };
+    let forbidden = check.definition.local_only.then_some(&agent.listeners[..]);
+    let attempt = Attempt { request: request.as_ref(), forbidden, timeout: check.timeout.min(DURATION_MAX) };
+    match own_port(&check.address) {
+        Some(port) => attempt.at_own_port(SocketAddr::new(agent.ip, port)).await,
+        None => attempt.at(&check.address).await.map(|()| Reached::Published),
     }
 }
 
@@ -74,7 +99,7 @@ enum AttemptError {
     NotConnected(io::Error),
     ConnectTimeout,
     ResponseTimeout,
-    BadResponse(String),
+    BadResponse(Rejection),
 }
 
 impl AttemptError {
@@ -85,7 +110,11 @@ impl AttemptError {
             Self::ConnectTimeout | Self::ResponseTimeout => {
                 ProbeError::Failed(format!("no answer within {}", written(timeout)))
             }
-            Self::BadResponse(reason) => ProbeError::Failed(reason),
+            Self::BadResponse(Rejection::Failed(reason)) => ProbeError::Failed(reason),
+            Self::BadResponse(Rejection::Warning(reason)) => ProbeError::Warning(reason),
+            Self::BadResponse(Rejection::Redirect(_)) => {
+                ProbeError::Failed(format!("more than {REDIRECTS_MAX} redirects"))
+            }
         }
     }
 
@@ -97,6 +126,8 @@ impl AttemptError {
 /// A check attempt: a TCP connection, optionally followed by an HTTP request.
 struct Attempt<'a> {
     request: Option<&'a Request<'a>>,
+    /// The agent's listeners, if the check may connect only to other programs on this machine.
+    forbidden: Option<&'a [SocketAddr]>,
     timeout: Duration,
 }
 
@@ -144,7 +175,7 @@ impl Attempt<'_> {
 
     async fn at(&self, address: impl ToSocketAddrs) -> Result<(), AttemptError> {
         let deadline = Instant::now() + self.timeout;
-        let connected = timeout_at(deadline, connect(address)).await;
+        let connected = timeout_at(deadline, connect(address, self.forbidden)).await;
         let stream = connected.map_err(|_| AttemptError::ConnectTimeout)?.map_err(AttemptError::NotConnected)?;
         let Some(request) = self.request else { return Ok(()) };
         match http::get(stream, request, deadline).await {
@@ -154,8 +185,13 @@ impl Attempt<'_> {
     }
 }
 
-async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+async fn connect(address: impl ToSocketAddrs, forbidden: Option<&[SocketAddr]>) -> io::Result<TcpStream> {
+    // The name is resolved only once, so that it cannot change between the validation and the connection.
+    let targets: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    if let Some(listeners) = forbidden {
+        targets.iter().try_for_each(|target| local_only::check_target(*target, listeners)).map_err(io::Error::other)?;
+    }
+    let stream = TcpStream::connect(&targets[..]).await?;
     // If nothing listens on an ephemeral port, the kernel may pick that port as the source, and the socket connects to itself.
     if stream.peer_addr().is_ok_and(|peer| stream.local_addr().is_ok_and(|local| local == peer)) {
         // Avoid TIME_WAIT, which would prevent the service from binding its port.

@@ -1,76 +1,52 @@
-//! The task that owns the services of this agent: it starts and cancels their checks, and reports their states to the node.
+//! The task that owns the services of this agent, and derives their health from their checks.
 
 mod requests;
 
-use super::budget::Budget;
-use super::monitor::{Monitor, Shared};
+use super::announcer::Announcer;
+use super::monitor::health_of;
+use super::probe::AgentAddresses;
 use super::renewals::{self, Renewal};
-use super::store::{Key, Store, key_of};
-use super::tls::TrustCache;
-use crate::config::{Check, CheckedService};
+use super::request::{Affected, ChangeRequest, Refusal};
+use super::running::{CheckEvent, CheckKey, RunningChecks, truncated};
+use super::store::{Change, Store};
+use crate::config::CheckedService;
 use crate::server::lifecycle::shutdown::stopped;
 use crate::server::wall_clock::now_us;
 use quorate_node::node::Input;
-use quorate_protocol::api::Failure;
-use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
-use quorate_protocol::services::{Offer, REASON_BYTES_MAX, SERVICES_MAX, ServiceRequest, ServiceState};
-use std::collections::BTreeMap;
-use std::mem::discriminant;
-use std::net::IpAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT};
+use quorate_protocol::services::{CheckState, CheckStatus, REASON_BYTES_MAX, SERVICES_MAX, ServiceState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Prefix of the failure reason of a service in maintenance mode.
 const MAINTENANCE: &str = "maintenance";
 
 pub(super) enum Message {
     NodeStarted(mpsc::UnboundedSender<Input>),
+    Listeners(Vec<SocketAddr>),
     Address(IpAddr),
-    Request(ServiceRequest, oneshot::Sender<Result<Vec<Offer>, Failure>>),
+    Request(ChangeRequest, oneshot::Sender<Result<Affected, Refusal>>),
     Stop,
 }
 
-/// A state change reported by the check task of one service.
-struct CheckReport {
-    key: Key,
-    task: u64,
-    state: ServiceState,
-    reason: String,
-}
-
-/// A registered service with its check state.
 struct Entry {
-    service: CheckedService,
-    /// The result of the service's health check. While the service is in maintenance mode, it is published as failing
-    /// regardless of this result.
-    state: ServiceState,
-    reason: String,
-    /// The expiry time of a TTL check.
-    expires: Instant,
-    /// The service state last sent to the node.
-    offer: Offer,
-    /// The id of the service's check task, and a sender that cancels the task when dropped.
-    task: Option<(u64, watch::Sender<bool>)>,
-    run_lock: Arc<Mutex<()>>,
+    description: Description,
+    checks: Vec<CheckKey>,
 }
 
 pub(super) struct Registry {
-    entries: BTreeMap<Key, Entry>,
-    /// The services from the configuration. They take precedence over services with the same key that were added at run
-    /// time.
-    configured: BTreeMap<Key, CheckedService>,
+    /// The instances by id, and always the entry [`WHOLE_AGENT`].
+    entries: BTreeMap<String, Entry>,
+    /// The ids of the configured instances. They take precedence over those that were added at run time.
+    configured: BTreeSet<String>,
     store: Store,
-    shared: Arc<Shared>,
-    tasks: JoinSet<()>,
-    next_task: u64,
-    reports: mpsc::UnboundedSender<CheckReport>,
-    node: Option<mpsc::UnboundedSender<Input>>,
+    running: RunningChecks,
+    announcer: Announcer,
+    listeners: Vec<SocketAddr>,
 }
 
 impl Registry {
@@ -80,234 +56,186 @@ impl Registry {
         mut configured: watch::Receiver<Vec<CheckedService>>,
         mut stop: watch::Receiver<bool>,
     ) {
-        let (sender, mut reports) = mpsc::unbounded_channel();
-        let shared = Shared {
-            budget: Budget::from_file_limit(),
-            trust: TrustCache::default(),
-            address: watch::Sender::new(None),
-        };
         let mut this = Self {
             entries: BTreeMap::new(),
-            configured: BTreeMap::new(),
+            configured: BTreeSet::new(),
             store: Store::open(&data),
-            shared: Arc::new(shared),
-            tasks: JoinSet::new(),
-            next_task: 0,
-            reports: sender,
-            node: None,
+            running: RunningChecks::new(),
+            announcer: Announcer::default(),
+            listeners: Vec::new(),
         };
         this.configure(&configured.borrow_and_update());
-        renewals::take(&data).into_iter().for_each(|(key, renewal)| this.resume(&key, renewal));
+        this.resume_renewals(&data);
         loop {
+            this.announcer.flush();
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => break,
                 Ok(()) = configured.changed() => this.configure(&configured.borrow_and_update()),
-                Some(CheckReport { key, task, state, reason }) = reports.recv() => {
-                    if this.entries.get(&key).is_some_and(|entry| matches!(entry.task, Some((current_task, _)) if current_task == task)) {
-                        this.set_state(&key, state, reason);
-                    }
-                }
-                Some(_) = this.tasks.join_next() => {}
+                event = this.running.next() => match event {
+                    CheckEvent::Changed(id) => this.publish(&id),
+                    CheckEvent::FailedTooLong(id) => this.remove_failed(id),
+                },
                 message = messages.recv() => match message {
-                    Some(Message::NodeStarted(node)) => {
-                        this.node = Some(node);
-                        this.entries.values().for_each(|entry| this.send(entry.offer.clone()));
+                    Some(Message::NodeStarted(node)) => this.announcer.connect(node),
+                    Some(Message::Listeners(listeners)) => this.listeners = listeners,
+                    Some(Message::Address(ip)) => {
+                        let addresses = AgentAddresses { ip, listeners: this.listeners.clone() };
+                        this.running.shared.address.send_replace(Some(addresses));
                     }
-                    Some(Message::Address(ip)) => drop(this.shared.address.send_replace(Some(ip))),
                     Some(Message::Request(request, reply)) => drop(reply.send(this.request(request))),
                     Some(Message::Stop) | None => break,
                 },
             }
         }
-        let states = this.entries.iter().filter_map(|(key, entry)| Some((key.clone(), entry.renewal()?)));
-        renewals::save(&data, &states.collect::<Vec<_>>());
-        this.entries.clear();
-        while this.tasks.join_next().await.is_some() {}
+        this.save_renewals(&data);
+        this.running.shut_down().await;
     }
 
     /// Replaces the set of configured services.
     fn configure(&mut self, services: &[CheckedService]) {
-        self.configured = services.iter().map(|service| (key_of(service), service.clone())).collect();
-        let mut desired = self.configured.clone();
-        for (key, added) in &self.store.get().added {
-            if desired.len() < SERVICES_MAX || desired.contains_key(key) {
-                desired.entry(key.clone()).or_insert_with(|| added.clone());
+        let mut desired = BTreeMap::from_iter(services.iter().map(|service| (service.id(), service.clone())));
+        self.configured = desired.keys().cloned().collect();
+        for (id, added) in &self.store.get().added {
+            // The entry of the whole agent comes first, and does not count.
+            if desired.len() <= SERVICES_MAX || desired.contains_key(id) {
+                desired.entry(id.clone()).or_insert_with(|| added.clone());
             } else {
-                log::error!("service {} at {} is left out, because an agent has at most {SERVICES_MAX}", key.0, key.1);
+                log::error!(
+                    "{} is left out, because an agent has at most {SERVICES_MAX}",
+                    subject(&added.description())
+                );
             }
         }
-        let removed: Vec<Key> = self.entries.keys().filter(|key| !desired.contains_key(key)).cloned().collect();
-        removed.iter().for_each(|key| drop(self.withdraw(key)));
-        if let Err(error) = self.store.update(|stored| stored.maintenance.retain(|key, _| desired.contains_key(key))) {
+        let is_removed = |id: &&String| !desired.contains_key(*id);
+        for id in Vec::from_iter(self.entries.keys().filter(is_removed).cloned()) {
+            self.withdraw(&id);
+        }
+        let ended = self.store.get().maintenance.keys().filter(is_removed);
+        let ended = ended.map(|id| Change::Maintenance(id.clone(), None)).collect();
+        if let Err(error) = self.store.update(ended) {
             log::warn!("cannot end the maintenance of removed services: {error}");
         }
-        let count = desired.len();
-        for (at, service) in desired.into_values().enumerate() {
-            self.register(service, (at + 1) as f64 / count as f64);
+        for (at, service) in desired.values().enumerate() {
+            self.register(service, (at + 1) as f64 / desired.len() as f64);
         }
     }
 
-    /// Adds a service, or updates it while keeping its health state. The first check runs at once. The second runs
-    /// after the fraction `phase` of the check interval, which spreads out the checks of different services.
-    fn register(&mut self, service: CheckedService, phase: f64) {
-        let key = key_of(&service);
-        let entry = self.entries.entry(key.clone()).or_insert_with(|| Entry {
-            service: service.clone(),
-            state: ServiceState::Starting,
-            reason: String::new(),
-            expires: Instant::now(),
-            offer: Offer::default(),
-            task: None,
-            run_lock: Arc::default(),
-        });
-        let before = std::mem::replace(&mut entry.service, service);
-        // If the kind of check has changed, clear a failure of the old check, because the old failure reason would
-        // mislead. A healthy service stays healthy until the new check fails.
-        if entry.state == ServiceState::Failing && discriminant(&before.check) != discriminant(&entry.service.check) {
-            (entry.state, entry.reason) = (ServiceState::Starting, String::new());
+    /// Adds a service, or updates it while keeping the states of its checks. See [`RunningChecks::start`] for `phase`.
+    fn register(&mut self, service: &CheckedService, phase: f64) {
+        let description = service.description();
+        let id = service.id();
+        let mut checks = Vec::new();
+        for check in service.health_checks() {
+            let key = CheckKey { check: check.id().into(), instance: id.clone() };
+            self.running.start(&key, check, &subject(&description), phase);
+            checks.push(key);
         }
-        let is_same_check =
-            entry.task.is_some() && CheckedService { tags: entry.service.tags.clone(), ..before } == entry.service;
-        match entry.service.check {
-            _ if is_same_check => {}
-            Check::Ttl(ttl) => self.expire_after(&key, ttl),
-            _ => {
-                let monitor = Monitor {
-                    service: entry.service.clone(),
-                    state: entry.state,
-                    first_interval: entry.service.every.min(DURATION_MAX).mul_f64(phase),
-                    shared: Arc::clone(&self.shared),
-                    run_lock: Arc::clone(&entry.run_lock),
-                };
-                let (cancel, report) = self.replace_task(&key);
-                self.tasks.spawn(monitor.run(cancel, report));
-            }
-        }
-        self.publish(&key);
+        let before = self.entries.remove(&id).into_iter().flat_map(|entry| entry.checks);
+        before.filter(|key| !checks.contains(key)).for_each(|key| self.running.stop(&key));
+        self.entries.insert(id.clone(), Entry { description, checks });
+        self.publish(&id);
     }
 
-    /// Cancels a service's check task. Returns the cancellation signal and the report callback for the next task.
-    fn replace_task(&mut self, key: &Key) -> (watch::Receiver<bool>, impl Fn(ServiceState, String) + use<>) {
-        self.next_task += 1;
-        let (task, key, reports) = (self.next_task, key.clone(), self.reports.clone());
-        let (cancel_on_drop, cancel) = watch::channel(false);
-        if let Some(entry) = self.entries.get_mut(&key) {
-            entry.task = Some((task, cancel_on_drop));
-        }
-        (cancel, move |state, reason| drop(reports.send(CheckReport { key: key.clone(), task, state, reason })))
+    /// Removes a service and cancels its checks.
+    fn withdraw(&mut self, id: &str) {
+        let Some(entry) = self.entries.remove(id) else { return };
+        log::info!("{} is removed", subject(&entry.description));
+        entry.checks.iter().for_each(|key| self.running.stop(key));
+        self.announcer.set(id, None);
     }
 
-    /// Makes a TTL check fail unless it is renewed within `time`.
-    fn expire_after(&mut self, key: &Key, time: Duration) {
-        let Some(Entry { service: CheckedService { check: Check::Ttl(ttl), .. }, expires, .. }) =
-            self.entries.get_mut(key)
-        else {
-            return;
-        };
-        *expires = Instant::now() + time.min(*ttl).min(DURATION_MAX);
-        let (expires, reason) = (*expires, format!("not renewed within {}", written(*ttl)));
-        let (mut cancel, report) = self.replace_task(key);
-        self.tasks.spawn(async move {
-            if timeout_at(expires, stopped(&mut cancel)).await.is_err() {
-                report(ServiceState::Failing, reason);
-            }
-        });
-    }
-
-    /// Restores the state that a TTL check had at the last clean stop.
-    fn resume(&mut self, key: &Key, renewal: Renewal) {
-        if !self.entries.get(key).is_some_and(Entry::has_ttl) {
+    fn remove_failed(&mut self, id: String) {
+        if id == WHOLE_AGENT || self.configured.contains(&id) {
             return;
         }
-        match renewal {
-            Renewal::Healthy(until) => {
-                let Ok(left) = u64::try_from(until.saturating_sub(now_us())) else { return };
-                self.expire_after(key, Duration::from_micros(left));
-                self.set_state(key, ServiceState::Healthy, String::new());
+        log::warn!("the instance {id} has failed its check for too long");
+        if let Err(failure) = self.apply(vec![Change::Remove(id)]) {
+            log::warn!("cannot remove it: {}", failure.what);
+        }
+    }
+
+    /// Announces the current state of an instance, or of the whole agent and its instances.
+    fn publish(&mut self, id: &str) {
+        let Some(entry) = self.entries.get(id) else { return };
+        let checks = Vec::from_iter(entry.checks.iter().filter_map(|key| self.running.status(key)));
+        let maintenance = self.store.get().maintenance.get(id).cloned();
+        let of_agent = self.announcer.get(WHOLE_AGENT).filter(|_| id != WHOLE_AGENT);
+        let (state, reason) = health(
+            checks.iter().chain(of_agent.iter().flat_map(|agent| &agent.checks)),
+            maintenance.as_deref().or(of_agent.and_then(|agent| agent.maintenance.as_deref())),
+        );
+        let before = self.announcer.get(id);
+        let since = before.filter(|before| before.state == Some(state)).map_or_else(now_us, |before| before.since);
+        let has_new_health = before.is_none_or(|before| before.state != Some(state) || before.reason != reason);
+        let is_unused = id == WHOLE_AGENT && checks.is_empty() && maintenance.is_none();
+        let description = entry.description.clone();
+        let registration = Registration { description, checks, maintenance, state: Some(state), since, reason };
+        if !is_unused {
+            log_transition(before, &registration);
+        }
+        self.announcer.set(id, (!is_unused).then_some(registration));
+        if id == WHOLE_AGENT && has_new_health {
+            for id in Vec::from_iter(self.entries.keys().filter(|id| *id != WHOLE_AGENT).cloned()) {
+                self.publish(&id);
             }
-            Renewal::Failing(reason) => self.fail(key, reason),
         }
     }
 
-    /// Makes a TTL check fail until it is renewed.
-    fn fail(&mut self, key: &Key, reason: String) {
-        // Cancel the expiry timer, which would overwrite the reason.
-        drop(self.replace_task(key));
-        self.set_state(key, ServiceState::Failing, reason);
-    }
-
-    fn set_state(&mut self, key: &Key, state: ServiceState, reason: String) {
-        if let Some(entry) = self.entries.get_mut(key) {
-            (entry.state, entry.reason) = (state, reason);
-            self.publish(key);
+    /// Restores the states that TTL checks had at the last clean stop.
+    fn resume_renewals(&mut self, data: &Path) {
+        for Renewal { key, state, output, time_left } in renewals::take(data) {
+            self.running.renew(&key, state, &output, time_left);
+            self.publish(&key.instance);
         }
     }
 
-    /// Sends a service's state to the node if it has changed, and logs state transitions.
-    fn publish(&mut self, key: &Key) {
-        let Some(entry) = self.entries.get_mut(key) else { return };
-        let maintenance = self.store.get().maintenance.get(key);
-        let (state, reason) = match maintenance {
-            Some(why) if why.is_empty() => (ServiceState::Failing, MAINTENANCE.to_owned()),
-            Some(why) => (ServiceState::Failing, sanitize_reason(&format!("{MAINTENANCE}: {why}"))),
-            None => (entry.state, sanitize_reason(&entry.reason)),
+    fn save_renewals(&self, data: &Path) {
+        let keys = self.entries.values().flat_map(|entry| &entry.checks).filter(|key| self.running.has_ttl(key));
+        let renewal = |key: &CheckKey| {
+            let CheckStatus { state, output, .. } = self.running.status(key)?;
+            let time_left = self.running.time_left(key).unwrap_or_default();
+            (state != CheckState::Starting).then(|| Renewal { key: key.clone(), state, output, time_left })
         };
-        let ((name, address), before) = (key.clone(), &entry.offer);
-        let is_new_state = before.state != Some(state);
-        if is_new_state || before.reason.starts_with(MAINTENANCE) != reason.starts_with(MAINTENANCE) {
-            match state {
-                ServiceState::Starting if before.state.is_none() => {}
-                ServiceState::Failing if maintenance.is_some() => {
-                    log::info!("service {name} at {address} is in {reason}")
-                }
-                ServiceState::Failing => log::warn!("service {name} at {address} is failing: {reason}"),
-                state => log::info!("service {name} at {address} is {}", state.word()),
-            }
-        }
-        let since = if is_new_state { now_us() } else { before.since };
-        let offer = Offer { name, address, tags: entry.service.tags.clone(), state: Some(state), since, reason };
-        if entry.offer != offer {
-            entry.offer = offer.clone();
-            self.send(offer);
-        }
-    }
-
-    /// Removes a service and cancels its check. Returns the update that was sent to the node to announce the removal.
-    fn withdraw(&mut self, key: &Key) -> Option<Offer> {
-        let Offer { name, address, .. } = self.entries.remove(key)?.offer;
-        log::info!("service {name} at {address} is removed");
-        let offer = Offer { name, address, since: now_us(), ..Offer::default() };
-        self.send(offer.clone());
-        Some(offer)
-    }
-
-    fn send(&self, offer: Offer) {
-        if let Some(node) = &self.node {
-            let _ = node.send(Input::Offered(offer));
-        }
+        renewals::save(data, keys.filter_map(renewal));
     }
 }
 
-impl Entry {
-    fn has_ttl(&self) -> bool {
-        matches!(self.service.check, Check::Ttl(_))
-    }
-
-    fn renewal(&self) -> Option<Renewal> {
-        let left = i64::try_from(self.expires.duration_since(Instant::now()).as_micros()).unwrap_or(0);
-        match self.state {
-            ServiceState::Healthy if self.has_ttl() => Some(Renewal::Healthy(now_us().saturating_add(left))),
-            ServiceState::Failing if self.has_ttl() => Some(Renewal::Failing(self.reason.clone())),
-            _ => None,
+/// Returns the state of an instance, and the reason if it is not healthy.
+fn health<'a>(checks: impl Iterator<Item = &'a CheckStatus>, maintenance: Option<&str>) -> (ServiceState, String) {
+    let worst = checks.max_by_key(|check| check.state).filter(|check| check.state > CheckState::Warning);
+    match (maintenance, worst) {
+        (Some(""), _) => (ServiceState::Failing, MAINTENANCE.to_owned()),
+        (Some(why), _) => (ServiceState::Failing, sanitize_reason(&format!("{MAINTENANCE}: {why}"))),
+        (None, Some(check)) if check.state == CheckState::Failing && check.output.trim().is_empty() => {
+            (ServiceState::Failing, "the service reported a failure".into())
         }
+        (None, Some(check)) => (health_of(check.state), sanitize_reason(&check.output)),
+        (None, None) => (ServiceState::Healthy, String::new()),
+    }
+}
+
+fn log_transition(before: Option<&Registration>, now: &Registration) {
+    let summary = |it: &Registration| (it.state.unwrap_or_default(), it.reason.starts_with(MAINTENANCE));
+    let subject = subject(&now.description);
+    match summary(now) {
+        unchanged if unchanged == before.map(summary).unwrap_or_default() => {}
+        (ServiceState::Failing, true) => log::info!("{subject} is in {}", now.reason),
+        (ServiceState::Failing, false) => log::warn!("{subject} is failing: {}", now.reason),
+        (state, _) => log::info!("{subject} is {}", state.word()),
+    }
+}
+
+/// Names an instance in messages.
+fn subject(Description { id, name, address, .. }: &Description) -> String {
+    match id.as_str() {
+        WHOLE_AGENT => "this machine".into(),
+        _ if address.is_empty() => format!("service {name}"),
+        _ => format!("service {name} at {}", printable(address)),
     }
 }
 
 /// Makes a failure reason printable and truncates it to the size limit.
 fn sanitize_reason(reason: &str) -> String {
-    let mut reason = printable(reason.trim());
-    let end = (0..=REASON_BYTES_MAX.min(reason.len())).rfind(|end| reason.is_char_boundary(*end));
-    reason.truncate(end.unwrap_or(0));
-    reason
+    truncated(&printable(reason.trim()), REASON_BYTES_MAX).into()
 }

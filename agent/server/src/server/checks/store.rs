@@ -1,71 +1,235 @@
 //! Persists run-time changes to services in `services.json`.
+//!
+//! Version 1 is one checksummed [`Content`]. Version 2, from feature level 12, has a checksummed list of [`Change`]s on
+//! each line. A request appends one line, and the file is rewritten once it has doubled.
 
 use crate::config::CheckedService;
+use crate::config::checks::HealthCheck;
 use crate::server::data_dir::archive::SERVICES;
-use crate::server::data_dir::checksummed_json::ChecksummedFile;
+use crate::server::data_dir::checksummed_json::{ChecksummedFile, decode, encode};
+use crate::server::data_dir::files;
 use crate::server::error::Error;
 use quorate_protocol::log;
+use quorate_protocol::services::registration::{WHOLE_AGENT, default_id};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// The name and the address of a service.
+/// A smaller file is not rewritten.
+const REWRITE_BYTES_MIN: usize = 64 << 10;
+
+/// How version 1 names an instance: by its name and address, or by another id and an empty string.
 pub(super) type Key = (String, String);
 
-pub(super) fn key_of(service: &CheckedService) -> Key {
-    (service.name.clone(), service.address.clone())
+pub(super) fn key_of(id: &str) -> Key {
+    let (name, address) = id.split_once('@').filter(|(_, address)| !address.is_empty()).unwrap_or((id, ""));
+    (name.into(), address.into())
 }
 
-/// The contents of `services.json`, version 1.
-#[derive(Default, Serialize, Deserialize)]
+pub(super) fn id_of((name, address): Key) -> String {
+    if address.is_empty() { name } else { default_id(&name, &address) }
+}
+
+/// The contents of version 1.
+#[derive(Serialize, Deserialize)]
 struct Content {
     added: Vec<CheckedService>,
     maintenance: Vec<(Key, String)>,
 }
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Change {
+    Put(Box<CheckedService>),
+    AgentChecks(Vec<HealthCheck>),
+    /// Removes the instance with this id, and ends its maintenance.
+    Remove(String),
+    /// Starts the maintenance of an instance with a reason, or ends it.
+    Maintenance(String, Option<String>),
+}
+
+impl Change {
+    pub(super) fn put(service: CheckedService) -> Self {
+        if service.name == WHOLE_AGENT { Self::AgentChecks(service.health_checks()) } else { Self::Put(service.into()) }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stored {
-    /// The services that were added at run time.
-    pub(super) added: BTreeMap<Key, CheckedService>,
-    /// The services in maintenance mode, each with its reason.
-    pub(super) maintenance: BTreeMap<Key, String>,
+    /// The services that were added at run time by id, and always the entry [`WHOLE_AGENT`].
+    pub(super) added: BTreeMap<String, CheckedService>,
+    /// The ids of the services in maintenance mode, each with its reason.
+    pub(super) maintenance: BTreeMap<String, String>,
+}
+
+impl Stored {
+    fn apply(&mut self, changes: Vec<Change>) {
+        for change in changes {
+            match change {
+                Change::Put(service) => drop(self.added.insert(service.id(), *service)),
+                Change::AgentChecks(checks) => {
+                    drop(self.added.insert(WHOLE_AGENT.into(), CheckedService::of_agent(checks)))
+                }
+                Change::Remove(id) => drop((self.added.remove(&id), self.maintenance.remove(&id))),
+                Change::Maintenance(id, Some(reason)) => drop(self.maintenance.insert(id, reason)),
+                Change::Maintenance(id, None) => drop(self.maintenance.remove(&id)),
+            }
+        }
+    }
+
+    fn has(&self, change: &Change) -> bool {
+        match change {
+            Change::Put(service) => self.added.get(&service.id()) == Some(service),
+            Change::AgentChecks(checks) => self.added[WHOLE_AGENT].health_checks() == *checks,
+            Change::Remove(id) => !self.added.contains_key(id),
+            Change::Maintenance(id, reason) => self.maintenance.get(id) == reason.as_ref(),
+        }
+    }
+
+    fn encode_version_1(self) -> Result<Vec<u8>, Error> {
+        let added = self.added.into_values().filter(|service| service.name != WHOLE_AGENT).collect();
+        let maintenance = self.maintenance.into_iter().map(|(id, reason)| (key_of(&id), reason)).collect();
+        encode(1, &Content { added, maintenance })
+    }
+
+    /// Writes a line for each instance, so that damage affects only that one.
+    fn encode_version_2(self) -> Result<Vec<u8>, Error> {
+        let maintenance = self.maintenance.into_iter().map(|(id, reason)| Change::Maintenance(id, Some(reason)));
+        let lines = self.added.into_values().map(Change::put).chain(maintenance).map(|change| line(&[change]));
+        Ok(lines.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+}
+
+fn line(changes: &[Change]) -> Result<Vec<u8>, Error> {
+    Ok([&encode(2, &changes)?[..], b"\n"].concat())
 }
 
 #[derive(Debug)]
 pub(super) struct Store {
-    file: ChecksummedFile,
+    data: PathBuf,
     saved: Stored,
+    /// Whether the cluster has the feature level of version 2.
+    pub(super) may_append: bool,
+    /// The bytes that may be appended before the file is rewritten.
+    appendable_bytes: usize,
 }
 
 impl Store {
-    /// Reads the file. A corrupt file is renamed and does not prevent startup.
+    /// Reads the file. Damage does not prevent startup: the file is renamed, and its intact lines are kept.
     pub(super) fn open(data: &Path) -> Self {
+        let mut store = Self { data: data.into(), saved: Stored::default(), may_append: false, appendable_bytes: 0 };
+        store.saved.apply(vec![Change::AgentChecks(Vec::new())]);
         let file = ChecksummedFile::new(data, SERVICES);
-        let Content { added, maintenance } = file.read().unwrap_or_else(|why| {
-            let backup = file.path().with_extension("json.damaged");
-            let _ = std::fs::rename(file.path(), &backup);
-            log::error!("{why}; it was moved to {}; repeat `quorate service add` and `maintenance`", backup.display());
-            Content::default()
-        });
-        let added = added.into_iter().map(|service| (key_of(&service), service)).collect();
-        Self { file, saved: Stored { added, maintenance: maintenance.into_iter().collect() } }
+        let why = match file.read_bytes() {
+            Ok(Some(bytes)) if !store.load(&bytes) => file.damaged(),
+            Ok(_) => return store,
+            Err(why) => why,
+        };
+        let backup = file.path().with_extension("json.damaged");
+        let _ = std::fs::rename(file.path(), &backup);
+        log::error!("{why}; it was moved to {}; repeat `quorate service add` and `maintenance`", backup.display());
+        if store.may_append
+            && let Err(error) = store.rewrite(store.saved.clone())
+        {
+            log::error!("cannot store the intact services again: {error}");
+        }
+        store
+    }
+
+    /// Applies what is intact in `bytes`, and returns whether that is all.
+    fn load(&mut self, bytes: &[u8]) -> bool {
+        if let Some(Content { added, maintenance }) = decode(1, bytes) {
+            self.saved.apply(added.into_iter().map(Change::put).collect());
+            self.saved.maintenance = maintenance.into_iter().map(|(key, reason)| (id_of(key), reason)).collect();
+            return true;
+        }
+        let mut is_intact = true;
+        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+            match decode(2, line) {
+                Some(changes) => {
+                    self.may_append = true;
+                    self.saved.apply(changes);
+                }
+                // A crash has interrupted the last append, which was not acknowledged.
+                None if !line.ends_with(b"\n") => {}
+                None => is_intact = false,
+            }
+        }
+        is_intact && self.may_append
     }
 
     pub(super) fn get(&self) -> &Stored {
         &self.saved
     }
 
-    /// Applies `change` durably, or not at all.
-    pub(super) fn update(&mut self, change: impl FnOnce(&mut Stored)) -> Result<(), Error> {
-        let mut next = self.saved.clone();
-        change(&mut next);
-        if next != self.saved {
-            self.file.write(&Content {
-                added: next.added.values().cloned().collect(),
-                maintenance: next.maintenance.clone().into_iter().collect(),
-            })?;
-            self.saved = next;
+    /// Applies `changes` durably, or not at all.
+    pub(super) fn update(&mut self, mut changes: Vec<Change>) -> Result<(), Error> {
+        changes.retain(|change| !self.saved.has(change));
+        if changes.is_empty() {
+            return Ok(());
         }
+        let line = line(&changes)?;
+        // After a failure, the end of the file is unknown.
+        let appendable_bytes = std::mem::take(&mut self.appendable_bytes);
+        if line.len() <= appendable_bytes && files::append(&self.data.join(SERVICES), &line).is_ok() {
+            self.appendable_bytes = appendable_bytes - line.len();
+            self.saved.apply(changes);
+            return Ok(());
+        }
+        let mut next = self.saved.clone();
+        next.apply(changes);
+        self.rewrite(next)
+    }
+
+    fn rewrite(&mut self, next: Stored) -> Result<(), Error> {
+        let bytes = if self.may_append { next.clone().encode_version_2() } else { next.clone().encode_version_1() }?;
+        files::write(&self.data, SERVICES, &bytes)?;
+        self.appendable_bytes = if self.may_append { bytes.len().max(REWRITE_BYTES_MIN) } else { 0 };
+        self.saved = next;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    fn put(port: usize) -> Vec<Change> {
+        vec![Change::put(format!("web=:{port}").parse().unwrap())]
+    }
+
+    #[test]
+    fn version_1_is_kept_until_the_level_allows_appends() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = || fs::read(dir.path().join(SERVICES)).unwrap();
+        let mut store = Store::open(dir.path());
+        store.update((1..=1000).flat_map(put).collect()).unwrap();
+        store.update(vec![Change::Maintenance("web@:7".into(), Some("why".into()))]).unwrap();
+        assert_eq!(decode::<Content>(1, &read()).unwrap().maintenance, [(("web".into(), ":7".into()), "why".into())]);
+
+        let mut upgraded = Store { may_append: true, ..Store::open(dir.path()) };
+        assert_eq!(upgraded.get(), store.get());
+        upgraded.update(put(2000)).unwrap();
+        let before = read();
+        upgraded.update(put(2001)).unwrap();
+        assert_eq!(read().strip_prefix(&before[..]), Some(&line(&put(2001)).unwrap()[..]));
+        assert_eq!(Store::open(dir.path()).get(), upgraded.get());
+    }
+
+    #[test]
+    fn torn_append_is_dropped_and_damage_loses_only_its_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(SERVICES);
+        let ids = || Vec::from_iter(Store::open(dir.path()).saved.added.into_keys());
+        let lines = String::from_utf8([1, 2, 3].map(|port| line(&put(port)).unwrap()).concat()).unwrap();
+        fs::write(&path, &lines[..lines.len() - 9]).unwrap();
+        Store::open(dir.path()).update(put(4)).unwrap();
+        assert_eq!(ids(), ["", "web@:1", "web@:2", "web@:4"]);
+        assert!(!path.with_extension("json.damaged").exists());
+
+        fs::write(&path, lines.replace("\":2\"", "\":9\"")).unwrap();
+        assert_eq!([ids(), ids()], [["", "web@:1", "web@:3"]; 2]);
+        assert!(path.with_extension("json.damaged").exists());
     }
 }

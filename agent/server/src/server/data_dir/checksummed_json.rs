@@ -36,21 +36,37 @@ impl ChecksummedFile {
 
     /// Reads the content. Returns the default value if the file does not exist, or an error message if it is unusable.
     pub(in crate::server) fn read<T: DeserializeOwned + Default>(&self) -> Result<T, String> {
-        let bytes = files::read_up_to(&self.path(), FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-        let Some(bytes) = bytes else { return Ok(T::default()) };
-        let envelope = serde_json::from_slice::<Envelope<'_>>(&bytes).ok();
-        let envelope = envelope.filter(|it| it.v == 1 && it.crc32c == crc32c::crc32c(it.content.get().as_bytes()));
-        let content = envelope.and_then(|envelope| serde_json::from_str(envelope.content.get()).ok());
-        content.ok_or_else(|| format!("{} is damaged, or of a later version", self.path().display()))
+        let Some(bytes) = self.read_bytes()? else { return Ok(T::default()) };
+        decode(1, &bytes).ok_or_else(|| self.damaged())
+    }
+
+    pub(in crate::server) fn read_bytes(&self) -> Result<Option<Vec<u8>>, String> {
+        files::read_up_to(&self.path(), FILE_BYTES_MAX).map_err(|error| error.to_string())
+    }
+
+    /// Returns the message for contents that cannot be decoded.
+    pub(in crate::server) fn damaged(&self) -> String {
+        format!("{} is damaged, or of a later version", self.path().display())
     }
 
     /// Replaces the file atomically and durably.
     pub(in crate::server) fn write(&self, content: &impl Serialize) -> Result<(), Error> {
-        let invalid = |error: serde_json::Error| Error::Options(error.to_string());
-        let content = serde_json::value::to_raw_value(content).map_err(invalid)?;
-        let envelope = Envelope { v: 1, crc32c: crc32c::crc32c(content.get().as_bytes()), content: &content };
-        files::write(&self.dir, self.name, &serde_json::to_vec(&envelope).map_err(invalid)?)
+        files::write(&self.dir, self.name, &encode(1, content)?)
     }
+}
+
+pub(in crate::server) fn encode(version: u32, content: &impl Serialize) -> Result<Vec<u8>, Error> {
+    let invalid = |error: serde_json::Error| Error::Options(error.to_string());
+    let content = serde_json::value::to_raw_value(content).map_err(invalid)?;
+    let envelope = Envelope { v: version, crc32c: crc32c::crc32c(content.get().as_bytes()), content: &content };
+    serde_json::to_vec(&envelope).map_err(invalid)
+}
+
+/// Returns `None` if the bytes are damaged, or have another version.
+pub(in crate::server) fn decode<T: DeserializeOwned>(version: u32, bytes: &[u8]) -> Option<T> {
+    let envelope = serde_json::from_slice::<Envelope<'_>>(bytes).ok();
+    let envelope = envelope.filter(|it| it.v == version && it.crc32c == crc32c::crc32c(it.content.get().as_bytes()))?;
+    serde_json::from_str(envelope.content.get()).ok()
 }
 
 #[cfg(test)]

@@ -69,6 +69,16 @@ pub(in crate::server) fn remove(dir: &Path, name: &str) -> Result<(), Error> {
     }
 }
 
+/// Durably appends to an existing file.
+pub(in crate::server) fn append(path: &Path, bytes: &[u8]) -> Result<(), Error> {
+    let attempt = || {
+        let mut file = private_open_options().append(true).open(path)?;
+        file.write_all(bytes)?;
+        file.sync_data()
+    };
+    attempt().map_err(at("write", path))
+}
+
 /// Fsyncs a directory to make renames and new files durable. Platforms without directory handles do not need this.
 pub(in crate::server) fn sync_dir(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }

@@ -14,7 +14,7 @@ use quorate_protocol::log;
 use quorate_protocol::shared_facts::Facts;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Write;
+
 use std::path::Path;
 
 pub(super) const PEERS: &str = "peers.json";
@@ -79,13 +79,7 @@ pub(in crate::server) fn write_facts(path: &Path, facts: Facts) -> Result<(), Er
 /// Durably appends changed facts to the file that [`write_facts`] has written.
 pub(in crate::server) fn append_facts(path: &Path, changes: Facts) -> Result<(), Error> {
     let line = format!("\n{}", encode("facts", changes)?);
-    let path = path.join(FACTS);
-    let attempt = || {
-        let mut file = files::private_open_options().append(true).open(&path)?;
-        file.write_all(line.as_bytes())?;
-        file.sync_data()
-    };
-    attempt().map_err(files::at("write", &path))
+    files::append(&path.join(FACTS), line.as_bytes())
 }
 
 /// Reads the stored facts (gossiped key-value pairs), up to the first corrupt part. Losing the rest is harmless, because

@@ -69,6 +69,8 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
     }
     shards.count_agents(&overview.members);
     shards.add_problems(&mut overview.status);
+    let directory = context.directory.borrow().clone();
+    overview.services = directory.unwrap_or_default().listing().items;
     let stopped = Arc::clone(&context.stopped_services.borrow());
     let expiring_tokens = context.access.borrow().as_ref().map(expiring_tokens).unwrap_or_default();
     let mut registry = Registry::default();
@@ -82,6 +84,10 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
     #[cfg(feature = "kafka")]
     if let Some(port) = context.kafka.get().and_then(std::sync::Weak::upgrade) {
         registry.register_collector(Box::new(port.metrics()));
+    }
+    #[cfg(feature = "gateway")]
+    if let Some(port) = context.consul.get() {
+        registry.register_collector(Box::new(Arc::clone(port)));
     }
     let mut page = String::new();
     // Writing to a string cannot fail.
@@ -311,6 +317,20 @@ impl Collector for crate::gateway::kafka::PortMetrics {
             (*count, vec![("request", request.to_owned()), ("error", error)])
         });
         page.counters("quorate_kafka_requests", "Kafka requests, by their kind and their first error", requests)
+    }
+}
+
+#[cfg(feature = "gateway")]
+impl Collector for crate::gateway::consul::PortMetrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut page = Page(encoder);
+        page.gauge("quorate_consul_connections", "Open connections to the Consul port", self.connections.get())?;
+        page.gauge("quorate_consul_blocked_queries", "Consul queries that wait for a change", self.blocked.get())?;
+        let requests = self
+            .requests()
+            .into_iter()
+            .map(|((route, status), count)| (count, vec![("route", route.to_owned()), ("status", status.to_string())]));
+        page.counters("quorate_consul_requests", "Consul requests, by their route and status", requests)
     }
 }
 

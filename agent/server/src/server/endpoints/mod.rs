@@ -10,6 +10,7 @@ mod metrics;
 use super::error::Error;
 use super::extras::Extras;
 use super::rpc::context::{Context, stopped};
+use crate::config::{self, ConfigError};
 use quorate_protocol::log;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -20,6 +21,7 @@ use std::thread;
 pub(super) struct EndpointSockets {
     http: Option<TcpListener>,
     dns: Option<(UdpSocket, TcpListener)>,
+    dns_domain: Option<String>,
 }
 
 impl EndpointSockets {
@@ -27,7 +29,12 @@ impl EndpointSockets {
         let listen_error = |flag, addr| move |source| Error::Listen { flag, addr, source };
         let http = extras.http.map(|addr| listen(addr).map_err(listen_error("--http", addr))).transpose()?;
         let dns = extras.dns.map(|addr| bind_udp_and_tcp(addr).map_err(listen_error("--dns", addr))).transpose()?;
-        Ok(Self { http, dns })
+        let dns_domain = extras.dns_domain.as_deref().map(config::api::dns_domain).transpose();
+        let dns_domain = dns_domain.map_err(|why| ConfigError::new("--dns-domain", why, "correct it"))?;
+        if dns_domain.is_some() && dns.is_none() {
+            log::warn!("--dns-domain has no effect without --dns");
+        }
+        Ok(Self { http, dns, dns_domain })
     }
 
     pub(super) fn http(&self) -> Option<SocketAddr> {
@@ -54,7 +61,7 @@ impl EndpointSockets {
                     tokio::spawn(http::serve(listener, context.clone()));
                 }
                 if let Some(sockets) = self.dns {
-                    tokio::spawn(dns::serve(sockets, context.clone()));
+                    tokio::spawn(dns::serve(sockets, context.clone(), self.dns_domain));
                 }
                 stopped(&mut stop).await;
             });

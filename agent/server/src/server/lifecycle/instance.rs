@@ -31,6 +31,7 @@ use quorate_protocol::api::{RequestKind, ResponseKind};
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
+use quorate_protocol::services::directory::Directory;
 use quorate_protocol::topics::ShardLimits;
 use quorate_protocol::wire::rpc::Response;
 use quorate_transport::{Code, Endpoint, Refused};
@@ -60,8 +61,7 @@ pub(in crate::server) struct AgentHandles {
     #[cfg_attr(not(feature = "gateway"), expect(dead_code))]
     pub(in crate::server) port_state: PortState,
     pub(in crate::server) events: broadcast::WeakSender<Arc<TimedEvent>>,
-    pub(in crate::server) services: crate::server::rpc::services::ServiceListReceiver,
-    pub(in crate::server) completeness: watch::Receiver<Completeness>,
+    pub(in crate::server) directory: watch::Receiver<Option<Arc<Directory>>>,
     /// The identity that the agent uses.
     pub(in crate::server) identity: watch::Receiver<Arc<Identity>>,
 }
@@ -76,6 +76,7 @@ pub(in crate::server) struct AcrossBoots {
     events: broadcast::Sender<Arc<TimedEvent>>,
     services: watch::Sender<Option<Arc<[Service]>>>,
     completeness: watch::Sender<Completeness>,
+    directory: watch::Sender<Option<Arc<Directory>>>,
     /// The thread for event handlers and health checks. It is started with the agent, and keeps running when the node
     /// restarts.
     supervisor: Option<Supervisor>,
@@ -91,6 +92,7 @@ impl AcrossBoots {
             identity_in_use: None,
             events,
             services: watch::channel(None).0,
+            directory: watch::Sender::default(),
             completeness: watch::Sender::new(Completeness::Incomplete),
             supervisor: None,
             port_state: PortState::default(),
@@ -169,6 +171,7 @@ impl RunningAgent {
         let Wired { event_loop, mut sources, stopping, descriptor, mut threads } = wired;
 
         let port_addrs = ports.addrs.clone();
+        event_loop.context.checks.set_listeners(port_addrs.values().copied().collect());
         let port_threads = ports.serve(&event_loop, &boot.options, &boot.identity, advertise, &mut sources.stop);
         let port_threads = port_threads.map_err(thread_failed)?;
         threads.push(port_threads.endpoints);
@@ -179,8 +182,7 @@ impl RunningAgent {
             ports: port_addrs,
             port_state: across_boots.port_state.clone(),
             events: across_boots.events.downgrade(),
-            services: across_boots.services.subscribe(),
-            completeness: across_boots.completeness.subscribe(),
+            directory: across_boots.directory.subscribe(),
             identity: identity.subscribe(),
         };
         let running = Self {
@@ -301,6 +303,12 @@ fn wire(
     checks.node_started(inputs.clone());
     // After a log reset, the new node has reached no peer yet.
     across_boots.completeness.send_replace(Completeness::Incomplete);
+    across_boots.directory.send_modify(|directory| {
+        if let Some(Directory { status, .. }) = directory.as_mut().map(Arc::make_mut) {
+            status.completeness = Some(Completeness::Incomplete);
+            status.is_synchronized = false;
+        }
+    });
 
     let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
     let (stopping, stop_streams) = watch::channel(false);
@@ -320,6 +328,7 @@ fn wire(
         stop: stop_streams,
         events: across_boots.events.clone(),
         services: across_boots.services.subscribe(),
+        directory: across_boots.directory.subscribe(),
         completeness: across_boots.completeness.subscribe(),
         stopped_services: watch::Sender::default(),
         name: boot.options.name.as_str().into(),
@@ -327,9 +336,12 @@ fn wire(
         watchers_changed: Arc::default(),
         #[cfg(feature = "kafka")]
         kafka: Arc::default(),
+        #[cfg(feature = "gateway")]
+        consul: Arc::default(),
     };
     let event_loop = EventLoop {
         services: across_boots.services.clone(),
+        directory: across_boots.directory.clone(),
         completeness: across_boots.completeness.clone(),
         handlers,
         paths: path_probe::PathProber::default(),

@@ -11,6 +11,7 @@ use super::tail::team::Selection;
 #[cfg(feature = "kafka")]
 use crate::gateway::kafka::Privilege;
 use crate::server::access::rights::{Namespace, Rights};
+use crate::server::checks::request::NameGuard;
 use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::allowances::AllowanceProtocol;
@@ -38,6 +39,7 @@ use quorate_protocol::kv::{Compare, STORE_DEFAULT, VALUE_BYTES_MAX};
 use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::record::{self, Outline, outlines};
 use quorate_protocol::services::ServiceRequest;
+use quorate_protocol::services::registration::WHOLE_AGENT;
 use quorate_protocol::topics::{Bind, TopicRequest};
 use quorate_protocol::wire::rpc::Request;
 use serde::de::DeserializeOwned;
@@ -57,6 +59,8 @@ pub(super) enum Verdict {
     FilterList(Rights, Box<List>),
     /// The request must also pass [`authorize_consumer`], with what this consumer reads.
     CheckConsumer { rights: Rights, name: String, token: Option<u64> },
+    /// The name of each affected service must pass [`service_guard`].
+    CheckServices(Rights),
 }
 
 /// What a request touches, which determines what a team needs for it.
@@ -79,6 +83,8 @@ enum Target<'a> {
     Workers(&'a WorkerRequest),
     Keys(&'a KeysRequest),
     Machine(&'a MachineRequest),
+    /// Instances of this agent, whose names only the registry knows.
+    Services,
 }
 
 /// Decides whether and how `request` is served for `caller`.
@@ -190,12 +196,15 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                     (Role::Admin, Target::Cluster)
                 }
             },
-            RequestKind::ChangeServices { request } => match decode_service_request(request)? {
-                ServiceRequest::Renew { .. } => (Role::Append, Target::Cluster),
-                ServiceRequest::Add(_) | ServiceRequest::Remove(_) | ServiceRequest::Maintenance { .. } => {
-                    (Role::Admin, Target::Cluster)
+            RequestKind::ChangeServices { request } | RequestKind::ChangeInstances { request } => {
+                match decode_service_request(request)? {
+                    _ if caller.team().is_some() => (Role::Append, Target::Services),
+                    ServiceRequest::Renew { .. } | ServiceRequest::ReportCheck { .. } => {
+                        (Role::Append, Target::Cluster)
+                    }
+                    _ => (Role::Admin, Target::Cluster),
                 }
-            },
+            }
             RequestKind::Event { .. }
             | RequestKind::Monitor { .. }
             | RequestKind::Autopilot { .. }
@@ -235,6 +244,8 @@ fn authorize_team(team: &mut Team, target: Target<'_>) -> Result<Verdict, Failur
         Target::Public => Ok(Verdict::Report),
         Target::Cluster | Target::AllData => Err(closed_to_teams(rights.team(), Role::Read)),
         Target::OwnNames => Ok(Verdict::Allowed),
+        Target::Services if rights.has_service_grant() => Ok(Verdict::CheckServices(rights.clone())),
+        Target::Services => Err(lacks_grant(rights, Right::Write, Namespace::Services, "services")),
         Target::Append(batch, options) => {
             check_batch(team, batch)?;
             options.map_or(Ok(Verdict::Allowed), |options| check_options(&team.rights, options))
@@ -356,6 +367,20 @@ pub(super) fn authorize_consumer(
         }),
         (ConsumerSource::AllRecords, _) | (ConsumerSource::Absent, Some(_)) => Err(reads_all_records(rights, name)),
     }
+}
+
+/// Returns what restricts the caller's changes of services, unless it is an admin. `rights` are those of its team.
+pub(super) fn service_guard(caller: &Caller, rights: Option<Rights>) -> Option<NameGuard> {
+    if caller.role() >= Role::Admin && caller.team().is_none() {
+        return None;
+    }
+    Some(Box::new(move |name| {
+        if name == WHOLE_AGENT {
+            let what = "the checks and the maintenance of a whole agent need the role admin";
+            return Err(not_authorised(what.into(), "name an instance, or ask an admin".into()));
+        }
+        rights.iter().try_for_each(|rights| require(rights, Right::Write, Namespace::Services, name))
+    }))
 }
 
 fn reads_all_records(rights: &Rights, name: &str) -> Failure {
@@ -570,7 +595,10 @@ fn lacks_grant(rights: &Rights, right: Right, namespace: Namespace<'_>, names: &
         _ => "",
     };
     let grant = format!("quorate grant {team} {verb} --{flag} PREFIX{store}");
-    let hint = format!("use a name that begins with {team}/, or ask an admin to run `{grant}`");
+    let hint = match namespace {
+        Namespace::Services => format!("ask an admin to run `{grant}`"),
+        _ => format!("use a name that begins with {team}/, or ask an admin to run `{grant}`"),
+    };
     not_authorised(format!("the team {team} may not {verb} {names}"), hint)
 }
 

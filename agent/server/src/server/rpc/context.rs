@@ -17,6 +17,7 @@ use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
 use quorate_protocol::events::Event;
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::Service;
+use quorate_protocol::services::directory::Directory;
 use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -46,6 +47,8 @@ pub(in crate::server) struct Context {
     pub(in crate::server) stop: watch::Receiver<bool>,
     pub(in crate::server) events: broadcast::Sender<Arc<TimedEvent>>,
     /// The cluster's services. `None` until this agent has contacted the other members.
+    pub(in crate::server) directory: watch::Receiver<Option<Arc<Directory>>>,
+    /// Those that released clients can represent.
     pub(in crate::server) services: watch::Receiver<Option<Arc<[Service]>>>,
     /// Whether the lists of members and services can be relied on.
     pub(in crate::server) completeness: watch::Receiver<Completeness>,
@@ -59,6 +62,9 @@ pub(in crate::server) struct Context {
     /// The Kafka port, for its metrics.
     #[cfg(feature = "kafka")]
     pub(in crate::server) kafka: Arc<std::sync::OnceLock<std::sync::Weak<crate::gateway::kafka::Port>>>,
+    /// The counters of the Consul port, if it is enabled.
+    #[cfg(feature = "gateway")]
+    pub(in crate::server) consul: Arc<std::sync::OnceLock<Arc<crate::gateway::consul::PortMetrics>>>,
 }
 
 impl Context {

@@ -124,6 +124,7 @@ impl Task {
         match authorize(&self.caller, self.permissions.current(), &body)? {
             Verdict::Report | Verdict::Allowed => {}
             Verdict::Wait => return Err(hold::no_table()),
+            Verdict::CheckServices(_) => return Err(needs_own_stream("a change of services")),
             Verdict::FilterTail(_) => return Err(needs_own_stream("a tail")),
             Verdict::FilterList(rights, list) => {
                 let (lister, replies) =

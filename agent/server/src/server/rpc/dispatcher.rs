@@ -8,12 +8,12 @@ use super::bind::{self, Target};
 use super::caller::Caller;
 use super::context::{Context, stopped};
 use super::permissions::{Permissions, PermissionsWatch};
+use super::services::{ClientChange, Selection};
 use super::sink::{ResponseSink, refuse};
 use super::source::{DecodedRequest, RequestSource};
 use super::tail::request::TailRequest;
-use super::{hold, monitor, pipeline, relay, saved_state, services, tail, watch};
+use super::{hold, monitor, pipeline, relay, released_services, saved_state, services, tail, watch};
 use quorate_protocol::api::{Failure, RequestKind};
-use quorate_protocol::services::ServiceRequest;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
@@ -23,8 +23,9 @@ use tokio::time::{Instant, sleep_until};
 enum Exclusive {
     Tail(Box<TailRequest>),
     Watch { kinds: Vec<String> },
-    Services(services::ListRequest),
-    ChangeServices(ServiceRequest),
+    ReleasedServices { name: Option<String>, follow: bool },
+    Services { selection: Selection, follow: bool },
+    ChangeServices(ClientChange),
     SavedState,
     Monitor { level: String },
 }
@@ -36,15 +37,17 @@ impl Exclusive {
         Ok(match request {
             Request::Ask(RequestKind::Watch { kinds }) => Some(Self::Watch { kinds: kinds.clone() }),
             Request::Ask(RequestKind::Services { name, follow }) => {
-                let (name, follow) = (name.clone(), *follow);
-                Some(Self::Services(services::ListRequest { name, follow, with_completeness: false }))
+                Some(Self::ReleasedServices { name: name.clone(), follow: *follow })
             }
-            Request::Ask(RequestKind::ServiceListing { name, follow }) => {
-                let (name, follow) = (name.clone(), *follow);
-                Some(Self::Services(services::ListRequest { name, follow, with_completeness: true }))
+            Request::Ask(RequestKind::ServiceListing { name, follow, is_whole }) => {
+                let selection = if *is_whole { Selection::Whole } else { Selection::Services(name.clone()) };
+                Some(Self::Services { selection, follow: *follow })
             }
-            Request::Ask(RequestKind::ChangeServices { request }) => {
-                Some(Self::ChangeServices(decode_service_request(request)?))
+            Request::Ask(
+                kind @ (RequestKind::ChangeServices { request } | RequestKind::ChangeInstances { request }),
+            ) => {
+                let is_released = matches!(kind, RequestKind::ChangeServices { .. });
+                Some(Self::ChangeServices(ClientChange { request: decode_service_request(request)?, is_released }))
             }
             Request::Ask(RequestKind::SavedState) => Some(Self::SavedState),
             Request::Ask(RequestKind::Monitor { level }) => Some(Self::Monitor { level: level.clone() }),
@@ -149,7 +152,7 @@ async fn route_requests(
     let decide = |permissions: &mut Permissions| authorize(&client, permissions, &first.body);
     let rights = match await_verdict(&client, &first.body, &context, decide).await {
         Ok(Verdict::Report | Verdict::Allowed) => None,
-        Ok(Verdict::FilterTail(rights)) => Some(rights),
+        Ok(Verdict::FilterTail(rights) | Verdict::CheckServices(rights)) => Some(rights),
         // These do not occur here. Serving the request would ignore them.
         Ok(Verdict::Wait | Verdict::FilterList(..) | Verdict::CheckConsumer { .. }) => {
             let mut send = send;
@@ -168,8 +171,11 @@ async fn route_requests(
     let serving: Serving = match request {
         Exclusive::Tail(request) => Box::pin(tail::serve(id, request, client, rights, send, context)),
         Exclusive::Watch { kinds } => Box::pin(watch::serve(id, kinds, send, context)),
-        Exclusive::Services(request) => Box::pin(services::serve(id, request, send, context)),
-        Exclusive::ChangeServices(request) => Box::pin(services::change(id, request, send, context)),
+        Exclusive::ReleasedServices { name, follow } => {
+            Box::pin(released_services::serve(id, name, follow, send, context))
+        }
+        Exclusive::Services { selection, follow } => Box::pin(services::serve(id, selection, follow, send, context)),
+        Exclusive::ChangeServices(request) => Box::pin(services::change(id, request, client, rights, send, context)),
         Exclusive::SavedState => {
             let quota = context.backlog.state_quota(&client.principal);
             Box::pin(async move { saved_state::serve(id, &quota, send, context).await })

@@ -23,7 +23,9 @@ const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn check_pipelined(request: &Request) -> Result<(), Failure> {
     match request {
         Request::Ask(RequestKind::SavedState) => Err(needs_own_stream("a state")),
-        Request::Ask(RequestKind::ChangeServices { .. }) => Err(needs_own_stream("a change of services")),
+        Request::Ask(RequestKind::ChangeServices { .. } | RequestKind::ChangeInstances { .. }) => {
+            Err(needs_own_stream("a change of services"))
+        }
         Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => Err(needs_own_stream("a tail")),
         Request::Bind(_) => Err(needs_own_stream("a binding to a shard")),
         Request::Append(_) | Request::OnTerms(..) | Request::Ask(_) => Ok(()),
@@ -146,6 +148,7 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Monitor { .. }
         | RequestKind::SavedState
         | RequestKind::ChangeServices { .. }
+        | RequestKind::ChangeInstances { .. }
         | RequestKind::SharedFacts { .. } => None,
         RequestKind::Autopilot { timeout_ms, .. }
         | RequestKind::Keep { timeout_ms, .. }

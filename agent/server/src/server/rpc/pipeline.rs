@@ -279,6 +279,10 @@ fn is_ready(
     Ok(match authorize(client, permissions, request)? {
         Verdict::Report => true,
         Verdict::Allowed => !is_behind,
-        Verdict::Wait | Verdict::FilterTail(_) | Verdict::FilterList(..) | Verdict::CheckConsumer { .. } => false,
+        Verdict::Wait
+        | Verdict::FilterTail(_)
+        | Verdict::CheckServices(_)
+        | Verdict::FilterList(..)
+        | Verdict::CheckConsumer { .. } => false,
     })
 }

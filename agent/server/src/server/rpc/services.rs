@@ -1,115 +1,89 @@
-//! Serves the service list to clients and to the embedding program, either once or on every change.
+//! Serves the directory of services to clients and to the embedding program, and passes changes to the registry.
 
+use super::authorize::service_guard;
+use super::caller::Caller;
 use super::context::{Context, stopped, stopping};
+use super::released_services::{self, LIST_UPDATE_TIMEOUT};
 use super::sink::{Closed, ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
+use crate::server::access::rights::Rights;
+use crate::server::checks::request::{Affected, ChangeRequest, Refusal};
 use futures_core::Stream;
-use quorate_protocol::api::Effect;
+use quorate_protocol::api::{Code, Effect, Failure, not_applied};
+use quorate_protocol::codec::encode_named;
 use quorate_protocol::events::Notification;
 use quorate_protocol::listing::{Completeness, Listing};
-use quorate_protocol::services::{Offer, Service, ServiceRequest, own_port};
+use quorate_protocol::services::directory::{Directory, DirectoryChange, DirectoryStatus};
+use quorate_protocol::services::{LEVEL_SERVICE_DETAILS, Service, ServiceRequest, tags_bytes};
 use quorate_protocol::wire::rpc::Response;
-use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-/// Maximum number of services per response frame.
-const SERVICES_PER_FRAME: usize = 1024;
-/// After a client changes a service, how long the response is delayed until the service list shows that change. An
-/// agent that starts alone has no service list for the first 3 s.
-const LIST_UPDATE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
+/// The approximate size of a frame with changes.
+const FRAME_BYTES: usize = 64 << 10;
 
-/// Receiver for the full service list that the node publishes.
-pub(in crate::server) type ServiceListReceiver = watch::Receiver<Option<Arc<[Service]>>>;
+type DirectoryReceiver = watch::Receiver<Option<Arc<Directory>>>;
 
-/// A client's request for the service list.
-pub(super) struct ListRequest {
-    pub(super) name: Option<String>,
-    /// Whether to send every later change too.
-    pub(super) follow: bool,
-    /// Whether the client can decode `Notification::Completeness`.
-    pub(super) with_completeness: bool,
+/// The part of the directory that a client follows.
+pub(super) enum Selection {
+    Whole,
+    /// The instances of the service with this name, or of all services.
+    Services(Option<String>),
 }
 
-/// One version of the services that a client has asked for. It shares the node's list, so a slow client holds no copy.
-#[derive(Clone)]
-struct Selected {
-    all: Arc<[Service]>,
-    range: Range<usize>,
-    completeness: Completeness,
-}
-
-impl Selected {
-    fn items(&self) -> &[Service] {
-        &self.all[self.range.clone()]
-    }
-}
-
-/// Yields each version of the services with one name, or of all services.
+/// Yields each version of a part of the directory.
 struct Follower {
-    listed: ServiceListReceiver,
-    completeness: watch::Receiver<Completeness>,
-    name: Option<String>,
-    last: Option<Selected>,
+    directory: DirectoryReceiver,
+    selection: Selection,
+    last: Option<Arc<Directory>>,
 }
 
 impl Follower {
-    /// Waits until the services have changed or, `with_completeness`, that has. Returns `None` if the agent has exited.
-    async fn next(&mut self, with_completeness: bool) -> Option<Selected> {
+    /// Waits for the next version. Returns `None` if the agent has exited.
+    async fn next(&mut self) -> Option<Arc<Directory>> {
         loop {
-            if let Some(current) = self.current() {
-                let differs = |last: Selected| {
-                    last.items() != current.items() || with_completeness && last.completeness != current.completeness
-                };
-                if self.last.replace(current.clone()).is_none_or(differs) {
-                    return Some(current);
-                }
+            let current = self.current();
+            if current != self.last {
+                self.last.clone_from(&current);
+                return current;
             }
-            tokio::select! {
-                biased;
-                changed = self.listed.changed() => changed.ok()?,
-                Ok(()) = self.completeness.changed() => {}
-            }
+            self.directory.changed().await.ok()?;
         }
     }
 
-    fn current(&mut self) -> Option<Selected> {
-        // The node publishes a list before it calls it complete, so the completeness must be read first.
-        let mut completeness = *self.completeness.borrow_and_update();
-        let has_exited = self.completeness.has_changed().is_err();
-        if has_exited && completeness == Completeness::Complete {
-            completeness = Completeness::Stale;
+    fn current(&mut self) -> Option<Arc<Directory>> {
+        let whole = self.directory.borrow_and_update().clone()?;
+        let Selection::Services(name) = &self.selection else { return Some(whole) };
+        let mut selected = whole.select_service(name.as_deref());
+        let has_exited = self.directory.has_changed().is_err();
+        if has_exited && selected.status.completeness == Some(Completeness::Complete) {
+            selected.status.completeness = Some(Completeness::Stale);
         }
-        let all = self.listed.borrow_and_update().clone()?;
-        // The list is sorted by name.
-        let range = match &self.name {
-            Some(name) => all.partition_point(|it| it.name < *name)..all.partition_point(|it| it.name <= *name),
-            None => 0..all.len(),
-        };
-        Some(Selected { all, range, completeness })
+        Some(Arc::new(selected))
     }
 }
 
-/// Sends the service list to one client.
-pub(super) async fn serve(id: u64, request: ListRequest, mut send: impl ResponseSink, context: Context) {
-    let ListRequest { name, follow, with_completeness } = request;
-    let (listed, completeness) = (context.services.clone(), context.completeness.clone());
-    let mut follower = Follower { listed, completeness, name, last: None };
-    let mut stop = context.stop.clone();
+/// Sends a part of the directory to one client, and with `follow` its later changes.
+pub(super) async fn serve(
+    id: u64,
+    selection: Selection,
+    follow: bool,
+    mut send: impl ResponseSink,
+    mut context: Context,
+) {
+    let mut follower = Follower { directory: context.directory.clone(), selection, last: None };
     loop {
+        let sent = follower.last.clone().unwrap_or_default();
         let next = tokio::select! {
-            next = follower.next(with_completeness) => next,
-            () = stopped(&mut stop) => None,
+            next = follower.next() => next,
+            () = stopped(&mut context.stop) => None,
             () = send.closed() => return,
         };
-        let Some(listing) = next else { break };
-        let completeness = Response::Told(Notification::Completeness(listing.completeness));
-        if with_completeness && send.send(id, completeness).await.is_err() {
-            return;
-        }
-        if send_list(id, listing.items(), &mut send).await.is_err() {
+        let Some(directory) = next else { break };
+        if send_changes(id, &sent, &directory, &mut send).await.is_err() {
             return;
         }
         if !follow {
@@ -120,51 +94,95 @@ pub(super) async fn serve(id: u64, request: ListRequest, mut send: impl Response
     finish_stream(&mut send).await;
 }
 
-/// Changes this agent's services, and responds with the affected ones once the service list reflects the change.
-pub(super) async fn change(id: u64, request: ServiceRequest, mut send: impl ResponseSink, mut context: Context) {
-    match context.checks.request(request).await.unwrap_or_else(|| Err(stopping(Effect::NotApplied))) {
-        Ok(offers) => {
-            let agent = context.name;
-            let find_listed = |all: &[Service], offer: &Offer| {
-                let port = own_port(&offer.address).map(|port| format!(":{port}"));
-                let is_at = |candidate: &str| {
-                    port.as_ref().map_or(candidate == offer.address, |port| candidate.ends_with(port))
-                };
-                let named = all.iter().skip(all.partition_point(|candidate| candidate.name < offer.name));
-                named
-                    .take_while(|candidate| candidate.name == offer.name)
-                    .find(|candidate| *candidate.agent == *agent && is_at(&candidate.address))
-                    .cloned()
+async fn send_changes(id: u64, old: &Directory, new: &Directory, send: &mut impl ResponseSink) -> Result<(), Closed> {
+    let mut remaining = new.changes_since(old).peekable();
+    loop {
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        while let Some(change) = remaining.next_if(|_| bytes < FRAME_BYTES) {
+            bytes += match &change {
+                DirectoryChange::Member(member) => 128 + tags_bytes(&member.tags),
+                DirectoryChange::Registration(_, registration) => registration.bytes(),
+                DirectoryChange::Status(_) | DirectoryChange::MemberGone(_) => 32,
             };
-            let is_reflected = |all: &[Service], offer: &Offer| match find_listed(all, offer) {
-                Some(candidate) => {
-                    candidate.tags == offer.tags
-                        && (candidate.since > offer.since
-                            || (Some(candidate.state), &candidate.reason) == (offer.state, &offer.reason))
-                }
-                None => offer.state.is_none(),
-            };
-            let reflected = context
-                .services
-                .wait_for(|all| all.as_ref().is_some_and(|all| offers.iter().all(|offer| is_reflected(all, offer))));
-            let _ = tokio::time::timeout(LIST_UPDATE_TIMEOUT, reflected).await.map(drop);
-            let all = context.services.borrow().clone().unwrap_or_default();
-            let affected: Vec<Service> = offers.iter().filter_map(|offer| find_listed(&all, offer)).collect();
-            let _ = send_list(id, &affected, &mut send).await;
+            changes.push(change);
         }
-        Err(failure) => drop(send.send(id, Response::Failed(failure)).await),
+        let is_last = remaining.peek().is_none();
+        send.send(id, Response::Told(Notification::Directory { changes: encode_named(&changes), is_last })).await?;
+        if is_last {
+            return Ok(());
+        }
     }
+}
+
+/// A client's request to change this agent's services.
+pub(super) struct ClientChange {
+    pub(super) request: ServiceRequest,
+    /// Whether the client expects the frames of a release below feature level 12.
+    pub(super) is_released: bool,
+}
+
+/// Changes this agent's services, and responds with the affected ones once the lists reflect the change.
+pub(super) async fn change(
+    id: u64,
+    change: ClientChange,
+    caller: Caller,
+    rights: Option<Rights>,
+    mut send: impl ResponseSink,
+    mut context: Context,
+) {
+    let _ = match submit(change.request, &caller, rights, &mut context).await {
+        Ok(affected) if change.is_released => {
+            released_services::send_affected(id, &affected.offers, &mut send, context).await
+        }
+        Ok(Affected { ids, sequence, .. }) => {
+            let whole = await_status(&mut context.directory, &|status| status.sequence >= sequence).await;
+            let affected = whole.select(&|node, it| node == whole.status.node && ids.contains(it.id()));
+            send_changes(id, &Directory::default(), &affected, &mut send).await
+        }
+        Err(failure) => send.send(id, Response::Failed(failure)).await,
+    };
     finish_stream(&mut send).await;
 }
 
-async fn send_list(id: u64, services: &[Service], send: &mut impl ResponseSink) -> Result<(), Closed> {
-    let frames = services.len().div_ceil(SERVICES_PER_FRAME).max(1);
-    let mut parts = services.chunks(SERVICES_PER_FRAME);
-    for number in 1..=frames {
-        let services = parts.next().map(<[Service]>::to_vec).unwrap_or_default();
-        send.send(id, Response::Told(Notification::Services { services, is_last: number == frames })).await?;
+/// Passes a request to the registry. An agent that has just started gets some time to learn the feature level.
+async fn submit(
+    request: ServiceRequest,
+    caller: &Caller,
+    rights: Option<Rights>,
+    context: &mut Context,
+) -> Result<Affected, Failure> {
+    let mut accepts_details = context.directory.borrow().as_ref().is_some_and(|it| it.status.accepts_details);
+    loop {
+        let guard = service_guard(caller, rights.clone());
+        match context.checks.request(ChangeRequest { request: request.clone(), guard, accepts_details }).await {
+            Some(Ok(affected)) => return Ok(affected),
+            Some(Err(Refusal::Failed(failure))) => return Err(failure),
+            Some(Err(Refusal::LevelUnknown)) => {}
+            None => return Err(stopping(Effect::NotApplied)),
+        }
+        let directory = await_status(&mut context.directory, &|status| status.accepts_details).await;
+        accepts_details = directory.status.accepts_details;
+        if !accepts_details {
+            let what = format!("this registration needs feature level {LEVEL_SERVICE_DETAILS}");
+            return Err(match directory.status.leader {
+                Some(_) => {
+                    not_applied(Code::Refused, what, "upgrade all agents, and start them without `feature_level_max`")
+                }
+                None => not_applied(Code::NoQuorum, what + ", which no leader has confirmed yet", "retry later"),
+            });
+        }
     }
-    Ok(())
+}
+
+/// Returns the directory once its status fulfils `condition`, or after a timeout.
+async fn await_status(
+    directory: &mut DirectoryReceiver,
+    condition: &(dyn Fn(&DirectoryStatus) -> bool + Sync),
+) -> Arc<Directory> {
+    let fulfilled = directory.wait_for(|it| it.as_ref().is_some_and(|it| condition(&it.status)));
+    let _ = timeout(LIST_UPDATE_TIMEOUT, fulfilled).await.map(drop);
+    directory.borrow().clone().unwrap_or_default()
 }
 
 /// A subscription to an embedded agent's service list. It yields the full current list, then a new list after each
@@ -182,12 +200,8 @@ impl std::fmt::Debug for ServiceLists {
 }
 
 impl ServiceLists {
-    pub(in crate::server) fn new(
-        listed: ServiceListReceiver,
-        completeness: watch::Receiver<Completeness>,
-        name: Option<&str>,
-    ) -> Self {
-        let follower = Follower { listed, completeness, name: name.map(str::to_owned), last: None };
+    pub(in crate::server) fn new(directory: DirectoryReceiver, name: Option<&str>) -> Self {
+        let follower = Follower { directory, selection: Selection::Services(name.map(str::to_owned)), last: None };
         Self { listings: PollAdapter::new(follower), last: None }
     }
 
@@ -212,8 +226,8 @@ impl ServiceLists {
 
     fn poll_listing(&mut self, context: &mut task::Context<'_>) -> Poll<Option<Listing<Service>>> {
         self.listings.poll(context, |mut follower| async move {
-            let next = follower.next(true).await;
-            (follower, next.map(|next| Listing::new(next.items().to_vec(), next.completeness)))
+            let next = follower.next().await;
+            (follower, next.map(|next| next.listing()))
         })
     }
 }

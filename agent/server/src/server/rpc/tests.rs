@@ -224,7 +224,7 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         access(AccessRequest::Authority),
         RequestKind::Members,
         RequestKind::MemberListing,
-        RequestKind::ServiceListing { name: None, follow: false },
+        RequestKind::ServiceListing { name: None, follow: false, is_whole: true },
         RequestKind::Status,
         RequestKind::Overview,
         RequestKind::Barrier,
@@ -303,6 +303,9 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         RequestKind::Forget { name: name(), timeout_ms },
         RequestKind::Operate { name: name(), verb: Verb::Drain, timeout_ms },
         change_services(&ServiceRequest::Remove(Instances::all())),
+        RequestKind::ChangeInstances {
+            request: quorate_protocol::codec::encode(&ServiceRequest::AgentMaintenance { reason: None }),
+        },
         change_services(&ServiceRequest::Maintenance { instances: Instances::all(), reason: None }),
     ];
     let mut requests = vec![
@@ -326,6 +329,8 @@ async fn each_request_requires_its_role() {
         let mut node = stub_node(&mut context);
         let (_services, listed) = watch::channel(Some(Arc::default()));
         context.services = listed;
+        let (_directory, directory) = watch::channel(Some(Arc::default()));
+        context.directory = directory;
         for (required, request) in requests_with_required_role() {
             for role in ROLES {
                 let response = TestStream::open(&context, role, request.clone()).recv().await;

@@ -111,23 +111,27 @@ const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 /// Enum variants that need feature level 11.
 const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
 /// Enum variants that no release knows. They need feature level 12.
-const LEVEL_12: [&str; 16] = [
+const LEVEL_12: [&str; 20] = [
     "BeginDeletion",
     "CarryDated",
+    "ChangeInstances",
     "Changed",
     "Changes",
     "Clock",
-    "Completeness",
     "CreateStream",
+    "Directory",
     "EndDeletions",
     "GetReport",
+    "Hash",
     "Kafka",
     "ListUpTo",
     "MemberListing",
     "Pulse",
     "RecordAbsences",
+    "Registrations",
     "Same",
     "ServiceListing",
+    "Versions",
 ];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.

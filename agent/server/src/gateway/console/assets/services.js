@@ -50,4 +50,4 @@ const instanceTable = (instances) =>
     ["Since", (it) => ago(it.since)],
     ["Reason", (it) => it.reason ?? NONE, "wide"],
     ["Tags", (it) => tagList(it.tags), "wide"],
-  ], instances, (it) => `${it.agent} ${it.address}`);
+  ], instances, (it) => `${it.agent} ${it.address} ${it.id}`);

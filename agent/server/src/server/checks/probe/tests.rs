@@ -10,12 +10,18 @@ use tokio_rustls::{TlsAcceptor, rustls};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
-fn service(address: &str, check: &str) -> CheckedService {
-    toml::from_str(&format!("name = \"x\"\naddress = \"{address}\"\ntimeout = \"60s\"\n{check}")).unwrap()
+fn service(address: &str, check: &str) -> HealthCheck {
+    toml::from_str::<crate::config::CheckedService>(&format!(
+        "name = \"x\"\naddress = \"{address}\"\ntimeout = \"60s\"\n{check}"
+    ))
+    .unwrap()
+    .health_checks()
+    .remove(0)
 }
 
-async fn check_at(ip: [u8; 4], service: &CheckedService) -> Result<Reached, String> {
-    probe(service, ip.into(), &TrustCache::default(), std::future::pending()).await.map_err(|error| match error {
+async fn check_at(ip: [u8; 4], service: &HealthCheck) -> Result<Reached, String> {
+    let agent = AgentAddresses { ip: ip.into(), listeners: Vec::new() };
+    probe(service, &agent, &TrustCache::default(), std::future::pending()).await.map_err(|error| match error {
         ProbeError::Failed(reason) => reason,
         other => panic!("{other:?}"),
     })
@@ -61,7 +67,7 @@ async fn port_check_falls_back_from_published_address_to_loopback() {
     let at_loopback = service(&serve(OK, None).await.0, "http = \"/\"");
     assert_eq!(check_at([224, 0, 0, 1], &at_loopback).await, Ok(Reached::OnlyLoopback));
     let _mute = TcpListener::bind(format!("127.0.0.2{}", at_loopback.address)).await.unwrap();
-    let attempt = CheckedService { timeout: Duration::from_secs(2), ..at_loopback };
+    let attempt = HealthCheck { timeout: Duration::from_secs(2), ..at_loopback };
     // This test needs the check to fall back from the published address to loopback. If the published address is itself
     // a loopback address, like 127.0.0.2, the check does not fall back once it has connected. So use the IPv6-mapped
     // form, which does not count as loopback.

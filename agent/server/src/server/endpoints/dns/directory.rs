@@ -7,11 +7,11 @@ use crate::server::endpoints::coalesced::Coalesced;
 use crate::server::rpc::context::Context;
 use hickory_proto::op::ResponseCode;
 use quorate_protocol::api::{Member, RequestKind, ResponseKind};
-use quorate_protocol::services::Service;
+use quorate_protocol::services::{Service, directory};
 use quorate_protocol::wire::rpc::Response;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -29,19 +29,38 @@ type Nodes = BTreeMap<String, Option<IpAddr>>;
 /// The data sources for DNS responses: services, member addresses and host lookups.
 pub(super) struct Directory {
     context: Context,
+    /// The domain that is served in addition to `quorate`.
+    pub(super) domain: Option<String>,
+    /// The result of [`Self::services`], with the version from which it was derived.
+    listed: Mutex<(Arc<directory::Directory>, Arc<[Service]>)>,
     nodes: Coalesced<Option<Arc<Nodes>>>,
     hosts: Hosts,
     waiting: Semaphore,
 }
 
 impl Directory {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context, nodes: Coalesced::default(), hosts: Hosts::default(), waiting: Semaphore::new(WAITING_MAX) }
+    pub(super) fn new(context: Context, domain: Option<String>) -> Self {
+        Self {
+            context,
+            domain,
+            listed: Mutex::default(),
+            nodes: Coalesced::default(),
+            hosts: Hosts::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+        }
     }
 
-    /// Returns all services, sorted by name.
+    /// Returns all services, sorted by their names in lower case.
     pub(super) fn services(&self) -> Result<Arc<[Service]>, ResponseCode> {
-        self.context.services.borrow().clone().ok_or(ResponseCode::ServFail)
+        let current = self.context.directory.borrow().clone().ok_or(ResponseCode::ServFail)?;
+        let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        if !Arc::ptr_eq(&listed.0, &current) {
+            let mut services = current.listing().items;
+            services.iter_mut().for_each(|service| service.name.make_ascii_lowercase());
+            services.sort_by(|a, b| a.name.cmp(&b.name));
+            *listed = (current, services.into());
+        }
+        Ok(Arc::clone(&listed.1))
     }
 
     /// Returns whether this agent has no peers and has not heard from a leader since startup. Such an agent cannot be

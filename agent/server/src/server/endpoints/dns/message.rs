@@ -70,7 +70,8 @@ pub(super) async fn respond(
     message.metadata.authoritative = matches!(message.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
     if message.authoritative && message.answers.is_empty() {
         // The SOA record gives the TTL of a negative answer (RFC 2308, section 3).
-        message.add_authority(zone::soa());
+        let zone = message.queries.first().and_then(|query| zone::zone_of(query.name(), directory));
+        message.add_authorities(zone.map(zone::soa));
     }
     let accepted = if transport == Transport::Udp { request.max_payload() } else { u16::MAX };
     Some(Response { message, transport, accepted })

@@ -9,12 +9,16 @@
 //! | `0a000001.addr.quorate` | the address that the label spells; an SRV target |
 //! | `HOST.host.quorate` | the addresses of the host name of a healthy instance; an SRV target |
 //!
+//! The domain of `--dns-domain` has the same names, also with the label of the datacenter in front of it.
+//!
 //! A name with other names below it exists even without records: resolvers take NXDOMAIN to deny the whole subtree (RFC 8020).
 
 use super::directory::{Directory, usable};
+use crate::config::api::DATACENTER;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use quorate_protocol::services::registration::split_address;
 use quorate_protocol::services::{Service, ServiceState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -41,8 +45,13 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
     // Compare raw labels, because the text form of a name decodes `xn--` labels and escapes other characters.
     let labels: Vec<String> = owner.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-    let question = Question { owner, kind, directory };
-    let [labels @ .., ZONE] = &labels[..] else { return Err(ResponseCode::Refused) };
+    let zone = zone_of(owner, directory).ok_or(ResponseCode::Refused)?;
+    let question = Question { owner, kind, directory, zone };
+    let labels = match &labels[..labels.len() - zone.split('.').count()] {
+        [DATACENTER] if zone != ZONE => return Ok(Records::default()),
+        [labels @ .., DATACENTER] if zone != ZONE => labels,
+        labels => labels,
+    };
     let found = match labels {
         [] => Ok(question.apex(local)),
         ["ns"] => Ok(question.addresses(usable(local))),
@@ -61,16 +70,23 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
     }
 }
 
+/// Returns the zone to which `owner` belongs, if this agent serves it.
+pub(super) fn zone_of<'a>(owner: &Name, directory: &'a Directory) -> Option<&'a str> {
+    let mut zones = directory.domain.as_deref().into_iter().chain([ZONE]);
+    zones.find(|zone| absolute(zone).is_some_and(|zone| zone.zone_of(owner)))
+}
+
 /// Returns the SOA record of the zone. Its timers are nominal, because the zone is never transferred.
-pub(super) fn soa() -> Record {
-    let soa = SOA::new(name_server(), in_zone("hostmaster").unwrap_or_default(), 1, 3600, 600, 86400, TTL);
-    Record::from_rdata(absolute(ZONE).unwrap_or_default(), TTL, RData::SOA(soa))
+pub(super) fn soa(zone: &str) -> Record {
+    let soa = SOA::new(in_zone("ns", zone), in_zone("hostmaster", zone), 1, 3600, 600, 86400, TTL);
+    Record::from_rdata(absolute(zone).unwrap_or_default(), TTL, RData::SOA(soa))
 }
 
 struct Question<'a> {
     owner: &'a Name,
     kind: RecordType,
     directory: &'a Directory,
+    zone: &'a str,
 }
 
 impl Question<'_> {
@@ -89,11 +105,11 @@ impl Question<'_> {
     fn apex(&self, local: IpAddr) -> Records {
         let mut records = Records::default();
         if self.wants(RecordType::SOA) {
-            records.answers.push(self.answer(soa().data));
+            records.answers.push(self.answer(soa(self.zone).data));
         }
         if self.wants(RecordType::NS) {
-            records.answers.push(self.answer(RData::NS(NS(name_server()))));
-            records.additionals.extend(usable(local).map(|ip| address_record(&name_server(), ip)));
+            records.answers.push(self.answer(RData::NS(NS(in_zone("ns", self.zone)))));
+            records.additionals.extend(usable(local).map(|ip| address_record(&in_zone("ns", self.zone), ip)));
         }
         records
     }
@@ -178,13 +194,13 @@ impl Question<'_> {
         let (mut targets, mut glue) = (BTreeSet::new(), BTreeSet::new());
         for (endpoint, addresses) in endpoints {
             let target = match &endpoint.host {
-                Host::Ip(ip) => format!("{}.addr.{ZONE}", addr_label(*ip)),
+                Host::Ip(ip) => format!("{}.addr.{}", addr_label(*ip), self.zone),
                 // This agent could not resolve the host name. Use the name itself as the SRV target, because the client
                 // may be able to resolve it.
                 Host::Name(host) if addresses.is_empty() => host.trim_end_matches('.').to_owned(),
                 // Use an SRV target inside this agent's zone. A load balancer resolves the target through this agent,
                 // and this agent refuses queries for other zones.
-                Host::Name(host) => format!("{}.host.{ZONE}", host.trim_end_matches('.')),
+                Host::Name(host) => format!("{}.host.{}", host.trim_end_matches('.'), self.zone),
             };
             glue.extend(addresses.into_iter().map(|ip| (target.clone(), ip)));
             targets.insert((target, endpoint.port));
@@ -223,13 +239,13 @@ impl Endpoint {
         if let Ok(address) = address.parse::<SocketAddr>() {
             return Some(Self { host: Host::Ip(usable(address.ip())?), port: address.port() });
         }
-        let (host, port) = address.rsplit_once(':')?;
+        let (host, port) = split_address(address);
         let host = match host.parse() {
             Ok(ip) => Host::Ip(usable(ip)?),
             Err(_) if host.is_empty() => return None,
             Err(_) => Host::Name(host.to_ascii_lowercase()),
         };
-        Some(Self { host, port: port.parse().ok()? })
+        Some(Self { host, port: port.unwrap_or(0) })
     }
 }
 
@@ -239,10 +255,12 @@ fn instances(services: &[Service]) -> impl Iterator<Item = (&Service, Endpoint)>
     healthy.filter_map(|service| Some((service, Endpoint::parse(&service.address)?)))
 }
 
-/// Returns the names that select `service` by a tag, in lower case: each key, each value, and each `key=value`.
+/// Returns the names that select `service` by a tag, in lower case: each key, each value, each `key=value`, and
+/// each label.
 fn tag_names(service: &Service) -> impl Iterator<Item = String> {
     let names = service.tags.iter().flat_map(|(key, value)| [key.clone(), value.clone(), format!("{key}={value}")]);
-    names.map(|name| name.to_ascii_lowercase())
+    let labels = service.details.iter().flat_map(|details| details.labels.clone());
+    names.chain(labels).map(|name| name.to_ascii_lowercase())
 }
 
 fn has_tag(service: &Service, tag: &str) -> bool {
@@ -276,12 +294,8 @@ fn address_record(owner: &Name, ip: IpAddr) -> Record {
     Record::from_rdata(owner.clone(), TTL, data)
 }
 
-fn name_server() -> Name {
-    in_zone("ns").unwrap_or_default()
-}
-
-fn in_zone(label: &str) -> Option<Name> {
-    absolute(&format!("{label}.{ZONE}"))
+fn in_zone(label: &str, zone: &str) -> Name {
+    absolute(&format!("{label}.{zone}")).unwrap_or_default()
 }
 
 /// Parses a dotted name. Returns `None` if the name or one of its labels is too long.

@@ -273,6 +273,8 @@ async fn no_grant_opens_the_other_requests_to_a_team() {
         let mut node = stub_node_with_consumers(&mut context);
         let (_services, listed) = watch::channel(Some(Arc::default()));
         context.services = listed;
+        let (_directory, directory) = watch::channel(Some(Arc::default()));
+        context.directory = directory;
         let is_open = |request: &Request| match request {
             Request::Append(_) | Request::OnTerms(..) => true,
             Request::Records(from, _) => from.stream.is_none(),

@@ -1,0 +1,198 @@
+//! The members of a cluster with their instances, as one agent knows them.
+//!
+//! A version shares all unchanged parts with its predecessor. A follower gets only the differences.
+
+use super::instance::{Service, ServiceDetails, ServiceState};
+use super::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, join_address, split_address};
+use crate::listing::{Completeness, Listing};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// One version of the directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Directory {
+    pub status: DirectoryStatus,
+    /// The members that have not left, by node id.
+    pub agents: BTreeMap<u64, Arc<AgentEntry>>,
+}
+
+/// The state of the agent that has the directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct DirectoryStatus {
+    pub node: u64,
+    pub completeness: Option<Completeness>,
+    /// Whether the agent has received all that its peers knew at its start. No timeout makes this true.
+    pub is_synchronized: bool,
+    pub leader: Option<u64>,
+    /// Without a leader: the time of the last contact with one, in microseconds since the Unix epoch.
+    pub leader_lost_at: Option<i64>,
+    /// Whether the cluster is known to have reached feature level 12.
+    pub accepts_details: bool,
+    /// The number of the last change of the agent's own instances that the directory has.
+    pub sequence: u64,
+}
+
+/// A member with its instances.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct AgentEntry {
+    pub member: Arc<DirectoryMember>,
+    /// Sorted by id, and without tombstones.
+    pub registrations: Vec<Arc<Registration>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct DirectoryMember {
+    pub node: u64,
+    pub name: String,
+    /// The IP address at which its services are published, with the agent's port.
+    pub addr: SocketAddr,
+    pub tags: BTreeMap<String, String>,
+    /// The number of the agent's starts.
+    pub epoch: u64,
+    /// When it was declared failed, in microseconds since the Unix epoch.
+    pub failed_at: Option<i64>,
+    /// Whether a leader was heard after that failure. Otherwise the observer may be the one that is cut off.
+    pub is_failure_confirmed: bool,
+}
+
+/// One difference between two versions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum DirectoryChange {
+    Status(DirectoryStatus),
+    Member(Box<DirectoryMember>),
+    MemberGone(u64),
+    Registration(u64, Box<Registration>),
+}
+
+/// The old and the new version of an instance, of which at most one is absent.
+pub type Difference<'a> = (Option<&'a Arc<Registration>>, Option<&'a Arc<Registration>>);
+
+impl Directory {
+    /// Returns a directory with only the instances that `selects` accepts, and their agents.
+    #[must_use]
+    pub fn select(&self, selects: &dyn Fn(u64, &Registration) -> bool) -> Self {
+        let agents = self.agents.iter().filter_map(|(node, agent)| {
+            let registrations: Vec<_> = agent.instances().filter(|it| selects(*node, it)).cloned().collect();
+            let member = Arc::clone(&agent.member);
+            (!registrations.is_empty()).then(|| (*node, Arc::new(AgentEntry { member, registrations })))
+        });
+        Self { status: self.status.clone(), agents: agents.collect() }
+    }
+
+    /// Returns a directory with only what [`listing`](Self::listing) needs for the service `name`, or for all.
+    #[must_use]
+    pub fn select_service(&self, name: Option<&str>) -> Self {
+        let status = DirectoryStatus { completeness: self.status.completeness, ..DirectoryStatus::default() };
+        Self { status, ..self.select(&|_, it| name.is_none_or(|name| it.description.name == name)) }
+    }
+
+    /// Returns all instances, sorted by name.
+    #[must_use]
+    pub fn listing(&self) -> Listing<Service> {
+        let services = self.agents.values().flat_map(|agent| agent.instances().map(|it| agent.service(it)));
+        let mut services: Vec<Service> = services.collect();
+        services.sort_by(|a, b| (&a.name, &a.agent, &a.address).cmp(&(&b.name, &b.agent, &b.address)));
+        Listing::new(services, self.status.completeness.unwrap_or(Completeness::Unknown))
+    }
+
+    /// Iterates over the changes that turn `old` into this version.
+    pub fn changes_since<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = DirectoryChange> + Send + 'a {
+        let status = (self.status != old.status).then(|| DirectoryChange::Status(self.status.clone()));
+        let gone = old.agents.keys().copied().filter(|node| !self.agents.contains_key(node));
+        let changed = self.agents.iter().flat_map(|(node, agent)| {
+            let before = old.agents.get(node);
+            let is_new = before.is_none_or(|before| before.member != agent.member);
+            let member = is_new.then(|| DirectoryChange::Member(Box::new((*agent.member).clone())));
+            let registrations = differences(before, Some(agent)).into_iter().filter_map(|(old, new)| {
+                let registration =
+                    new.map(|new| (**new).clone()).or_else(|| Some(Registration::tombstone(old?.id())))?;
+                Some(DirectoryChange::Registration(*node, Box::new(registration)))
+            });
+            member.into_iter().chain(registrations)
+        });
+        status.into_iter().chain(gone.map(DirectoryChange::MemberGone)).chain(changed)
+    }
+
+    pub fn apply(&mut self, change: DirectoryChange) {
+        match change {
+            DirectoryChange::Status(status) => self.status = status,
+            DirectoryChange::MemberGone(node) => drop(self.agents.remove(&node)),
+            DirectoryChange::Member(member) => {
+                let registrations = self.agents.get(&member.node).map(|agent| agent.registrations.clone());
+                let entry = AgentEntry { member: member.into(), registrations: registrations.unwrap_or_default() };
+                self.agents.insert(entry.member.node, Arc::new(entry));
+            }
+            DirectoryChange::Registration(node, registration) => {
+                if let Some(agent) = self.agents.get_mut(&node) {
+                    Arc::make_mut(agent).update(registration.into());
+                }
+            }
+        }
+    }
+}
+
+/// Returns the registrations that differ between two versions of an agent.
+#[must_use]
+pub fn differences<'a>(old: Option<&'a Arc<AgentEntry>>, new: Option<&'a Arc<AgentEntry>>) -> Vec<Difference<'a>> {
+    if old == new {
+        return Vec::new();
+    }
+    let [mut old, new] = [old, new].map(|agent| agent.into_iter().flat_map(|it| &it.registrations).peekable());
+    let mut found = Vec::new();
+    for current in new {
+        while let Some(removed) = old.next_if(|it| it.id() < current.id()) {
+            found.push((Some(removed), None));
+        }
+        let before = old.next_if(|it| it.id() == current.id());
+        if before != Some(current) {
+            found.push((before, Some(current)));
+        }
+    }
+    found.extend(old.map(|removed| (Some(removed), None)));
+    found
+}
+
+impl AgentEntry {
+    /// Iterates over the registrations, apart from that of the whole agent.
+    pub fn instances(&self) -> impl Iterator<Item = &Arc<Registration>> {
+        self.registrations.iter().filter(|it| it.id() != WHOLE_AGENT)
+    }
+
+    #[must_use]
+    pub fn get(&self, id: &str) -> Option<&Arc<Registration>> {
+        self.registrations.binary_search_by(|it| it.id().cmp(id)).ok().map(|at| &self.registrations[at])
+    }
+
+    /// Adds, replaces or removes a registration.
+    pub fn update(&mut self, registration: Arc<Registration>) {
+        match (self.registrations.binary_search_by(|it| it.id().cmp(registration.id())), registration.state) {
+            (Ok(at), Some(_)) => self.registrations[at] = registration,
+            (Ok(at), None) => drop(self.registrations.remove(at)),
+            (Err(at), Some(_)) => self.registrations.insert(at, registration),
+            (Err(_), None) => {}
+        }
+    }
+
+    fn service(&self, registration: &Registration) -> Service {
+        let Registration { description, checks, state, since, reason, .. } = registration.clone();
+        let Description { id, name, mut address, tags, labels, meta, is_basic, .. } = description;
+        let (host, port) = split_address(&address);
+        if is_agent_host(host) {
+            address = join_address(&self.member.addr.ip().to_string(), port);
+        }
+        let agent = self.member.name.clone();
+        let (state, since, reason) = match self.member.failed_at {
+            Some(failed_at) => (ServiceState::Lost, failed_at, format!("agent {agent} has failed")),
+            None => (state.unwrap_or_default(), since, reason),
+        };
+        let details = (!is_basic).then(|| Box::new(ServiceDetails { id, labels, meta, checks }));
+        Service { name, address, agent, state, since, reason, tags, details }
+    }
+}

@@ -1,0 +1,225 @@
+//! The port's copy of the directory, and the indexes on which queries for services block.
+//!
+//! An index becomes the larger of its successor and the wall clock in microseconds, so it also grows across restarts.
+
+use super::reply::Error;
+use super::retention::Retention;
+use crate::json::time::now;
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::log;
+use quorate_protocol::services::directory::{Directory, differences};
+use quorate_protocol::services::registration::WHOLE_AGENT;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// How long a request waits for a leader, or for the start of the agent. An election takes much less.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The indexes of unused names are dropped when their number has doubled, and exceeds this.
+const INDEXES_MIN: usize = 1024;
+/// Leaves space below 2^53, above which JavaScript rounds numbers.
+const CLOCK_MAX: u64 = 1 << 52;
+
+/// What an index covers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    Nodes,
+    /// The definitions of all instances.
+    Services,
+    Checks,
+    /// The instances and checks of one service, by its name in lower case.
+    Service(String),
+    /// One member with its instances, and its checks, by its name in lower case.
+    NodeServices(String),
+    NodeChecks(String),
+}
+
+impl Subject {
+    pub(super) fn service(name: &str) -> Self {
+        Self::Service(name.to_ascii_lowercase())
+    }
+}
+
+#[derive(Default)]
+struct Indexes {
+    by_subject: BTreeMap<Subject, watch::Sender<u64>>,
+    latest: u64,
+    /// The index of the subjects that have no entry.
+    floor: u64,
+    /// The number of entries after the last cleanup.
+    retained: usize,
+}
+
+impl Indexes {
+    fn of(&mut self, subject: Subject) -> &watch::Sender<u64> {
+        self.by_subject.entry(subject).or_insert_with(|| watch::Sender::new(self.floor))
+    }
+
+    fn advance(&mut self) -> u64 {
+        self.latest = u64::try_from(now()).unwrap_or(0).min(CLOCK_MAX).max(self.latest + 1);
+        self.latest
+    }
+
+    fn drop_unused(&mut self, directory: &Directory) {
+        if self.by_subject.len() > INDEXES_MIN.max(2 * self.retained) {
+            let existing = changed_subjects(&Directory::default(), directory);
+            self.by_subject.retain(|subject, index| index.receiver_count() > 0 || existing.contains(subject));
+            self.retained = self.by_subject.len();
+            self.floor = self.latest;
+        }
+    }
+}
+
+pub(super) struct Catalog {
+    /// It changes only while `indexes` is locked, so that an index always fits its directory.
+    shown: watch::Sender<Arc<Directory>>,
+    indexes: Mutex<Indexes>,
+    has_leader: watch::Sender<bool>,
+}
+
+/// A version of the directory, with the index of one subject.
+pub(super) struct Snapshot {
+    pub(super) directory: Arc<Directory>,
+    pub(super) index: u64,
+    pub(super) changes: watch::Receiver<u64>,
+}
+
+impl Catalog {
+    pub(super) fn new() -> Self {
+        let mut indexes = Indexes::default();
+        indexes.floor = indexes.advance();
+        Self { shown: watch::Sender::default(), indexes: Mutex::new(indexes), has_leader: watch::Sender::new(false) }
+    }
+
+    fn indexes(&self) -> MutexGuard<'_, Indexes> {
+        self.indexes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Follows the agent's directory forever.
+    pub(super) async fn run(&self, client: &Client) {
+        let mut retention = Retention::default();
+        while let Err(error) = self.follow(client, &mut retention).await {
+            log::debug!("the Consul port cannot follow the services: {error}");
+            let mut outdated = Directory::clone(&self.current());
+            outdated.status.is_synchronized = false;
+            self.show(outdated);
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&self, client: &Client, retention: &mut Retention) -> Result<(), ClientError> {
+        let mut stream = client.follow_directory().await?;
+        let mut current = stream.next_directory(None).await?;
+        loop {
+            let mut next = pin!(stream.next_directory(None));
+            current = loop {
+                self.show(retention.apply(&current, Instant::now()));
+                let grace_ends = retention.grace_ends;
+                tokio::select! {
+                    next = &mut next => break next?,
+                    () = sleep_until(grace_ends.unwrap_or_else(Instant::now)), if grace_ends.is_some() => {}
+                }
+            };
+        }
+    }
+
+    fn show(&self, directory: Directory) {
+        let has_leader = directory.status.leader.is_some();
+        let changed = changed_subjects(&self.current(), &directory);
+        let mut indexes = self.indexes();
+        let index = indexes.advance();
+        for subject in changed {
+            indexes.of(subject).send_replace(index);
+        }
+        indexes.drop_unused(&directory);
+        self.shown.send_replace(Arc::new(directory));
+        self.has_leader.send_if_modified(|had_leader| std::mem::replace(had_leader, has_leader) != has_leader);
+    }
+
+    pub(super) fn current(&self) -> Arc<Directory> {
+        Arc::clone(&self.shown.borrow())
+    }
+
+    pub(super) fn snapshot(&self, subject: &Subject) -> Snapshot {
+        let mut indexes = self.indexes();
+        let directory = self.current();
+        indexes.drop_unused(&directory);
+        let changes = indexes.of(subject.clone()).subscribe();
+        let index = *changes.borrow();
+        Snapshot { directory, index, changes }
+    }
+
+    /// Waits briefly until the directory fulfils `condition`.
+    pub(super) async fn wait_for(&self, condition: &(dyn Fn(&Directory) -> bool + Sync)) -> Option<Arc<Directory>> {
+        let mut shown = self.shown.subscribe();
+        Some(Arc::clone(&*timeout(HOLD_TIMEOUT, shown.wait_for(|it| condition(it))).await.ok()?.ok()?))
+    }
+
+    /// Fails unless the list is complete and, if the caller does not allow a stale one, the agent has a leader.
+    pub(super) async fn check_available(&self, allows_stale: bool) -> Result<(), Error> {
+        match self.wait_for(&|it| it.status.is_synchronized && (allows_stale || it.status.leader.is_some())).await {
+            Some(_) => Ok(()),
+            None if self.current().status.is_synchronized => Err(no_leader()),
+            None => Err(Error::unavailable("No cluster leader: this agent has not synchronized with its cluster yet")),
+        }
+    }
+
+    /// Resolves once the agent has had no leader for a while.
+    pub(super) async fn leader_lost(&self) -> Error {
+        let mut has_leader = self.has_leader.subscribe();
+        loop {
+            let _ = has_leader.wait_for(|has_leader| !has_leader).await.map(drop);
+            if timeout(HOLD_TIMEOUT, has_leader.wait_for(|has_leader| *has_leader)).await.is_err() {
+                return no_leader();
+            }
+        }
+    }
+}
+
+fn no_leader() -> Error {
+    Error::unavailable("No cluster leader")
+}
+
+/// Returns the subjects whose responses may differ between two versions.
+fn changed_subjects(old: &Directory, new: &Directory) -> BTreeSet<Subject> {
+    let mut changed = BTreeSet::new();
+    for node in BTreeSet::from_iter(old.agents.keys().chain(new.agents.keys())) {
+        let versions = [old, new].map(|directory| directory.agents.get(node));
+        if versions[0] == versions[1] {
+            continue;
+        }
+        let [was, is] = versions.map(|agent| agent.map(|it| (&it.member.name, it.member.addr.ip(), &it.member.tags)));
+        let [had_failed, has_failed] = versions.map(|agent| agent.map(|it| it.member.failed_at.is_some()));
+        let mut concerns_all = was != is || had_failed != has_failed;
+        let mut concerns_checks = concerns_all;
+        let mut concerns_services = was != is;
+        for pair in differences(versions[0], versions[1]).into_iter().map(<[_; 2]>::from) {
+            let is_redefined = pair[0].map(|it| &it.description) != pair[1].map(|it| &it.description);
+            for registration in pair.into_iter().flatten() {
+                concerns_all |= registration.id() == WHOLE_AGENT;
+                concerns_checks |= !registration.checks.is_empty() || registration.maintenance.is_some();
+                concerns_services |= is_redefined && registration.id() != WHOLE_AGENT;
+                changed.insert(Subject::service(&registration.description.name));
+            }
+        }
+        changed.extend((was != is).then_some(Subject::Nodes));
+        for agent in versions.into_iter().flatten() {
+            let name = agent.member.name.to_ascii_lowercase();
+            if concerns_all {
+                changed.extend(agent.instances().map(|it| Subject::service(&it.description.name)));
+            }
+            if concerns_checks {
+                changed.extend([Subject::Checks, Subject::NodeChecks(name.clone())]);
+            }
+            if concerns_services {
+                changed.extend(agent.instances().next().map(|_| Subject::Services));
+                changed.insert(Subject::NodeServices(name));
+            }
+        }
+    }
+    changed
+}

@@ -1,0 +1,139 @@
+//! Members, instances and checks in Consul's JSON.
+
+use super::filter::ANY_KEY;
+use crate::config::api::DATACENTER;
+use quorate_protocol::fields;
+use quorate_protocol::services::directory::{AgentEntry, DirectoryMember};
+use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, split_address};
+use quorate_protocol::services::{CheckState, CheckStatus};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+/// The id of the check that shows a member's state in gossip.
+pub(super) const GOSSIP_CHECK: &str = "serfHealth";
+/// The ids of the checks that show maintenance. The second is followed by the id of the instance.
+pub(super) const NODE_MAINTENANCE: &str = "_node_maintenance";
+pub(super) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+
+/// Returns a node id in the form of a UUID.
+pub(super) fn node_id(member: &DirectoryMember) -> String {
+    format!("00000000-0000-0000-{:04x}-{:012x}", member.node >> 48, member.node & ((1 << 48) - 1))
+}
+
+pub(super) fn node(member: &DirectoryMember) -> Value {
+    let ip = member.addr.ip();
+    let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    json!({
+        "ID": node_id(member),
+        "Node": member.name,
+        "Address": ip,
+        "Datacenter": DATACENTER,
+        "TaggedAddresses": {"lan": ip, "wan": ip, format!("lan_{family}"): ip, format!("wan_{family}"): ip},
+        "Meta": member.tags,
+    })
+}
+
+/// Returns the labels, and the native tags as `KEY=VALUE`.
+pub(super) fn tags(description: &Description) -> Vec<String> {
+    let native = description.tags.iter().map(|(key, value)| format!("{key}={value}"));
+    description.labels.iter().cloned().chain(native).collect()
+}
+
+pub(super) fn service(description: &Description) -> Value {
+    let (host, port) = split_address(&description.address);
+    let mut object = json!({
+        "ID": description.id,
+        "Service": description.name,
+        "Kind": "",
+        "Tags": tags(description),
+        "Meta": BTreeMap::from_iter(description.tags.iter().chain(&description.meta)),
+        "Address": if is_agent_host(host) { "" } else { host },
+        "Port": port.unwrap_or(0),
+        "Weights": {"Passing": 1, "Warning": 1},
+        "EnableTagOverride": false,
+        "Datacenter": DATACENTER,
+    });
+    // A native client can store any text here, so only well-formed fields are shown.
+    let stored = serde_json::from_str::<super::definition::EchoedFields>(&description.consul_fields);
+    if let (Some(object), Ok(Value::Object(fields))) = (object.as_object_mut(), stored.and_then(serde_json::to_value)) {
+        object.extend(fields.into_iter().filter(|(_, value)| !value.is_null()));
+    }
+    object
+}
+
+/// Returns an item of `catalog/service`, which has the fields of the node and the instance side by side.
+pub(super) fn catalog_service(member: &DirectoryMember, description: &Description) -> Value {
+    let fields = |object| if let Value::Object(fields) = object { fields } else { Map::new() };
+    let of_node = fields(node(member)).into_iter().map(|(key, value)| (key.replace("Meta", "NodeMeta"), value));
+    let of_service = fields(service(description)).into_iter().filter(|(key, _)| key != "Datacenter");
+    let of_service = of_service.map(|(key, value)| (format!("Service{}", key.replace("Service", "Name")), value));
+    of_node.chain(of_service).collect()
+}
+
+/// Returns the checks of an instance or of a whole agent, and one more for its maintenance.
+pub(super) fn checks(member: &DirectoryMember, registration: &Registration) -> Vec<Value> {
+    let maintenance = registration.maintenance.clone().map(|notes| {
+        let (id, name) = match registration.id() {
+            WHOLE_AGENT => (NODE_MAINTENANCE.into(), "Node Maintenance Mode"),
+            id => (format!("{SERVICE_MAINTENANCE}{id}"), "Service Maintenance Mode"),
+        };
+        let kind = "maintenance".into();
+        fields::CheckStatus { id, name: name.into(), notes, kind, state: CheckState::Failing, output: String::new() }
+            .build()
+    });
+    maintenance.iter().chain(&registration.checks).map(|it| check(member, &registration.description, it)).collect()
+}
+
+/// Returns the checks that concern all instances of a member.
+pub(super) fn node_checks(agent: &AgentEntry) -> Vec<Value> {
+    let (state, output) = match agent.member.failed_at {
+        None => (CheckState::Passing, "Agent alive and reachable"),
+        Some(_) => (CheckState::Failing, "Agent not live or unreachable"),
+    };
+    let name = "Serf Health Status".into();
+    let gossip =
+        fields::CheckStatus { id: GOSSIP_CHECK.into(), name, state, output: output.into(), ..Default::default() };
+    let mut all = agent.get(WHOLE_AGENT).map(|it| checks(&agent.member, it)).unwrap_or_default();
+    all.push(check(&agent.member, &Description::default(), &gossip.build()));
+    all
+}
+
+fn check(member: &DirectoryMember, owner: &Description, check: &CheckStatus) -> Value {
+    let status = match check.state {
+        CheckState::Passing => "passing",
+        CheckState::Warning => "warning",
+        _ => "critical",
+    };
+    json!({
+        "Node": member.name,
+        "CheckID": check.id,
+        "Name": if check.name.is_empty() { format!("Service '{}' check", owner.name) } else { check.name.clone() },
+        "Status": status,
+        "Notes": check.notes,
+        "Output": check.output,
+        "ServiceID": owner.id,
+        "ServiceName": owner.name,
+        "ServiceTags": tags(owner),
+        "Type": check.kind.replace("command", "script"),
+        "Definition": {},
+    })
+}
+
+/// Returns a member with one instance, whose objects have every field that a filter may select.
+pub(super) fn example() -> AgentEntry {
+    let any = BTreeMap::from([(ANY_KEY.into(), String::new())]);
+    let member = DirectoryMember {
+        node: 0,
+        name: String::new(),
+        addr: (Ipv4Addr::LOCALHOST, 0).into(),
+        tags: any.clone(),
+        epoch: 0,
+        failed_at: None,
+        is_failure_confirmed: false,
+    };
+    let consul_fields = json!({"TaggedAddresses": {ANY_KEY: {}}}).to_string();
+    let description = Description { id: "example".into(), meta: any, consul_fields, ..Description::default() };
+    let registration = Registration { description, checks: vec![CheckStatus::default()], ..Registration::default() };
+    AgentEntry { member: member.into(), registrations: vec![registration.into()] }
+}

@@ -1,0 +1,91 @@
+//! The state that the requests of the port share, and how their callers are identified.
+
+use super::catalog::Catalog;
+use super::key_index::KeyIndex;
+use super::metrics::PortMetrics;
+use super::reply::Error;
+use crate::config::{ConfigError, token};
+use crate::gateway::auth::{Gate, bearer_token};
+use crate::gateway::backend::{Backend, Refusal};
+use crate::gateway::caller::Caller;
+use crate::gateway::problem::{Problem, ProblemCode};
+use axum::extract::Request;
+use quorate_client::client::Client;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Who sends the requests that have no token.
+pub(crate) enum Anonymous {
+    Refused,
+    Caller(Arc<Caller>),
+    /// The owner of the token in this file. It is read for each request, so that the token can be replaced.
+    TokenFile(PathBuf),
+}
+
+pub(crate) fn read_default_token(file: &Path) -> Result<String, ConfigError> {
+    token::read_file(file, "--consul-token-file")
+}
+
+pub(crate) struct Settings {
+    pub(crate) backend: Arc<dyn Backend>,
+    /// The agent's own client, for the watches that all callers share.
+    pub(crate) own_client: Client,
+    pub(crate) anonymous: Anonymous,
+    pub(crate) origins: Vec<String>,
+    pub(crate) metrics: Arc<PortMetrics>,
+    pub(crate) stop: watch::Receiver<bool>,
+}
+
+pub(super) struct Port {
+    pub(super) gate: Gate,
+    anonymous: Anonymous,
+    pub(super) catalog: Catalog,
+    pub(super) keys: KeyIndex,
+    pub(super) metrics: Arc<PortMetrics>,
+}
+
+impl Port {
+    pub(super) fn new(Settings { backend, own_client, anonymous, origins, metrics, stop }: Settings) -> Self {
+        let origins = origins.iter().filter_map(|origin| origin.parse().ok()).collect();
+        Self {
+            gate: Gate { backend, origins, stop },
+            anonymous,
+            catalog: Catalog::new(),
+            keys: KeyIndex::new(own_client),
+            metrics,
+        }
+    }
+
+    /// Returns the caller of `request`, whose parameter `token` is `in_query`. Clients send an empty token for none.
+    pub(super) fn authenticate(&self, request: &Request, in_query: Option<&str>) -> Result<Arc<Caller>, Error> {
+        let in_header = request.headers().get("x-consul-token").map(|value| String::from_utf8_lossy(value.as_bytes()));
+        if let Some(token) = in_query.into_iter().chain(in_header.as_deref()).find(|token| !token.is_empty()) {
+            return self.owner_of(token);
+        }
+        if let Some(token) = bearer_token(request)? {
+            return self.owner_of(token);
+        }
+        let denied = |what: &str, hint: &str| Error::from(Problem::new(ProblemCode::NotAuthorised, what, hint));
+        let caller = match &self.anonymous {
+            Anonymous::Caller(caller) => Ok(Arc::clone(caller)),
+            Anonymous::TokenFile(file) => match read_default_token(file) {
+                Ok(token) => self.owner_of(&token),
+                Err(error) => Err(denied(&error.message, &error.next)),
+            },
+            Anonymous::Refused => {
+                let hint = "send one from `quorate token create api`, or start the agent with --consul-token-file";
+                return Err(denied("the request has no token", hint));
+            }
+        };
+        self.gate.check_is_local(request)?;
+        caller
+    }
+
+    fn owner_of(&self, token: &str) -> Result<Arc<Caller>, Error> {
+        self.gate.backend.authenticate(Some(token.trim())).map_err(|refusal| match refusal {
+            Refusal::Token { what, .. } => Problem::token_ended(what).into(),
+            Refusal::Unavailable(why) => Error::unavailable(why),
+        })
+    }
+}

@@ -1,0 +1,175 @@
+//! Accepts the port's connections, and passes each request to its route.
+
+use super::agent::{self, Report};
+use super::call::{Call, Throttle};
+use super::discovery::{self, Query};
+use super::keys;
+use super::port::{Port, Settings};
+use super::registration::{self, Change};
+use super::reply::{Error, Reply};
+use crate::gateway::auth::STOP_GRACE;
+use crate::gateway::backend::Authenticated;
+use crate::gateway::body::{self, BodyRead, Limit};
+use crate::gateway::listener::{Listener, Tls, connection};
+use crate::gateway::problem::Problem;
+use crate::gateway::quota::UNCOUNTED_BYTES_MAX;
+use crate::gateway::{headers, query, reserved};
+use axum::Router;
+use axum::body::HttpBody;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
+use quorate_client::client::TIMEOUT_DEFAULT;
+use quorate_protocol::kv::VALUE_BYTES_MAX;
+use quorate_protocol::limits::shown;
+use quorate_protocol::services::CheckState;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Clients look for the words "too large", or for those of the hint.
+const BODY_LIMIT: Limit =
+    Limit { what: "Request body too large: it", bytes: VALUE_BYTES_MAX, hint: "Value exceeds 524288 byte limit" };
+
+#[derive(Clone, Copy)]
+enum Handler {
+    Report(Report),
+    Query(Query),
+    Change(Change),
+    Keys,
+}
+
+/// The paths below `/v1/`. One that ends with a slash is followed by a name. The first match counts.
+const ROUTES: &[(&str, Handler)] = &[
+    ("agent/self", Handler::Report(Report::Agent)),
+    ("agent/members", Handler::Report(Report::Members)),
+    ("agent/services", Handler::Report(Report::Services)),
+    ("agent/checks", Handler::Report(Report::Checks)),
+    ("agent/maintenance", Handler::Change(Change::NodeMaintenance)),
+    ("agent/service/register", Handler::Change(Change::Register)),
+    ("agent/service/deregister/", Handler::Change(Change::Deregister)),
+    ("agent/service/maintenance/", Handler::Change(Change::Maintenance)),
+    ("agent/service/", Handler::Report(Report::Service)),
+    ("agent/check/register", Handler::Change(Change::RegisterCheck)),
+    ("agent/check/deregister/", Handler::Change(Change::DeregisterCheck)),
+    ("agent/check/pass/", Handler::Change(Change::SetCheck(CheckState::Passing))),
+    ("agent/check/warn/", Handler::Change(Change::SetCheck(CheckState::Warning))),
+    ("agent/check/fail/", Handler::Change(Change::SetCheck(CheckState::Failing))),
+    ("agent/check/update/", Handler::Change(Change::UpdateCheck)),
+    ("status/leader", Handler::Report(Report::Leader)),
+    ("status/peers", Handler::Report(Report::Peers)),
+    ("catalog/datacenters", Handler::Report(Report::Datacenters)),
+    ("catalog/nodes", Handler::Query(Query::Nodes)),
+    ("catalog/node/", Handler::Query(Query::Node)),
+    ("catalog/services", Handler::Query(Query::Services)),
+    ("catalog/service/", Handler::Query(Query::Service)),
+    ("health/service/", Handler::Query(Query::ServiceHealth)),
+    ("health/checks/", Handler::Query(Query::ServiceChecks)),
+    ("health/node/", Handler::Query(Query::NodeChecks)),
+    ("health/state/", Handler::Query(Query::ChecksInState)),
+    ("kv/", Handler::Keys),
+];
+
+/// Serves the port until the agent stops.
+pub(crate) async fn serve(listener: Listener, tls: Option<Tls>, settings: Settings) {
+    let own_client = settings.own_client.clone();
+    let port = Arc::new(Port::new(settings));
+    let serving = listener.run("Consul", tls, port.gate.stop.clone(), |socket, accepted| {
+        let open = port.metrics.connections.enter();
+        let shared = (Arc::clone(&port), Throttle::default());
+        let router = Router::new().fallback(move |request| respond(shared.0, shared.1, request));
+        let router = headers::with_layers(router, port.gate.origins.clone(), &["x-consul-token", "x-consul-index"]);
+        connection::serve(socket, accepted, router).map(|()| drop(open))
+    });
+    tokio::select! {
+        () = serving => {}
+        () = port.catalog.run(&own_client) => {}
+        () = port.keys.run() => {}
+    }
+}
+
+async fn respond(port: Arc<Port>, throttle: Throttle, request: Request) -> Response {
+    let path = request.uri().path().strip_prefix("/v1/").unwrap_or_default();
+    let found = ROUTES
+        .iter()
+        .find(|(route, _)| path == route.trim_end_matches('/') || route.ends_with('/') && path.starts_with(route));
+    let response = match found {
+        Some(route) => serve_route(Arc::clone(&port), throttle, *route, request).await.into_response(),
+        None => unknown_route(path).into_response(),
+    };
+    port.metrics.count(found.map_or("other", |(route, _)| route.trim_end_matches('/')), response.status().as_u16());
+    response
+}
+
+async fn serve_route(
+    port: Arc<Port>,
+    throttle: Throttle,
+    (route, handler): (&'static str, Handler),
+    request: Request,
+) -> Reply {
+    let mut params = query::Query::parse(request.uri().query().unwrap_or_default())?.into_values();
+    let token = params.remove("token").unwrap_or_default();
+    let caller = port.authenticate(&request, token.first().map(String::as_str))?;
+    let (head, body) = request.into_parts();
+    head.extensions.get::<Authenticated>().inspect(|connection| connection.set());
+    let name = head.uri.path().get("/v1/".len() + route.len()..).unwrap_or_default();
+    let name = percent_encoding::percent_decode_str(name).decode_utf8();
+    let name = name.map_err(|_| Error::bad_request("the path is not UTF-8"))?.into_owned();
+    let mut payload = body::read(body, BODY_LIMIT, &head.headers, &caller.quota, TIMEOUT_DEFAULT).await?;
+    head.extensions.get::<BodyRead>().inspect(|read| read.set());
+
+    let call = Call { port, caller, throttle, route, name, params, body: payload.take() };
+    call.check_scope()?;
+    let mut stop = call.port.gate.stop.clone();
+    let stopped = stop.wait_for(|stop| *stop).map(drop).then(|()| tokio::time::sleep(STOP_GRACE));
+    let response = tokio::select! {
+        biased;
+        response = dispatch(handler, &head.method, &call) => response?,
+        why = call.caller.ended() => return Err(match head.method {
+            Method::GET => Problem::token_ended(why).into(),
+            _ => Error::unavailable(format!("the outcome is unknown: {why}")),
+        }),
+        () = stopped => return Err(Error::unavailable("the outcome is unknown: this agent has stopped")),
+    };
+    let bytes = response.body().size_hint().lower() as usize;
+    if bytes <= UNCOUNTED_BYTES_MAX {
+        return Ok(response);
+    }
+    // Waiting for the quota would keep the response in memory.
+    Ok(reserved::hold(response, call.caller.quota.pages.acquire(bytes, Duration::ZERO).await?).await)
+}
+
+/// The futures are boxed, so that a blocked query needs only the memory of its own route.
+async fn dispatch(handler: Handler, method: &Method, call: &Call) -> Reply {
+    let allowed = match (handler, method) {
+        (Handler::Report(report), &Method::GET) => return agent::serve(report, call).boxed().await,
+        (Handler::Query(query), &Method::GET) => return discovery::serve(query, call).boxed().await,
+        (Handler::Change(change), &Method::PUT) => return registration::serve(change, call).boxed().await,
+        (Handler::Keys, &Method::GET) => return keys::get(call).boxed().await,
+        (Handler::Keys, &Method::PUT) => return keys::put(call).boxed().await,
+        (Handler::Keys, &Method::DELETE) => return keys::delete(call).boxed().await,
+        (Handler::Report(_) | Handler::Query(_), _) => "GET",
+        (Handler::Change(_), _) => "PUT",
+        (Handler::Keys, _) => "GET,PUT,DELETE",
+    };
+    let error = Error::new(StatusCode::METHOD_NOT_ALLOWED, format!("method not allowed; use {allowed}"));
+    Ok(([(header::ALLOW, allowed)], error).into_response())
+}
+
+fn unknown_route(path: &str) -> Error {
+    let (feature, instead) = match Vec::from_iter(path.splitn(3, '/'))[..] {
+        [""] => return Error::new(StatusCode::NOT_FOUND, "Quorate's Consul port has only routes below /v1/"),
+        ["session", ..] => return Error::sessions(),
+        ["txn", ..] => ("transactions (txn)", "use /v1/kv/txn of Quorate's own HTTP API"),
+        ["event", ..] => ("events", "use `quorate event`"),
+        ["acl", ..] => ("ACL management", "use `quorate token` and `quorate grant`"),
+        ["query", ..] => ("prepared queries", "use health/service with a filter"),
+        ["namespace" | "namespaces", ..] => ("namespaces", "use prefixes of names"),
+        ["catalog", "register" | "deregister", ..] => ("catalog/register and catalog/deregister", "use agent/service"),
+        ["connect" | "config" | "discovery-chain", ..] | [_, "connect" | "ingress", ..] => {
+            ("Connect", "use health/service")
+        }
+        _ => return Error::unsupported(format!("the route {}", shown(path)), "its manual lists the routes"),
+    };
+    Error::unsupported(feature, instead)
+}

@@ -1,0 +1,42 @@
+//! Connects the Consul port to the agent.
+
+use super::backend::{AgentBackend, DEV_NAME};
+use crate::gateway::caller::Caller;
+use crate::gateway::consul::{Anonymous, Settings, read_default_token};
+use quorate_certs::{Identity, Principal, Role};
+use quorate_protocol::log;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Warns if the file is unusable. That does not stop the agent, because a new cluster has no token yet.
+pub(super) fn check_token_file(file: &Path) {
+    if let Err(error) = read_default_token(file) {
+        log::warn!("the Consul port refuses requests without a token: {error}");
+    }
+}
+
+pub(super) fn settings(
+    backend: Arc<AgentBackend>,
+    identity: &Identity,
+    origins: &[String],
+    token_file: Option<PathBuf>,
+) -> io::Result<Settings> {
+    let anonymous = match token_file {
+        Some(file) => Anonymous::TokenFile(file),
+        None if backend.is_dev => {
+            let admin = Principal::client(backend.cluster, Role::Admin, DEV_NAME).map_err(io::Error::other)?;
+            let client = backend.client(admin, None).map_err(io::Error::other)?;
+            Anonymous::Caller(Arc::new(Caller::new(DEV_NAME.into(), Role::Admin, client, backend.quotas.of(DEV_NAME))))
+        }
+        None => Anonymous::Refused,
+    };
+    Ok(Settings {
+        own_client: backend.client(identity.principal().clone(), None).map_err(io::Error::other)?,
+        anonymous,
+        origins: origins.to_vec(),
+        metrics: Arc::clone(backend.context.consul.get_or_init(Arc::default)),
+        stop: backend.context.stop.clone(),
+        backend,
+    })
+}

@@ -1,0 +1,37 @@
+//! A client's request to change services, as the registry gets and answers it.
+
+use quorate_protocol::api::Failure;
+use quorate_protocol::services::{Offer, ServiceRequest};
+use std::collections::BTreeSet;
+
+/// Fails unless the caller may change the service with the given name, which may be `WHOLE_AGENT`.
+pub(in crate::server) type NameGuard = Box<dyn Fn(&str) -> Result<(), Failure> + Send + Sync>;
+
+pub(in crate::server) struct ChangeRequest {
+    pub(in crate::server) request: ServiceRequest,
+    /// `None` for an admin.
+    pub(in crate::server) guard: Option<NameGuard>,
+    /// Whether the cluster is known to have feature level 12.
+    pub(in crate::server) accepts_details: bool,
+}
+
+/// The instances that a request has affected.
+pub(in crate::server) struct Affected {
+    pub(in crate::server) ids: BTreeSet<String>,
+    /// Those that released clients see.
+    pub(in crate::server) offers: Vec<Offer>,
+    /// A directory with at least this `sequence` has the change.
+    pub(in crate::server) sequence: u64,
+}
+
+pub(in crate::server) enum Refusal {
+    /// The request may succeed once the agent has learned the cluster's feature level.
+    LevelUnknown,
+    Failed(Failure),
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
