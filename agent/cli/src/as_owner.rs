@@ -111,13 +111,30 @@ pub fn is_root() -> bool {
 fn act_as(owner: &Owner) -> Result<(), CliError> {
     // Adopt the user's supplementary groups too: a private key may be readable only through one of them, as in
     // /etc/ssl/private.
-    let name = owner.name.as_deref().unwrap_or_default();
-    let groups: Vec<_> =
-        lines("/etc/group").iter().filter_map(|line| group_of(line, name)).map(Gid::from_raw).collect();
-    named_file::user::act_as(owner.uid, owner.gid, &groups).map_err(|error| {
+    let mut groups = groups_of(owner);
+    // A unit may give the agent a further group, which its directories then have. `chown USER` leaves the group root.
+    if groups.is_empty() || owner.gid != 0 && !groups.contains(&owner.gid) {
+        groups.push(owner.gid);
+    }
+    let all: Vec<_> = groups.iter().copied().map(Gid::from_raw).collect();
+    named_file::user::act_as(owner.uid, groups[0], &all).map_err(|error| {
         let what = format!("{} belongs to the user {} ({error})", owner.dir.display(), display_name(owner));
         CliError::new(Exit::Error, what, format!("run: {}", sudo_command(owner, std::env::args().collect())))
     })
+}
+
+/// Returns the groups of the user, beginning with the primary one. An unknown user has none.
+fn groups_of(owner: &Owner) -> Vec<u32> {
+    let Some(name) = &owner.name else {
+        // `id` also knows the users of a directory service, such as LDAP.
+        let output =
+            std::process::Command::new("/usr/bin/id").arg("-G").arg(owner.uid.to_string()).env_clear().output();
+        let listed = output.map(|output| output.stdout).unwrap_or_default();
+        return String::from_utf8_lossy(&listed).split_whitespace().filter_map(|gid| gid.parse().ok()).collect();
+    };
+    let account = lines("/etc/passwd").into_iter().find(|line| user(line, owner.uid).is_some());
+    let primary = account.and_then(|line| line.split(':').nth(3)?.parse::<u32>().ok());
+    primary.into_iter().chain(lines("/etc/group").iter().filter_map(|line| group_of(line, name))).collect()
 }
 
 /// Returns a hint with the command that reaches another user's agents, if such agents may exist.

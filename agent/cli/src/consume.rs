@@ -25,7 +25,6 @@ use errors::interrupted;
 use quorate_client::client::Client;
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::limits::{check_id, check_readable_stream, check_stream};
-use quorate_server::server::lifecycle::children::GRACE;
 use std::time::Duration;
 
 /// Consumes records until interrupted, or until the limit set by `--number` or `--until-end`.
@@ -107,7 +106,7 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     // Keep the consumer's lease until the `--exec` command has exited, so that the command never runs concurrently with
     // the consumer's next owner.
     if let Some(child) = &mut child {
-        child.terminate(GRACE).await;
+        exec::terminate(child).await;
     }
     // Commit the processed records, however the loop ended.
     let closed = consumer.close().await.map_err(|error| consumer_error(error, false));

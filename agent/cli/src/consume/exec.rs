@@ -4,7 +4,8 @@ use super::dead_letter::DeadLetters;
 use crate::output::{CliError, Exit, Ui};
 use crate::record::RecordObject;
 use quorate_client::client::{ClientError, Consumer, Item};
-use quorate_server::server::lifecycle::children::{self, Child, Group};
+use quorate_client::named_file::Rights;
+use quorate_server::server::lifecycle::children::{self, Child, GRACE, Group};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -128,9 +129,17 @@ impl Exec<'_> {
             shell.env("QUORATE_SHARD", shard.to_string());
         }
         // Ctrl-C must not reach a command that may finish its batch.
-        let child = Child::spawn(&mut shell, if self.stopping.is_some() { Group::Own } else { Group::Shared })?;
+        let group = if self.stopping.is_some() { Group::Own } else { Group::Shared };
+        let child = Rights::of_invoker().run(|| Child::spawn(&mut shell, group))?;
         self.child.insert(child).feed_and_wait(input).await
     }
+}
+
+/// Terminates the command with the rights that started it, because it may have switched to any user.
+pub(super) async fn terminate(child: &mut Child) {
+    let mut terminating = std::pin::pin!(child.terminate(GRACE));
+    // The rights last for one poll, so that no other future on this thread gets them.
+    std::future::poll_fn(|context| Rights::of_invoker().run(|| terminating.as_mut().poll(context))).await;
 }
 
 fn is_not_started(status: ExitStatus) -> bool {

@@ -3,7 +3,7 @@
 use super::arguments::{ConsumeArgs, check_dead_letter};
 use super::batch::Processor;
 use super::errors::{consumer_error, interrupted};
-use super::exec::BatchError;
+use super::exec::{self, BatchError};
 use crate::interrupt;
 use crate::output::{CliError, Exit, Ui};
 use crate::shards::{Failures, Shards, in_shard, number_list};
@@ -11,7 +11,7 @@ use quorate_client::client::{ClientError, SHARD_PAUSE, ShardError, Worker};
 use quorate_protocol::duration::written;
 use quorate_protocol::hints;
 use quorate_protocol::limits::printable;
-use quorate_server::server::lifecycle::children::{Child, GRACE};
+use quorate_server::server::lifecycle::children::Child;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -46,7 +46,7 @@ pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<
     // The shard of an unfinished batch is released only after its command has exited.
     if let Some(child) = &mut child {
         worker.leave();
-        child.terminate(GRACE).await;
+        exec::terminate(child).await;
     }
     let hint = "the shard's next owner repeats the records whose position was not committed";
     result.and(worker.close().await.map_err(|error| CliError { hint: hint.into(), ..shard_error(error, false) }))

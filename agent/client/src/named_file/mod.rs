@@ -30,12 +30,21 @@ impl Rights {
         Ok(Self::default())
     }
 
+    /// Returns the rights with which the command was started, for the programs that its command line names.
+    pub fn of_invoker() -> Self {
+        #[cfg(unix)]
+        if user::is_switched() {
+            return Self { is_root: true };
+        }
+        Self::default()
+    }
+
     /// Returns whether these rights exceed those of the current user.
     pub fn is_root(self) -> bool {
         self.is_root
     }
 
-    /// Runs `operation` with these rights. It must start no thread or process, which would inherit them.
+    /// Runs `operation` with these rights. Any thread or process that it starts inherits them.
     pub fn run<T>(self, operation: impl FnOnce() -> T) -> T {
         #[cfg(unix)]
         let _raised = self.is_root.then(user::Raised::new);

@@ -4,7 +4,7 @@ use super::user::{Raised, sudo_uid};
 use quorate_protocol::limits::printable;
 use rustix::fs::{Access, AtFlags, accessat};
 use rustix::io::Errno;
-use rustix::process::geteuid;
+use rustix::process::{Gid, getegid, geteuid, getgroups};
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -74,10 +74,34 @@ fn may_write(path: &Path, metadata: &Metadata) -> bool {
     // The kernel applies groups and ACLs. It starts at an open directory, because the user may have one too.
     let in_parent = path.parent().zip(path.file_name()).filter(|_| !metadata.is_dir());
     let (dir, name) = in_parent.unwrap_or((path, ".".as_ref()));
-    let is_denied = |dir: File| accessat(dir, name, Access::WRITE_OK, AtFlags::EACCESS) == Err(Errno::ACCESS);
+    let is_denied = |dir: File| match accessat(dir, name, Access::WRITE_OK, AtFlags::EACCESS) {
+        // This says nothing about permissions. The user may have written earlier, or may do so through another mount.
+        Err(Errno::ROFS) => !mode_permits_writing(metadata) && !may_have_acl(path),
+        result => result == Err(Errno::ACCESS),
+    };
     // An ACL grants no more than the mode's group bits.
     metadata.uid() == geteuid().as_raw()
         || metadata.mode() & 0o022 != 0 && !as_root(|| File::open(dir)).is_ok_and(is_denied)
+}
+
+/// Returns whether the mode lets the current user write a file of another owner.
+fn mode_permits_writing(metadata: &Metadata) -> bool {
+    let group = Gid::from_raw(metadata.gid());
+    let is_outsider = getegid() != group && getgroups().is_ok_and(|groups| !groups.contains(&group));
+    metadata.mode() & (if is_outsider { 0o002 } else { 0o022 }) != 0
+}
+
+#[cfg(target_os = "linux")]
+fn may_have_acl(path: &Path) -> bool {
+    ["system.posix_acl_access", "system.nfs4_acl"].into_iter().any(|name| {
+        let found = as_root(|| rustix::fs::getxattr(path, name, &mut [0_u8; 1]));
+        !matches!(found, Err(Errno::NODATA | Errno::NOTSUP))
+    })
+}
+
+#[cfg(not(target_os = "linux"))]
+fn may_have_acl(_: &Path) -> bool {
+    true
 }
 
 fn as_root<T>(operation: impl FnOnce() -> T) -> T {

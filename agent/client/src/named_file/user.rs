@@ -1,11 +1,14 @@
 //! Switches a thread between root and another user. The real user id stays root, which permits the way back.
 
-use rustix::process::{Gid, Uid, getegid, geteuid, getgid};
+use rustix::process::{Gid, Uid, getegid, geteuid, getgid, getgroups};
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The ids alone do not show a switch: a program that uses the library may have dropped its rights in the same way.
 static IS_SWITCHED: AtomicBool = AtomicBool::new(false);
+/// The supplementary groups with which the command was started.
+static INVOKER_GROUPS: OnceLock<Vec<Gid>> = OnceLock::new();
 
 pub(super) fn is_switched() -> bool {
     IS_SWITCHED.load(Ordering::Relaxed)
@@ -18,8 +21,9 @@ pub fn sudo_uid() -> Option<u32> {
 
 /// Sets the effective user and groups of this thread, and of the threads that it starts afterwards.
 pub fn act_as(uid: u32, gid: u32, groups: &[Gid]) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    rustix::thread::set_thread_groups(groups)?;
+    let current = getgroups()?;
+    INVOKER_GROUPS.get_or_init(|| current);
+    set_groups(groups)?;
     set_ids(Uid::from_raw(uid), Gid::from_raw(gid)).inspect(|()| IS_SWITCHED.store(true, Ordering::Relaxed))
 }
 
@@ -30,13 +34,21 @@ pub fn switch_back() {
     }
 }
 
-/// Makes this thread root until it is dropped.
-pub(super) struct Raised(Uid, Gid);
+/// Makes this thread root, with root's groups, until it is dropped.
+pub(super) struct Raised {
+    uid: Uid,
+    gid: Gid,
+    groups: Vec<Gid>,
+}
 
 impl Raised {
     pub(super) fn new() -> Self {
-        let previous = Self(geteuid(), getegid());
+        let groups = getgroups().expect("a thread may read its groups");
+        let previous = Self { uid: geteuid(), gid: getegid(), groups };
         set_ids(Uid::ROOT, getgid()).expect("a thread may assume its real ids");
+        // In a user namespace, root cannot return to groups that are not mapped. It then has none.
+        let invoker_groups = INVOKER_GROUPS.get().unwrap_or(&previous.groups);
+        set_groups(invoker_groups).or_else(|_| set_groups(&[])).expect("root has set its groups before");
         previous
     }
 }
@@ -44,8 +56,14 @@ impl Raised {
 impl Drop for Raised {
     fn drop(&mut self) {
         // A panic could be caught, and the thread would continue as root.
-        set_ids(self.0, self.1).unwrap_or_else(|_| std::process::abort());
+        set_groups(&self.groups).and_then(|()| set_ids(self.uid, self.gid)).unwrap_or_else(|_| std::process::abort());
     }
+}
+
+fn set_groups(groups: &[Gid]) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::thread::set_thread_groups(groups)?;
+    Ok(())
 }
 
 #[cfg(target_os = "linux")]

@@ -46,7 +46,31 @@ const RUNNING: &[Row] = &[
     ("cp b $D/group; since $D/group/b", "could replace $D/group/b,"),
     ("ln -s ../home $D/own/dir; q backup x --all --since $D/own/dir/all", "could replace $D/own/dir,"),
     ("q lock job -- $D/quorate --timeout 50s kv import keys", ""),
+    (CHILD_IS_ROOTS, ""),
+    (CHILD_OF_THIRD_USER_IS_STOPPED, ""),
 ];
+
+/// The loader removes `TMPDIR` if the real and the effective user differ.
+const CHILD_IS_ROOTS: &str = r#"export TMPDIR=$D/sticky; show='id; echo $TMPDIR $NOTIFY_SOCKET $QUORATE_TOKEN'
+    seen=$(NOTIFY_SOCKET=$D/none QUORATE_TOKEN=x q consume ids -o start -n 1 --exec "$show")
+    test "$seen" = "$(id; echo $TMPDIR)""#;
+
+const CHILD_OF_THIRD_USER_IS_STOPPED: &str = r#"export JOB='echo $$; exec sleep 100'
+    $D/quorate --timeout 50s consume job -o start --exec 'exec setpriv --reuid 12346 sh -c "$JOB"' >pid 2>&1 &
+    until job=$(grep -sx '[0-9][0-9]*' pid); do kill -0 $!; sleep 0.02; done
+    until grep -q '^Uid:.0.12345' /proc/$!/status; do kill -0 $!; sleep 0.02; done
+    kill $!; wait $! || true; ! kill $job"#;
+
+/// Each of these runs in its own mount namespace, after [`MOUNTS`].
+const WITH_MOUNTS: &[Row] = &[
+    ("mount -o remount,ro $D/disk; since $D/disk/staff/b", ""),
+    ("mount -o remount,ro $D/disk; since $D/disk/group/b", "could replace $D/disk/group/b,"),
+    ("mount -o remount,bind,ro $D/disk; since $D/disk/group/b", "could replace $D/disk/group/b,"),
+    ("install -d -o 12345 $D/half; q restore $D/group/b --data $D/half --name a", "could replace $D/group/b,"),
+];
+
+const MOUNTS: &str = "echo service:x:12345:12345::/:/bin/false >passwd; mount --bind passwd /etc/passwd
+    mkdir -p $D/disk; mount -t tmpfs -o mode=755 disk $D/disk; cp -a $D/staff $D/group $D/disk";
 
 const STOPPED: &[Row] = &[
     ("q restore b --data $D/new --name a --access-from $D/old; owns 12345 $D/new", ""),
@@ -80,13 +104,18 @@ fn root_opens_named_files_unless_the_service_could_redirect_them() {
         command
     };
     let shell = |script: &str| CommandOutput::run(command(Path::new("sh")).args(["-ec", script]));
-    let check = |rows: &[Row]| {
+    let unshared = |script: &str| {
+        let script = format!("{MOUNTS}; {script}");
+        CommandOutput::run(command(Path::new("unshare")).args(["--mount", "sh", "-ec", &script]))
+    };
+    let check_in = |shell: &dyn Fn(&str) -> CommandOutput, rows: &[Row]| {
         for (script, error) in rows {
             let output = shell(&format!("{PRELUDE}; cd home; {script}"));
             let has_error = output.err.contains(&error.replace("$D", dir.to_str().unwrap()));
             assert!(has_error && (output.code == 0) == error.is_empty(), "{script}: {} {}", output.code, output.err);
         }
     };
+    let check = |rows: &[Row]| check_in(&shell, rows);
     let start = |args: &[&str]| {
         let mut agent = command(&program);
         agent.args(["agent", "--name", "a", "--bind", "127.0.0.1:0"]).args(args).uid(SERVICE).gid(SERVICE);
@@ -97,6 +126,11 @@ fn root_opens_named_files_unless_the_service_could_redirect_them() {
     shell(SETUP).ok();
     let agent = start(&["--init", "--data", "old"]);
     check(RUNNING);
+    if shell("unshare --mount true").code == 0 {
+        check_in(&unshared, WITH_MOUNTS);
+    } else {
+        skip("a mount namespace");
+    }
     agent.signal(rustix::process::Signal::TERM);
     agent.wait();
     check(STOPPED);
