@@ -19,6 +19,12 @@ pub(in crate::cli) fn is_stdio(path: &Path) -> bool {
     path == Path::new("-")
 }
 
+/// Returns whether all `paths` are directories, as `backup --all` writes them.
+pub(in crate::cli) fn are_directories(paths: &[PathBuf]) -> Result<bool, CliError> {
+    let is_dir = |path: &PathBuf| named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why));
+    paths.iter().try_fold(true, |all, path| Ok(all && !is_stdio(path) && is_dir(path)?))
+}
+
 /// Rejects `-` if it is given more than once, or if standard input is a terminal.
 pub(in crate::cli) fn check_stdin(files: &[PathBuf]) -> Result<(), CliError> {
     match files.iter().filter(|file| is_stdio(file)).count() {
@@ -71,7 +77,7 @@ pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> Cl
         {
             let what = format!("{} is a directory with the backups of several logs", name(&path));
             let hint = format!(
-                "give one file, such as {}, or only directories, for which `backup` needs --all",
+                "give one file, such as {}, or only directories, for which --since needs --all",
                 name(&path.join(file_name(0)))
             );
             CliError::new(Exit::Usage, what, hint)

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 /// Arguments of `quorate backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file to create; - for standard output. With --verify, the file to read; - for standard input
+    /// The file to create; - for standard output. With --verify, the file or directory to read; - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// With --verify: the incremental backups that follow FILE, in order
@@ -83,7 +83,8 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
         return Err(CliError::new(Exit::Usage, what, "omit them: each file names its shard"));
     }
     let paths = [std::slice::from_ref(&args.file), &args.more].concat();
-    if !args.all {
+    // A path that cannot be inspected is reported when it is opened.
+    if !args.all && !input::are_directories(&paths).unwrap_or(false) {
         return verify_chain(&paths, &[], ui);
     }
     all::chains(&paths)?.into_values().try_for_each(|chain| {

@@ -9,7 +9,6 @@ use super::recover::{self, server_error};
 use super::{Global, as_owner, interrupt};
 use clap::Args;
 use quorate_certs::Identity;
-use quorate_client::named_file;
 use quorate_protocol::limits::printable;
 use quorate_server::backup::{
     self, AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, Survivor, UnusableBackup,
@@ -87,12 +86,7 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
 fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, CliError> {
     let mut sources = RestoreSources::default();
     let with_retention = args.with_retention;
-    let is_dir = |path: &PathBuf| named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why));
-    if args
-        .files
-        .iter()
-        .try_fold(true, |all, path| Ok::<_, CliError>(all && !input::is_stdio(path) && is_dir(path)?))?
-    {
+    if input::are_directories(&args.files)? {
         let mut logs = all::logs(&args.files)?;
         if let Some(selection) = &args.shards {
             selection.retain(&mut logs)?;

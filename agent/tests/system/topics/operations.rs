@@ -227,7 +227,9 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     assert_eq!(column(&full["files"], "records"), [1, 1, 2]);
     assert_eq!(full["topics"], json!([{"name": "t", "replicas": 3, "shards": [1, 2]}]));
     assert_fails(&run(&cluster, "n1", "backup monday --all"), 10, "is not empty");
-    assert_fails(&offline(&cluster, "backup --verify monday"), 2, "is a directory with the backups of several logs");
+    assert_eq!(offline(&cluster, "backup --verify monday").ok().lines().count(), 3);
+    let mixed = offline(&cluster, "backup --verify monday one.backup");
+    assert_fails(&mixed, 2, "is a directory with the backups of several logs");
     assert_fails(&run(&cluster, "n1", "backup x --since one.backup"), 5, "is of shard 2, not of the main log");
     let view = |flags: &str| run(&cluster, "n1", &format!("view sqlite --url v.db --name v --until-end{flags}"));
     view(" --shard 1").ok();
