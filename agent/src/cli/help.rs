@@ -1,9 +1,7 @@
-//! The groups in `quorate --help`, and hints for the commands of Serf, Consul and etcd.
+//! The lists of commands in `quorate -h` and `quorate --help`.
 
 use clap::Command;
 use clap::builder::StyledStr;
-use clap::error::{ContextKind, ContextValue};
-use std::ffi::OsString;
 use std::fmt::Write;
 
 /// The maximum width of help text, in columns.
@@ -20,28 +18,22 @@ const GROUPS: [(&str, &str); 7] = [
     ("tools", "demo bench torture monitor reachability rtt generate"),
 ];
 
-/// Commands of other programs, and what to do instead.
-const HINTS: [(&str, &str); 14] = [
-    (
-        "join",
-        "an agent joins when it starts: `quorate agent --join HOST:PORT`, with a token from `quorate token create agent`",
-    ),
-    ("force-leave", "`quorate forget NAME` removes a failed agent, and `quorate remove NAME` any agent"),
-    ("info endpoint", "`quorate status` shows the agent and the cluster"),
-    (
-        "keygen keys keyring",
-        "there is no shared key: `quorate agent --init` creates the certificates, and `quorate token create agent` admits another agent",
-    ),
-    ("put", "use `quorate kv put KEY VALUE`"),
-    ("get", "use `quorate kv get KEY`"),
-    ("del", "use `quorate kv delete KEY`"),
-    ("txn", "use `quorate kv txn`"),
-    ("snapshot", "use `quorate backup FILE` and `quorate restore FILE`"),
-    ("compact compaction", "`quorate log trim` deletes old records, and `quorate log keep` sets a retention policy"),
-    ("elect", "use `quorate lock NAME -- COMMAND`"),
-    ("move-leader", "use `quorate transfer NAME`"),
-    ("acl auth role user", "see `quorate token --help` and `quorate grant --help`"),
-    ("reload", "send SIGHUP to the agent, for example with `systemctl reload quorate`"),
+/// The commands in `quorate -h`, which must fit into 24 lines of 80 columns.
+const EVERYDAY: [(&str, &str); 14] = [
+    ("demo", "Try a cluster of three local agents"),
+    ("agent", "Run an agent"),
+    ("token", "Admit a new agent or client"),
+    ("members", "List the members of the cluster"),
+    ("status", "Show the cluster, its leader and all problems"),
+    ("doctor", "Diagnose problems"),
+    ("console", "Show the cluster in a browser"),
+    ("append", "Append records to the log"),
+    ("tail", "Read records from the log"),
+    ("consume", "Process records, resuming from a stored offset"),
+    ("kv", "Read, write and watch keys"),
+    ("lock", "Run a command while holding a cluster-wide lock"),
+    ("services", "Show where services are available"),
+    ("backup", "Back up the records, or verify a backup"),
 ];
 
 /// Makes the help of `root` list its commands in groups. clap has only one list, so each group is rendered by itself.
@@ -60,16 +52,17 @@ pub(super) fn in_groups(root: Command) -> Command {
     root.max_term_width(WIDTH_MAX).help_template(template)
 }
 
-/// If `error` is about a command that another program has, replaces clap's suggestion by a hint, and returns the hint.
-pub(super) fn add_hint(error: &mut clap::Error, args: &[OsString]) -> Option<&'static str> {
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return None };
-    let has = |words: &str, word: &str| words.split(' ').any(|known| known == word);
-    let mut before = args.iter().skip(1).filter_map(|arg| arg.to_str()).take_while(|arg| arg != word);
-    let is_subcommand = before.any(|arg| GROUPS.iter().any(|(_, names)| has(names, arg)));
-    let (_, hint) = HINTS.iter().find(|(words, _)| has(words, word)).filter(|_| !is_subcommand)?;
-    error.remove(ContextKind::SuggestedSubcommand);
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*hint).into()]));
-    Some(hint)
+/// Makes the help of `root` list only the everyday commands.
+pub(super) fn brief(root: Command) -> Command {
+    let header = *root.get_styles().get_header();
+    let literal = *root.get_styles().get_literal();
+    let mut template = StyledStr::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    let _ = writeln!(template, "\n{header}Everyday commands:{header:#}");
+    for (name, about) in EVERYDAY {
+        let _ = writeln!(template, "  {literal}{name:<8}{literal:#}  {about}");
+    }
+    let _ = write!(template, "\n`quorate --help` lists all commands and options; each command has --help too.");
+    root.help_template(template)
 }
 
 #[cfg(test)]
@@ -86,17 +79,6 @@ mod tests {
         commands.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, commands);
-    }
-
-    #[test]
-    fn hints_are_for_unknown_words_and_name_existing_commands() {
-        let root = Cli::command();
-        for (words, hint) in HINTS {
-            assert!(words.split(' ').all(|word| root.find_subcommand(word).is_none()), "{words}");
-            for line in hint.split('`').filter_map(|part| part.strip_prefix("quorate ")) {
-                let mut names = line.split(' ').take_while(|word| word.bytes().all(|byte| byte.is_ascii_lowercase()));
-                assert!(names.try_fold(&root, |parent, name| parent.find_subcommand(name)).is_some(), "{line}");
-            }
-        }
+        assert!(EVERYDAY.iter().all(|(name, _)| commands.contains(name)));
     }
 }

@@ -21,6 +21,7 @@ mod explain;
 mod facts;
 mod forget;
 mod generate;
+mod guesses;
 mod help;
 mod idle_consumers;
 mod inherited;
@@ -93,9 +94,9 @@ use tools::{bench, demo};
 const AFTER_HELP: &str = "Without --addr a command asks an agent that you run on this machine.
 
 Most flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT. These have none: \
---yes, --topic, --shard, --resume, --key-separator, --verify and --all of backup, --key of export, --type, --header and \
---correlation of tail, the flags of service, token, ca, revoke, grant, kafka and consumer drop, and those of kv and lock \
-except --store.
+--yes, --topic, --shard, --resume, --key-separator, --check of agent, --verify and --all of backup, --key of export, \
+--type, --header and --correlation of tail, the flags of service, token, ca, revoke, grant, kafka and consumer drop, and \
+those of kv and lock except --store.
 
 Exit codes:
    0 ok                     5 conflict                      10 refused for safety
@@ -132,7 +133,7 @@ enum Command {
     Status(status::StatusArgs),
     /// Diagnose problems, such as a missing leader or an agent that cannot join
     Doctor(doctor::DoctorArgs),
-    /// Explain a code that `doctor` or `status` shows, such as E0130
+    /// Explain a code that `doctor`, `status` or an error shows, such as E0130 or no_quorum
     Explain(explain::ExplainArgs),
     /// Append records to the log
     Append(append::AppendArgs),
@@ -258,7 +259,9 @@ pub fn main() -> ExitCode {
 }
 
 fn run(args: Vec<OsString>) -> ExitCode {
-    let parsed = command().try_get_matches_from(&args).and_then(|matches| {
+    // clap has one template for both forms of help.
+    let root = if args.iter().any(|arg| arg == "-h") { help::brief(command()) } else { command() };
+    let parsed = root.try_get_matches_from(&args).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         cli.global.has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
         if let (Command::Agent(args), Some((_, matches))) = (&mut cli.command, matches.subcommand()) {
@@ -404,7 +407,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
 /// Prints help and version text to stdout. Reports any other parse error as a usage error in the requested format.
 fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
     let mut error = printable_usage(error);
-    let hint = help::add_hint(&mut error, args);
+    let hint = guesses::add_hint(&mut error, args, &Cli::command());
     if !error.use_stderr() {
         let _ = error.print();
         return ExitCode::SUCCESS;
@@ -418,7 +421,7 @@ fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
         let lines: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
         let line = lines.join(" ").trim_start_matches("error: ").to_owned();
         let ui = Ui::new(if json { Format::Json } else { Format::Text });
-        let error = CliError::new(Exit::Usage, line, hint.unwrap_or("see `quorate --help`"));
+        let error = CliError::new(Exit::Usage, line, hint.as_deref().unwrap_or("see `quorate --help`"));
         logging::finish(&ui, quorate_server::config::LogFormat::Json, Err(error))
             .map_or_else(|error| ui.fail(&error), |()| ExitCode::SUCCESS)
     } else if resembles_token(&error.to_string()) {
@@ -488,7 +491,8 @@ mod tests {
                 };
                 if ["topic", "shard", "key-separator", "resume", "tombstone"].contains(&long)
                     || ["compact", "min-lag", "max-lag", "tombstone-retention"].contains(&long)
-                    || [("export", "key"), ("backup", "all"), ("console", "port")].contains(&(command.get_name(), long))
+                    || [("agent", "check"), ("export", "key"), ("backup", "all"), ("console", "port")]
+                        .contains(&(command.get_name(), long))
                     || ["revoke", "grant", "names", "compact"].contains(&command.get_name())
                     || command.get_name() == "drop" && ["idle", "dry-run"].contains(&long)
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)

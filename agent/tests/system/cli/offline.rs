@@ -141,10 +141,21 @@ fn help_and_version_print_to_stdout() {
     assert!(help.out.contains("Exit codes") && help.out.contains("append"));
     let groups: Vec<&str> = help.out.lines().filter_map(|line| line.strip_prefix("Commands: ")).collect();
     assert_eq!(groups.join(", "), "cluster, records, keys and locks, services and events, access, maintenance, tools");
+    let brief = capture(test_env.command(&["-h"]).env("COLUMNS", "80")).out;
+    assert!(brief.lines().count() < 24 && brief.contains("append") && brief.contains("--help"), "{brief}");
+    assert!(test_env.run(&["tail", "-h"]).out.contains("--stream"));
 }
 
 #[test]
-fn commands_of_other_programs_get_a_hint() {
+fn explain_knows_the_codes_of_errors() {
+    let test_env = TestEnv::new();
+    assert!(test_env.run(&["explain"]).out.contains("no_quorum"));
+    assert!(test_env.run(&["explain", "no_quorum"]).out.contains("a retry is safe"));
+    assert!(test_env.run(&["explain", "no_quorum", "--format", "json"]).out.contains(r#""exit_code":6"#));
+}
+
+#[test]
+fn guesses_and_commands_of_other_programs_get_a_hint() {
     let test_env = TestEnv::new();
     for (args, hint) in [
         (&["join", "10.0.0.1"][..], "agent --join"),
@@ -153,6 +164,13 @@ fn commands_of_other_programs_get_a_hint() {
         (&["keygen"], "agent --init"),
         (&["--timeout", "1s", "put", "k", "v"], "kv put"),
         (&["snapshot", "save"], "quorate backup"),
+        (&["kv", "--store", "list", "set", "k", "v"], "quorate kv put"),
+        (&["consumer", "rm", "c"], "quorate consumer drop"),
+        (&["version"], "quorate --version"),
+        (&["status", "--json"], "--format json"),
+        (&["service", "list"], "quorate services"),
+        (&["lock", "list"], "quorate locks"),
+        (&["tail", "-f", "orders"], "--stream NAME"),
     ] {
         let output = test_env.run(args);
         assert!(output.code == 2 && output.err.contains(hint) && !output.err.contains("similar"), "{}", output.err);
@@ -160,6 +178,7 @@ fn commands_of_other_programs_get_a_hint() {
         assert!(json["error"]["hint"].as_str().unwrap().contains(hint), "{json}");
     }
     assert!(!test_env.run(&["topic", "info"]).err.contains("quorate status"));
+    assert!(test_env.run(&["status", "--addr", "localhost"]).err.contains("7373 by default); write HOST:PORT"));
 }
 
 #[test]
