@@ -102,7 +102,7 @@ impl Config {
         }
         self.validate_discovery()?;
         if let Err(why) = limits::check_tags(&self.tags) {
-            return bad("tags", why, "write tags as key=value");
+            return bad("tags", why, "correct or remove the tag");
         }
         if self.api_certs.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
             return bad("api_certs", "it is empty", "give a directory with cert.pem and key.pem");

@@ -1,6 +1,6 @@
 //! Loading and parsing of `config.toml`. Errors name the file, line and key.
 
-use super::syntax_hints::{misplaced_hint, syntax_hint};
+use super::syntax_hints::hint;
 use super::{CONFIG_BYTES_MAX, Config, ConfigError, keys, text};
 use quorate_protocol::limits::{printable, shown};
 use serde::de::IntoDeserializer;
@@ -49,9 +49,10 @@ impl Config {
         let at = |line: usize| format!("{file} line {line}");
         let syntax = |e: toml::de::Error| {
             let line = e.span().map_or(1, |span| line_of(text, span.start));
-            match misplaced_hint(text, line - 1).or_else(|| syntax_hint(text.lines().nth(line - 1)?)) {
+            let message = one_line(e.message());
+            match hint(text, line - 1, &message) {
                 Some((why, next)) => ConfigError::new(at(line), why, next),
-                None => ConfigError::new(at(line), one_line(e.message()), SYNTAX_HINT),
+                None => ConfigError::new(at(line), message, SYNTAX_HINT),
             }
         };
         let table = DeTable::parse(text).map_err(syntax)?;

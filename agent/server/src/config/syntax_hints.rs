@@ -1,107 +1,168 @@
-//! Suggests a correction for a line of `config.toml` that is not valid TOML or whose value has the wrong type.
+//! Suggests a correction for a line of `config.toml` that the parser has rejected.
 //!
-//! A line is examined only after the parser has rejected it. The hints cover misplaced settings, and syntax from
-//! other formats: unquoted strings, typographic quotes, `key: value` and `yes`.
+//! The hints cover misplaced settings, values of the wrong type, Consul's keys, and the syntax of other formats. A line
+//! is suggested only if it keeps the user's value, and the parser accepts it in the same kind of table.
 
 use super::{Config, keys};
-use quorate_protocol::limits::{printable, shown};
-use toml::Value;
+use quorate_protocol::duration;
+use quorate_protocol::limits::printable;
+use quorate_protocol::services::registration::{join_address, split_address};
+use toml::{Table, Value};
 
-/// Returns the reason and the correction if the rejected line at `index` is an agent's setting below a table header.
-pub(super) fn misplaced_hint(text: &str, index: usize) -> Option<(String, String)> {
-    let key = keys::find(text.lines().nth(index)?.split_once('=')?.0.trim())?;
-    let table = text.lines().take(index).map(strip_comment).filter(|line| line.starts_with('[')).last()?;
-    let is_service_key = table.contains("service") && ["name", "http", "tags"].contains(&key);
-    let why = format!("{key} is below {}, so it is part of that table", printable(table));
-    (!is_service_key).then(|| (why, "move the agent's settings above the first table".into()))
-}
+const QUOTES: [char; 9] = ['"', '\'', '“', '”', '„', '‘', '’', '«', '»'];
+const MOVE_HINT: &str = "move the agent's settings above the first table";
 
-/// Returns why `line` was rejected and how to correct it, or `None` if the parser's own message is clearer.
-pub(super) fn syntax_hint(line: &str) -> Option<(String, String)> {
-    let line = line.trim();
-    let (key, value) = match line.split_once(['=', ':'])? {
-        (key, value) if line[key.len()..].starts_with('=') => (key.trim(), strip_comment(value)),
-        (key, value) if keys::find(key.trim()).is_some() && !value.is_empty() => {
-            let next = format!("write {} = {}", key.trim(), quoted(strip_comment(value)));
-            return Some(("a = is missing between the key and its value".into(), next));
-        }
-        _ => return None,
+/// Returns why the line at `index` was rejected and how to correct it. `message` is the parser's reason.
+pub(super) fn hint(text: &str, index: usize, message: &str) -> Option<(String, String)> {
+    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
+    let line = *lines.get(index)?;
+    if let header @ ("[service]" | "[handler]" | "[service.check]") = strip_comment(line) {
+        return Some(("this table needs double brackets".into(), format!("write [{header}]")));
+    }
+    let (key, value) = line.split_once(['=', ':'])?;
+    let has_colon = line[key.len()..].starts_with(':');
+    let (key, value) = (key.trim(), value.trim());
+
+    let start = lines[..index].iter().rposition(|line| line.starts_with('['));
+    let header = start.map_or("", |at| strip_comment(lines[at]));
+    let table = header.trim_matches(['[', ']', ' ']);
+    let value_of = |wanted: &str| {
+        let section = lines[start.map_or(0, |at| at + 1)..].iter().take_while(|line| !line.starts_with('['));
+        section.filter_map(|line| line.split_once('=')).find(|(key, _)| key.trim() == wanted).map(|it| it.1.trim())
     };
-    let is_key = !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
-    if value.is_empty() || !is_key {
-        return None;
+    if (table, key) == ("service", "port") {
+        return Some(("the port is part of a service's address".into(), port_hint(value, value_of("address"))?));
     }
-    let default = Value::try_from(Config::default()).ok();
-    match default.as_ref().and_then(|default| default.get(key)) {
-        Some(Value::Integer(default)) => (!is_number(value)).then(|| {
-            (format!("{key} must be a whole number, not {}", shown(value)), format!("write it like {key} = {default}"))
-        }),
-        Some(Value::Boolean(_)) => (!["true", "false"].contains(&value)).then(|| {
-            let why = format!("{key} must be true or false, not {}", shown(value));
-            (why, format!("write {key} = true or {key} = false, without quotes"))
-        }),
-        Some(Value::Table(_)) => (!value.starts_with('{')).then(|| {
-            let next = "write a line [tags], and below it one line for each tag, such as rack = \"r1\"";
-            ("tags must be a table".into(), next.into())
-        }),
-        _ if value.starts_with(['"', '\'', '{']) || value.contains(['"', '\'']) => None,
-        _ => {
-            let inner = value.trim_start_matches('[').trim_end_matches(']').trim();
-            let text = quoted(inner);
-            let text = if value.starts_with('[') { format!("[{text}]") } else { text };
-            (!inner.is_empty()).then(|| ("a string must be in straight quotes".into(), format!("write {key} = {text}")))
+    let meant = synonym(table, key, value).filter(|other| value_of(other).is_none()).unwrap_or(key);
+    let next = corrected(table, meant, value).map(|line| format!("write {line}"));
+
+    // Moving one of these keys would rename or tag the agent, or open a port.
+    let is_about_table = ["name", "tags"].contains(&key) || key == "http" && table.starts_with("service");
+    if start.is_some() && !is_about_table && keys::find(key).is_some() && corrected("", key, value).is_some() {
+        let why = format!("{key} is below {}, so it is part of that table", printable(header));
+        return Some((
+            why,
+            next.map_or(MOVE_HINT.into(), |next| format!("{next} if it belongs there, or {MOVE_HINT}")),
+        ));
+    }
+    // A line that is valid by itself, such as a duplicate, has no correction.
+    let next = next.filter(|_| !is_accepted(table, key, line))?;
+    let why = match parse_value(value) {
+        _ if has_colon => "a = is missing between the key and its value",
+        None if next.contains('"') => "a string must be in straight quotes",
+        None => "the value is not valid TOML",
+        Some(_) => message,
+    };
+    Some((why.into(), next))
+}
+
+/// Returns the key that has the meaning of Consul's or Serf's `key`.
+fn synonym(table: &str, key: &str, value: &str) -> Option<&'static str> {
+    match (table, key) {
+        ("service", "tags") if value.starts_with('[') || !value.contains('=') => Some("labels"),
+        ("service" | "service.check", "interval") => Some("every"),
+        ("service" | "service.check" | "handler", "script") => Some("command"),
+        _ => None,
+    }
+}
+
+fn port_hint(port: &str, address: Option<&str>) -> Option<String> {
+    let port: u16 = items(port)?.first()?.parse().ok()?;
+    let old = address.and_then(items).unwrap_or_default().concat();
+    let line = corrected("service", "address", &quoted(&join_address(split_address(&old).0, Some(port))))?;
+    Some(if address.is_some() {
+        format!("replace this line and the address with {line}")
+    } else {
+        format!("write {line}")
+    })
+}
+
+/// Returns a line that gives `value` to `key`, in the first form that `table` accepts.
+fn corrected(table: &str, key: &str, value: &str) -> Option<String> {
+    let mut lines = forms(key, value)?.into_iter().map(|form| printable(&format!("{key} = {form}")));
+    lines.find(|line| is_accepted(table, key, line))
+}
+
+/// Returns the ways to write `value` in TOML, the most literal first.
+fn forms(key: &str, value: &str) -> Option<Vec<String>> {
+    let mut items = items(value)?;
+    let mut forms = Vec::new();
+    if let [text] = items.as_slice() {
+        forms.push(quoted(text));
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" => forms.push("true".into()),
+            "false" | "no" | "off" | "0" => forms.push("false".into()),
+            _ => {}
         }
+        if let Ok(number) = text.replace('_', "").parse::<u64>() {
+            let unit = if key == "cert_ttl" { "d" } else { "s" };
+            forms.extend([number.to_string(), format!("\":{number}\""), format!("\"{number}{unit}\"")]);
+        }
+        forms.extend(duration::parse(text).ok().filter(|_| key.contains("_ms")).map(|it| it.as_millis().to_string()));
+    } else if key == "on" {
+        forms.push(quoted(&items.join(",")));
+    }
+    if !value.starts_with('[') {
+        items = items.concat().split(',').map(|item| item.trim().to_owned()).collect();
+    }
+    let pairs =
+        items.iter().map(|item| item.split_once('=').map(|(k, v)| (k.trim().to_owned(), Value::from(v.trim()))));
+    forms.extend(pairs.collect::<Option<Table>>().map(|table| Value::Table(table).to_string()));
+    forms.push(Value::from(items).to_string());
+    Some(forms)
+}
+
+/// Returns the text of a value, or of each item of a list. Returns `None` if the value is incomplete or ambiguous.
+fn items(value: &str) -> Option<Vec<String>> {
+    match parse_value(value) {
+        Some(Value::String(text)) => return Some(vec![text]),
+        Some(Value::Array(all)) if all.iter().all(Value::is_str) => {
+            return all.iter().map(|item| item.as_str().map(str::to_owned)).collect();
+        }
+        _ => {}
+    }
+    let unquoted = |item: &str| {
+        let text = item.trim().trim_matches(QUOTES);
+        let is_open = text.starts_with('{') || text.starts_with('[') && !text.contains("]:");
+        (!text.is_empty() && !is_open && !text.contains(QUOTES)).then(|| text.to_owned())
+    };
+    let value = strip_comment(value);
+    match value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(list) => list.split_terminator(',').map(unquoted).collect(),
+        None => Some(vec![unquoted(value)?]),
     }
 }
 
-/// Strips a trailing comment from a value.
-fn strip_comment(value: &str) -> &str {
-    let has_quotes = value.contains(['"', '\'']);
-    let end = value.find('#').filter(|_| !has_quotes).unwrap_or(value.len());
-    value[..end].trim()
+/// Returns whether `line`, which sets `key`, is valid in a minimal `table`. The user's file may have further mistakes.
+fn is_accepted(table: &str, key: &str, line: &str) -> bool {
+    const SERVICE: &str = "[[service]]\nname = 'a'\naddress = ':1'";
+    const CHECK_KINDS: [&str; 5] = ["tcp", "http", "https", "command", "ttl"];
+    let (header, others) = match table {
+        "" => (String::new(), ""),
+        "handler" => ("[[handler]]".into(), "command = 'true'"),
+        "service" => ("[[service]]".into(), "name = 'a'\naddress = ':1'\nhttps = '/'"),
+        "service.check" | "service.checks" => (format!("{SERVICE}\n[[{table}]]"), "http = 'https://:1/'"),
+        _ => (format!("{SERVICE}\nhttps = '/'\n[{table}]"), ""),
+    };
+    let is_replaced = |other: &str| other == key || CHECK_KINDS.contains(&other) && CHECK_KINDS.contains(&key);
+    let others: Vec<&str> = others.lines().filter(|other| !other.split(' ').next().is_some_and(is_replaced)).collect();
+    let Ok(config) = toml::from_str::<Config>(&format!("{header}\n{}\n{line}", others.join("\n"))) else {
+        return false;
+    };
+    // The value may conflict with a default that the user's file overrides.
+    config.validate_bounds().err().is_none_or(|bad| table.is_empty() && bad.key != key)
 }
 
-fn is_number(value: &str) -> bool {
-    value.replace('_', "").parse::<u64>().is_ok()
+fn parse_value(value: &str) -> Option<Value> {
+    format!("value = {value}").parse::<Table>().ok()?.remove("value")
 }
 
-/// Formats `text` as a TOML string. Any quotes around it, straight or typographic, are replaced by TOML's.
+fn strip_comment(text: &str) -> &str {
+    let is_outside_quotes = |at: &usize| text[..*at].matches(QUOTES).count().is_multiple_of(2);
+    let end = text.match_indices('#').map(|(at, _)| at).find(is_outside_quotes);
+    text[..end.unwrap_or(text.len())].trim()
+}
+
 fn quoted(text: &str) -> String {
-    let text = text.trim_matches(['"', '\'', '“', '”', '„', '‘', '’', '«', '»']);
-    printable(&Value::String(text.to_owned()).to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hint_for_non_toml_syntax_shows_corrected_line() {
-        for (line, next) in [
-            ("name = n1", "write name = \"n1\""),
-            ("name = “n1”  # mine", "write name = \"n1\""),
-            ("name: n1", "write name = \"n1\""),
-            ("data = /var/lib/quorate", "write data = \"/var/lib/quorate\""),
-            ("bind = 7373", "write bind = \"7373\""),
-            ("join = [10.0.0.2:7373]", "write join = [\"10.0.0.2:7373\"]"),
-            ("rack = 7", "write rack = \"7\""),
-            ("expect = \"3\"", "write it like expect = 0"),
-            ("heartbeat_ms = 50ms", "write it like heartbeat_ms = 50"),
-            ("bootstrap = yes", "write bootstrap = true or"),
-            ("dev = \"true\"", "write dev = true or"),
-            ("tags = \"rack=a\"", "write a line [tags]"),
-        ] {
-            let hint = syntax_hint(line).unwrap_or_else(|| panic!("{line}")).1;
-            assert!(hint.starts_with(next), "{line}: {hint}");
-        }
-    }
-
-    #[test]
-    fn other_syntax_errors_keep_parser_message() {
-        for line in
-            ["", "name = ", "name = \"n1", "[tags", "heartbeat_ms = 50", "data = \"a\"", "join = [\"a:1\", b:1]", "{"]
-        {
-            assert_eq!(syntax_hint(line), None, "{line}");
-        }
-    }
+    Value::from(text).to_string()
 }

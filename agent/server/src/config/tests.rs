@@ -124,3 +124,75 @@ fn profile_accepts_legacy_gossip_profile_key() {
     assert!(parse_error("profile = \"moon\"").contains("q.toml line 1"), "{}", parse_error("profile = \"moon\""));
     assert!(parse_error("profil = \"lan\"").contains("did you mean profile?"));
 }
+
+const SERVICE: &str = "[[service]]\nname = 'web'\naddress = ':80'";
+const HANDLER: &str = "[[handler]]\ncommand = 'true'";
+
+#[test]
+fn advised_line_is_accepted_and_has_the_intended_meaning() {
+    let check = format!("{SERVICE}\n[[service.check]]\ntcp = ':81'");
+    let meta = format!("{SERVICE}\n[service.meta]");
+    for (before, mistake, meant) in [
+        ("", "name = “n1”  # it's mine", "name = 'n1'"),
+        ("", "name: n1", "name = 'n1'"),
+        ("", "data = /var/lib/quorate", "data = '/var/lib/quorate'"),
+        ("", "bind = 7000", "bind = '[::]:7000'"),
+        ("", "bind = [::1]:7000", "bind = '[::1]:7000'"),
+        ("", "join = [\"a:1\", b:1]", "join = ['a:1', 'b:1']"),
+        ("", "expect = \"3\"", "expect = 3"),
+        ("", "expect: 3", "expect = 3"),
+        ("", "feature_level_max = '9'", "feature_level_max = 9"),
+        ("", "election_timeout_ms_max = 2s", "election_timeout_ms_max = 2000"),
+        ("", "cert_ttl = 90", "cert_ttl = '90d'"),
+        ("", "bootstrap = yes", "bootstrap = true"),
+        ("", "dev: False", "dev = false"),
+        ("", "tags = 'rack=a, zone=b'", "tags = { rack = 'a', zone = 'b' }"),
+        ("[tags]", "version = 1.10", "version = '1.10'"),
+        (HANDLER, "timeout = 90", "timeout = '90s'"),
+        (HANDLER, "parallel = yes", "parallel = true"),
+        (HANDLER, "on = ['member-join', 'user']", "on = 'member-join,user'"),
+        (SERVICE, "tags = ['main', 'a=b,c']", "labels = ['main', 'a=b,c']"),
+        (SERVICE, "tags = 'role=main'", "tags = { role = 'main' }"),
+        (SERVICE, "labels = main", "labels = ['main']"),
+        (SERVICE, "failures = '3'", "failures = 3"),
+        (SERVICE, "ttl = 30", "ttl = '30s'"),
+        (SERVICE, "id = 7", "id = '7'"),
+        ("[[service]]\nname = 'web'", "address = 8080", "address = ':8080'"),
+        ("[[service]]\nname = 'web'", "port = 8080", "address = ':8080'"),
+        (check.as_str(), "interval = 10", "every = '10s'"),
+        (meta.as_str(), "build = 12", "build = '12'"),
+    ] {
+        let parse = |line: &str| Config::parse(&format!("{before}\n{line}\n"), "q.toml");
+        let error = parse(mistake).unwrap_err();
+        let advised = error.next.strip_prefix("write ").unwrap_or_else(|| panic!("{mistake}: {error}"));
+        assert_eq!(parse(advised), Ok(parse(meant).unwrap()), "{mistake}: {error}");
+    }
+}
+
+#[test]
+fn service_in_the_style_of_consul_is_corrected_step_by_step() {
+    let mut text = "[service]\nname = 'db'\naddress = '10.0.0.7'\nport = 5432".to_owned();
+    for (old, advice) in
+        [("[service]", "write "), ("address = '10.0.0.7'\nport = 5432", "replace this line and the address with ")]
+    {
+        text = text.replace(old, parse_error(&text).split_once(advice).unwrap().1);
+    }
+    assert_eq!(Config::parse(&text, "q.toml").unwrap().service[0].address, "10.0.0.7:5432");
+}
+
+#[test]
+fn no_line_is_advised_if_it_would_be_refused_or_mean_something_else() {
+    for (before, mistake) in [
+        ("", "name = "),
+        ("", "expect = '2'"),
+        ("", "profile = moon"),
+        ("expect = 3", "expect = 3"),
+        (HANDLER, "name = 'deploy'"),
+        ("[[handler]]", "command = ['echo', 'a']"),
+        (SERVICE, "weight = 3"),
+        (SERVICE, "tags = [\n'main']"),
+    ] {
+        let message = parse_error(&format!("{before}\n{mistake}\n"));
+        assert!(message.contains("; correct the line"), "{mistake}: {message}");
+    }
+}
