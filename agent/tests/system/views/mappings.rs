@@ -166,3 +166,16 @@ fn invalid_input_is_refused_before_anything_is_written() {
         assert!(!s.db.tables().contains(&"t".into()));
     });
 }
+
+#[test]
+fn rule_for_a_stream_that_the_view_does_not_read_gets_a_warning() {
+    with_each_database(|s| {
+        let rule = |stream: &str| format!("[[on]]\nstream = '{stream}'\nsql = 'DELETE FROM t'\n");
+        let view = s.mapped(&format!("schema = 'CREATE TABLE t (k text)'\n{}{}", rule(s.name), rule("other")));
+        let (notices, noticed) = std::sync::mpsc::channel();
+        s.catch_up(&view.on_notice(move |notice| _ = notices.send(notice.clone()))).unwrap();
+        let unused: Vec<_> = noticed.try_iter().filter(|it| it.warning_code() == Some("view_rule_unused")).collect();
+        assert_eq!(unused.len(), 1);
+        assert!(unused[0].to_string().starts_with("rule 2 (stream other) of"), "{unused:?}");
+    });
+}

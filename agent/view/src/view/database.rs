@@ -15,11 +15,11 @@ pub struct Database(pub(super) Arc<dyn Driver>);
 /// A database operation. After it has failed or was dropped, its connection must not be used for another write.
 pub(super) type Operation<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 
-pub(super) enum Scope {
+pub(super) enum Scope<'a> {
     /// The default table has the column `shard`.
     Topic,
     /// Dead letters are applied like other records.
-    Stream,
+    Stream(&'a str),
 }
 
 pub(super) trait Driver: Debug + Send + Sync {
@@ -29,7 +29,7 @@ pub(super) trait Driver: Debug + Send + Sync {
     fn warnings(&self) -> &Warnings;
 
     /// Returns this database for a view of a topic or of one stream.
-    fn for_scope(&self, scope: Scope) -> Database;
+    fn for_scope(&self, scope: Scope<'_>) -> Database;
 
     /// Connects to the live tables of the view `name`. Writes nothing.
     fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>>;

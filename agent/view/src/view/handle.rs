@@ -88,7 +88,7 @@ impl View {
     #[must_use]
     pub fn stream(mut self, stream: &str) -> Self {
         self.definition.stream = Some(stream.into());
-        self.definition.database = self.definition.database.0.for_scope(Scope::Stream);
+        self.definition.database = self.definition.database.0.for_scope(Scope::Stream(stream));
         self
     }
 

@@ -2,6 +2,7 @@
 
 use super::database::Failure;
 use super::error::ViewError;
+use super::report::Warnings;
 use super::statement::{Dialect, Statement, check_schema, compile, lexemes};
 use quorate_client::client::Item;
 use quorate_protocol::api::pins::{DROPPED_EVENT, EVENTS};
@@ -108,12 +109,27 @@ impl Mapping {
 pub(super) struct Rules {
     pub(super) statements: Vec<Statement>,
     /// Whether the view reads only one stream.
-    pub(super) has_stream: bool,
+    has_stream: bool,
     /// Each rule, with the indexes of its statements.
     rules: Vec<(Rule, Range<usize>)>,
 }
 
 impl Rules {
+    /// Records that the view reads only `stream`, and warns of the rules for other streams.
+    pub(super) fn restrict_to(&mut self, stream: &str, warnings: &Warnings) {
+        self.has_stream = true;
+        let unused = self.rules.iter().enumerate().filter_map(|(index, (rule, _))| {
+            let other = rule.stream.as_deref().filter(|other| *other != stream)?;
+            Some(format!("rule {} (stream {other})", index + 1))
+        });
+        let unused = unused.collect::<Vec<_>>().join(", ");
+        if !unused.is_empty() {
+            let why = format!("the view reads only the stream {}", printable(stream));
+            let next = "after a correction, rebuild the view to apply the records that it skipped";
+            warnings.add("view_rule_unused", || format!("{unused} of the mapping can never match: {why}; {next}"));
+        }
+    }
+
     /// Returns the indexes of the statements to run for `item`. A dead letter matches only if its stream is named.
     ///
     /// The marker of a dropped event matches only rules that name its type. Without such a rule it is an error, because

@@ -38,8 +38,8 @@ pub enum Notice {
     },
     /// The view continues, but not as its user may expect. Each code is reported once.
     Warning {
-        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed`, `view_lossy_column`, `view_compacted`
-        /// or `view_not_rebuildable`.
+        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed`, `view_lossy_column`, `view_compacted`,
+        /// `view_rule_unused` or `view_not_rebuildable`.
         code: &'static str,
         /// The cause, and what to do.
         text: String,

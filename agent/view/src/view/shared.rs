@@ -70,7 +70,7 @@ impl Driver for Shared {
         self.database.0.warnings()
     }
 
-    fn for_scope(&self, scope: Scope) -> Database {
+    fn for_scope(&self, scope: Scope<'_>) -> Database {
         share(self.database.0.for_scope(scope), &self.name)
     }
 

@@ -87,12 +87,14 @@ impl Driver for Sqlite {
         &self.warnings
     }
 
-    fn for_scope(&self, scope: Scope) -> Database {
+    fn for_scope(&self, scope: Scope<'_>) -> Database {
         let mut database = self.clone();
         match (scope, &mut database.effect) {
             (Scope::Topic, Effect::DefaultTable { has_shard }) => *has_shard = true,
-            (Scope::Stream, Effect::Mapping { rules, .. }) => Arc::make_mut(rules).has_stream = true,
-            (Scope::Stream, Effect::Handler { has_stream, .. }) => *has_stream = true,
+            (Scope::Stream(stream), Effect::Mapping { rules, warnings, .. }) => {
+                Arc::make_mut(rules).restrict_to(stream, warnings);
+            }
+            (Scope::Stream(_), Effect::Handler { has_stream, .. }) => *has_stream = true,
             _ => {}
         }
         database.into()
