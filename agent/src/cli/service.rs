@@ -7,12 +7,14 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::{Global, pair, services};
 use clap::{Args, Subcommand};
+use quorate_client::client::Client;
 use quorate_client::named_file;
 use quorate_protocol::duration;
 use quorate_protocol::fields;
 use quorate_protocol::listing::Completeness;
-use quorate_protocol::services::{CheckDefinition, CheckState, Instances, ServiceDefinition};
-use quorate_server::config::{CheckedService, split_service};
+use quorate_protocol::services::registration::{join_address, split_address};
+use quorate_protocol::services::{CheckDefinition, CheckState, Instances, Service, ServiceDefinition};
+use quorate_server::config::{CheckedService, is_loopback, split_service};
 use quorate_server::json::service::ServicesObject;
 use std::io::Read;
 use std::path::PathBuf;
@@ -21,6 +23,8 @@ use std::time::Duration;
 /// Maximum number of bytes read from a `--header @FILE`. This exceeds the limit on the total size of a health check's
 /// headers.
 const HEADER_FILE_BYTES_MAX: u64 = 64 << 10;
+/// How long `service add` waits for the list of instances, which it needs only for a warning.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
@@ -159,7 +163,13 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
         if let ServiceCommand::Add(args) = &command { definition(args)? } else { ServiceDefinition::default() };
     let client = find::client(global, AgentTarget::One)?;
     let changed = match command {
-        ServiceCommand::Add(_) => client.add_service(definition).await,
+        ServiceCommand::Add(_) => {
+            let added = client.add_service(definition.clone()).await;
+            if let Ok([service]) = added.as_deref() {
+                warn_of_mistakes(&client, &definition, service, ui).await;
+            }
+            added
+        }
         ServiceCommand::AddCheck { check, id, .. } => client.add_check(id.as_deref(), *check).await,
         ServiceCommand::Remove { which: ServiceSelector { check: Some(id), .. } } => client.remove_check(&id).await,
         ServiceCommand::Remove { which } => client.remove_service(which).await.map(|()| Vec::new()),
@@ -183,6 +193,27 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
     let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
     // An agent always knows all of its own services.
     if ui.is_json() { ui.json(&ServicesObject::new(&changed, Completeness::Complete)) } else { Ok(()) }
+}
+
+/// Warns if `added` is unreachable from other machines, or may have been meant to replace another instance.
+async fn warn_of_mistakes(client: &Client, definition: &ServiceDefinition, added: &Service, ui: &Ui) {
+    let Service { name, agent, .. } = added;
+    let (host, port) = split_address(&definition.address);
+    if is_loopback(&join_address(host, Some(1))) {
+        let next = port.map_or("omit the address".into(), |port| format!("give only :{port}"));
+        let text = format!("other machines cannot reach {name} at {host}; to publish the agent's address, {next}");
+        ui.warn("service_loopback", &text);
+    }
+    if definition.id.is_some() {
+        return;
+    }
+    let listed = client.with_timeout(LISTING_TIMEOUT).services(Some(name.as_str())).await.unwrap_or_default();
+    let others: Vec<_> = listed.iter().filter(|it| it.agent == *agent && it.address != added.address).collect();
+    if let [Service { address, .. }, rest @ ..] = others.as_slice() {
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        let next = format!("if that is obsolete, run `quorate service remove {name} {address}` at that agent");
+        ui.warn("service_other_instances", &format!("{agent} still has {name} at {address}{more}; {next}"));
+    }
 }
 
 impl From<ServiceSelector> for Instances {

@@ -136,3 +136,21 @@ fn agent_bound_to_wildcard_publishes_concrete_address() {
     cluster.wait_log("n1", &["service web at :7380 passes its check only at loopback"]);
     cluster.wait_log("n1", &["is published at 127.0.0.1:7380"]);
 }
+
+#[test]
+fn add_warns_of_a_loopback_address_and_of_an_instance_that_stays() {
+    let cluster = Cluster::of(1);
+    let run = |line: &str| {
+        let output = cluster.run_via("n1", &line.split(' ').collect::<Vec<_>>());
+        output.ok();
+        output.err
+    };
+    let add = |args: &str| run(&format!("service add {args} --ttl 1h"));
+    assert_eq!([add("web :81"), add("web :81")], ["", ""]);
+    let warning = add("web :82");
+    run(warning.split('`').find_map(|part| part.strip_prefix("quorate ")).expect(&warning));
+    assert_eq!(add("web :82"), "");
+    for args in ["a localhost:83", "b [::1]:83"] {
+        assert!(add(args).contains("other machines cannot reach"), "{args}");
+    }
+}
