@@ -31,6 +31,9 @@ pub(crate) struct AgentArgs {
     /// The configuration file; flags and environment variables take precedence over it
     #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Validate the settings and certificates, and exit; changes nothing, and works while the agent runs
+    #[arg(long)]
+    check: bool,
     /// The agent's name; must match its certificate if it has one [default: the name of the host]
     #[arg(long, env = "QUORATE_NAME", value_name = "NAME", value_parser = unquoted(StringValueParser::new()))]
     name: Option<String>,
@@ -192,7 +195,7 @@ pub(crate) fn run(global: &Global, args: &AgentArgs) -> Result<(), CliError> {
 }
 
 fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<(), CliError> {
-    let marker = StartupMarker::create();
+    let marker = if args.check { None } else { StartupMarker::create() };
     if args.expect.is_some_and(|n| n > 0) && args.bootstrap == Some(true) {
         let what = "--bootstrap and --expect cannot be used together (the first bootstraps a cluster alone, the second with other agents)";
         return Err(CliError::new(Exit::Usage, what.to_owned(), "use only one of them"));
@@ -200,7 +203,18 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     let (mut config, warnings) = resolve(global, args).map_err(|error| config_error(error, args.config.as_deref()))?;
     *format = config.log_format;
     let level = logging::start_agent(&config.log, config.log_format)?;
+    if args.check {
+        // The configured filter is valid, but may hide the warnings.
+        let _ = level.set("warn");
+    }
     args.environment.near_misses.iter().chain(&warnings).for_each(|warning| tracing::warn!("{warning}"));
+    if config.cert_ttl.is_some() && !config.init {
+        tracing::warn!("--cert-ttl has no effect without --init");
+    }
+    let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
+    if args.check {
+        return check(config, &token, &Ui::new(global.format));
+    }
     let initial = config.clone();
     // Suppress human-readable notes, which would break a log of JSON lines.
     let ui = Ui::new(if config.log_format == LogFormat::Json { Format::Json } else { global.format });
@@ -210,7 +224,6 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     }
     let reload_args = (global.clone(), args.clone());
     let current_level = std::sync::Mutex::new(config.log.clone());
-    let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
     let extras = Extras::from_config(&config, &token);
     let (handlers, services) = (extras.handlers.clone(), extras.services.clone());
     let reload = move || {
@@ -219,21 +232,21 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         for key in keys::changed(&initial, &config).iter().filter(|key| !["log", "handler", "service"].contains(key)) {
             tracing::warn!("the change of `{key}` takes effect only after a restart");
         }
+        let mut current_level = current_level.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        // This can fail, and a refused reload must change nothing.
+        if *current_level != config.log {
+            level.set(&config.log)?;
+        }
         handlers.set(config.handler);
         services.set(config.service);
-        let mut current_level = current_level.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if *current_level == config.log {
             return Ok(format!("the log level stays {}", config.log));
         }
-        level.set(&config.log)?;
         let message = format!("the log level changes from {} to {}", *current_level, config.log);
         *current_level = config.log;
         Ok(message)
     };
     let port = home.as_ref().and_then(|home| home.port.clone());
-    if config.cert_ttl.is_some() && !config.init {
-        tracing::warn!("--cert-ttl has no effect without --init");
-    }
     let is_new_cluster = Arc::new(AtomicBool::new(false));
     let (is_announced, data) = (Arc::clone(&is_new_cluster), config.data.clone().unwrap_or_default());
     let describe = |reason: Option<&str>| marker.iter().for_each(|marker| marker.describe(&data, reason));
@@ -257,6 +270,20 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     let result = server::run_resolved(Arc::new(options), &hooks, &extras, |reason| describe(Some(reason)), started);
     drop(home);
     result.map_err(|error| agent_error(&error))
+}
+
+/// Implements `--check`.
+fn check(mut config: Config, token: &Arc<TokenSource>, ui: &Ui) -> Result<(), CliError> {
+    if config.dev {
+        dev::validate(&mut config)?;
+    }
+    server::check(&config, token).map_err(|error| agent_error(&error))?;
+    if ui.is_json() {
+        ui.json(&serde_json::json!({ "v": 1, "valid": true }))?;
+    } else {
+        ui.line("the configuration is valid")?;
+    }
+    ui.flush()
 }
 
 /// Builds the configuration and its warnings. Flags override the environment (clap does this), which overrides the file.

@@ -35,8 +35,8 @@ pub(crate) struct DevHome {
     pub(crate) port: Option<PathBuf>,
 }
 
-/// Fills in the settings that `--dev` implies, and prints the data directory to stderr.
-pub(crate) fn prepare(config: &mut Config, ui: &Ui) -> Result<DevHome, CliError> {
+/// Rejects the settings that conflict with `--dev`. Writes no file.
+pub(super) fn validate(config: &mut Config) -> Result<(), CliError> {
     require_loopback(config)?;
     if config.certs.is_some() {
         let why = "--dev makes its own certificates";
@@ -56,6 +56,13 @@ pub(crate) fn prepare(config: &mut Config, ui: &Ui) -> Result<DevHome, CliError>
         let why = "its cluster was created with --init";
         return Err(ConfigError::new("--dev cannot be used with this --data", why, "omit --dev").into());
     }
+    Ok(())
+}
+
+/// Fills in the settings that `--dev` implies, and prints the data directory to stderr.
+pub(crate) fn prepare(config: &mut Config, ui: &Ui) -> Result<DevHome, CliError> {
+    validate(config)?;
+    let kept = config.data.as_ref().map(|data| data.join(IDENTITY_DIR));
     let name = config.name.clone().or_else(|| name_in_identity(kept.as_deref()?)).or_else(host_name);
     let name = name.unwrap_or_else(|| "dev".into());
     let agent = AgentName::new(&name).map_err(|e| certs_error(&e.into()))?;

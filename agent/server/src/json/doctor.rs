@@ -7,6 +7,7 @@ use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, Finding, Severity};
 use quorate_protocol::diagnostics::{ClusterDiagnostics, Problem};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -149,6 +150,9 @@ async fn check_log(log: Client, consumers_timeout: Duration, pins_deadline: Inst
 pub fn diagnose(case: &Case, shards: &ShardCase, authority: AuthorityKind) -> (Diagnosis, Option<ShardCounts>) {
     let mut diagnosis = diagnosis::diagnose_under(case, authority);
     shards.add_to(&mut diagnosis);
+    // The agent that was asked reports a refused reload both in its diagnostics and among its notices.
+    let mut agents = BTreeSet::new();
+    diagnosis.findings.retain(|it| it.cause != Cause::ReloadRefused || agents.insert(it.about.clone()));
     let counts = ShardCounts::of(shards, diagnosis.agent.as_deref().unwrap_or_default());
     diagnosis.headline.extend(counts.map(|counts| format!("shards    {counts}")));
     (diagnosis, counts)

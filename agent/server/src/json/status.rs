@@ -139,6 +139,7 @@ impl From<Finding> for Notice {
         // One code covers all tables, so `quorate explain` cannot name the remedy.
         let text = match finding.next.first() {
             Some(remedy) if finding.cause == Cause::TableNearlyFull => format!("{}; {remedy}", finding.title),
+            _ if finding.cause == Cause::ReloadRefused => finding.evidence.join("; "),
             _ => finding.title,
         };
         Self { code: finding.cause.code(), text }

@@ -550,6 +550,7 @@ impl EventLoop {
             Ok(Reply::Topics(mut topics)) => {
                 let of_ports = port_tables::measure(&self.context);
                 topics.nearly_full.extend(of_ports.into_iter().filter(TableUsage::is_nearly_full));
+                topics.access_notices.extend(self.diagnostics.reload_notice());
                 Response::Topics(topics)
             }
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),

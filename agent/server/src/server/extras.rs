@@ -1,5 +1,6 @@
 //! Optional agent features: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API.
 
+use super::reload_refusals::ReloadRefusals;
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
 use quorate_protocol::kafka_settings::KafkaTopics;
@@ -48,6 +49,7 @@ pub struct Extras {
     pub shard_replicas_max: Option<u32>,
     /// The join token. The agent reports a problem if it is of another cluster.
     pub(crate) token: Option<Arc<TokenSource>>,
+    pub(super) reload_refusals: ReloadRefusals,
 }
 
 impl Extras {
@@ -71,6 +73,7 @@ impl Extras {
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
             token: (!config.dev).then(|| Arc::clone(token)),
+            reload_refusals: ReloadRefusals::default(),
         }
     }
 }

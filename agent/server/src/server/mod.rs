@@ -23,6 +23,7 @@ mod network;
 pub mod offline;
 mod open_files;
 mod port_kind;
+mod reload_refusals;
 mod replica;
 #[doc(hidden)]
 pub mod rpc;
@@ -35,6 +36,7 @@ pub use disk::fatal::set_flush_hook;
 pub use error::Error;
 pub use error::needs_operator;
 pub use extras::{Changeable, CheckedServices, Extras, Handlers};
+pub use lifecycle::preflight::check;
 pub use lifecycle::process::run;
 pub use lifecycle::process::run_resolved;
 pub use offline::stopped_dir::{OfflineDataDir, is_in_use};

@@ -84,7 +84,7 @@ fn reference_lists_exactly_the_settings_with_their_flags_variables_and_defaults(
         expected.insert([key, &flag, &variable, &default].join("|"));
     }
     let flag_only = agent.get_arguments().filter(|arg| keys::all().all(|key| arg.get_id() != keys::argument(key)));
-    expected.extend(flag_only.map(|arg| format!("|{}", cells(arg).join("|"))));
+    expected.extend(flag_only.filter(|arg| arg.get_id() != "check").map(|arg| format!("|{}", cells(arg).join("|"))));
     expected.extend(variables(&clap::Command::new("no-flags")).map(|variable| format!("||{variable}|")));
     let root = root.mut_arg("log", |arg| arg.default_value(quorate_cli::logging::CLIENT_FILTER));
     expected.extend(root.get_arguments().map(|arg| cells(arg).join("|")));

@@ -19,7 +19,7 @@ use quorate_certs::{
 use quorate_client::client::enrol::{self, EnrolError, Enrolment};
 use quorate_node::node::AccessFile;
 use quorate_protocol::log;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -39,11 +39,9 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     let unchanged = |config| Ok(Prepared { config, is_new_cluster: false });
     let Some(data) = config.data.clone().filter(|_| !config.dev) else { return unchanged(config) };
     if let Some(certs) = &config.certs {
+        refuse_token(certs, token)?;
         if let Ok(identity) = Identity::load_for_renewal(certs) {
             replace_if_invalid(&config, &data, certs, &identity)?;
-        } else if token.is_given() && !certs.join("cert.pem").exists() {
-            let (what, why) = ("a token cannot be used together with --certs", "its certificate is stored in --data");
-            return Err(ConfigError::new(what, why, "omit --certs").into());
         }
         return unchanged(config);
     }
@@ -72,20 +70,12 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
                     );
                 }
             }
-            None if config.init => {
-                let what = "contains a certificate of an outside authority, so --init cannot be used".into();
-                return Err(Error::Foreign { path: certs, what, next: OUTSIDE_HINT });
-            }
+            None if config.init => return Err(outside_authority(certs)),
             None => return unchanged(config),
         }
     } else if config.init || token.is_given() {
-        // A holder of shards needs a token to rejoin a log whose restore has replaced the authority.
-        if config.init || !data.join(REJOIN).exists() {
-            refuse_log(&data)?;
-        }
-        let name = agent_name(&config)?;
+        let name = check_first_start(&config, &data, token)?;
         if config.init {
-            refuse_departed(&data)?;
             create_cluster(&data, name, config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))?;
         } else {
             join(&config, &data, &name, token)?;
@@ -96,6 +86,72 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     let is_new_cluster = data.join(INIT).exists();
     let config = Config { certs: Some(certs), init: false, bootstrap: config.bootstrap || is_new_cluster, ..config };
     Ok(Prepared { config, is_new_cluster })
+}
+
+/// Validates what [`prepare`] would, without a write or a request. Returns the configuration with its certificate, or `None`
+/// if a start would first obtain or renew that.
+pub(crate) fn preview(config: Config, token: &TokenSource) -> Result<Option<Config>, Error> {
+    let Some(data) = config.data.clone() else { return Ok(Some(config)) };
+    let needs_renewal =
+        |it: &Identity| it.renews_at().is_some() && it.principal().is_agent() && Date::now() > it.not_after();
+    if let Some(certs) = &config.certs {
+        refuse_token(certs, token)?;
+        let is_renewed = Identity::load_for_renewal(certs).is_ok_and(|it| needs_renewal(&it));
+        return Ok((!is_renewed).then_some(config));
+    }
+    let certs = data.join(IDENTITY);
+    if !certs.join("cert.pem").exists() {
+        let is_issued = config.init || token.is_given();
+        return if is_issued { check_first_start(&config, &data, token).map(|_| None) } else { Ok(Some(config)) };
+    }
+    let identity = Identity::load_for_renewal(&certs).map_err(unusable)?;
+    match identity.renews_at() {
+        Some(_) if needs_renewal(&identity) => Ok(None),
+        Some(_) => {
+            Identity::load(&certs).map_err(unusable)?;
+            Ok(Some(Config { certs: Some(certs), init: false, ..config }))
+        }
+        None if config.init => Err(outside_authority(certs)),
+        None => Ok(Some(config)),
+    }
+}
+
+/// Validates a start with `init` or a token that has no certificate yet, and returns the agent's name.
+fn check_first_start(config: &Config, data: &Path, token: &TokenSource) -> Result<AgentName, Error> {
+    // A holder of shards needs a token to rejoin a log whose restore has replaced the authority.
+    if config.init || !data.join(REJOIN).exists() {
+        refuse_log(data)?;
+    }
+    let name = agent_name(config)?;
+    if config.init {
+        return refuse_departed(data).map(|()| name);
+    }
+    if config.join.is_empty() {
+        let next = "add --join HOST:PORT; the first agent of a cluster needs --init instead of a token";
+        return Err(ConfigError::new("--join is missing", "a token is exchanged at a running agent", next).into());
+    }
+    if config.bootstrap || config.expect > 0 {
+        let what = "a token cannot be used together with --bootstrap or --expect";
+        return Err(ConfigError::new(what, "it joins an existing cluster", "omit them").into());
+    }
+    // Find this mistake before a use of the token is spent.
+    config.reject_loopback_advertise()?;
+    token.read()?;
+    Ok(name)
+}
+
+/// Fails if a token is expected to fill the directory of `--certs`.
+fn refuse_token(certs: &Path, token: &TokenSource) -> Result<(), ConfigError> {
+    if !token.is_given() || certs.join("cert.pem").exists() {
+        return Ok(());
+    }
+    let what = "a token cannot be used together with --certs";
+    Err(ConfigError::new(what, "its certificate is stored in --data", "omit --certs"))
+}
+
+fn outside_authority(path: PathBuf) -> Error {
+    let what = "contains a certificate of an outside authority, so --init cannot be used".into();
+    Error::Foreign { path, what, next: OUTSIDE_HINT }
 }
 
 const AUTHORITY_EXPIRED_HINT: &str =
@@ -168,16 +224,6 @@ fn create_cluster(data: &Path, name: AgentName, cert_ttl: Duration) -> Result<()
 }
 
 fn join(config: &Config, data: &Path, name: &AgentName, token: &TokenSource) -> Result<(), Error> {
-    if config.join.is_empty() {
-        let next = "add --join HOST:PORT; the first agent of a cluster needs --init instead of a token";
-        return Err(ConfigError::new("--join is missing", "a token is exchanged at a running agent", next).into());
-    }
-    if config.bootstrap || config.expect > 0 {
-        let what = "a token cannot be used together with --bootstrap or --expect";
-        return Err(ConfigError::new(what, "it joins an existing cluster", "omit them").into());
-    }
-    // Find this mistake before a use of the token is spent.
-    config.reject_loopback_advertise()?;
     let joiner = Joiner::with_token(token.read()?)?;
     // An interrupted `init` must not make this agent bootstrap.
     signing_key::remove(data)?;

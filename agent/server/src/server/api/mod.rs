@@ -71,15 +71,14 @@ pub(super) struct ServedAgent<'a> {
 }
 
 impl ApiPorts {
-    /// Validates the settings and binds the enabled ports, if there are any. `files` keeps the certificate of
-    /// `--api-certs` for the next boot.
-    pub(super) fn bind(
+    /// Validates the settings, and loads the certificate of `--api-certs` unless `files` has it. `identity` is `None` if
+    /// the agent's certificate is yet to be issued.
+    pub(super) fn validate(
         extras: &Extras,
-        options: &AgentOptions,
-        identity: &Identity,
-        replicas_max: u32,
+        is_dev: bool,
+        identity: Option<&Identity>,
         files: &mut Option<CertificateFiles>,
-    ) -> Result<Option<Self>, Error> {
+    ) -> Result<(), Error> {
         let enabled = extras.gateway_ports();
         if extras.api_certs.is_some() && enabled.is_empty()
             || !extras.api_origins.is_empty() && extras.api.or(extras.consul).is_none()
@@ -95,27 +94,48 @@ impl ApiPorts {
             None => {}
         }
         if enabled.is_empty() {
-            return Ok(None);
+            return Ok(());
         }
-        let origins = extras.api_origins.iter().map(|text| config::api::origin(text)).collect::<Result<_, _>>();
-        let origins = origins.map_err(|why| ConfigError::new("--api-origin", why, "correct it"))?;
         let advertise = extras.kafka_advertise.as_deref().map_or(Ok(()), config::api::check_advertised);
         advertise.map_err(|why| ConfigError::new("--kafka-advertise", why, "correct it"))?;
         if let (Some(dir), None) = (&extras.api_certs, &*files) {
             *files = Some(CertificateFiles::load(dir)?);
         }
-        let connections_max = reserve_connections(replicas_max, enabled.len(), CONNECTIONS_MAX);
-        let bind = |(about, addr): (&'static GatewayPort, SocketAddr)| -> Result<Port, Error> {
+        let outside = identity.filter(|identity| identity.renews_at().is_none());
+        for (about, addr) in enabled.into_iter().filter(|(_, addr)| !addr.ip().to_canonical().is_loopback()) {
             let flag = about.flag;
-            let is_loopback = addr.ip().to_canonical().is_loopback();
-            if options.dev && !is_loopback {
+            if is_dev {
                 let why = "--dev listens on loopback only";
                 let next = format!("give only a port, such as {}", addr.port());
                 return Err(ConfigError::new(format!("{flag} {addr}"), why, next).into());
             }
-            if files.is_none() && !is_loopback && identity.renews_at().is_none() {
-                return Err(needs_certificate(flag, addr, &options.name).into());
+            if let Some(identity) = outside.filter(|_| files.is_none()) {
+                return Err(needs_certificate(flag, addr, identity.subject().name().as_str()).into());
             }
+        }
+        Ok(())
+    }
+
+    /// Validates the settings and binds the enabled ports, if there are any. `files` keeps the certificate of
+    /// `--api-certs` for the next boot.
+    pub(super) fn bind(
+        extras: &Extras,
+        options: &AgentOptions,
+        identity: &Identity,
+        replicas_max: u32,
+        files: &mut Option<CertificateFiles>,
+    ) -> Result<Option<Self>, Error> {
+        Self::validate(extras, options.dev, Some(identity), files)?;
+        let enabled = extras.gateway_ports();
+        if enabled.is_empty() {
+            return Ok(None);
+        }
+        let origins = extras.api_origins.iter().map(|text| config::api::origin(text)).collect::<Result<_, _>>();
+        let origins = origins.map_err(|why| ConfigError::new("--api-origin", why, "correct it"))?;
+        let connections_max = reserve_connections(replicas_max, enabled.len(), CONNECTIONS_MAX);
+        let bind = |(about, addr): (&'static GatewayPort, SocketAddr)| -> Result<Port, Error> {
+            let flag = about.flag;
+            let is_loopback = addr.ip().to_canonical().is_loopback();
             let listener =
                 Listener::bind(addr, connections_max).map_err(|source| Error::Listen { flag, addr, source })?;
             Ok(Port { about, listener, uses_tls: files.is_some() || !is_loopback })

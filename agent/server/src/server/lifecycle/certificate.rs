@@ -2,6 +2,7 @@
 //!
 //! A certificate with a different name is never accepted, and unusable files never replace the certificate in use.
 
+use crate::server::reload_refusals::Reloaded;
 use crate::server::rpc::diagnostics::facts;
 use quorate_certs::{Date, ExpiryWarning, Identity};
 use quorate_protocol::log;
@@ -42,7 +43,9 @@ pub(super) async fn maintain(
                     return;
                 }
                 let Some(renewed) = renewals.borrow_and_update().clone() else { continue };
-                match endpoint.set_identity(&renewed) {
+                let result = endpoint.set_identity(&renewed);
+                diagnostics.reload_refusals().set(Reloaded::Certificate, result.as_ref().err().map(ToString::to_string));
+                match result {
                     Ok(()) => {
                         diagnostics.identity_renewed(&renewed);
                         log::info!("the certificate was reloaded; new connections use it; it is valid until {}", renewed.not_after());

@@ -1,6 +1,7 @@
 //! Reloads the agent's certificate files on SIGHUP.
 
 use crate::server::Agent;
+use crate::server::reload_refusals::{ReloadRefusals, Reloaded};
 use quorate_certs::Identity;
 use quorate_protocol::log;
 use std::path::{Path, PathBuf};
@@ -29,13 +30,14 @@ impl CertificateReloader {
     ///
     /// If the files are unusable, for example because they are still being copied, the agent keeps its current
     /// certificate and a background task retries until they load.
-    pub(super) fn reload(&mut self, agent: &Agent) {
+    pub(super) fn reload(&mut self, agent: &Agent, refusals: &ReloadRefusals) {
         self.retry_task = JoinSet::new();
         let (certs, name, current) = (self.certs.clone(), agent.name().to_owned(), agent.identity.clone());
         let error = match load(&certs, &name) {
             Ok(identity) => return drop(current.send_replace(Some(identity))),
             Err(error) => error,
         };
+        refusals.set(Reloaded::Certificate, Some(error.clone()));
         log::error!("SIGHUP: the new certificate cannot be used, the agent keeps the old one: {error}");
         log::info!("the agent retries loading the files in {} until they can be used", certs.display());
         self.retry_task.spawn(async move {

@@ -381,7 +381,7 @@ fn log_start(boot: &Boot, data: &DataDir, endpoint: &Endpoint) {
 }
 
 fn diagnostics_recorder(boot: &Boot, extras: &Extras) -> DiagnosticsRecorder {
-    let diagnostics = DiagnosticsRecorder::default();
+    let diagnostics = DiagnosticsRecorder::new(extras.reload_refusals.clone());
     let certs = &boot.options.certs;
     diagnostics.set_identity(&boot.identity, &std::path::absolute(certs).unwrap_or_else(|_| certs.clone()));
     if let Some(token) = &extras.token {

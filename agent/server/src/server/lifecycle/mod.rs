@@ -9,6 +9,7 @@ pub(super) mod instance;
 mod local_address;
 mod parts;
 mod ports;
+pub(super) mod preflight;
 pub(super) mod process;
 mod sd_notify;
 pub(super) mod shutdown;

@@ -3,6 +3,7 @@
 use super::signals;
 use super::start_retry;
 use crate::config::{AgentHooks, AgentOptions};
+use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::{Agent, Error, Extras};
 use std::sync::Arc;
 
@@ -26,13 +27,14 @@ pub fn run_resolved(
 ) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| Error::System { what: "a runtime", source })?;
+    let extras = &Extras { reload_refusals: ReloadRefusals::enabled(), ..extras.clone() };
     let result = runtime.block_on(async {
         let mut signals =
             signals::Signals::new().map_err(|source| Error::System { what: "signal handlers", source })?;
         match start_retry::start(&mut signals, options, hooks, extras, waiting).await? {
             Some((mut agent, certs)) => {
                 started(&agent);
-                signals::watch(&mut agent, &mut signals, &certs, hooks).await
+                signals::watch(&mut agent, &mut signals, &certs, hooks, &extras.reload_refusals).await
             }
             None => Ok(()),
         }

@@ -3,6 +3,7 @@
 use super::certificate_files::CertificateReloader;
 use super::sd_notify;
 use crate::config::AgentHooks;
+use crate::server::reload_refusals::{ReloadRefusals, Reloaded};
 use crate::server::{Agent, Error};
 use quorate_protocol::log;
 use std::path::Path;
@@ -19,6 +20,7 @@ pub(super) async fn watch(
     signals: &mut Signals,
     certs: &Path,
     hooks: &AgentHooks,
+    refusals: &ReloadRefusals,
 ) -> Result<(), Error> {
     sd_notify::ready(agent.addr());
     let mut reloader = CertificateReloader::new(certs);
@@ -36,22 +38,38 @@ pub(super) async fn watch(
                 sd_notify::stopping();
                 agent.stop();
             }
-            SignalAction::Reload => reload(&mut reloader, agent, hooks),
+            SignalAction::Reload => reload(&mut reloader, agent, hooks, refusals),
         }
     }
 }
 
-fn reload(reloader: &mut CertificateReloader, agent: &Agent, hooks: &AgentHooks) {
-    match (hooks.reload)() {
-        Ok(done) => log::info!("SIGHUP: {done}"),
+fn reload(reloader: &mut CertificateReloader, agent: &Agent, hooks: &AgentHooks, refusals: &ReloadRefusals) {
+    reload_configuration(hooks, refusals);
+    reloader.reload(agent, refusals);
+    #[cfg(feature = "gateway")]
+    match agent.reload_api_certs() {
+        Ok(()) => refusals.set(Reloaded::ApiCertificate, None),
         Err(error) => {
-            log::error!("SIGHUP: the new configuration cannot be used, the agent keeps the old one: {error}")
+            refusals.set(Reloaded::ApiCertificate, Some(error.to_string()));
+            log::error!(
+                "SIGHUP: the new certificate of the HTTP API cannot be used, the agent keeps the old one: {error}"
+            );
         }
     }
-    reloader.reload(agent);
-    #[cfg(feature = "gateway")]
-    if let Err(error) = agent.reload_api_certs() {
-        log::error!("SIGHUP: the new certificate of the HTTP API cannot be used, the agent keeps the old one: {error}");
+}
+
+pub(super) fn reload_configuration(hooks: &AgentHooks, refusals: &ReloadRefusals) {
+    match (hooks.reload)() {
+        Ok(done) => {
+            refusals.set(Reloaded::Configuration, None);
+            log::info!("SIGHUP: {done}");
+        }
+        Err(error) => {
+            // Clients see the notice, and the reason in parentheses may quote a secret from the file.
+            let subject = error.split(" (").next().unwrap_or_default();
+            refusals.set(Reloaded::Configuration, Some(format!("{subject} (the agent's log has the reason)")));
+            log::error!("SIGHUP: the new configuration cannot be used, the agent keeps the old one: {error}");
+        }
     }
 }
 

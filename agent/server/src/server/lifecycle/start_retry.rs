@@ -4,8 +4,9 @@
 //! Errors that an operator must fix end the startup immediately.
 
 use super::sd_notify;
-use super::signals::{SignalAction, Signals};
+use super::signals::{SignalAction, Signals, reload_configuration};
 use crate::config::{AgentHooks, AgentOptions};
+use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::{Agent, Error, Extras};
 use quorate_certs::CertsError;
 use quorate_protocol::log;
@@ -36,6 +37,7 @@ pub(super) async fn start(
     extras: &Extras,
     waiting: impl Fn(&str),
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
+    let refusals = &extras.reload_refusals;
     let started_at = Instant::now();
     let (mut backoff, mut last_logged) = (BACKOFF_MIN, None::<(String, Instant)>);
     loop {
@@ -50,7 +52,7 @@ pub(super) async fn start(
             tokio::select! {
                 biased;
                 outcome = &mut attempt => break outcome,
-                action = signals.next() => if cancels_start(&action, hooks) { return Ok(None) },
+                action = signals.next() => if cancels_start(&action, hooks, refusals) { return Ok(None) },
             }
         };
         let error = match outcome.unwrap_or_else(|_| Err(Error::Stopped("its start was interrupted".into()))) {
@@ -66,26 +68,21 @@ pub(super) async fn start(
         }
         tokio::select! {
             () = tokio::time::sleep(backoff) => backoff = (backoff * 2).min(BACKOFF_MAX),
-            action = signals.next() => if cancels_start(&action, hooks) { return Ok(None) },
+            action = signals.next() => if cancels_start(&action, hooks, refusals) { return Ok(None) },
         }
     }
 }
 
 /// Handles a signal during startup, and returns whether it cancels the start. A reload signal does not: it reloads the
 /// configuration and ends the wait before the next start attempt.
-fn cancels_start(action: &SignalAction, hooks: &AgentHooks) -> bool {
+fn cancels_start(action: &SignalAction, hooks: &AgentHooks, refusals: &ReloadRefusals) -> bool {
     match action {
         SignalAction::Stop(signal) => {
             log::info!(signal, "{signal}: stopping; the agent had not started yet");
             true
         }
         SignalAction::Reload => {
-            match (hooks.reload)() {
-                Ok(done) => log::info!("SIGHUP: {done}"),
-                Err(error) => {
-                    log::error!("SIGHUP: the new configuration cannot be used, the agent keeps the old one: {error}")
-                }
-            }
+            reload_configuration(hooks, refusals);
             false
         }
     }

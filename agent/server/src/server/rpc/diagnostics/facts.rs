@@ -5,6 +5,7 @@
 
 use super::{access, foreign_token};
 use crate::config::token::TokenSource;
+use crate::server::reload_refusals::ReloadRefusals;
 use quorate_certs::{Date, Identity, Refusal};
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::Denied;
@@ -15,6 +16,7 @@ use quorate_protocol::diagnostics::{
     AgentDiagnostics, CertificateDiagnostics, ClusterDiagnostics, ConnectFailure, FailedInbound, FailedJoin, Problem,
 };
 use quorate_protocol::log;
+use quorate_protocol::topics::LogProblem;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{DialError, Endpoint, Refused};
@@ -55,6 +57,7 @@ struct State {
     token: Option<Arc<TokenSource>>,
     /// When the agent last learned of a rotation, or got a certificate from the new authority.
     rotated_at: Option<Instant>,
+    reload_refusals: ReloadRefusals,
 }
 
 impl State {
@@ -71,6 +74,22 @@ impl State {
 pub(in crate::server) struct DiagnosticsRecorder(Arc<Mutex<State>>);
 
 impl DiagnosticsRecorder {
+    pub(in crate::server) fn new(reload_refusals: ReloadRefusals) -> Self {
+        Self(Arc::new(Mutex::new(State { reload_refusals, ..State::default() })))
+    }
+
+    pub(in crate::server) fn reload_refusals(&self) -> ReloadRefusals {
+        self.state().reload_refusals.clone()
+    }
+
+    /// Returns a notice if the agent has refused its last reload.
+    pub(in crate::server) fn reload_notice(&self) -> Option<LogProblem> {
+        let state = self.state();
+        let agent = state.identity.as_ref()?.0.subject().name().to_string();
+        let text = state.reload_refusals.describe(&agent)?;
+        Some(LogProblem { shard: 0, agent, code: Some(Cause::ReloadRefused.code()), text })
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // No code panics while holding the lock, and the maps would remain consistent if it did.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -217,6 +236,7 @@ impl DiagnosticsRecorder {
             diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
         }
         diagnostics.problems.extend(self.certificate_problem());
+        diagnostics.problems.extend(self.reload_notice().map(|it| Problem { code: it.code, text: it.text }));
         diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
         let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
         match table {
