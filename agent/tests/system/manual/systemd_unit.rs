@@ -43,6 +43,15 @@ fn systemd_unit_restarts_agent_except_on_config_error() {
 }
 
 #[test]
+fn systemd_unit_reloads_with_only_a_shell() {
+    let script = value(UNIT, "ExecReload").strip_prefix("/bin/sh -c ").unwrap().trim_matches('\'');
+    // A shell cannot trap SIGHUP if the tests run under `nohup`.
+    let script = format!("trap 'echo reloaded' USR1; MAINPID=$$; {}", script.replace("-HUP", "-USR1"));
+    let output = Command::new("/bin/sh").args(["-c", &script]).env("PATH", "/nonexistent").output().unwrap();
+    assert_eq!(output.stdout, b"reloaded\n", "{output:?}");
+}
+
+#[test]
 fn systemd_unit_command_starts_working_agent() {
     let mut cluster = Cluster::new();
     let settings = cluster.path("settings");
