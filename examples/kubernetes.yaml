@@ -47,6 +47,12 @@ spec:
   replicas: 3
   # No pod is ready without a quorum, so after an outage they must start in parallel.
   podManagementPolicy: Parallel
+  # A rolling update of parallel pods can delete one while another is down. This partition holds back all pods, until the
+  # upgrade in docs/deploy.md lowers it.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate:
+      partition: 1000
   selector:
     matchLabels:
       app.kubernetes.io/name: quorate

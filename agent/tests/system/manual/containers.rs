@@ -482,6 +482,7 @@ impl Pods {
         let set_variable =
             |pair: &str| pair.split_once('=').map(|(name, value)| (name.into(), value.into())).into_iter().collect();
         let replicas = self.set["spec"]["replicas"].as_u64().unwrap() as usize;
+        let mut are_all_ready = false;
         for line in lines {
             let line = line.replace("$token", &token).replace("token=$(", "").replace([')', '"'], "");
             match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -497,7 +498,16 @@ impl Pods {
                 ["kubectl", "scale", "statefulset", "quorate", flag] => {
                     self.scale(flag.strip_prefix("--replicas=").unwrap().parse().unwrap());
                 }
-                ["kubectl", "rollout", "status", "statefulset", "quorate"] => self.wait_ready(),
+                ["kubectl", "rollout", "status", "statefulset", "quorate", ..] => {
+                    self.wait_ready();
+                    are_all_ready = true;
+                }
+                ["kubectl", "patch", "statefulset", "quorate", .., "{partition:", partition, "||", "break"] => {
+                    assert!(std::mem::take(&mut are_all_ready), "another pod may be down: {line}");
+                    let n: usize = partition.trim_end_matches('}').parse().unwrap();
+                    assert_eq!(self.host.stop(self.running[n].take().unwrap()), 0);
+                    self.start(n);
+                }
                 ["kubectl", "wait", "--for=delete", _] => {}
                 ["kubectl", "exec", "quorate-0", "--", "quorate", ref words @ ..] => {
                     token = self.quorate(0, words).ok().trim().into()
@@ -692,6 +702,16 @@ fn kubernetes_manifest_pods_form_one_cluster() {
         assert!(!pods.host.log(u32::try_from(n).unwrap() + 1).contains(PERMISSIONS_WARNING), "pod {n}");
     }
     pods.run_application();
+}
+
+#[test]
+fn kubernetes_upgrade_replaces_a_pod_only_while_all_are_ready() {
+    let spec = &of_kind("StatefulSet")["spec"];
+    let partition = spec["updateStrategy"]["rollingUpdate"]["partition"].as_u64();
+    assert!(partition >= spec["replicas"].as_u64(), "applying the manifest must restart no pod");
+    let Some(mut pods) = Pods::create() else { return };
+    pods.follow("for n in 2 1 0");
+    assert!(pods.quorate(0, &["tail"]).ok().ends_with("  kept\n"));
 }
 
 #[test]
