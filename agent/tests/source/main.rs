@@ -9,5 +9,6 @@ mod cancel_safety;
 mod ci_index;
 mod imports;
 mod profiles;
+mod reference_tables;
 mod skipped_tests;
 mod wildcards;

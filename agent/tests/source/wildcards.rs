@@ -137,7 +137,7 @@ fn aborts(body: &Expr) -> bool {
 }
 
 /// Returns the Rust files below `path`, except tests and the simulator's scenarios, which abort to report a failure.
-fn production_files(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn production_files(path: &Path) -> Vec<PathBuf> {
     if path.file_stem().is_some_and(|name| name == "tests" || name == "benches" || name == "scenarios") {
         return Vec::new();
     }

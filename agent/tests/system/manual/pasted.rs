@@ -39,9 +39,9 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "cargo install", BUILDS),
     ("README.md", "cargo run", BUILDS),
     ("README.md", "# on 10.73.0.2\nquorate members", THREE_MACHINES),
-    ("README.md", "# on 10.73.0.2\nquorate token", THREE_MACHINES),
-    ("README.md", "# on 10.73.0.2\nquorate backup", THREE_MACHINES),
-    ("README.md", "# on 10.73.0.2\nquorate restore", THREE_MACHINES),
+    ("docs/operations.md", "# on 10.73.0.2\nquorate token", THREE_MACHINES),
+    ("docs/backup.md", "# on 10.73.0.2\nquorate backup", THREE_MACHINES),
+    ("docs/backup.md", "# on 10.73.0.2\nquorate restore", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate agent", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
     ("README.md", "quorate agent --dev --kafka", KAFKA_CLIENTS),
@@ -77,6 +77,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/tutorial.md", "quorate agent --dev --api", HTTP_CLIENTS),
     ("docs/tutorial.md", "quorate agent --dev --name a", NO_SETUP),
     ("docs/views.md", "quorate append", WITH_AGENT),
+    ("docs/views.md", "quorate view", Pasted { before: MAPPING_SETUP, after: "" }),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
     ("docs/deploy.md", "# on 10.73.0.1", THREE_MACHINES),
@@ -101,6 +102,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/deploy.md", "docker compose exec", ENGINE),
     ("docs/deploy.md", "kubectl exec", CONTAINERS),
     ("docs/deploy.md", "kubectl create", CONTAINERS),
+    ("docs/deploy.md", "for n in 2 1 0", CONTAINERS),
     ("docs/deploy.md", "for n in 4 3", CONTAINERS),
     ("docs/embedding.md", "quorate agent --dev", Pasted { before: "", after: "quorate append hello" }),
     ("docs/embedding.md", "cargo run", BUILDS),
@@ -164,6 +166,13 @@ const REVOCATION_SETUP: &str =
 
 /// Setup that starts an agent with the tag and query handler that the page expects.
 const QUERY_SETUP: &str = "quorate agent --dev --name dev --tag role=web-1 --event-handler 'query:load=uptime' & quorate members --wait leader";
+
+/// Setup that creates the page's first view, and saves its mapping.
+const MAPPING_SETUP: &str = r#"
+quorate agent --dev &
+quorate append '{"customer": "ann", "total": 42}' --stream orders --type placed --key o-1
+quorate view sqlite --url shop.db --name orders --stream orders --until-end
+awk '/^```toml/ { on = 1; next } on && /^```/ { exit } on' "$ROOT/docs/views.md" > orders.toml"#;
 
 /// Setup that creates a topic with one record.
 const TOPIC_SETUP: &str = "
