@@ -1,0 +1,116 @@
+"""Sends the same requests to Consul and to Quorate, and compares the answers and the queries that wake."""
+
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from local_agents import Fleet
+
+from .cluster import Consul, Quorate
+from .differences import ABSENT, Difference, explanation, normalised
+from .endpoint import Answer, BlockedQuery, Endpoint
+from .expect import equal
+from .workload import CURRENT, WATCHED, Request, generate
+
+REQUESTS = 500
+# The time for a query to wake although its result is unchanged.
+SETTLE_SECONDS = 0.04
+
+
+class Server:
+    """An agent with a blocked query for each watched path."""
+
+    def __init__(self, agent: Endpoint) -> None:
+        self.agent = agent
+        self.queries = {path: BlockedQuery(agent, path) for path in WATCHED}
+
+    def send(self, request: Request) -> Answer:
+        path = request.path
+        if CURRENT in path:
+            entry = self.agent.send("GET", path.partition("?")[0])
+            path = path.replace(CURRENT, str(entry.body[0]["ModifyIndex"] if entry.status == 200 else 0))
+        return self.agent.send(request.method, path, request.body)
+
+    def observe(self, path: str) -> tuple[Answer, str]:
+        """Returns the current answer, and how the blocked query has reacted since the last call."""
+        query = self.queries[path]
+        current = self.agent.send("GET", path)
+        has_changed = normalised(path, current.body) != normalised(path, query.before.body)
+        has_woken = query.has_woken(2 if has_changed else 0)
+        if has_woken or has_changed:
+            query.connection.close()
+            self.queries[path] = BlockedQuery(self.agent, path)
+        return current, f"{'changed' if has_changed else 'unchanged'}, {'woke' if has_woken else 'blocked'}"
+
+
+def compare_values(request: str, field: str, consul: object, quorate: object) -> Iterator[Difference]:
+    if isinstance(consul, dict) and isinstance(quorate, dict):
+        for key in consul | quorate:
+            yield from compare_values(request, f"{field}/{key}", consul.get(key, ABSENT), quorate.get(key, ABSENT))
+    elif isinstance(consul, list) and isinstance(quorate, list) and len(consul) == len(quorate):
+        for pair in zip(consul, quorate, strict=True):
+            yield from compare_values(request, field, *pair)
+    elif consul != quorate:
+        yield Difference(request, field, consul, quorate)
+
+
+def compare_answers(request: Request, consul: Answer, quorate: Answer) -> Iterator[Difference]:
+    line = f"{request.method} {request.path}"
+    if consul.status != 200 or quorate.status != 200:
+        yield from compare_values(line, "error", *(f"{it.status} {it.body}".strip() for it in (consul, quorate)))
+    else:
+        yield from compare_values(line, "body", *(normalised(request.path, it.body) for it in (consul, quorate)))
+    if consul.status == quorate.status < 500:
+        yield from compare_values(line, "has index", consul.consul_index > 0, quorate.consul_index > 0)
+
+
+def check_tags(entries: list[Any]) -> None:
+    for entry in entries:
+        for it in entry["Checks"]:
+            equal(
+                f"the tags of {it['CheckID']}", it["ServiceTags"], entry["Service"]["Tags"] if it["ServiceID"] else []
+            )
+
+
+def exchange(request: Request, consul: Server, quorate: Server) -> Iterator[Difference]:
+    yield from compare_answers(request, consul.send(request), quorate.send(request))
+    if request.method == "GET":
+        return
+    time.sleep(SETTLE_SECONDS)
+    for path in WATCHED:
+        expected, expected_reaction = consul.observe(path)
+        actual, reaction = quorate.observe(path)
+        if path.startswith("health/service/") and actual.status == 200:
+            check_tags(actual.body)
+        yield from compare_answers(Request("GET", path), expected, actual)
+        yield from compare_values(f"GET {path}", "query", expected_reaction, reaction)
+
+
+def check(seed: int) -> None:
+    print(f"--seed={seed}")
+    requests = generate(seed, REQUESTS)
+    known: Counter[str] = Counter()
+    unknown: Counter[str] = Counter()
+    with Fleet() as fleet:
+        consul = Server(Consul(fleet, 1).agents["n1"])
+        quorate = Server(Quorate(fleet, 1).agents["n1"])
+        for number, request in enumerate(requests):
+            for it in exchange(request, consul, quorate):
+                if reason := explanation(it):
+                    known[reason] += 1
+                    continue
+                # A difference in state repeats in later answers, so only the first of each kind is printed.
+                kind = it.field.rpartition("/")[2]
+                if "/" not in it.field:
+                    kind += " of " + "/".join(re.split("[/?]", it.request)[:3])
+                unknown[kind] += 1
+                if unknown[kind] == 1:
+                    print(f"{it.request}: {it.field}, at request {number}: {tuple(request)}")
+                    print(f"  Consul:  {it.consul!r:.400}\n  Quorate: {it.quorate!r:.400}")
+    writes = sum(it.method != "GET" for it in requests)
+    print(f"{len(requests)} requests, of which {writes} are writes under {len(WATCHED)} blocked queries")
+    for reason, count in known.most_common():
+        print(f"known, {count} times: {reason}")
+    equal("unknown differences", dict(unknown), {})
