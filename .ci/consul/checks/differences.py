@@ -39,6 +39,7 @@ KNOWN = [
     # Quorate has one representation of an instance for all routes.
     Known("an instance has a Datacenter", "GET .*", ".*/Datacenter", NONE, "dc1"),
     Known("empty Meta is an object, not null", "GET .*", ".*/Meta", "None", EMPTY),
+    Known("maintenance has no default reason", "GET .*", ".*/Notes", "Maintenance mode .* default message.", ""),
     # Quorate reports an unknown id with 404, as later versions of Consul do.
     Known(
         "updating an unknown check is 404",

@@ -118,7 +118,10 @@ pub(crate) fn prepare(config: &mut Config, ui: &Ui) -> Result<DevHome, CliError>
 /// Rejects addresses that are not loopback. An HTTP, DNS, API or Kafka address without a host defaults to loopback.
 fn require_loopback(config: &mut Config) -> Result<(), ConfigError> {
     let next = "for more than one machine, make certificates with `quorate certs` and do not use --dev";
-    for addr in [&mut config.http, &mut config.dns, &mut config.api, &mut config.kafka].into_iter().flatten() {
+    for addr in [&mut config.http, &mut config.dns, &mut config.api, &mut config.kafka, &mut config.consul]
+        .into_iter()
+        .flatten()
+    {
         if addr.ip().is_unspecified() {
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
@@ -130,6 +133,7 @@ fn require_loopback(config: &mut Config) -> Result<(), ConfigError> {
         ("--dns", config.dns),
         ("--api", config.api),
         ("--kafka", config.kafka),
+        ("--consul", config.consul),
     ] {
         if let Some(addr) = addr.filter(|addr| !addr.ip().to_canonical().is_loopback()) {
             return Err(ConfigError::new(format!("{flag} {addr}"), "--dev listens on loopback only", next));

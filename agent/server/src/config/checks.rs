@@ -24,6 +24,12 @@ const HEADERS_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of a check's URL and of its body, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 
+/// The id of the check with which the Consul port shows a member's state in gossip.
+pub(crate) const GOSSIP_CHECK: &str = "serfHealth";
+/// The ids of the checks with which the Consul port shows maintenance. The second is followed by the id of the instance.
+pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
+pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+
 /// A kind of health check for a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -107,6 +113,11 @@ impl TryFrom<CheckDefinition> for HealthCheck {
 
     fn try_from(definition: CheckDefinition) -> Result<Self, String> {
         check_id(&definition.id)?;
+        if [GOSSIP_CHECK, NODE_MAINTENANCE].contains(&definition.id.as_str())
+            || definition.id.starts_with(SERVICE_MAINTENANCE)
+        {
+            return Err(format!("id: {} is reserved", shown(&definition.id)));
+        }
         let (address, check) = match (&definition.tcp, &definition.http, &definition.command, &definition.ttl) {
             (Some(address), None, None, None) => check_address(address).map(|()| (address.clone(), Check::Tcp))?,
             (None, Some(url), None, None) => parse_url(url)?,

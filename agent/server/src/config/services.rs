@@ -19,6 +19,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+/// The maximum number of labels, and of keys of metadata. The Consul port repeats the labels in each check.
+const LABELS_MAX: usize = 512;
+
 /// A local service that this agent health-checks.
 ///
 /// For an id, labels, metadata or several checks, convert a [`ServiceDefinition`].
@@ -130,6 +133,9 @@ impl CheckedService {
         check_tags(&self.tags).map_err(|error| format!("tags: {error}"))?;
         if tags_bytes(&self.tags) > TAGS_BYTES_MAX {
             return Err(format!("tags: a service may have at most {TAGS_BYTES_MAX} bytes of them"));
+        }
+        if self.labels.len().max(self.meta.len()) > LABELS_MAX {
+            return Err(format!("a service has at most {LABELS_MAX} labels, and as many keys of metadata"));
         }
         if self.description().bytes().max(default_check_id(&self.id()).len()) > DESCRIPTION_BYTES_MAX {
             return Err(format!(

@@ -81,12 +81,15 @@ fn query_for_a_service_wakes_only_for_that_service_and_its_index_grows_across_re
     expect(blocked.join().unwrap(), 200, "urlprefix-/x");
     assert_eq!(get(&api, "catalog/services?filter=ServiceTags+is+empty"), json!({"other": []}));
 
+    expect(register(&api, json!({"Name": "dead", "Check": {"TTL": "1h", "Status": "passing"}})), 200, "");
+    expect(put(&api, "agent/check/fail/service:dead", ""), 200, "");
     let before = index(&api, "health/service/other");
     cluster.kill("n1");
     cluster.restart("n1", &PORTS);
     cluster.leader();
     let api = client(&cluster, api.token.as_deref());
     assert!(index(&api, "health/service/other") > before);
+    assert_eq!(get(&api, "health/service/dead?passing"), json!([]));
     expect(api.get(&format!("/v1/health/service/other?index={}", 1_u64 << 52)), 200, "serfHealth");
 }
 
@@ -120,6 +123,7 @@ fn index_of_keys_changes_only_with_their_values() {
         ("kv/a?cas=", "", "cas"),
         ("kv/a?ns=red", "", "namespaces"),
         ("txn", "", "txn"),
+        ("agent/check/register", r#"{"Name":"serfHealth","TTL":"1h"}"#, "reserved"),
         ("agent/check/register", r#"{"Name":"a","Args":["true"],"Interval":"1s"}"#, "script checks"),
         ("agent/service/register", r#"{"Name":"a","Connect":{"SidecarService":{}}}"#, "Connect"),
     ] {
@@ -157,10 +161,7 @@ fn team_changes_only_its_granted_services_and_checks_only_other_local_programs()
     let (cluster, admin) = start();
     let red = client(&cluster, Some(&api::token(&cluster, "red/app", &["--role", "append"])));
     expect(register(&red, json!({"Name": "red-web"})), 403, "--service");
-    assert_eq!(
-        cluster.retry_on("n1", &["grant", "red", "write", "--service", "red-"])["grants"][0]["resource"],
-        "service"
-    );
+    assert_eq!(cluster.retry_on("n1", &["grant", "red", "write", "--service", "red-"])["grants"][0]["kind"], "service");
     expect(register(&admin, json!({"Name": "db", "Check": {"TTL": "1h"}})), 200, "");
     let checked = |check: Value| json!({"Name": "red-web", "Check": check});
     for definition in [

@@ -50,6 +50,8 @@ fn instance_is_healthy_while_its_checks_and_those_of_its_agent_pass() {
         assert!(service(&cluster, line).one_error(10).contains("configuration"), "{line}");
     }
 
+    assert!(service(&cluster, "add worker --id x --check beat=ttl:1h").one_error(5).contains("already has a check"));
+
     cluster.stop("n2");
     expect(&cluster, &[]);
     cluster.restart("n2", &args);

@@ -6,6 +6,7 @@ use super::discovery::keyed_by;
 use super::objects;
 use super::reply::{Error, Reply};
 use crate::config::api::DATACENTER;
+use axum::http::StatusCode;
 use quorate_client::client::Member;
 use quorate_protocol::services::directory::{AgentEntry, Directory};
 use serde_json::{Value, json};
@@ -30,15 +31,19 @@ pub(super) async fn serve(report: Report, call: &Call) -> Reply {
     let directory = call.port.catalog.wait_for(&|directory| own_entry(directory).is_ok()).await.unwrap_or_default();
     let own = own_entry(&directory)?;
     let address_of = |node: u64| Some(directory.agents.get(&node)?.member.addr.to_string());
+    let leader = directory.status.leader.and_then(address_of).unwrap_or_default();
     let members = async || call.caller.client.member_listing().await.map(|listing| listing.items);
     Ok(call.json(match report {
-        Report::Agent => describe(own, members().await?.iter().find(|member| member.id == own.member.node)),
-        Report::Members if call.switch("wan")? => return Err(Error::unsupported("other datacenters", "omit wan")),
+        Report::Agent => describe(own, &leader, members().await?.iter().find(|member| member.id == own.member.node)),
         Report::Members if call.text("filter").is_some() => {
             return Err(Error::unsupported("a filter of members", "filter catalog/nodes"));
         }
+        Report::Members if call.switch("wan")? => {
+            let servers = members().await?.into_iter().filter(is_server);
+            servers.map(|it| member(&Member { name: format!("{}.{DATACENTER}", it.name), ..it })).collect()
+        }
         Report::Members => members().await?.iter().map(member).collect(),
-        Report::Leader => directory.status.leader.and_then(address_of).unwrap_or_default().into(),
+        Report::Leader => leader.into(),
         Report::Peers => {
             let voters = members().await?.into_iter().filter(is_server);
             voters.map(|voter| address_of(voter.id).unwrap_or(voter.addr)).collect()
@@ -61,7 +66,10 @@ fn own_entry(directory: &Directory) -> Result<&AgentEntry, Error> {
 
 fn filtered(call: &Call, own: &AgentEntry, key: &str, items: fn(&AgentEntry) -> Vec<Value>) -> Result<Value, Error> {
     let filter = call.filter(&|| items(&objects::example()).swap_remove(0))?;
-    Ok(keyed_by(key, items(own).into_iter().filter(|item| filter.accepts(item))))
+    let mut items = items(own);
+    items.retain(|item| filter.accepts(item));
+    items.iter_mut().for_each(objects::omit_kind);
+    Ok(keyed_by(key, items.into_iter()))
 }
 
 /// Describes one instance. This route blocks on a hash of its result.
@@ -70,8 +78,11 @@ async fn instance(call: &Call) -> Reply {
     let mut blocking = call.blocking("hash")?;
     loop {
         let Snapshot { directory, mut changes, .. } = call.port.catalog.snapshot(&Subject::Services);
-        let found = own_entry(&directory)?.get(id).ok_or_else(|| Error::unknown_service(id))?;
+        let found = own_entry(&directory)?
+            .get(id)
+            .ok_or_else(|| Error::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}")))?;
         let mut object = objects::service(&found.description);
+        objects::omit_kind(&mut object);
         let hash = xxhash_rust::xxh3::xxh3_64(object.to_string().as_bytes());
         let Some(delay) = blocking.delay(hash) else {
             object["ContentHash"] = hash.to_string().into();
@@ -87,7 +98,7 @@ fn is_server(member: &Member) -> bool {
     matches!(member.raft.as_str(), "leader" | "voter")
 }
 
-fn describe(own: &AgentEntry, listed: Option<&Member>) -> Value {
+fn describe(own: &AgentEntry, leader: &str, listed: Option<&Member>) -> Value {
     json!({
         "Config": {
             "Datacenter": DATACENTER,
@@ -102,7 +113,8 @@ fn describe(own: &AgentEntry, listed: Option<&Member>) -> Value {
         "Coord": null,
         "Member": listed.map(member),
         "Meta": own.member.tags,
-        "Stats": {},
+        "Stats": {"consul": {"leader_addr": leader}},
+        "xDS": null,
     })
 }
 

@@ -2,13 +2,14 @@
 //!
 //! An index becomes the larger of its successor and the wall clock in microseconds, so it also grows across restarts.
 
+use super::objects;
 use super::reply::Error;
 use super::retention::Retention;
 use crate::json::time::now;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::log;
-use quorate_protocol::services::directory::{Directory, differences};
-use quorate_protocol::services::registration::WHOLE_AGENT;
+use quorate_protocol::services::directory::{AgentEntry, Directory, differences};
+use quorate_protocol::services::registration::{Registration, WHOLE_AGENT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,17 +32,13 @@ pub(super) enum Subject {
     /// The definitions of all instances.
     Services,
     Checks,
-    /// The instances and checks of one service, by its name in lower case.
+    /// The instances of one service, their checks, and both with the checks of their members. The name is in lower case.
     Service(String),
+    ServiceChecks(String),
+    ServiceHealth(String),
     /// One member with its instances, and its checks, by its name in lower case.
     NodeServices(String),
     NodeChecks(String),
-}
-
-impl Subject {
-    pub(super) fn service(name: &str) -> Self {
-        Self::Service(name.to_ascii_lowercase())
-    }
 }
 
 #[derive(Default)]
@@ -189,37 +186,53 @@ fn changed_subjects(old: &Directory, new: &Directory) -> BTreeSet<Subject> {
     let mut changed = BTreeSet::new();
     for node in BTreeSet::from_iter(old.agents.keys().chain(new.agents.keys())) {
         let versions = [old, new].map(|directory| directory.agents.get(node));
-        if versions[0] == versions[1] {
-            continue;
-        }
-        let [was, is] = versions.map(|agent| agent.map(|it| (&it.member.name, it.member.addr.ip(), &it.member.tags)));
-        let [had_failed, has_failed] = versions.map(|agent| agent.map(|it| it.member.failed_at.is_some()));
-        let mut concerns_all = was != is || had_failed != has_failed;
-        let mut concerns_checks = concerns_all;
-        let mut concerns_services = was != is;
-        for pair in differences(versions[0], versions[1]).into_iter().map(<[_; 2]>::from) {
-            let is_redefined = pair[0].map(|it| &it.description) != pair[1].map(|it| &it.description);
-            for registration in pair.into_iter().flatten() {
-                concerns_all |= registration.id() == WHOLE_AGENT;
-                concerns_checks |= !registration.checks.is_empty() || registration.maintenance.is_some();
-                concerns_services |= is_redefined && registration.id() != WHOLE_AGENT;
-                changed.insert(Subject::service(&registration.description.name));
-            }
-        }
-        changed.extend((was != is).then_some(Subject::Nodes));
-        for agent in versions.into_iter().flatten() {
-            let name = agent.member.name.to_ascii_lowercase();
-            if concerns_all {
-                changed.extend(agent.instances().map(|it| Subject::service(&it.description.name)));
-            }
-            if concerns_checks {
-                changed.extend([Subject::Checks, Subject::NodeChecks(name.clone())]);
-            }
-            if concerns_services {
-                changed.extend(agent.instances().next().map(|_| Subject::Services));
-                changed.insert(Subject::NodeServices(name));
-            }
+        if versions[0] != versions[1] {
+            add_changes_of_agent(versions, &mut changed);
         }
     }
     changed
+}
+
+fn add_changes_of_agent([old, new]: [Option<&Arc<AgentEntry>>; 2], changed: &mut BTreeSet<Subject>) {
+    let has_new_node = old.map(|it| objects::node(&it.member)) != new.map(|it| objects::node(&it.member));
+    let has_new_node_checks = old.map(|it| objects::node_checks(it)) != new.map(|it| objects::node_checks(it));
+    let differences = if has_new_node { Vec::new() } else { differences(old, new) };
+    for agent in old.into_iter().chain(new) {
+        let node = agent.member.name.to_ascii_lowercase();
+        let mut add = |instance: &Registration, is_redefined: bool, has_new_checks: bool| {
+            let name = instance.description.name.to_ascii_lowercase();
+            if is_redefined {
+                changed.extend([
+                    Subject::Services,
+                    Subject::Service(name.clone()),
+                    Subject::NodeServices(node.clone()),
+                ]);
+            }
+            if has_new_checks {
+                changed.extend([
+                    Subject::Checks,
+                    Subject::ServiceChecks(name.clone()),
+                    Subject::NodeChecks(node.clone()),
+                ]);
+            }
+            changed.insert(Subject::ServiceHealth(name));
+        };
+        for pair in differences.iter().copied().map(<[_; 2]>::from) {
+            let [checks_before, checks] =
+                pair.map(|it| it.map(|it| objects::checks(&agent.member, it)).unwrap_or_default());
+            let is_redefined = pair[0].map(|it| &it.description) != pair[1].map(|it| &it.description);
+            if is_redefined || checks_before != checks {
+                let instances = pair.into_iter().flatten().filter(|it| it.id() != WHOLE_AGENT);
+                instances.for_each(|it| add(it, is_redefined, checks_before != checks));
+            }
+        }
+        // Each list can be filtered by the metadata of nodes.
+        if has_new_node || has_new_node_checks {
+            agent.instances().for_each(|it| add(it, has_new_node, has_new_node));
+            changed.extend([Subject::Checks, Subject::NodeChecks(node.clone())]);
+        }
+        if has_new_node {
+            changed.extend([Subject::Nodes, Subject::NodeServices(node)]);
+        }
+    }
 }

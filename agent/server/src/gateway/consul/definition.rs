@@ -160,7 +160,8 @@ pub(super) fn service(mut fields: Fields) -> Result<ServiceDefinition, Error> {
     }
     let mut service = ServiceDefinition::new(name, join_address(bare_host, (port > 0).then_some(port))).id(id);
     service.labels = fields.take("tags")?;
-    service.meta = fields.take("meta")?;
+    let meta: BTreeMap<String, Option<String>> = fields.take("meta")?;
+    service.meta = meta.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect();
     let echoed = EchoedFields::take(&mut fields, &host, port)?;
     if echoed != EchoedFields::default() {
         service.consul_fields = serde_json::to_string(&echoed).unwrap_or_default();

@@ -5,6 +5,7 @@ use super::catalog::{Snapshot, Subject};
 use super::filter::Filter;
 use super::objects;
 use super::reply::{Error, Reply};
+use quorate_protocol::kv::STORE_DEFAULT;
 use quorate_protocol::services::directory::{AgentEntry, Directory};
 use quorate_protocol::services::registration::Registration;
 use serde_json::{Value, json};
@@ -24,15 +25,16 @@ pub(super) enum Query {
 
 impl Query {
     fn subject(self, call: &Call) -> Result<Subject, Error> {
+        let service = || call.required_name("service name").map(str::to_ascii_lowercase);
         let node = || call.required_name("node name").map(str::to_ascii_lowercase);
         Ok(match self {
             Self::Nodes => Subject::Nodes,
             Self::Services => Subject::Services,
             Self::Node => Subject::NodeServices(node()?),
             Self::NodeChecks => Subject::NodeChecks(node()?),
-            Self::Service | Self::ServiceHealth | Self::ServiceChecks => {
-                Subject::service(call.required_name("service name")?)
-            }
+            Self::Service => Subject::Service(service()?),
+            Self::ServiceHealth => Subject::ServiceHealth(service()?),
+            Self::ServiceChecks => Subject::ServiceChecks(service()?),
             Self::ChecksInState => call.required_name("check state").map(|_| Subject::Checks)?,
         })
     }
@@ -110,11 +112,17 @@ impl Query {
 
 pub(super) async fn serve(query: Query, call: &Call) -> Reply {
     let subject = query.subject(call)?;
-    let filter = call.filter(&|| query.items(&objects::example(), &|_| true).swap_remove(0))?;
+    let filter = || call.filter(&|| query.items(&objects::example(), &|_| true).swap_remove(0));
+    // A compiled filter may be large, so it is not kept while the query blocks.
+    filter()?;
     let mut blocking = call.blocking("index")?;
     let (directory, index) = loop {
         let allows_stale = call.allows_stale()?;
         call.port.catalog.check_available(allows_stale).await?;
+        if call.has("consistent") {
+            // An agent that was paused still names its old leader. A linearizable read confirms it.
+            Box::pin(call.caller.client.kv(STORE_DEFAULT).usage()).await?;
+        }
         let Snapshot { directory, index, mut changes } = call.port.catalog.snapshot(&subject);
         let Some(delay) = blocking.delay(index) else { break (directory, index) };
         drop(directory);
@@ -127,7 +135,7 @@ pub(super) async fn serve(query: Query, call: &Call) -> Reply {
         let distances = distances(call, &directory, origin).await?;
         agents.sort_by_key(|agent| distances.get(&agent.member.node).copied().unwrap_or(u64::MAX));
     }
-    Ok(call.with_index(index, call.json(query.result(call, &agents, &filter, index)?)))
+    Ok(call.with_index(index, call.json(query.result(call, &agents, &filter()?, index)?)))
 }
 
 /// Returns the known round-trip times from the member `origin` in microseconds. An agent measures only its own.
@@ -156,6 +164,7 @@ fn add_indexes(item: &mut Value, index: u64) {
             parts.values_mut().for_each(|part| add_indexes(part, index))
         }
         _ => {
+            objects::omit_kind(item);
             item["CreateIndex"] = 0.into();
             item["ModifyIndex"] = index.into();
         }

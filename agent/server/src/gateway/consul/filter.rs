@@ -16,7 +16,7 @@ use serde_json::Value;
 const DEPTH_MAX: usize = 32;
 const MATCHES_MAX: usize = 256;
 const PATTERN_BYTES_MAX: usize = 256 << 10;
-const PATTERNS_MAX: usize = 16;
+const PATTERNS_MAX: usize = 4;
 /// In an example, this key marks an object whose keys are chosen by users.
 pub(super) const ANY_KEY: &str = "*";
 

@@ -2,6 +2,7 @@
 
 use super::filter::ANY_KEY;
 use crate::config::api::DATACENTER;
+use crate::config::checks::{GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::fields;
 use quorate_protocol::services::directory::{AgentEntry, DirectoryMember};
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, split_address};
@@ -9,12 +10,6 @@ use quorate_protocol::services::{CheckState, CheckStatus};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-
-/// The id of the check that shows a member's state in gossip.
-pub(super) const GOSSIP_CHECK: &str = "serfHealth";
-/// The ids of the checks that show maintenance. The second is followed by the id of the instance.
-pub(super) const NODE_MAINTENANCE: &str = "_node_maintenance";
-pub(super) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
 /// Returns a node id in the form of a UUID.
 pub(super) fn node_id(member: &DirectoryMember) -> String {
@@ -60,6 +55,11 @@ pub(super) fn service(description: &Description) -> Value {
         object.extend(fields.into_iter().filter(|(_, value)| !value.is_null()));
     }
     object
+}
+
+/// Removes the empty `Kind` of a service, which filters can select but responses lack.
+pub(super) fn omit_kind(item: &mut Value) {
+    item.as_object_mut().map(|fields| fields.remove("Kind"));
 }
 
 /// Returns an item of `catalog/service`, which has the fields of the node and the instance side by side.

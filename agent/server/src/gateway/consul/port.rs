@@ -10,6 +10,7 @@ use crate::gateway::backend::{Backend, Refusal};
 use crate::gateway::caller::Caller;
 use crate::gateway::problem::{Problem, ProblemCode};
 use axum::extract::Request;
+use axum::http::header::AUTHORIZATION;
 use quorate_client::client::Client;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,7 +64,9 @@ impl Port {
         if let Some(token) = in_query.into_iter().chain(in_header.as_deref()).find(|token| !token.is_empty()) {
             return self.owner_of(token);
         }
-        if let Some(token) = bearer_token(request)? {
+        // A password is meant for a proxy in front of the port.
+        let has_password = request.headers().get(AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Basic "));
+        if !has_password && let Some(token) = bearer_token(request)? {
             return self.owner_of(token);
         }
         let denied = |what: &str, hint: &str| Error::from(Problem::new(ProblemCode::NotAuthorised, what, hint));

@@ -2,11 +2,12 @@
 
 use super::call::Call;
 use super::definition::{self, Fields};
-use super::objects::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use super::reply::{Error, Reply};
+use crate::config::checks::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use axum::http::StatusCode;
 use axum::response::Response;
 use quorate_client::client::ClientError;
+use quorate_protocol::services::registration::WHOLE_AGENT;
 use quorate_protocol::services::{CheckState, Instances, ServiceRequest};
 
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +24,14 @@ pub(super) enum Change {
 
 pub(super) async fn serve(change: Change, call: &Call) -> Reply {
     let request = translate(change, call)?;
-    let sequence = call.caller.client.change_directory(&request).await.map_err(|error| refusal(&request, error))?;
+    let client = &call.caller.client;
+    let mut sequence = client.change_directory(&request).await.map_err(|error| refusal(&request, error))?;
+    if let ServiceRequest::Add(service) = request {
+        // To Consul, maintenance is one of the checks that are replaced.
+        let end =
+            ServiceRequest::Maintenance { instances: Instances::with_id(service.id.unwrap_or_default()), reason: None };
+        sequence = client.change_directory(&end).await.map_err(Error::of_write)?;
+    }
     // The client's next read must see the change.
     call.port.catalog.wait_for(&|directory| directory.status.sequence >= sequence).await;
     Ok(Response::default())
@@ -32,9 +40,12 @@ pub(super) async fn serve(change: Change, call: &Call) -> Reply {
 fn translate(change: Change, call: &Call) -> Result<ServiceRequest, Error> {
     let instances = || call.required_name("service ID").map(Instances::with_id);
     let check_id = || call.required_name("check ID").map(str::to_owned);
-    let reason = || {
+    let reason = |id: &str| {
         call.text("enable").ok_or_else(|| Error::bad_request("Missing value for enable"))?;
-        call.switch("enable").map(|is_on| is_on.then(|| call.text("reason").unwrap_or_default().to_owned()))
+        // Maintenance that has already begun keeps its reason.
+        let directory = call.port.catalog.current();
+        let current = directory.agents.get(&directory.status.node).and_then(|own| own.get(id)?.maintenance.as_deref());
+        call.switch("enable").map(|is_on| is_on.then(|| current.or(call.text("reason")).unwrap_or_default().to_owned()))
     };
     Ok(match change {
         Change::Register => {
@@ -46,8 +57,8 @@ fn translate(change: Change, call: &Call) -> Result<ServiceRequest, Error> {
             }
         }
         Change::Deregister => ServiceRequest::Remove(instances()?),
-        Change::Maintenance => ServiceRequest::Maintenance { instances: instances()?, reason: reason()? },
-        Change::NodeMaintenance => ServiceRequest::AgentMaintenance { reason: reason()? },
+        Change::Maintenance => ServiceRequest::Maintenance { instances: instances()?, reason: reason(&call.name)? },
+        Change::NodeMaintenance => ServiceRequest::AgentMaintenance { reason: reason(WHOLE_AGENT)? },
         Change::RegisterCheck => register_check(Fields::parse(&call.body)?)?,
         Change::DeregisterCheck if call.name == NODE_MAINTENANCE => ServiceRequest::AgentMaintenance { reason: None },
         Change::DeregisterCheck => match call.name.strip_prefix(SERVICE_MAINTENANCE) {

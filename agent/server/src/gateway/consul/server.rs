@@ -18,14 +18,13 @@ use axum::Router;
 use axum::body::HttpBody;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::FutureExt;
 use quorate_client::client::TIMEOUT_DEFAULT;
 use quorate_protocol::kv::VALUE_BYTES_MAX;
 use quorate_protocol::limits::shown;
 use quorate_protocol::services::CheckState;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Clients look for the words "too large", or for those of the hint.
 const BODY_LIMIT: Limit =
@@ -94,6 +93,12 @@ async fn respond(port: Arc<Port>, throttle: Throttle, request: Request) -> Respo
         .iter()
         .find(|(route, _)| path == route.trim_end_matches('/') || route.ends_with('/') && path.starts_with(route));
     let response = match found {
+        _ if request.uri().path() == "/" => "Quorate's Consul port\n".into_response(),
+        _ if path.contains("//") => {
+            // Clients that join a prefix and a key with a leading slash rely on this. Unlike 301, 308 repeats a write.
+            let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+            Redirect::permanent(&format!("/v1/{}{query}", path.replace("//", "/"))).into_response()
+        }
         Some(route) => serve_route(Arc::clone(&port), throttle, *route, request).await.into_response(),
         None => unknown_route(path).into_response(),
     };
@@ -118,29 +123,45 @@ async fn serve_route(
     let mut payload = body::read(body, BODY_LIMIT, &head.headers, &caller.quota, TIMEOUT_DEFAULT).await?;
     head.extensions.get::<BodyRead>().inspect(|read| read.set());
 
-    let call = Call { port, caller, throttle, route, name, params, body: payload.take() };
+    let mut call = Call { port, caller: Arc::clone(&caller), throttle, route, name, params, body: payload.take() };
     call.check_scope()?;
     let mut stop = call.port.gate.stop.clone();
     let stopped = stop.wait_for(|stop| *stop).map(drop).then(|()| tokio::time::sleep(STOP_GRACE));
-    let response = tokio::select! {
+    tokio::select! {
         biased;
-        response = dispatch(handler, &head.method, &call) => response?,
-        why = call.caller.ended() => return Err(match head.method {
+        response = dispatch_within_quota(handler, &head.method, &mut call) => response,
+        why = caller.ended() => Err(match head.method {
             Method::GET => Problem::token_ended(why).into(),
             _ => Error::unavailable(format!("the outcome is unknown: {why}")),
         }),
-        () = stopped => return Err(Error::unavailable("the outcome is unknown: this agent has stopped")),
-    };
-    let bytes = response.body().size_hint().lower() as usize;
-    if bytes <= UNCOUNTED_BYTES_MAX {
-        return Ok(response);
+        () = stopped => Err(Error::unavailable("the outcome is unknown: this agent has stopped")),
     }
-    // Waiting for the quota would keep the response in memory.
-    Ok(reserved::hold(response, call.caller.quota.pages.acquire(bytes, Duration::ZERO).await?).await)
+}
+
+/// Reserves the memory of a large response, which only a read has. If the quota is used up, the read drops its response
+/// while it waits, and is then served again.
+async fn dispatch_within_quota(handler: Handler, method: &Method, call: &mut Call) -> Reply {
+    let mut awaited = None;
+    loop {
+        let response = dispatch(handler, method, call).await?;
+        let bytes = response.body().size_hint().lower() as usize;
+        if bytes <= UNCOUNTED_BYTES_MAX {
+            return Ok(response);
+        }
+        if let Some(permit) = call.caller.quota.pages.try_cover(bytes, awaited) {
+            return Ok(reserved::hold(response, permit).await);
+        }
+        drop(response);
+        call.params.retain(|name, _| name != "index" && name != "hash");
+        awaited = Some(call.caller.quota.pages.acquire(bytes, TIMEOUT_DEFAULT).await?);
+    }
 }
 
 /// The futures are boxed, so that a blocked query needs only the memory of its own route.
 async fn dispatch(handler: Handler, method: &Method, call: &Call) -> Reply {
+    if let (Handler::Keys, Some(why)) = (handler, call.port.gate.backend.why_reads_are_refused()) {
+        return Err(Problem::unreachable(why).into());
+    }
     let allowed = match (handler, method) {
         (Handler::Report(report), &Method::GET) => return agent::serve(report, call).boxed().await,
         (Handler::Query(query), &Method::GET) => return discovery::serve(query, call).boxed().await,

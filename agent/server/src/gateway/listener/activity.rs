@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 /// How long a client may take for its first request head, and for a later one from its first byte.
@@ -22,12 +23,20 @@ enum State {
 
 /// What a connection is doing. Clones share the state.
 #[derive(Clone)]
-pub(super) struct Activity(Arc<Mutex<State>>);
+pub(super) struct Activity(Arc<Shared>);
+
+struct Shared {
+    state: Mutex<State>,
+    request_ended: Notify,
+}
 
 impl Activity {
     /// Creates the state of a connection that waits for its first request.
     pub(super) fn new() -> Self {
-        Self(Arc::new(Mutex::new(State::ReadingHead { since: Instant::now() })))
+        Self(Arc::new(Shared {
+            state: Mutex::new(State::ReadingHead { since: Instant::now() }),
+            request_ended: Notify::new(),
+        }))
     }
 
     /// Records that bytes have arrived. On an idle HTTP/1 connection they begin the next request.
@@ -63,7 +72,11 @@ impl Activity {
             let deadline = match state {
                 State::ReadingHead { since } => since + HEAD_TIMEOUT,
                 State::Idle { since } => since + IDLE_TIMEOUT,
-                State::Serving { .. } => next_check,
+                // Thousands of requests may wait for minutes, and must cost nothing meanwhile.
+                State::Serving { .. } => {
+                    self.0.request_ended.notified().await;
+                    next_check
+                }
             };
             if deadline <= now {
                 return;
@@ -73,7 +86,7 @@ impl Activity {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,5 +100,6 @@ impl Drop for InFlight {
             State::Serving { requests: requests @ 2.. } => State::Serving { requests: requests - 1 },
             _ => State::Idle { since: Instant::now() },
         };
+        self.0.0.request_ended.notify_one();
     }
 }

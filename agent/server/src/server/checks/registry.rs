@@ -7,7 +7,7 @@ use super::monitor::health_of;
 use super::probe::AgentAddresses;
 use super::renewals::{self, Renewal};
 use super::request::{Affected, ChangeRequest, Refusal};
-use super::running::{CheckEvent, CheckKey, RunningChecks, truncated};
+use super::running::{CheckEvent, CheckKey, RunningChecks, Start, truncated};
 use super::store::{Change, Store};
 use crate::config::CheckedService;
 use crate::server::lifecycle::shutdown::stopped;
@@ -117,18 +117,19 @@ impl Registry {
             log::warn!("cannot end the maintenance of removed services: {error}");
         }
         for (at, service) in desired.values().enumerate() {
-            self.register(service, (at + 1) as f64 / desired.len() as f64);
+            let phase = (at + 1) as f64 / desired.len() as f64;
+            self.register(service, Start { phase, is_restored: !self.configured.contains(&service.id()) });
         }
     }
 
-    /// Adds a service, or updates it while keeping the states of its checks. See [`RunningChecks::start`] for `phase`.
-    fn register(&mut self, service: &CheckedService, phase: f64) {
+    /// Adds a service, or updates it while keeping the states of its checks.
+    fn register(&mut self, service: &CheckedService, start: Start) {
         let description = service.description();
         let id = service.id();
         let mut checks = Vec::new();
         for check in service.health_checks() {
             let key = CheckKey { check: check.id().into(), instance: id.clone() };
-            self.running.start(&key, check, &subject(&description), phase);
+            self.running.start(&key, check, &subject(&description), start);
             checks.push(key);
         }
         let before = self.entries.remove(&id).into_iter().flat_map(|entry| entry.checks);
@@ -161,13 +162,17 @@ impl Registry {
         let checks = Vec::from_iter(entry.checks.iter().filter_map(|key| self.running.status(key)));
         let maintenance = self.store.get().maintenance.get(id).cloned();
         let of_agent = self.announcer.get(WHOLE_AGENT).filter(|_| id != WHOLE_AGENT);
+        let mut inherited = of_agent.map(|agent| agent.checks.clone()).unwrap_or_default();
+        for check in &mut inherited {
+            check.output = format!("the agent's check {} does not pass. {}", check.id, check.output);
+        }
         let (state, reason) = health(
-            checks.iter().chain(of_agent.iter().flat_map(|agent| &agent.checks)),
+            checks.iter().chain(&inherited),
             maintenance.as_deref().or(of_agent.and_then(|agent| agent.maintenance.as_deref())),
         );
         let before = self.announcer.get(id);
         let since = before.filter(|before| before.state == Some(state)).map_or_else(now_us, |before| before.since);
-        let has_new_health = before.is_none_or(|before| before.state != Some(state) || before.reason != reason);
+        let has_new_health = before.is_none_or(|before| before.checks != checks || before.maintenance != maintenance);
         let is_unused = id == WHOLE_AGENT && checks.is_empty() && maintenance.is_none();
         let description = entry.description.clone();
         let registration = Registration { description, checks, maintenance, state: Some(state), since, reason };

@@ -22,6 +22,19 @@ pub(super) struct CheckKey {
     pub(super) instance: String,
 }
 
+/// How a check starts.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    /// The check runs at once, and then after this fraction of its interval, which spreads out many checks.
+    pub(super) phase: f64,
+    /// Whether it was registered before the agent started. Its initial state could then revive a dead service.
+    pub(super) is_restored: bool,
+}
+
+impl Start {
+    pub(super) const NEW: Self = Self { phase: 1.0, is_restored: false };
+}
+
 /// What has happened to the instance with this id.
 pub(super) enum CheckEvent {
     Changed(String),
@@ -97,14 +110,13 @@ impl RunningChecks {
         }
     }
 
-    /// Starts a check of `subject`, or updates it while keeping its state. It runs at once, and then after the fraction
-    /// `phase` of its interval, which spreads out the checks of different services.
-    pub(super) fn start(&mut self, key: &CheckKey, check: HealthCheck, subject: &str, phase: f64) {
+    /// Starts a check of `subject`, or updates it while keeping its state.
+    pub(super) fn start(&mut self, key: &CheckKey, check: HealthCheck, subject: &str, start: Start) {
         if self.checks.get(key).is_some_and(|running| running.check == check) {
             return;
         }
         let mut running = self.take(key).unwrap_or_else(|| {
-            let state = check.definition.initial.unwrap_or_default();
+            let state = check.definition.initial.filter(|_| !start.is_restored).unwrap_or_default();
             let unhealthy_since = (state > CheckState::Warning).then(Instant::now);
             Running {
                 check: check.clone(),
@@ -122,7 +134,7 @@ impl RunningChecks {
         }
         running.check = check;
         running.expires = running.ttl().map(|ttl| Instant::now() + ttl);
-        running.task = running.ttl().is_none().then(|| self.spawn(key.clone(), &running, subject, phase));
+        running.task = running.ttl().is_none().then(|| self.spawn(key.clone(), &running, subject, start.phase));
         self.insert(key, running);
     }
 
@@ -178,6 +190,18 @@ impl RunningChecks {
     pub(super) fn find(&self, id: &str) -> Option<CheckKey> {
         let (key, _) = self.checks.range(CheckKey { check: id.into(), instance: String::new() }..).next()?;
         (key.check == id).then(|| key.clone())
+    }
+
+    /// Gives the checks that a client has registered again their full time, because its program may have restarted.
+    pub(super) fn restart_timers(&mut self, ids: &BTreeSet<String>) {
+        for key in Vec::from_iter(ids.iter().filter_map(|id| self.find(id))) {
+            self.update(&key, |running| {
+                running.unhealthy_since = running.unhealthy_since.map(|_| Instant::now());
+                if running.check.definition.consul_rules {
+                    running.expires = running.expires.and(running.ttl()).map(|ttl| Instant::now() + ttl);
+                }
+            });
+        }
     }
 
     pub(super) fn has_ttl(&self, key: &CheckKey) -> bool {

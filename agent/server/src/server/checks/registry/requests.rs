@@ -5,11 +5,12 @@ use crate::config::checks::HealthCheck;
 use crate::config::{Check, CheckedService};
 use crate::server::checks::local_only;
 use crate::server::checks::request::{Affected, ChangeRequest, NameGuard, Refusal};
-use crate::server::checks::running::CheckKey;
+use crate::server::checks::running::{CheckKey, Start};
 use crate::server::checks::store::Change;
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::limits::shown;
+use quorate_protocol::log;
 use quorate_protocol::services::registration::{
     Description, WHOLE_AGENT, fits_offer, is_agent_host, join_address, split_address,
 };
@@ -95,10 +96,11 @@ impl Registry {
         authorize(guard, &service.name)?;
         let admitted = service.health_checks().into_iter().map(|check| self.admit(check, guard));
         let mut checks = admitted.collect::<Result<Vec<_>, _>>()?;
+        let given = BTreeSet::from_iter(checks.iter().map(|check| check.id.clone()));
         if self.entries.contains_key(&service.id()) {
             let existing = self.changeable(&service.id(), guard)?;
             if keeps_checks {
-                checks.extend(checks_except(&existing, &checks.iter().map(|check| check.id.clone()).collect()));
+                checks.extend(checks_except(&existing, &given));
             }
         } else if self.entries.len() > SERVICES_MAX {
             let what = format!("this agent has {SERVICES_MAX} services, which is the limit");
@@ -108,7 +110,7 @@ impl Registry {
             checks.sort_by(|a, b| a.id.cmp(&b.id));
             service = service.with_checks(checks).map_err(invalid)?;
         }
-        self.put(service, guard)
+        self.put(service, guard).inspect(|_| self.running.restart_timers(&given))
     }
 
     fn add_check(
@@ -125,9 +127,10 @@ impl Registry {
             return Err(invalid("remove_after: the check belongs to no instance".into()));
         }
         check = self.admit(check.try_into().map_err(invalid)?, guard)?;
-        let mut checks = checks_except(&service, &BTreeSet::from([check.id.clone()]));
+        let given = BTreeSet::from([check.id.clone()]);
+        let mut checks = checks_except(&service, &given);
         checks.insert(checks.partition_point(|other| other.id < check.id), check);
-        self.put(service.with_checks(checks).map_err(invalid)?, guard)
+        self.put(service.with_checks(checks).map_err(invalid)?, guard).inspect(|_| self.running.restart_timers(&given))
     }
 
     /// Returns the definition with which a client's check may run.
@@ -153,7 +156,7 @@ impl Registry {
         Ok(check.definition)
     }
 
-    /// Stores `service`. Other instances lose the checks whose ids it uses.
+    /// Stores `service`. A check of a Consul client replaces another instance's check with the same id, as in Consul.
     fn put(&mut self, service: CheckedService, guard: Guard<'_>) -> Result<Vec<Description>, Failure> {
         let description = service.description();
         let ids = BTreeSet::from_iter(service.health_checks().into_iter().map(|check| check.definition.id));
@@ -161,6 +164,14 @@ impl Registry {
         let mut changes = Vec::new();
         for owner in owners.iter().filter(|owner| **owner != description.id) {
             let former = self.changeable(owner, guard)?;
+            let is_taken =
+                |check: &HealthCheck| self.running.find(check.id()).is_some_and(|key| key.instance == *owner);
+            // Without its check, the other instance would count as healthy.
+            if let Some(check) = service.health_checks().iter().find(|it| is_taken(it) && !it.definition.consul_rules) {
+                let what = format!("{} already has a check {}", subject(&former.description()), shown(check.id()));
+                return Err(not_applied(Code::Conflict, what, "give each check an id of its own"));
+            }
+            log::warn!("{} loses a check whose id was registered again", subject(&former.description()));
             let remaining = checks_except(&former, &ids);
             changes.push(Change::put(former.with_checks(remaining).map_err(invalid)?));
         }
@@ -235,8 +246,8 @@ impl Registry {
         })?;
         for change in changes {
             match change {
-                Change::Put(service) => self.register(&service, 1.0),
-                Change::AgentChecks(checks) => self.register(&CheckedService::of_agent(checks), 1.0),
+                Change::Put(service) => self.register(&service, Start::NEW),
+                Change::AgentChecks(checks) => self.register(&CheckedService::of_agent(checks), Start::NEW),
                 Change::Remove(id) => self.withdraw(&id),
                 Change::Maintenance(id, _) => self.publish(&id),
             }

@@ -57,13 +57,18 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
         ["ns"] => Ok(question.addresses(usable(local))),
         ["service" | "node" | "addr" | "host"] | ["_tcp", "service"] => Ok(Records::default()),
         [labels @ .., "service"] => question.service(labels).await,
+        [.., tag] if zone != ZONE && tag.starts_with('_') => match labels {
+            ["_tcp"] => Ok(Records::default()),
+            _ => question.service(labels).await,
+        },
         [name, "node"] => directory.node(name).await.map(|ip| question.addresses([ip])),
         [digits, "addr"] => Ok(question.addresses([parse_addr_label(digits).ok_or(ResponseCode::NXDomain)?])),
         [labels @ .., "host"] => question.host(&labels.join(".")).await,
         _ => Err(ResponseCode::NXDomain),
     };
+    let is_dynamic = |last: &str| matches!(last, "service" | "node" | "host") || zone != ZONE && last.starts_with('_');
     match (found, labels.last()) {
-        (Err(ResponseCode::NXDomain), Some(&("service" | "node" | "host"))) if directory.is_isolated() => {
+        (Err(ResponseCode::NXDomain), Some(last)) if is_dynamic(last) && directory.is_isolated() => {
             Err(ResponseCode::ServFail)
         }
         (found, _) => found,
