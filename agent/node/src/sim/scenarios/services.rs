@@ -145,7 +145,10 @@ fn directory_converges_and_only_the_majority_confirms_failures() {
         (0..5).map(|agent| directory(w, agent)).all(|directory| {
             let listed = directory.listing().items.into_iter();
             directory.status.is_synchronized
-                && listed.filter(|it| it.state == ServiceState::Healthy && it.labels == [label]).count() == 5
+                && listed
+                    .filter(|it| it.state == ServiceState::Healthy && it.details.as_ref().unwrap().labels == [label])
+                    .count()
+                    == 5
         })
     };
     let mut w = World::formed(5);

@@ -71,7 +71,7 @@ async fn port_check_falls_back_from_published_address_to_loopback() {
     // This test needs the check to fall back from the published address to loopback. If the published address is itself
     // a loopback address, like 127.0.0.2, the check does not fall back once it has connected. So use the IPv6-mapped
     // form, which does not count as loopback.
-    let mapped = Ipv4Addr::new(127, 0, 0, 2).to_ipv6_mapped().into();
+    let mapped = &AgentAddresses { ip: Ipv4Addr::new(127, 0, 0, 2).to_ipv6_mapped().into(), listeners: Vec::new() };
     assert_eq!(
         probe(&attempt, mapped, &TrustCache::default(), std::future::pending()).await,
         Ok(Reached::OnlyLoopback)
