@@ -225,7 +225,7 @@ impl Agent {
     /// change. If `name` is set, only services with that name are listed.
     #[must_use]
     pub fn services(&self, name: Option<&str>) -> ServiceLists {
-        ServiceLists::new(self.handles.directory.clone(), name)
+        ServiceLists::new(self.handles.directory.clone(), self.handles.services.clone(), name)
     }
 
     /// Returns the agent's name.

@@ -62,6 +62,7 @@ pub(in crate::server) struct AgentHandles {
     pub(in crate::server) port_state: PortState,
     pub(in crate::server) events: broadcast::WeakSender<Arc<TimedEvent>>,
     pub(in crate::server) directory: watch::Receiver<Option<Arc<Directory>>>,
+    pub(in crate::server) services: crate::server::rpc::services::ListReceiver,
     /// The identity that the agent uses.
     pub(in crate::server) identity: watch::Receiver<Arc<Identity>>,
 }
@@ -182,6 +183,7 @@ impl RunningAgent {
             ports: port_addrs,
             port_state: across_boots.port_state.clone(),
             events: across_boots.events.downgrade(),
+            services: across_boots.services.subscribe(),
             directory: across_boots.directory.subscribe(),
             identity: identity.subscribe(),
         };

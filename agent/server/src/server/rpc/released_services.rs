@@ -50,14 +50,9 @@ pub(super) async fn serve(
     finish_stream(&mut send).await;
 }
 
-/// Responds to a change with the affected instances, once the list reflects their `offers`.
-pub(super) async fn send_affected(
-    id: u64,
-    offers: &[Offer],
-    send: &mut impl ResponseSink,
-    mut context: Context,
-) -> Result<(), Closed> {
-    let agent = context.name;
+/// Waits briefly until the list reflects `offers`, and so their events were emitted. Returns their instances.
+pub(super) async fn await_listed(offers: &[Offer], context: &mut Context) -> Vec<Service> {
+    let agent = Arc::clone(&context.name);
     let find_listed = |all: &[Service], offer: &Offer| {
         let port = own_port(&offer.address).map(|port| format!(":{port}"));
         let is_at =
@@ -80,11 +75,10 @@ pub(super) async fn send_affected(
         .wait_for(|all| all.as_ref().is_some_and(|all| offers.iter().all(|offer| is_reflected(all, offer))));
     let _ = tokio::time::timeout(LIST_UPDATE_TIMEOUT, reflected).await.map(drop);
     let all = context.services.borrow().clone().unwrap_or_default();
-    let affected: Vec<Service> = offers.iter().filter_map(|offer| find_listed(&all, offer)).collect();
-    send_list(id, &affected, send).await
+    offers.iter().filter_map(|offer| find_listed(&all, offer)).collect()
 }
 
-async fn send_list(id: u64, services: &[Service], send: &mut impl ResponseSink) -> Result<(), Closed> {
+pub(super) async fn send_list(id: u64, services: &[Service], send: &mut impl ResponseSink) -> Result<(), Closed> {
     let frames = services.len().div_ceil(SERVICES_PER_FRAME).max(1);
     let mut parts = services.chunks(SERVICES_PER_FRAME);
     for number in 1..=frames {

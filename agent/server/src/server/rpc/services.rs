@@ -26,6 +26,7 @@ use tokio::time::timeout;
 const FRAME_BYTES: usize = 64 << 10;
 
 type DirectoryReceiver = watch::Receiver<Option<Arc<Directory>>>;
+pub(in crate::server) type ListReceiver = watch::Receiver<Option<Arc<[Service]>>>;
 
 /// The part of the directory that a client follows.
 pub(super) enum Selection {
@@ -37,6 +38,8 @@ pub(super) enum Selection {
 /// Yields each version of a part of the directory.
 struct Follower {
     directory: DirectoryReceiver,
+    /// The list from which events are derived.
+    listed: ListReceiver,
     selection: Selection,
     last: Option<Arc<Directory>>,
 }
@@ -44,6 +47,10 @@ struct Follower {
 impl Follower {
     /// Waits for the next version. Returns `None` if the agent has exited.
     async fn next(&mut self) -> Option<Arc<Directory>> {
+        // Events begin with that list. A program that has seen an instance must get the event of its failure.
+        if matches!(self.selection, Selection::Services(_)) {
+            self.listed.wait_for(Option::is_some).await.ok()?;
+        }
         loop {
             let current = self.current();
             if current != self.last {
@@ -74,7 +81,8 @@ pub(super) async fn serve(
     mut send: impl ResponseSink,
     mut context: Context,
 ) {
-    let mut follower = Follower { directory: context.directory.clone(), selection, last: None };
+    let mut follower =
+        Follower { directory: context.directory.clone(), listed: context.services.clone(), selection, last: None };
     loop {
         let sent = follower.last.clone().unwrap_or_default();
         let next = tokio::select! {
@@ -131,11 +139,17 @@ pub(super) async fn change(
     mut send: impl ResponseSink,
     mut context: Context,
 ) {
+    let is_basic = change.request.is_basic();
     let _ = match submit(change.request, &caller, rights, &mut context).await {
         Ok(affected) if change.is_released => {
-            released_services::send_affected(id, &affected.offers, &mut send, context).await
+            let listed = released_services::await_listed(&affected.offers, &mut context).await;
+            released_services::send_list(id, &listed, &mut send).await
         }
-        Ok(Affected { ids, sequence, .. }) => {
+        Ok(Affected { ids, sequence, offers }) => {
+            // Scripts rely on an event for each of their commands.
+            if is_basic {
+                released_services::await_listed(&offers, &mut context).await;
+            }
             let whole = await_status(&mut context.directory, &|status| status.sequence >= sequence).await;
             let affected = whole.select(&|node, it| node == whole.status.node && ids.contains(it.id()));
             send_changes(id, &Directory::default(), &affected, &mut send).await
@@ -200,8 +214,9 @@ impl std::fmt::Debug for ServiceLists {
 }
 
 impl ServiceLists {
-    pub(in crate::server) fn new(directory: DirectoryReceiver, name: Option<&str>) -> Self {
-        let follower = Follower { directory, selection: Selection::Services(name.map(str::to_owned)), last: None };
+    pub(in crate::server) fn new(directory: DirectoryReceiver, listed: ListReceiver, name: Option<&str>) -> Self {
+        let follower =
+            Follower { directory, listed, selection: Selection::Services(name.map(str::to_owned)), last: None };
         Self { listings: PollAdapter::new(follower), last: None }
     }
 
