@@ -9,7 +9,7 @@ from typing import Any
 from local_agents import Fleet
 
 from .cluster import Consul, Quorate
-from .differences import ABSENT, Difference, explanation, normalised
+from .differences import ABSENT, Difference, explanation, normalised, without_tags_of_checks
 from .endpoint import Answer, BlockedQuery, Endpoint
 from .expect import equal
 from .workload import CURRENT, WATCHED, Request, generate
@@ -42,14 +42,17 @@ class Server:
         if has_woken or has_changed:
             query.connection.close()
             self.queries[path] = BlockedQuery(self.agent, path)
-        return current, f"{'changed' if has_changed else 'unchanged'}, {'woke' if has_woken else 'blocked'}"
+        now, before = (without_tags_of_checks(normalised(path, it.body)) for it in (current, query.before))
+        change = "unchanged" if not has_changed else "retagged" if now == before else "changed"
+        return current, f"{change}, {'woke' if has_woken else 'blocked'}"
 
 
 def compare_values(request: str, field: str, consul: object, quorate: object) -> Iterator[Difference]:
+    is_whole = field.endswith("/ServiceTags")
     if isinstance(consul, dict) and isinstance(quorate, dict):
         for key in consul | quorate:
             yield from compare_values(request, f"{field}/{key}", consul.get(key, ABSENT), quorate.get(key, ABSENT))
-    elif isinstance(consul, list) and isinstance(quorate, list) and len(consul) == len(quorate):
+    elif isinstance(consul, list) and isinstance(quorate, list) and len(consul) == len(quorate) and not is_whole:
         for pair in zip(consul, quorate, strict=True):
             yield from compare_values(request, field, *pair)
     elif consul != quorate:

@@ -70,7 +70,8 @@ KNOWN = [
     ),
     # Consul copies the tags only when it writes the check. `compare.py` compares Quorate's with those of the instance.
     Known(OLD_TAGS, "GET (health/|agent/checks).*", ".*/ServiceTags", LIST, LIST),
-    Known(OLD_TAGS, CHECK_LISTS, "query", "unchanged, .*", "changed, woke"),
+    Known(OLD_TAGS, CHECK_LISTS, "query", "unchanged, .*", "retagged, woke"),
+    Known(OLD_TAGS, "GET health/.*", "query", "retagged, woke", "unchanged, blocked"),
     # Consul leaves one tombstone at the deleted prefix, which a query of a longer prefix does not see.
     Known(
         "Consul misses the deletion of a prefix",
@@ -98,6 +99,16 @@ def without_indexes(value: Any) -> Any:
     if isinstance(value, dict):
         opaque = ("CreateIndex", "ModifyIndex", "ContentHash")
         return {key: type(it).__name__ if key in opaque else without_indexes(it) for key, it in value.items()}
+    return value
+
+
+def without_tags_of_checks(value: Any) -> Any:
+    if isinstance(value, list):
+        return [without_tags_of_checks(it) for it in value]
+    if isinstance(value, dict) and "CheckID" in value:
+        return value | {"ServiceTags": None}
+    if isinstance(value, dict):
+        return {key: without_tags_of_checks(it) for key, it in value.items()}
     return value
 
 
