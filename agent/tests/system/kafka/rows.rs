@@ -90,8 +90,8 @@ fn read(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
 fn consume(kafka: &mut Connection, partition: Partition<'static>) -> Outcome<()> {
     let group = partition.0;
     kafka.coordinator(group)?;
-    // This version needs no member id.
-    let joined = kafka.call_at(3, &requests::join(group, "first"));
+    // A static member needs no member id. It also replaces the member of a failed attempt, for which it would wait otherwise.
+    let joined = kafka.call_at(5, &requests::join(group, "first").with_group_instance_id(Some(text("row"))));
     outcome(joined.error_code)?;
     let member = Member::joined(group, &joined);
     outcome(kafka.call(&member.sync(&[(&member, "all")])).error_code)?;
