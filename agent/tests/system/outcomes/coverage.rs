@@ -37,8 +37,10 @@ fn every_route_has_a_row() {
         let methods = item.as_object().unwrap().keys();
         routes.extend(methods.map(|method| (method.to_uppercase(), path.as_str())));
     }
-    // A route that writes must also run against the faults.
-    let calls = WAVES.into_iter().flatten().map(|row| row.call).chain(calls().filter(|call| call.starts_with("GET ")));
+    // A route that writes must also run against the faults. Those run through the console, which is not bound to one
+    // agent and so cannot change services. The rows of `quorate service` send the same requests.
+    let needs_no_faults = |call: &&str| call.starts_with("GET ") || call.contains(" /v1/services");
+    let calls = WAVES.into_iter().flatten().map(|row| row.call).chain(calls().filter(needs_no_faults));
     let rows = calls.filter_map(route).map(|(method, path)| (method.to_owned(), path.split('?').next().unwrap()));
     assert_eq!(routes, rows.collect());
 }
