@@ -78,7 +78,10 @@ fn mapping_stores_any_bytes_and_names_a_record_that_is_not_json() {
             [[on]]\ntype = 'field'\nsql = ['INSERT INTO t VALUES (:offset, :value.a)']\n\
             [[on]]\nstream = 'elsewhere'\nsql = 'DELETE FROM t'";
         let bad = s.append(&[s.record("ignored", "", "text"), s.record("field", "", "text")]);
-        let error = s.run(&["--mapping", &s.file(&format!("{schema}\n{rules}")), "--format", "json"]).json_error(1);
+        let mut output = s.run(&["--mapping", &s.file(&format!("{schema}\n{rules}")), "--format", "json"]);
+        let warning: String = output.err.drain(..=output.err.find('\n').unwrap()).collect();
+        assert!(warning.contains("view_rule_unused"), "{warning}");
+        let error = output.json_error(1);
         assert_eq!(error["code"], "record_rejected");
         let message = error["message"].as_str().unwrap();
         assert!(message.contains(&format!("offset {bad} ")) && message.contains("not JSON"), "{message}");

@@ -109,6 +109,7 @@ declare namespace Api {
   interface Lock extends Value { name: string; holder: string; token: number; waiters: number }
 
   interface Service {
+    id?: string;
     name: string;
     address: string;
     agent: string;
