@@ -113,7 +113,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
             .next("revoke the key that `quorate access list` marks: `quorate revoke --id ID`")
             .next("if the client is still needed, let it log in again: `quorate token create client NAME --role ROLE`"),
         Cause::ReloadRefused => finding
-            .next(format!("correct the file on {about} before it restarts: `quorate agent --config FILE --check` validates it"))
+            .next(format!("correct the file on {about} before it restarts: `quorate agent --check` with the agent's flags and environment validates it"))
             .next("then send SIGHUP again"),
         Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
         Cause::ReplicaDiverged => {

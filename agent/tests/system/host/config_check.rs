@@ -23,6 +23,13 @@ fn check_finds_mistakes_beside_the_running_agent() {
     ] {
         assert!(check(text).one_error(78).contains(why), "{text}");
     }
+    let service = check("[[service]]\nname = 'web'\naddress = ':1'\nhttps = '/'\nca_file = '/absent'");
+    assert!(service.code == 0 && service.err.contains("cannot read /absent"), "{}", service.err);
+
+    let other = Cluster::new();
+    let mut mixed = cluster.command(&["agent", "--check"]);
+    mixed.arg("--certs").arg(other.certs("n1")).arg("--data").arg(cluster.data("n1"));
+    assert!(CommandOutput::run(&mut mixed).one_error(78).contains("but the certificate belongs to cluster"));
 }
 
 #[test]

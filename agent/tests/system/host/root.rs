@@ -72,6 +72,9 @@ const WITH_MOUNTS: &[Row] = &[
 const MOUNTS: &str = "echo service:x:12345:12345::/:/bin/false >passwd; mount --bind passwd /etc/passwd
     mkdir -p $D/disk; mount -t tmpfs -o mode=755 disk $D/disk; cp -a $D/staff $D/group $D/disk";
 
+const CHECK_AFTER_ROOT_RAN_THE_AGENT: &str = "cp -a $D/old $D/mixed; chown 0 $D/mixed/log/*; cd $D
+    setpriv --reuid 12345 --regid 12345 --clear-groups $D/quorate agent --check --data $D/mixed";
+
 const STOPPED: &[Row] = &[
     ("q restore b --data $D/new --name a --access-from $D/old; owns 12345 $D/new", ""),
     ("cp -r $D/old roots; q restore all more --data $D/own/a/b --name a --access-from roots; owns 12345 $D/own/a", ""),
@@ -83,6 +86,8 @@ const STOPPED: &[Row] = &[
     ("chown 12345 $D/own/sudo; q verify --data $D/own/sudo", ""),
     ("cp -a $D/old copy; q verify --data copy; q log dump --data $D/old", ""),
     ("q verify --data ../old", "beginning with $D/old"),
+    ("$D/quorate agent --check --data $D/old 2>&1 | grep 'as user 12345'", ""),
+    (CHECK_AFTER_ROOT_RAN_THE_AGENT, "belongs to user 0"),
     ("q restore b --data $D/sticky/dir/data --name a", "Permission denied"),
     ("chmod 0 $D/old; q recover --data $D/old", "Permission denied"),
     ("q verify --data $D/old", "Permission denied"),

@@ -110,7 +110,7 @@ pub(in crate::diagnosis) const ReloadRefused: Page = Page {
     meaning: "An agent could not use its configuration or its certificates after SIGHUP, and runs with the earlier ones. It may not start again with these files.",
     detection: "The agent remembers the error of its last reload, until a reload succeeds.",
     steps: &[
-        "Correct the file that the error names, and validate it: `quorate agent --config FILE --check`.",
+        "Correct the file that the error names, and validate it with the agent's user, flags and environment: `quorate agent --check`.",
         "Send SIGHUP again.",
     ],
     avoid: "Do not restart the agent first: it would stay down until the file is corrected.",

@@ -17,6 +17,7 @@ mod store;
 mod tls;
 
 use super::extras::CheckedServices;
+use crate::config::CheckedService;
 use quorate_node::node::Input;
 use registry::{Message, Registry};
 use request::{Affected, ChangeRequest, Refusal};
@@ -32,6 +33,14 @@ pub(super) fn start(
 ) -> (Checks, impl Future<Output = ()> + Send + use<>) {
     let (sender, messages) = mpsc::unbounded_channel();
     (Checks(sender), Registry::run(data.to_owned(), messages, configured.subscribe(), stop))
+}
+
+/// Returns a warning for each check that would fail because of its `ca_file`.
+pub(super) fn unusable_ca_files(services: &[CheckedService]) -> Vec<String> {
+    let trust = tls::TrustCache::default();
+    let files = services.iter().flat_map(CheckedService::health_checks).filter_map(|it| it.definition.ca_file);
+    let reasons = files.filter_map(|file| trust.connector(Some(&file)).err());
+    reasons.map(|why| format!("a service's check will fail: {why}")).collect()
 }
 
 /// A handle to the task that manages and checks this agent's services.

@@ -143,16 +143,7 @@ impl DataDir {
                 next: "restore the matching key; or, if the other voters have a quorum, move the data directory away on this machine to join as a new node",
             });
         }
-        if opened.meta.cluster != cluster.to_bytes() {
-            return Err(Error::Foreign {
-                path,
-                what: format!(
-                    "belongs to cluster {}, but the certificate belongs to cluster {cluster}",
-                    ClusterId::from_bytes(opened.meta.cluster)
-                ),
-                next: "use the certificates of that cluster, or another --data",
-            });
-        }
+        refuse_other_cluster(path, &opened.meta, cluster)?;
         Ok(opened)
     }
 
@@ -269,6 +260,19 @@ pub(super) fn lock(path: &Path) -> Result<File, Error> {
     #[cfg(unix)]
     ownership::log_if_root(path);
     Ok(lock)
+}
+
+/// Fails if the log at `path` does not belong to the cluster of the agent's certificate.
+pub(super) fn refuse_other_cluster(path: PathBuf, meta: &Meta, cluster: ClusterId) -> Result<(), Error> {
+    let owner = ClusterId::from_bytes(meta.cluster);
+    if owner == cluster {
+        return Ok(());
+    }
+    Err(Error::Foreign {
+        path,
+        what: format!("belongs to cluster {owner}, but the certificate belongs to cluster {cluster}"),
+        next: "use the certificates of that cluster, or another --data",
+    })
 }
 
 /// Explains why a directory could not be created, in cases where the OS only reports that the path exists.

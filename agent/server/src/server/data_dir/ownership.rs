@@ -70,11 +70,16 @@ pub(super) fn has_key(dir: &Path) -> bool {
     dir.join(NODE_KEY).exists() || dir.join(NODE_KEY_COPY).exists()
 }
 
+/// Returns the owner of `dir` if this process runs as root, and the owner is another user.
+pub(in crate::server) fn owner_if_root(dir: &Path) -> Option<u32> {
+    let owner = fs::metadata(dir).ok()?.uid();
+    (owner != 0 && rustix::process::geteuid().is_root()).then_some(owner)
+}
+
 /// Logs a notice if the agent runs as root in another user's directory, because that user's service will be unable to
 /// open the files written here.
 pub(super) fn log_if_root(dir: &Path) {
-    let owner = fs::metadata(dir).map_or(0, |metadata| metadata.uid());
-    if owner != 0 && rustix::process::geteuid().is_root() {
+    if let Some(owner) = owner_if_root(dir) {
         let dir = dir.display();
         log::info!(
             "data directory {dir} belongs to user {owner}, but this agent runs as root; before you run the agent as that user again, run: chown -R {owner} {dir}"

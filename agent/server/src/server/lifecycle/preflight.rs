@@ -4,29 +4,32 @@ use super::boot;
 use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config, ConfigError, Handler};
 use crate::server::access::identity;
-use crate::server::data_dir::archive::LOG;
+use crate::server::data_dir::archive::{IDENTITY, LOG};
 use crate::server::error::Error;
 use crate::server::extras::Extras;
-use crate::server::network;
+use crate::server::{blame_owner, checks, data_dir, network};
+use quorate_certs::ClusterId;
 use quorate_protocol::log;
+use quorate_raft::wal::{self, OsDisk};
 use quorate_transport::BindError;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Validates `config` and the files that it names, and logs warnings. It writes nothing, takes no lock and binds none of
 /// the configured ports, so the agent may be running.
-#[cfg_attr(not(feature = "gateway"), expect(unused_variables, reason = "only the gateway needs the identity"))]
 pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
-    if let Some(data) = &config.data
-        && let Err(source) = std::fs::read_dir(data)
-        && source.kind() != ErrorKind::NotFound
-    {
-        return Err(Error::Data { action: "open", path: data.clone(), source });
+    if let Some(data) = &config.data {
+        check_readable(data).map_err(|error| blame_owner(error, data))?;
     }
     let prepared = if config.dev { None } else { identity::preview(config.clone(), token)? };
     let options = prepared.as_ref().map(AgentOptions::resolve_as::<Error>).transpose()?;
     let identity = options.map(|options| boot::load_identity(&options, None)).transpose()?;
+    if let (Some(data), Some(identity)) = (&config.data, &identity) {
+        check_cluster(data, identity.cluster())?;
+    }
     config.reject_loopback_advertise()?;
     network::resolve_advertised(config.advertise.as_deref())?;
     let extras = Extras::from_config(config, token);
@@ -34,13 +37,39 @@ pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
     #[cfg(feature = "gateway")]
     crate::server::api::ApiPorts::validate(&extras, config.dev, identity.as_deref(), &mut None)?;
     check_ports(config.bind, &extras)?;
-    for warning in config.handler.iter().flat_map(Handler::warnings) {
+    for warning in config.handler.iter().flat_map(Handler::warnings).chain(checks::unusable_ca_files(&config.service)) {
         log::warn!("{warning}");
+    }
+    #[cfg(unix)]
+    if let Some(owner) = config.data.as_deref().and_then(data_dir::ownership::owner_if_root) {
+        log::warn!(
+            "root can read files that the agent cannot; run this check as user {owner}, who owns the data directory"
+        );
     }
     if let Some(data) = config.data.as_ref().filter(|data| !data.join(LOG).exists()) {
         log::warn!("{} has no log, so the agent would start as a new member", data.display());
     }
     Ok(())
+}
+
+/// Fails if this user cannot read the data directory, its log or its certificate, for example after root has run the agent.
+fn check_readable(data: &Path) -> Result<(), Error> {
+    let folders = [data.join(LOG), data.join(IDENTITY)];
+    let files = folders.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+    let listed = [data.to_owned()].into_iter().chain(folders.clone()).map(|path| (fs::read_dir(&path).err(), path));
+    for (error, path) in listed.chain(files.map(|path| (File::open(&path).err(), path))) {
+        if let Some(source) = error.filter(|error| error.kind() != ErrorKind::NotFound) {
+            return Err(Error::Data { action: "open", path, source });
+        }
+    }
+    Ok(())
+}
+
+/// Fails if `data` has the log of another cluster. A damaged log is left to `doctor`.
+fn check_cluster(data: &Path, cluster: ClusterId) -> Result<(), Error> {
+    let path = data.join(LOG);
+    let meta = OsDisk::open_to_look(&path).ok().and_then(|disk| wal::peek(&disk).ok());
+    meta.map_or(Ok(()), |meta| data_dir::refuse_other_cluster(path, &meta, cluster))
 }
 
 /// Fails if an address is not one of this machine, or if two settings need the same port.
