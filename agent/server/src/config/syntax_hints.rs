@@ -10,6 +10,10 @@ use quorate_protocol::services::registration::{join_address, split_address};
 use toml::{Table, Value};
 
 const QUOTES: [char; 9] = ['"', '\'', '“', '”', '„', '‘', '’', '«', '»'];
+/// Keys for which the parser accepts any string, although `"false"` would not turn the setting off.
+const TEXT_KEYS: [&str; 7] = ["log", "certs", "api_certs", "data", "token_file", "ca_file", "dns_domain"];
+/// A larger number without a unit is probably meant in a smaller unit, such as milliseconds, so none is suggested.
+const UNITLESS_MAX: u64 = 400;
 const MOVE_HINT: &str = "move the agent's settings above the first table";
 
 /// Returns why the line at `index` was rejected and how to correct it. `message` is the parser's reason.
@@ -85,7 +89,14 @@ fn corrected(table: &str, key: &str, value: &str) -> Option<String> {
 
 /// Returns the ways to write `value` in TOML, the most literal first.
 fn forms(key: &str, value: &str) -> Option<Vec<String>> {
+    if key == "command" && value.starts_with("[ ") && !value.contains(',') {
+        // This is the shell's test, and not a list.
+        return parse_value(value).is_none().then(|| vec![quoted(strip_comment(value))]);
+    }
     let mut items = items(value)?;
+    if TEXT_KEYS.contains(&key) && matches!(parse_value(value), Some(Value::Boolean(_))) {
+        return None;
+    }
     let mut forms = Vec::new();
     if let [text] = items.as_slice() {
         forms.push(quoted(text));
@@ -96,7 +107,8 @@ fn forms(key: &str, value: &str) -> Option<Vec<String>> {
         }
         if let Ok(number) = text.replace('_', "").parse::<u64>() {
             let unit = if key == "cert_ttl" { "d" } else { "s" };
-            forms.extend([number.to_string(), format!("\":{number}\""), format!("\"{number}{unit}\"")]);
+            forms.extend([number.to_string(), format!("\":{number}\"")]);
+            forms.extend((number <= UNITLESS_MAX).then(|| format!("\"{number}{unit}\"")));
         }
         forms.extend(duration::parse(text).ok().filter(|_| key.contains("_ms")).map(|it| it.as_millis().to_string()));
     } else if key == "on" {
@@ -107,7 +119,11 @@ fn forms(key: &str, value: &str) -> Option<Vec<String>> {
     }
     let pairs =
         items.iter().map(|item| item.split_once('=').map(|(k, v)| (k.trim().to_owned(), Value::from(v.trim()))));
-    forms.extend(pairs.collect::<Option<Table>>().map(|table| Value::Table(table).to_string()));
+    // `a=b c=d` could be one pair or two.
+    let is_ambiguous = items.iter().any(|item| item.contains(' ') && item.matches('=').count() > 1);
+    forms.extend(
+        pairs.collect::<Option<Table>>().filter(|_| !is_ambiguous).map(|table| Value::Table(table).to_string()),
+    );
     forms.push(Value::from(items).to_string());
     Some(forms)
 }
@@ -159,7 +175,10 @@ fn parse_value(value: &str) -> Option<Value> {
 
 fn strip_comment(text: &str) -> &str {
     let is_outside_quotes = |at: &usize| text[..*at].matches(QUOTES).count().is_multiple_of(2);
-    let end = text.match_indices('#').map(|(at, _)| at).find(is_outside_quotes);
+    let is_within_word =
+        |at: usize| text[..at].ends_with(|c: char| !c.is_whitespace() && c != ']' && !QUOTES.contains(&c));
+    let starts = text.match_indices('#').chain(text.match_indices("// ")).map(|(at, _)| at);
+    let end = starts.filter(|at| is_outside_quotes(at) && !is_within_word(*at)).min();
     text[..end.unwrap_or(text.len())].trim()
 }
 
