@@ -93,13 +93,17 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
         consumer = bounded.map_err(|error| consumer_error(error, false).after(WriteEffect::Applied))?;
     }
     let gone = ui.stdout_closed();
-    let mut child = None;
+    let (mut child, mut fatal_signal) = (None, None);
     let mut processor = Processor { args, ui, child: &mut child, stopping: None };
     let result = tokio::select! {
         // Check for a signal first: the `--exec` command may have received the same signal, which makes its exit status
         // meaningless.
         biased;
         _ = &mut stopped => Err(interrupted()),
+        signal = super::interrupt::hung_up(), if args.exec.is_some() => {
+            fatal_signal = Some(signal);
+            Err(interrupted())
+        }
         result = processor.process_all(&mut consumer) => result,
         () = gone => Ok(()),
     };
@@ -110,6 +114,10 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     }
     // Commit the processed records, however the loop ended.
     let closed = consumer.close().await.map_err(|error| consumer_error(error, false));
+    #[cfg(unix)]
+    if let Some(signal) = fatal_signal {
+        super::interrupt::unix::terminate(signal);
+    }
     result.and(closed)
 }
 

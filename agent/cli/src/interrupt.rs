@@ -76,27 +76,35 @@ pub async fn interrupted() -> &'static str {
     "Ctrl-C"
 }
 
-/// Like [`interrupted`], but also waits for SIGHUP and SIGQUIT, unless they are ignored. A terminal does not send them
-/// to a child in another process group, so the parent must stop that child before it exits.
+/// Like [`interrupted`], but also waits until [`hung_up`].
 pub(crate) async fn interrupted_or_hung_up() {
+    tokio::select! {
+        _ = interrupted() => {}
+        _ = hung_up() => {}
+    }
+}
+
+/// Waits for SIGHUP or SIGQUIT, unless they are ignored, and returns the signal's number. A child may not have received
+/// the signal, so the parent must stop it before it exits.
+pub(crate) async fn hung_up() -> i32 {
     #[cfg(unix)]
     {
         use tokio::signal::unix::{SignalKind, signal};
         let received = |kind: SignalKind| async move {
             let is_fatal = unix::fatal_signals().any(|number| number == kind.as_raw_value());
             let Some(Ok(mut signals)) = is_fatal.then(|| signal(kind)) else {
-                return std::future::pending::<()>().await;
+                return std::future::pending().await;
             };
             signals.recv().await;
+            kind.as_raw_value()
         };
         tokio::select! {
-            _ = interrupted() => {}
-            () = received(SignalKind::hangup()) => {}
-            () = received(SignalKind::quit()) => {}
+            number = received(SignalKind::hangup()) => number,
+            number = received(SignalKind::quit()) => number,
         }
     }
     #[cfg(not(unix))]
-    interrupted().await;
+    std::future::pending().await
 }
 
 #[cfg(unix)]
@@ -139,7 +147,8 @@ pub mod unix {
         })
     }
 
-    fn terminate(signal: i32) -> ! {
+    /// Runs the cleanup actions, and lets the process die from `signal`.
+    pub(crate) fn terminate(signal: i32) -> ! {
         IS_TERMINATING.store(true, Ordering::SeqCst);
         // Run all cleanup actions, then keep the registry locked until the process exits. The lock stops the command
         // from starting anything that would need further cleanup.

@@ -8,6 +8,7 @@ use crate::harness::skip::skip;
 use quorate_certs::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -148,7 +149,7 @@ fn queries_report_failed_or_truncated_replies_and_handlers_run_when_shared_fact_
 }
 
 #[test]
-fn consume_lets_exec_command_clean_up_on_sigterm() {
+fn consume_lets_exec_command_clean_up_after_a_signal() {
     let cluster = Cluster::of(1);
     cluster.run_via("n1", &["append", "x", "--timeout", "60s"]).ok();
     let runs = cluster.path("runs");
@@ -157,12 +158,20 @@ fn consume_lets_exec_command_clean_up_on_sigterm() {
         runs.display()
     );
     let admin = cluster.client_certs("admin", Role::Admin);
-    let consume =
-        Program::start(&mut cluster.command_via("n1", &admin, &["consume", "c", "-o", "start", "--exec", &exec]));
-    wait_for_lines(&runs, 1);
-    consume.signal(Signal::TERM);
-    assert_eq!(consume.wait().code(), Some(130));
-    assert_eq!(wait_for_lines(&runs, 0), ["begun", "cleaned"]);
+    let plain = cluster.command_via("n1", &admin, &["consume", "c", "-o", "start", "--exec", &exec]);
+    // The command would ignore SIGHUP if the tests run under `nohup`.
+    let mut command = Command::new("env");
+    command.arg("--default-signal=HUP").arg(plain.get_program()).args(plain.get_args());
+    crate::harness::environment::copy(&plain, &mut command);
+    for (signal, expected) in [(Signal::TERM, (Some(130), None)), (Signal::HUP, (None, Some(Signal::HUP.as_raw())))] {
+        let consume = Program::start(&mut command);
+        wait_for_lines(&runs, 1);
+        consume.signal(signal);
+        let status = consume.wait();
+        assert_eq!((status.code(), status.signal()), expected);
+        assert_eq!(wait_for_lines(&runs, 0), ["begun", "cleaned"]);
+        fs::remove_file(&runs).unwrap();
+    }
     assert!(
         cluster.run_via("n1", &["consume", "c", "-n", "1", "--timeout", "60s"]).ok().contains('x'),
         "the batch is not done"
