@@ -22,7 +22,12 @@ pub(in crate::cli) fn is_stdio(path: &Path) -> bool {
 /// Returns whether all `paths` are directories, as `backup --all` writes them.
 pub(in crate::cli) fn are_directories(paths: &[PathBuf]) -> Result<bool, CliError> {
     let is_dir = |path: &PathBuf| named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why));
-    paths.iter().try_fold(true, |all, path| Ok(all && !is_stdio(path) && is_dir(path)?))
+    let Some((first, rest)) = paths.split_first() else { return Ok(true) };
+    // A missing path after a directory is reported as a missing directory.
+    let starts_with_dir = !is_stdio(first) && is_dir(first)?;
+    rest.iter().try_fold(starts_with_dir, |all, path| {
+        Ok(all && !is_stdio(path) && (named_file::is_missing(path) || is_dir(path)?))
+    })
 }
 
 /// Rejects `-` if it is given more than once, or if standard input is a terminal.

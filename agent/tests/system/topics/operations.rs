@@ -228,6 +228,8 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     assert_eq!(full["topics"], json!([{"name": "t", "replicas": 3, "shards": [1, 2]}]));
     assert_fails(&run(&cluster, "n1", "backup monday --all"), 10, "is not empty");
     assert_eq!(offline(&cluster, "backup --verify monday").ok().lines().count(), 3);
+    let mistyped = offline(&cluster, "backup --verify monday teusday");
+    assert!(mistyped.code != 0 && mistyped.err.contains("teusday"), "{}", mistyped.err);
     let mixed = offline(&cluster, "backup --verify monday one.backup");
     assert_fails(&mixed, 2, "is a directory with the backups of several logs");
     assert_fails(&run(&cluster, "n1", "backup x --since one.backup"), 5, "is of shard 2, not of the main log");
