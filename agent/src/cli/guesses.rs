@@ -11,7 +11,7 @@ const HINTS: &[(&str, &str)] = &[
         "an agent joins when it starts: `quorate agent --join HOST:PORT`, with a token from `quorate token create agent`",
     ),
     ("force-leave", "`quorate forget NAME` removes a failed agent, and `quorate remove NAME` any agent"),
-    ("info endpoint", "`quorate status` shows the agent and the cluster"),
+    ("info endpoint leader health", "`quorate status` shows the agent and the cluster"),
     (
         "keygen keys keyring",
         "there is no shared key: `quorate agent --init` creates the certificates, and `quorate token create agent` admits another agent",
@@ -31,24 +31,30 @@ const HINTS: &[(&str, &str)] = &[
     ("read subscribe", "use `quorate tail`, with -f to wait for new records"),
     ("nodes peers", "use `quorate members`"),
     ("start serve server", "use `quorate agent`"),
+    ("validate check config", CHECK_HINT),
+    ("logs", "`quorate monitor` shows what an agent logs, and `quorate tail` reads records"),
 ];
 
+const CHECK_HINT: &str = "use `quorate agent --check` with the agent's flags, such as --config FILE";
 const LIST: &str = "list ls";
 
 /// Verbs of similar meaning. The first one that a command has is suggested for the others.
-const SYNONYMS: [&str; 5] = [
+const SYNONYMS: [&str; 6] = [
     LIST,
     "put set write update",
     "create add new register",
     "get show inspect read describe info status",
     "delete remove drop del rm unset deregister",
+    "seek reset rewind",
 ];
 
 /// A command, the verbs that it lacks, and the command that does their job.
-const ELSEWHERE: [(&str, &str, &str); 6] = [
+const ELSEWHERE: [(&str, &str, &str); 8] = [
     ("service", "list ls show get status", "services"),
     ("lock", "list ls show status", "locks"),
+    ("lock", "release delete remove rm", "unlock"),
     ("facts", LIST, "facts"),
+    ("stream", "create add new", "append --stream NAME"),
     ("agent", LIST, "members"),
     ("log", "tail read show", "tail"),
     ("token", "revoke delete remove rm", "revoke"),
@@ -73,9 +79,12 @@ fn hint(error: &clap::Error, args: &[OsString], root: &Command) -> Option<String
     let path = path.join(" ");
     let rejected = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
     let word = match (error.kind(), rejected) {
-        (ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument, Some(ContextValue::String(word))) => word.as_str(),
-        // In `lock list`, the verb is a valid name of a lock.
+        // In `lock list` and `lock release NAME`, the verb is a valid name of a lock.
         (ErrorKind::MissingRequiredArgument, _) if path == "lock" => words.next()?,
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if path == "lock" && !word.starts_with('-') => {
+            words.next()?
+        }
+        (ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument, Some(ContextValue::String(word))) => word.as_str(),
         _ => return None,
     };
     let has_word = |known: &str| known.split(' ').any(|known| known == word);
@@ -86,6 +95,10 @@ fn hint(error: &clap::Error, args: &[OsString], root: &Command) -> Option<String
         _ if has_word("--json --write-out") => Some("use `--format json`".into()),
         _ if has_word("--endpoints --http-addr --rpc-addr --bootstrap-server") => Some("use `--addr HOST:PORT`".into()),
         "" => HINTS.iter().find(|(known, _)| has_word(known)).map(|(_, hint)| (*hint).to_owned()),
+        "agent" if has_word("validate check --validate --dry-run --test -t") => Some(CHECK_HINT.into()),
+        "append" if !word.starts_with('-') => {
+            Some("quote a value that has spaces; select a stream with `--stream NAME`".into())
+        }
         "tail" | "consume" | "export" if !word.starts_with('-') => {
             Some("select a stream with `--stream NAME`, or a topic with `--topic NAME`".into())
         }
@@ -116,7 +129,7 @@ mod tests {
         for (name, verbs, other) in ELSEWHERE {
             let command = root.find_subcommand(name).unwrap();
             assert!(verbs.split(' ').all(|verb| command.find_subcommand(verb).is_none()), "{name}");
-            assert!(root.find_subcommand(other).is_some(), "{other}");
+            assert!(root.find_subcommand(other.split(' ').next().unwrap()).is_some(), "{other}");
         }
         for (words, hint) in HINTS {
             assert!(words.split(' ').all(|word| root.find_subcommand(word).is_none()), "{words}");

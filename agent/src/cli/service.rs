@@ -200,7 +200,7 @@ async fn warn_of_mistakes(client: &Client, definition: &ServiceDefinition, added
     let Service { name, agent, .. } = added;
     let (host, port) = split_address(&definition.address);
     if is_loopback(&join_address(host, Some(1))) {
-        let next = port.map_or("omit the address".into(), |port| format!("give only :{port}"));
+        let next = port.map_or("omit the address".into(), |port| format!("omit the host before :{port}"));
         let text = format!("other machines cannot reach {name} at {host}; to publish the agent's address, {next}");
         ui.warn("service_loopback", &text);
     }

@@ -170,6 +170,12 @@ fn guesses_and_commands_of_other_programs_get_a_hint() {
         (&["status", "--json"], "--format json"),
         (&["service", "list"], "quorate services"),
         (&["lock", "list"], "quorate locks"),
+        (&["lock", "release", "a"], "quorate unlock"),
+        (&["leader"], "quorate status"),
+        (&["validate"], "agent --check"),
+        (&["agent", "--dry-run"], "agent --check"),
+        (&["consumer", "reset", "c"], "quorate consumer seek"),
+        (&["append", "orders", "hello"], "--stream NAME"),
         (&["tail", "-f", "orders"], "--stream NAME"),
     ] {
         let output = test_env.run(args);

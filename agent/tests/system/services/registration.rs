@@ -151,6 +151,6 @@ fn add_warns_of_a_loopback_address_and_of_an_instance_that_stays() {
     run(warning.split('`').find_map(|part| part.strip_prefix("quorate ")).expect(&warning));
     assert_eq!(add("web :82"), "");
     for args in ["a localhost:83", "b [::1]:83"] {
-        assert!(add(args).contains("other machines cannot reach"), "{args}");
+        assert!(add(args).contains("omit the host before :83"), "{args}");
     }
 }
