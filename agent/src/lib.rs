@@ -3,7 +3,7 @@
 //!
 //! # Appending and reading
 //!
-//! Start a development cluster with `quorate agent --dev --data /tmp/quorate-a`. The agent generates its own
+//! Start a development cluster with `quorate agent --dev --data /tmp/quorate-dev`. The agent generates its own
 //! certificate, which the example below also uses. In production, issue a client certificate instead:
 //! `quorate certs issue client app --role append --out pki` writes it to the directory `pki/app`.
 //!
@@ -18,7 +18,7 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let identity = Identity::load("/tmp/quorate-a/identity".as_ref())?;
+//!     let identity = Identity::load("/tmp/quorate-dev/identity".as_ref())?;
 //!     let client = Client::connect(ConnectOptions::new(["127.0.0.1:7373"], identity)).await?;
 //!
 //!     // When this returns, the record is durable on a quorum and its offset is final.
