@@ -79,27 +79,7 @@ fn options() -> Result<Options, String> {
                     text.split_once("..").ok_or_else(|| format!("{text} is not a range; write 0..1000"))?;
                 options.seeds = Some((parse_number(from)?, parse_number(to)?));
             }
-            "--faults" => {
-                options.faults = match value()?.as_str() {
-                    "all" => Faults::All,
-                    "membership" => Faults::Membership,
-                    "topics" => Faults::Topics,
-                    "moves" => Faults::Moves,
-                    "access" => Faults::Access,
-                    "slow" => Faults::Slow,
-                    "links" => Faults::Links,
-                    "fences" => Faults::Fences,
-                    "fleet" => Faults::Fleet,
-                    "rest" => Faults::Rest,
-                    "compaction" => Faults::Compaction,
-                    "large" => Faults::Large,
-                    other => {
-                        return Err(format!(
-                            "{other} is not a fault set; write all, membership, topics, moves or access"
-                        ));
-                    }
-                }
-            }
+            "--faults" => options.faults = value()?.parse()?,
             "--minutes" => options.minutes = Some(parse_number(&value()?)?),
             "--jobs" | "--threads" => options.jobs = Some(parse_number(&value()?)?),
             "--require" => options.require = Some(parse_number(&value()?)?),
@@ -206,22 +186,9 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
     let totals = campaign(
         &Campaign { seeds: from..to, faults: options.faults, jobs, within, check_determinism_every },
         |seed, violation| {
-            let faults = match options.faults {
-                Faults::All => "",
-                Faults::Membership => " --faults membership",
-                Faults::Topics => " --faults topics",
-                Faults::Moves => " --faults moves",
-                Faults::Access => " --faults access",
-                Faults::Slow => " --faults slow",
-                Faults::Links => " --faults links",
-                Faults::Fences => " --faults fences",
-                Faults::Fleet => " --faults fleet",
-                Faults::Rest => " --faults rest",
-                Faults::Compaction => " --faults compaction",
-                Faults::Large => " --faults large",
-            };
+            let faults = format!("{:?}", options.faults).to_lowercase();
             println!(
-                "seed {seed}: {violation}\n  simulate --seed {seed}{faults} --shrink --write-plan seed-{seed}.json"
+                "seed {seed}: {violation}\n  simulate --seed {seed} --faults {faults} --shrink --write-plan seed-{seed}.json"
             );
         },
     );

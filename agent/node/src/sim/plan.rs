@@ -45,6 +45,35 @@ pub enum Faults {
     Compaction,
 }
 
+impl Faults {
+    const NAMES: &[(&str, Self)] = &[
+        ("all", Self::All),
+        ("membership", Self::Membership),
+        ("topics", Self::Topics),
+        ("moves", Self::Moves),
+        ("access", Self::Access),
+        ("slow", Self::Slow),
+        ("large", Self::Large),
+        ("links", Self::Links),
+        ("fences", Self::Fences),
+        ("fleet", Self::Fleet),
+        ("rest", Self::Rest),
+        ("compaction", Self::Compaction),
+    ];
+}
+
+impl std::str::FromStr for Faults {
+    type Err = String;
+
+    /// Parses the name of a variant in lower case.
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::NAMES.iter().find(|(name, _)| *name == text).map(|(_, faults)| *faults).ok_or_else(|| {
+            let names: Vec<&str> = Self::NAMES.iter().map(|(name, _)| *name).collect();
+            format!("{text} is not a fault set; write one of: {}", names.join(", "))
+        })
+    }
+}
+
 /// The description of one simulation run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

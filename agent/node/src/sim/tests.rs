@@ -57,27 +57,29 @@ fn regression_plans_violate_no_invariant() {
 
 #[test]
 fn random_fault_simulations_violate_no_invariant() {
-    simulate_random_faults(selected_seeds(SEEDS));
+    let faults = std::env::var("QUORATE_FAULTS").map_or(Faults::All, |name| name.parse().unwrap());
+    simulate_random_faults(faults, selected_seeds(SEEDS));
 }
 
 #[test]
 #[ignore = "`.ci/full-tests` runs it"]
 fn many_simulations_inject_most_kinds_of_faults() {
     // Rare faults need more runs. The nightly campaign requires each kind a hundred times.
-    let missing = simulate_random_faults(MANY_SEEDS).rarer_than(1);
+    let missing = simulate_random_faults(Faults::All, MANY_SEEDS).rarer_than(1);
     assert!(5 * missing.len() <= super::FAULTS.concat().len(), "never happened: {missing:?}");
 }
 
 /// Runs a simulation for each seed, and returns what happened in them. Panics if one violates an invariant.
-fn simulate_random_faults(seeds: Range<u64>) -> Counters {
+fn simulate_random_faults(faults: Faults, seeds: Range<u64>) -> Counters {
     let jobs = std::thread::available_parallelism().map_or(2, |n| n.get().clamp(2, 4));
-    let all = Campaign { seeds, faults: Faults::All, jobs, within: None, check_determinism_every: 0 };
+    let full_trace = seeds.end - seeds.start == 1;
+    let all = Campaign { seeds, faults, jobs, within: None, check_determinism_every: 0 };
     let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
     println!("{}", totals.counters);
     if let Some((seed, violation)) = totals.failures.iter().min_by_key(|(seed, _)| *seed) {
         if violation.invariant != super::Invariant::OwnAssertion {
-            let report = run(Plan::draw(*seed), false);
-            let from = report.trace.len().saturating_sub(TAIL_LINES);
+            let report = run(Plan::draw_with(*seed, faults), full_trace);
+            let from = if full_trace { 0 } else { report.trace.len().saturating_sub(TAIL_LINES) };
             println!("{}\n{}", report.plan, report.trace[from..].join("\n"));
         }
         panic!("{} of {} worlds broke a promise; seed {seed}: {violation}", totals.failed, totals.worlds);
