@@ -66,9 +66,8 @@ def check_reads(agent: Endpoint) -> None:
     equal("passing instances in maintenance", agent.get("health/service/db?passing"), [])
 
 
-def check_refusal(agent: Endpoint) -> None:
-    answer = agent.send("PUT", "agent/service/register", REGISTRATION)
-    equal(f"{answer} is a refusal that names the level", answer.status >= 400 and "level 12" in answer.body, True)
+def register(agent: Endpoint) -> None:
+    eventually("the status", lambda: agent.send("PUT", "agent/service/register", REGISTRATION).status, 200)
 
 
 def check() -> None:
@@ -96,16 +95,10 @@ def check() -> None:
                     observer.exempt(None)
                     cluster.wait_until_healthy()
                     check_reads(agent)
-                    if name != "n3":
-                        check_refusal(agent)
-            with step("registering at feature level 12"):
-                agents = cluster.agents.values()
-                eventually(
-                    "statuses",
-                    lambda: {it.send("PUT", "agent/service/register", REGISTRATION).status for it in agents},
-                    {200},
-                )
-                wait_until_listed(cluster, expected | {(name, "api"): "healthy" for name in cluster.agents})
-            for agent in agents:
+                with step(f"registering at {name}"):
+                    register(agent)
+                    expected = expected | {(name, "api"): "healthy"}
+                    wait_until_listed(cluster, expected)
+            for agent in cluster.agents.values():
                 check_reads(agent)
         print(f"{observer.samples} listings had every service of the running agents")

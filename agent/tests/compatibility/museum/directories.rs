@@ -2,6 +2,7 @@
 
 mod level10;
 mod level11;
+mod level12;
 mod level4;
 mod level9;
 pub(crate) mod nested;
@@ -183,7 +184,9 @@ fn data_dir_recovered_by_released_version_still_works() {
 /// `log dump` and `verify` give the same results as the released version: every entry's kind, time and chain hash.
 #[test]
 fn log_dump_and_verify_match_released_version() {
-    for set in ["operated", "together", "damaged", "recovered", "trimmed", "indexed", "own", "kafka"] {
+    for set in
+        ["operated", "together", "damaged", "recovered", "trimmed", "indexed", "own", "kafka", "fenced", "compacted"]
+    {
         let fixture = DataDirFixture::named(set);
         let cluster = fixture.unpacked();
         for name in &fixture.agents {

@@ -27,6 +27,8 @@ pub(crate) const KAFKA: [&str; 2] = ["--kafka", "0"];
 pub(crate) const ALIAS: &str = "shop.public.Orders";
 /// The native name of the topic [`ALIAS`].
 pub(crate) const ALIAS_NATIVE: &str = "shop-public-orders-b6eb2f96";
+/// The only topic that keeps its producers' timestamps.
+pub(crate) const STAMPED: &str = "stamped";
 
 /// The name of a Kafka topic, and the index of a partition.
 pub(crate) type Partition<'a> = (&'a str, i32);
@@ -120,7 +122,7 @@ impl<'a> KafkaClient<'a> {
         retry("the partition is readable", || self.connection.list_offset(partition, LATEST)).unwrap();
         let or_null = |field: Option<Bytes>| field.unwrap_or_else(|| "NULL".into());
         let line = |Fetched { offset, time_ms, message, is_log_time }| {
-            assert!(is_log_time, "the topics of releases keep the time of the log");
+            assert_eq!(is_log_time, partition.0 != STAMPED, "a topic keeps its kind of timestamps");
             let header = |(name, value): (String, _)| [name.as_bytes(), b"=", &or_null(value)].concat();
             let headers = message.headers.into_iter().map(header).collect::<Vec<_>>().join(&b',');
             let (position, key, value) = (format!("{offset} {time_ms}"), or_null(message.key), or_null(message.value));
@@ -136,6 +138,14 @@ impl<'a> KafkaClient<'a> {
 
     pub(crate) fn committed(&mut self, group: &str, partition: Partition) -> i64 {
         retry("the offset is returned", || self.coordinator(group)?.committed(group, partition)).unwrap()
+    }
+
+    pub(crate) fn commit_metadata(&mut self, group: &str, partition: Partition) -> String {
+        let response = retry("the offset is returned", || {
+            let response = self.coordinator(group)?.call(&requests::offset_fetch(group, partition));
+            requests::committed(&response).map(|_| response)
+        });
+        response.unwrap().topics[0].partitions[0].metadata.as_deref().unwrap_or_default().to_owned()
     }
 
     /// Connects to the coordinator of `group`, unless the agent still names a port from before a restart.

@@ -1,6 +1,6 @@
 //! Checks that programs written against the released Rust API still compile and work. `b22d19c/`, `9d7fa16c/`,
-//! `39347720.rs` and `e4e76a3a.rs` cover what the releases at those commits added; the other files cover the first
-//! release, commit `752f031`.
+//! `39347720.rs`, `e4e76a3a.rs` and `c55d2386.rs` cover what the releases at those commits added; the other files cover
+//! the first release, commit `752f031`.
 //!
 //! The per-crate files pin the shape of the API. Each struct is destructured and rebuilt with its released fields, each
 //! enum is matched without a wildcard, and each function is assigned to its released type. `programs.rs` runs typical
@@ -103,6 +103,8 @@ mod later;
 mod level10;
 #[path = "e4e76a3a.rs"]
 mod level11;
+#[path = "c55d2386.rs"]
+mod level12;
 #[path = "9d7fa16c/mod.rs"]
 mod level9;
 mod library;

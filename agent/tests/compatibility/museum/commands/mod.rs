@@ -5,6 +5,7 @@
 mod flags;
 mod level10;
 mod level11;
+mod level12;
 mod level4;
 mod level9;
 
@@ -19,7 +20,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The commits of the releases, oldest first. Each has a fixture directory here.
-pub(crate) const RELEASES: [&str; 5] = ["752f031", "b22d19c", "9d7fa16c", "39347720", "e4e76a3a"];
+pub(crate) const RELEASES: [&str; 6] = ["752f031", "b22d19c", "9d7fa16c", "39347720", "e4e76a3a", "c55d2386"];
 
 /// A command with its exit code and output.
 struct CommandResult {
@@ -320,11 +321,25 @@ fn feature_level_11_commands_say_all_released_json_keys() {
     assert_compatible(&RELEASES[4..], "level11.ndjson", level11::commands);
 }
 
+/// Compares the output of the commands for compaction, Kafka's settings, idle consumers and the checks of services.
+#[test]
+fn feature_level_12_commands_say_all_released_json_keys() {
+    assert_compatible(&RELEASES[5..], "level12.ndjson", level12::commands);
+}
+
 /// Every released command has a recorded output fixture.
 #[test]
 fn every_released_command_has_output_fixture() {
     let latest = RELEASES[RELEASES.len() - 1];
-    let files = ["said.ndjson", "long.ndjson", "level4.ndjson", "level9.ndjson", "level10.ndjson", "level11.ndjson"];
+    let files = [
+        "said.ndjson",
+        "long.ndjson",
+        "level4.ndjson",
+        "level9.ndjson",
+        "level10.ndjson",
+        "level11.ndjson",
+        "level12.ndjson",
+    ];
     let typed: Vec<CommandResult> = files.into_iter().flat_map(|file| recorded_results(latest, file)).collect();
     let flags = fs::read_to_string(fixture_path(latest, "flags.txt")).unwrap();
     let commands: Vec<&str> = flags.lines().filter_map(|line| line.strip_prefix("quorate ")).collect();

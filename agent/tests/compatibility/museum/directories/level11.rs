@@ -1,5 +1,5 @@
 //! Checks the data directories and the backup that the release at commit `e4e76a3a` wrote at feature level 11. They
-//! have everything that `level10.rs` checks, too. `e4e76a3a.sh` shows how they were created.
+//! have everything that `level10.rs` checks, too. `fenced.sh` shows how they were created.
 
 use super::level4::{assert_same_output, run};
 use super::level10::{Produced, assert_partition_continues};
@@ -37,7 +37,7 @@ fn assert_kafka_clients_continue(cluster: &Cluster, fixture: &DataDirFixture, is
     assert_eq!(kafka.fetch_error(("clicks", 0), 0), None);
 }
 
-fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture, is_restored: bool) {
+pub(super) fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture, is_restored: bool) {
     level10::assert_state_continues(cluster, fixture);
     assert_same_output(cluster, fixture, &["ca", "names"]);
     assert_kafka_clients_continue(cluster, fixture, is_restored);

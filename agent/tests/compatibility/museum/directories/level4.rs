@@ -33,7 +33,7 @@ fn file(fixture: &DataDirFixture, name: &str) -> String {
 pub(super) fn assert_same_output(cluster: &Cluster, fixture: &DataDirFixture, command: &[&str]) {
     let released = fixture.json(&format!("{}.json", command.join("-").replace(':', "-")));
     let mut differences = missing(&released, &run(cluster, command, b"").json());
-    differences.retain(|difference| !difference.contains(".age_s was"));
+    differences.retain(|difference| !difference.contains(".age_s was") && !difference.contains(".idle_s was"));
     assert_eq!(differences, [""; 0], "{command:?}");
 }
 

@@ -34,7 +34,7 @@ fn path(cluster: &Cluster, name: &str) -> String {
 
 /// Asserts that `current` has exactly the records of the file `expected`. A restore assigns new Raft terms.
 #[track_caller]
-fn assert_same_records(fixture: &DataDirFixture, expected: &str, mut current: Vec<Value>) {
+pub(super) fn assert_same_records(fixture: &DataDirFixture, expected: &str, mut current: Vec<Value>) {
     let mut released = lines(&fixture.text(expected));
     released.iter_mut().for_each(|record| drop(record.as_object_mut().unwrap().remove("term")));
     for all in [&mut released, &mut current] {

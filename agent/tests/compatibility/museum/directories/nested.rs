@@ -1,4 +1,4 @@
-//! The state machines that the fixtures `kafka` and `fenced` have in addition to [`Sum`](super::sum::Sum).
+//! The state machines that the fixtures from `kafka` on have in addition to [`Sum`](super::sum::Sum).
 //!
 //! The tests compile this file against the current library. `make-directories` compiles it against the library of a release.
 

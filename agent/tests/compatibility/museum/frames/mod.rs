@@ -3,6 +3,7 @@
 mod fill;
 mod level10;
 mod level11;
+mod level12;
 mod level4;
 mod level9;
 mod said;
@@ -15,6 +16,7 @@ use crate::museum::frozen;
 use crate::museum::shape::missing;
 use bytes::Bytes;
 use quorate::codec::{decode, encode};
+use quorate::machine::internal_command;
 use quorate::machine::milestone::Milestone;
 use quorate::node::NewsMessage;
 use quorate::wire::peer::{decode_peer, encode_peer};
@@ -35,7 +37,10 @@ const FRAMES_9D7FA16C: &str = include_str!("9d7fa16c.txt");
 const FRAMES_39347720: &str = include_str!("39347720.txt");
 /// The frames of the release at commit `e4e76a3a` that differ from those of all earlier releases, plus its gossip.
 const FRAMES_E4E76A3A: &str = include_str!("e4e76a3a.txt");
-const RELEASES: [&str; 5] = [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C, FRAMES_39347720, FRAMES_E4E76A3A];
+/// The frames of the release at commit `c55d2386` that differ from those of all earlier releases, plus its gossip.
+const FRAMES_C55D2386: &str = include_str!("c55d2386.txt");
+const RELEASES: [&str; 6] =
+    [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C, FRAMES_39347720, FRAMES_E4E76A3A, FRAMES_C55D2386];
 
 /// Enum variants that need feature level 5 (the cluster-wide format version). Each variant is
 /// sent only to a peer that supports this level, or is written to the log only once the cluster is at this level.
@@ -110,7 +115,7 @@ const LEVEL_9: [&str; 19] = [
 const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 /// Enum variants that need feature level 11.
 const LEVEL_11: [&str; 3] = ["ChangeDnsNames", "Fence", "FencedCommit"];
-/// Enum variants that no release knows. They need feature level 12.
+/// Enum variants that need feature level 12.
 const LEVEL_12: [&str; 20] = [
     "BeginDeletion",
     "CarryDated",
@@ -133,6 +138,8 @@ const LEVEL_12: [&str; 20] = [
     "ServiceListing",
     "Versions",
 ];
+/// Enum variants that no release knows. They need feature level 13.
+const LEVEL_13: [&str; 0] = [];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
@@ -163,7 +170,7 @@ const GOSSIP: [&str; 3] = ["datagram", "exchange", "reply"];
 #[test]
 fn released_frames_decode_to_same_values() {
     for ReleasedFrame { kind, bytes, meaning } in released_frames() {
-        let current = level11::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
+        let current = level12::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
         assert_eq!(missing(&meaning, &current), [""; 0], "{kind} {meaning}");
     }
 }
@@ -177,13 +184,19 @@ fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
         let again = match (&*kind, bytes[0]) {
             // These frames are encoded with field names, and their decoders skip unknown fields, so their bytes may
             // change.
-            ("request", 4 | 5 | 7) | ("response", 72 | 74 | 76 | 77 | 82) | ("peer", 9 | 41 | 43..=45) => continue,
+            ("request", 4 | 5 | 7) | ("response", 72 | 74 | 76 | 77 | 82 | 84 | 85) | ("peer", 9 | 41 | 43..=45) => {
+                continue;
+            }
             ("service", _) => continue,
             ("request", _) => Request::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
             ("response", _) => Response::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
             ("peer", _) => encode_peer(&decode_peer(bytes.clone()).unwrap()).concat(),
             ("news", _) => encode(&decode::<NewsMessage>(&bytes, "news").unwrap()),
             ("keys-response", _) => encode(&decode::<KeysResponse>(&bytes, "response").unwrap()),
+            ("round", _) => {
+                let (clock, commands) = internal_command::decode(&bytes).unwrap();
+                internal_command::encode(clock, &commands).to_vec()
+            }
             ("milestone", _) => Milestone::of(&bytes).unwrap().unwrap().encode(&decode(&bytes, "group").unwrap()),
             // The other control entries are checked in another test, against the copies of the released structs in
             // `frozen`.
@@ -194,7 +207,7 @@ fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
 }
 
 /// A released agent closes the connection when it receives an unknown enum variant. Each new variant must therefore
-/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_12`].
+/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_13`].
 #[test]
 fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     fn collect(value: &Value, variants: &mut BTreeSet<String>) {
@@ -212,10 +225,10 @@ fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     }
     let (mut known, mut current) = (BTreeSet::new(), BTreeSet::new());
     released_frames().for_each(|frame| collect(&frame.meaning["body"], &mut known));
-    for frame in level11::all() {
-        collect(&level11::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
+    for frame in level12::all() {
+        collect(&level12::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
     }
-    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_12));
+    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_13));
 }
 
 /// The first release decodes every frame of the current build to the same value. The exceptions are listed here, with
@@ -258,6 +271,7 @@ fn first_release_decodes_frames_of_current_build() {
                     .chain(&LEVEL_10)
                     .chain(&LEVEL_11)
                     .chain(&LEVEL_12)
+                    .chain(&LEVEL_13)
                     .any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {
@@ -275,7 +289,7 @@ fn fixtures_cover_every_released_frame_type() {
         released_frames().filter(|frame| frame.kind == kind).map(|frame| frame.bytes[0]).collect()
     };
     assert_eq!(of("request"), (1..=7).collect());
-    assert_eq!(of("response"), (65..=77).chain(80..=83).collect());
+    assert_eq!(of("response"), (65..=77).chain(80..=85).collect());
     assert_eq!(of("peer"), (1..=9).chain([16, 17, 18, 32]).chain(40..=45).collect());
 }
 

@@ -9,12 +9,13 @@ use quorate::node::level::FEATURE_LEVEL;
 use quorate_certs::{Identity, Role};
 use std::time::Duration;
 
-/// `QUORATE_SHARDS` sets the number of shards at the end. The default is just beyond what a release can store.
+/// `QUORATE_SHARDS` sets the number of shards at the end. The default is just beyond what version 0.1.3 can store.
 #[test]
 fn busy_shards_survive_an_upgrade_after_which_more_can_be_created() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    if released_level() < 8 {
+    let released_level = released_level();
+    if released_level < 8 {
         return println!("not tried: this release has no topics");
     }
     let total: u32 = std::env::var("QUORATE_SHARDS").map_or(132, |text| text.parse().unwrap());
@@ -31,8 +32,10 @@ fn busy_shards_survive_an_upgrade_after_which_more_can_be_created() {
         KeyedLoad::start(client.topic("busy").await.unwrap(), Duration::from_millis(200))
     });
     for name in names {
-        let refused = create(&cluster, "early", 100);
-        assert_eq!(refused.code, 10, "before {name} is upgraded: {}", refused.err);
+        if released_level < 12 {
+            let refused = create(&cluster, "early", 100);
+            assert_eq!(refused.code, 10, "before {name} is upgraded: {}", refused.err);
+        }
         replace(&mut cluster, name, &new, &[]);
         let acked = load.acked();
         wait_until("the load continues", || (load.acked() > acked + 300).then_some(()));

@@ -7,6 +7,7 @@ mod keyed_load;
 mod keys;
 mod level10;
 mod level11;
+mod level12;
 mod level9;
 mod load;
 mod machines;
