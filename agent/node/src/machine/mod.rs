@@ -137,6 +137,7 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8019, ExtraSection, consumers),        // their boundaries
     section!(0x80FF, ExtraSection, registry),         // see `unlisted_level.rs`
     section!(0x8100, ExtraSection, registry),
+    section!(0x8101, ExtraSection, registry),
     #[cfg(test)]
     section!(0xFFFF, Machine, example),
 ];

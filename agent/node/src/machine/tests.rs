@@ -134,8 +134,8 @@ fn backup_command_of_each_release_finds_a_level_that_it_supports() {
     state.registry.command(registry::Command::RaiseLevel { level });
     state.registry.list_level_at_most(9);
     state.save(&mut sections).unwrap();
-    // The last section that versions 0.1.1, 0.1.2, 0.1.3 and this one read, and the level that each supports.
-    for (last, supported) in [(0x800D, 9), (0x800E, 10), (0x80FF, 11), (u16::MAX, level)] {
+    // The last section that versions 0.1.1 to 0.1.4 and this one read, and the level that each supports.
+    for (last, supported) in [(0x800D, 9), (0x800E, 10), (0x80FF, 11), (0x8100, 12), (u16::MAX, level)] {
         let mut loaded = State::default();
         for (kind, _, items) in sections.0.iter().filter(|(kind, ..)| *kind <= last) {
             assert!(State::has_section(*kind));

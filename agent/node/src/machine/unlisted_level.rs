@@ -10,46 +10,36 @@ use super::sections::ExtraSection;
 pub(super) const LEVEL_MAX_0_1_2: u32 = 10;
 /// The highest level that version 0.1.3 may find in the sections that it reads.
 const LEVEL_MAX_0_1_3: u32 = 11;
+/// The highest level that version 0.1.4 may find in the sections that it reads.
+const LEVEL_MAX_0_1_4: u32 = 12;
+
+/// Defines a section with the unlisted level, capped at `$cap`. It is empty unless the level exceeds `$earlier_cap`.
+macro_rules! level_section {
+    ($number:literal, $earlier_cap:expr, $cap:expr) => {
+        impl ExtraSection<$number> for Registry {
+            fn items(&self) -> usize {
+                usize::from(self.capped_level($earlier_cap, $cap).is_some())
+            }
+
+            fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+                self.capped_level($earlier_cap, $cap).map_or(Ok(()), |level| sink(&level.to_le_bytes()))
+            }
+
+            fn load(&mut self, item: &[u8]) -> Option<()> {
+                self.command(Command::RaiseLevel { level: u32::from_le_bytes(item.try_into().ok()?) });
+                Some(())
+            }
+        }
+    };
+}
+
+level_section!(0x80FF, LEVEL_MAX_0_1_2, LEVEL_MAX_0_1_3);
+level_section!(0x8100, LEVEL_MAX_0_1_3, LEVEL_MAX_0_1_4);
+// The true level, which no release reads.
+level_section!(0x8101, LEVEL_MAX_0_1_4, u32::MAX);
 
 impl Registry {
-    /// Returns the unlisted level, unless the sections that are limited to `cap` have it already.
-    fn unlisted_level_above(&self, cap: u32) -> Option<u32> {
-        self.unlisted_level.filter(|level| *level > cap)
-    }
-
-    fn load_level(&mut self, item: &[u8]) -> Option<()> {
-        self.command(Command::RaiseLevel { level: u32::from_le_bytes(item.try_into().ok()?) });
-        Some(())
-    }
-}
-
-/// The level for version 0.1.3, which is at most [`LEVEL_MAX_0_1_3`].
-impl ExtraSection<0x80FF> for Registry {
-    fn items(&self) -> usize {
-        usize::from(self.unlisted_level_above(LEVEL_MAX_0_1_2).is_some())
-    }
-
-    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let level = self.unlisted_level_above(LEVEL_MAX_0_1_2);
-        level.map_or(Ok(()), |level| sink(&level.min(LEVEL_MAX_0_1_3).to_le_bytes()))
-    }
-
-    fn load(&mut self, item: &[u8]) -> Option<()> {
-        self.load_level(item)
-    }
-}
-
-/// The true level, which no release reads.
-impl ExtraSection<0x8100> for Registry {
-    fn items(&self) -> usize {
-        usize::from(self.unlisted_level_above(LEVEL_MAX_0_1_3).is_some())
-    }
-
-    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        self.unlisted_level_above(LEVEL_MAX_0_1_3).map_or(Ok(()), |level| sink(&level.to_le_bytes()))
-    }
-
-    fn load(&mut self, item: &[u8]) -> Option<()> {
-        self.load_level(item)
+    fn capped_level(&self, earlier_cap: u32, cap: u32) -> Option<u32> {
+        self.unlisted_level.filter(|level| *level > earlier_cap).map(|level| level.min(cap))
     }
 }

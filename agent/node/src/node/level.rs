@@ -17,9 +17,10 @@
 //! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after`; consumers' leases of other durations |
 //! | 11 | producers' epochs and recent batches; conditional commits; each stream's last deleted offset; topics' Kafka names; DNS names in API certificates |
 //! | 12 | the time of each event; absences in the registry; the completeness of member and service lists; idle times of consumers; compact renewals; appending to the files `access` and `facts.json`; resting shards, and higher limits on shards; the Kafka ports' settings, deleted names, producers' timestamps and the metadata of commits; compaction; ids, labels and several checks of services |
+//! | 13 | no format of its own |
 //!
 //! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9; version 0.1.2 at level 10;
-//! version 0.1.3 at level 11. A format that version 0.1.3 cannot read needs level 12.
+//! version 0.1.3 at level 11; version 0.1.4 at level 12. A format that version 0.1.4 cannot read needs level 13.
 //!
 //! A new log still starts at level 1, so that every cluster exercises the upgrade path.
 //!
@@ -34,7 +35,7 @@
 use crate::machine::registry::LEVEL_BASE;
 
 /// The highest feature level (cluster-wide format version) that this release supports.
-pub const FEATURE_LEVEL: u32 = 12;
+pub const FEATURE_LEVEL: u32 = 13;
 /// The lowest feature level (cluster-wide format version) at which the replicated member registry stores the autopilot
 /// settings.
 pub(super) const LEVEL_SETTINGS: u32 = 2;
