@@ -258,9 +258,10 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
             next_machine::announce(agent, data.clone());
         }
     };
+    let shared_extras = extras.clone();
     let options = move || {
         let bind = port.as_ref().map_or(config.bind, |port| dev::recheck_bind_addr(port, config.bind));
-        let prepared = server::prepare(Config { bind, ..config.clone() }, &token)?;
+        let prepared = server::prepare(Config { bind, ..config.clone() }, &token, &shared_extras)?;
         is_new_cluster.store(prepared.is_new_cluster, Ordering::Release);
         let options = AgentOptions::resolve_as::<Error>(&prepared.config)?;
         logging::set_agent_name(&options.name);

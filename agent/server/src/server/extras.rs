@@ -1,5 +1,6 @@
 //! Optional agent features: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API.
 
+use super::init_probe::ResponderSlot;
 use super::reload_refusals::ReloadRefusals;
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
@@ -50,6 +51,8 @@ pub struct Extras {
     /// The join token. The agent reports a problem if it is of another cluster.
     pub(crate) token: Option<Arc<TokenSource>>,
     pub(super) reload_refusals: ReloadRefusals,
+    /// Answers the searches of other agents with `--init`, until this one listens.
+    pub(super) init_responder: ResponderSlot,
 }
 
 impl Extras {
@@ -74,6 +77,7 @@ impl Extras {
             shard_replicas_max: Some(config.shard_replicas_max),
             token: (!config.dev).then(|| Arc::clone(token)),
             reload_refusals: ReloadRefusals::default(),
+            init_responder: ResponderSlot::default(),
         }
     }
 }

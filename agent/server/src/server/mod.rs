@@ -17,6 +17,7 @@ mod event_loop;
 mod extras;
 mod feed;
 mod handlers;
+mod init_probe;
 pub mod lifecycle;
 mod network;
 #[doc(hidden)]
@@ -86,8 +87,9 @@ impl Agent {
     /// left running.
     pub fn from_config(config: &Config) -> Result<Self, Error> {
         let token = Arc::new(TokenSource::new(config.token_file.clone(), None));
-        let prepared = prepare(config.clone(), &token)?;
-        Self::start_with(AgentOptions::resolve_as::<Error>(&prepared.config)?, &Extras::from_config(config, &token))
+        let extras = Extras::from_config(config, &token);
+        let prepared = prepare(config.clone(), &token, &extras)?;
+        Self::start_with(AgentOptions::resolve_as::<Error>(&prepared.config)?, &extras)
     }
 
     /// Starts an agent on its own thread and returns once it is listening. The agent then bootstraps or joins its
@@ -279,10 +281,11 @@ impl Drop for Agent {
     }
 }
 
-/// Obtains the agent's certificate if its cluster has its own authority, and completes `config` with it.
-pub fn prepare(config: Config, token: &TokenSource) -> Result<access::identity::Prepared, Error> {
+/// Obtains the agent's certificate if its cluster has its own authority, and completes `config` with it. The agent must then
+/// be started with `extras`, which may hold its port.
+pub fn prepare(config: Config, token: &TokenSource, extras: &Extras) -> Result<access::identity::Prepared, Error> {
     let data = config.data.clone().unwrap_or_default();
-    access::identity::prepare(config, token).map_err(|error| blame_owner(error, &data))
+    access::identity::prepare(config, token, &extras.init_responder).map_err(|error| blame_owner(error, &data))
 }
 
 /// Returns `error` unchanged. On Unix this function checks whether file ownership caused the error, but this platform

@@ -52,6 +52,39 @@ fn init_creates_the_cluster_after_silence_unless_it_is_interrupted() {
 }
 
 #[test]
+fn same_init_command_on_several_machines_creates_no_cluster() {
+    let mut cluster = OwnCluster(Cluster::new());
+    let names = ["n1", "n2"];
+    let sockets = names.map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let addrs = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
+    for ((name, addr), socket) in names.iter().zip(&addrs).zip(sockets) {
+        let mut agent = cluster.command(&["agent", "--init", "--name", name, "--bind", addr]);
+        agent.args(["--join", &addrs.join(",")]).arg("--data").arg(cluster.data(name));
+        drop(socket);
+        cluster.spawn_without_waiting(name, agent);
+    }
+    for name in names {
+        assert_eq!(cluster.wait_exit(name), 78);
+        assert!(cluster.log(name).contains("is starting with --init too"), "{}", cluster.log(name));
+        assert!(!cluster.data(name).exists());
+    }
+}
+
+#[test]
+fn sole_member_is_unhealthy_while_its_join_address_is_another_cluster() {
+    let other = OwnCluster::of(1);
+    let mut cluster = OwnCluster::of(1);
+    cluster.stop("n1");
+    cluster.restart("n1", &["--join", &other.addrs()]);
+    let check = |cluster: &OwnCluster| cluster.run(&["status", "--check", "--agent", "n1"]);
+    let problem = format!("another cluster at {}", other.addrs());
+    let failed = wait_until("the check names it", || Some(check(&cluster)).filter(|it| it.out.contains(&problem)));
+    assert_eq!(failed.code, 9);
+    cluster.add("n2", &[]);
+    wait_until("a cluster of two is healthy", || (check(&cluster).code == 0).then_some(()));
+}
+
+#[test]
 fn init_does_not_wait_for_its_own_address() {
     let mut cluster = OwnCluster(Cluster::new());
     let own = "127.0.0.1:9";

@@ -13,6 +13,7 @@ use crate::config::{CERT_TTL_DEFAULT, Config, ConfigError, host_name};
 use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
 use crate::server::data_dir::{DataDir, access_file, files};
 use crate::server::error::Error;
+use crate::server::init_probe::ResponderSlot;
 use quorate_certs::{
     AgentName, CertsError, ClusterId, Date, Identity, IdentityDir, Issued, Joiner, OwnAuthority, Subject, Validity,
 };
@@ -34,7 +35,11 @@ pub struct Prepared {
 }
 
 /// Obtains a valid certificate if `config` calls for the cluster's own authority. Blocks for about ten seconds at most.
-pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, Error> {
+pub(in crate::server) fn prepare(
+    config: Config,
+    token: &TokenSource,
+    responder: &ResponderSlot,
+) -> Result<Prepared, Error> {
     config.check()?;
     let unchanged = |config| Ok(Prepared { config, is_new_cluster: false });
     let Some(data) = config.data.clone().filter(|_| !config.dev) else { return unchanged(config) };
@@ -53,7 +58,7 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     // Search before anything is written, so that a refused or interrupted start leaves the directory empty.
     if config.init && !config.join.is_empty() && !has_certificate() && !data.join(LOG).exists() {
         refuse_departed(&data)?;
-        block_on(existing_cluster::refuse(&config))??;
+        block_on(existing_cluster::refuse(&config, responder))??;
     }
     // Opening completes an interrupted `leave`, which archives the certificate.
     let locked = DataDir::open(&data)?;

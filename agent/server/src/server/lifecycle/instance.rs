@@ -152,7 +152,9 @@ impl RunningAgent {
         // Check for transient failures before opening the log, because each open increments the node's persistent count
         // of starts (its boot epoch).
         let advertise = network::resolve_advertised(options.advertise.as_deref())?;
-        network::check_bindable(options.bind)?;
+        if !extras.init_responder.has_port() {
+            network::check_bindable(options.bind)?;
+        }
         let replicas_max = extras.shard_replicas_max.unwrap_or(ShardLimits::MANY.replicas_default);
         let replicas_max = replicas_max.min(ShardLimits::MANY.replicas_ceiling);
         let ports = Ports::bind(extras, &options, &identity, replicas_max, &mut across_boots.port_state)?;
@@ -291,6 +293,7 @@ fn wire(
 ) -> Result<Wired, Error> {
     let log_id = watch::Sender::new(stored.log_id);
     let (inputs, input_queue) = mpsc::unbounded_channel();
+    extras.init_responder.release_port();
     let network = Network::bind(boot, data, &stored, inputs.clone())?;
     let Core { node, clock, disks } = Core::restore(boot, data, stored, &network)?;
     let Network { endpoint, events, gate, access } = network;
@@ -386,6 +389,7 @@ fn diagnostics_recorder(boot: &Boot, extras: &Extras) -> DiagnosticsRecorder {
     let diagnostics = DiagnosticsRecorder::new(extras.reload_refusals.clone());
     let certs = &boot.options.certs;
     diagnostics.set_identity(&boot.identity, &std::path::absolute(certs).unwrap_or_else(|_| certs.clone()));
+    diagnostics.set_has_join_addresses(!boot.options.join.is_empty());
     if let Some(token) = &extras.token {
         diagnostics.set_token(token);
     }

@@ -11,7 +11,7 @@ use quorate_node::machine::access::AccessTable;
 use quorate_node::node::Denied;
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{RequestKind, ResponseKind, Status};
-use quorate_protocol::diagnosis::{Cause, cause_of_answered_join};
+use quorate_protocol::diagnosis::{Cause, cause_of_answered_join, list};
 use quorate_protocol::diagnostics::{
     AgentDiagnostics, CertificateDiagnostics, ClusterDiagnostics, ConnectFailure, FailedInbound, FailedJoin, Problem,
 };
@@ -52,6 +52,8 @@ struct State {
     refusals: BTreeMap<(String, String), FailureRecord>,
     /// Failed dials by join address. An entry is removed once the address responds.
     dials: BTreeMap<String, FailureRecord>,
+    /// Whether `--join` is set. Without it, only the addresses of former peers are dialled.
+    has_join_addresses: bool,
     /// The identity in use and its certificate directory.
     identity: Option<(Arc<Identity>, PathBuf)>,
     token: Option<Arc<TokenSource>>,
@@ -151,6 +153,31 @@ impl DiagnosticsRecorder {
         foreign_token::problem(state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table)
     }
 
+    pub(in crate::server) fn set_has_join_addresses(&self, has_join_addresses: bool) {
+        self.state().has_join_addresses = has_join_addresses;
+    }
+
+    /// Returns a problem if this agent is its cluster's only member, and other clusters answer at its join addresses.
+    fn second_cluster_problem(&self, status: &Status) -> Option<Problem> {
+        let state = self.state();
+        let is_sole_member = status.raft == "leader" && status.voters.len() == 1 && status.learners.is_empty();
+        if !is_sole_member || !state.has_join_addresses {
+            return None;
+        }
+        let recent = state.dials.iter().filter(|(_, dial)| dial.at.elapsed() < REFUSAL_RETENTION);
+        let (addrs, causes): (Vec<String>, Vec<Cause>) = recent
+            .filter_map(|(addr, dial)| Some((addr.clone(), cause_of_answered_join(&dial.trouble)?)))
+            .filter(|(_, cause)| matches!(cause, Cause::OtherAuthority | Cause::OtherCluster))
+            .unzip();
+        let code = Some(causes.first()?.code());
+        let text = format!(
+            "{} is the only member of its cluster, and its join addresses lead to another cluster at {}",
+            status.name,
+            list(&addrs)
+        );
+        Some(Problem { code, text })
+    }
+
     /// Returns whether the certificate expires soon, or `None` if the agent does not renew it by itself.
     pub(in crate::server) fn is_renewal_overdue(&self) -> Option<bool> {
         let identity = Arc::clone(&self.state().identity.as_ref()?.0);
@@ -163,7 +190,8 @@ impl DiagnosticsRecorder {
     }
 
     /// Adds a problem to `status` if the certificate has expired or expires soon, if the agent has no access `table`, and
-    /// if its token is of another cluster. Corrects the cause of a failed join, which only the I/O layer knows.
+    /// if its token or its join addresses are of another cluster. Corrects the cause of a failed join, which only
+    /// the I/O layer knows.
     pub(in crate::server) fn fill_status(&self, status: &mut Status, data: &Path, table: Option<&AccessTable>) {
         if let Some(code) = status.codes.iter_mut().flatten().find(|code| **code == Cause::NoJoinAddress.code())
             && let Some(cause) = self.state().dials.values().filter_map(|it| cause_of_answered_join(&it.trouble)).min()
@@ -173,7 +201,9 @@ impl DiagnosticsRecorder {
         let is_leaderless = status.log_id.is_some() && status.leader.is_none();
         let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
         let foreign = self.token_problem(table, status.leader.is_some());
-        for Problem { code, text } in self.certificate_problem().into_iter().chain(missing).chain(foreign) {
+        let second = self.second_cluster_problem(status);
+        for Problem { code, text } in self.certificate_problem().into_iter().chain(missing).chain(foreign).chain(second)
+        {
             status.codes.resize(status.problems.len(), None);
             status.problems.push(text);
             status.codes.push(code);
