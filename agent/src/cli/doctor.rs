@@ -5,6 +5,7 @@
 
 use super::Global;
 use super::find::{self, AgentTarget};
+use super::finding_groups::FindingGroup;
 use super::output::{self, CliError, Exit, Ui};
 use super::starting;
 use clap::Args;
@@ -34,7 +35,10 @@ const INSPECTION_RESERVE: Duration = Duration::from_secs(3);
 /// Maximum number of other members to probe when an agent does not respond. They are taken from that agent's last known
 /// member list.
 const PROBES_MAX: usize = 16;
+/// Maximum number of lines about the findings that repeat another one. It keeps one cause within a screen.
+const REPETITION_LINES_MAX: usize = 8;
 const LINE_EVIDENCE: &str = "  evidence  ";
+const LINE_LIKEWISE: &str = "  likewise  ";
 const LINE_NEXT: &str = "  next      ";
 const LINE_CONTINUATION: &str = "            ";
 
@@ -340,7 +344,20 @@ fn object<'a>(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>, stored: &'a
     Report { diagnosis: DoctorObject::of(diagnosis, shards), catalogs: catalogs.collect() }
 }
 
-/// Formats the report: a short summary of the state, then one block per finding.
+/// Returns the titles and the evidence of the further findings of `group`, as far as they fit.
+fn repetition_lines(group: &FindingGroup<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for finding in &group.others {
+        lines.push(finding.title.clone());
+        lines.extend(finding.evidence.iter().map(|evidence| format!("  {evidence}")));
+    }
+    if lines.len() > REPETITION_LINES_MAX {
+        return vec![format!("{} more, whose evidence and steps `--format json` shows", group.others.len())];
+    }
+    lines
+}
+
+/// Formats the report: a short summary of the state, then one block for each group of findings.
 fn report_lines(diagnosis: &Diagnosis) -> Vec<String> {
     let mark = if diagnosis.is_healthy() { "✓" } else { "✗" };
     let mut lines = Vec::new();
@@ -350,11 +367,13 @@ fn report_lines(diagnosis: &Diagnosis) -> Vec<String> {
     if diagnosis.is_healthy() {
         lines.push("  no problem was found at the agents that answered".into());
     }
-    for finding in &diagnosis.findings {
+    for group in FindingGroup::all(&diagnosis.findings) {
+        let finding = group.first;
+        let title = finding.title.clone() + &group.suffix();
         if !lines.is_empty() {
             lines.push(String::new());
         }
-        lines.push(format!("{}  {}   [{}]", finding.severity, printable(&finding.title), finding.cause.code()));
+        lines.push(format!("{}  {}   [{}]", finding.severity, printable(&title), finding.cause.code()));
         let block = |lead: &str, text: &[String], numbered: bool, lines: &mut Vec<String>| {
             for (at, item) in text.iter().enumerate() {
                 let lead = if at == 0 { lead } else { LINE_CONTINUATION };
@@ -364,6 +383,7 @@ fn report_lines(diagnosis: &Diagnosis) -> Vec<String> {
         };
         block(LINE_EVIDENCE, &finding.evidence, false, &mut lines);
         block(LINE_NEXT, &finding.next, true, &mut lines);
+        block(LINE_LIKEWISE, &repetition_lines(&group), false, &mut lines);
     }
     lines
 }

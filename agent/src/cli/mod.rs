@@ -19,6 +19,7 @@ mod drain;
 mod event;
 mod explain;
 mod facts;
+mod finding_groups;
 mod forget;
 mod generate;
 mod guesses;

@@ -6,13 +6,15 @@ mod screen;
 
 use super::Global;
 use super::find;
+use super::finding_groups::FindingGroup;
 use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{pins, shard_moves, switch};
 use clap::Args;
 use quorate_client::client::Status;
+use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::limits::printable;
-use quorate_server::json::status::Gathered;
+use quorate_server::json::status::{Gathered, Notice};
 use screen::{Scope, screen};
 
 /// Arguments of `quorate status`.
@@ -53,6 +55,10 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
         let moves =
             shards.iter().copied().flat_map(shard_moves::list_moves).map(|moving| format!("moving    {moving}"));
+        let (status, notices) = match &shards {
+            Ok(shards) if shard.is_none() => (&with_grouped_problems(status, shards), &grouped_notices(shards)),
+            _ => (status, notices),
+        };
         let notices = notices.iter().map(|it| format!("notice    {}  [{}]", printable(&it.text), it.code));
         let scope = shard.map_or(Scope::Cluster(gathered.shard_counts()), Scope::Shard);
         for line in screen(status, *level, *keys, scope)
@@ -81,6 +87,32 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         return Err(CliError::new(Exit::Unhealthy, format!("{subject} is not healthy ({why})"), next));
     }
     if args.check { shards.map(drop) } else { Ok(()) }
+}
+
+/// Returns `status` with one problem for each group of findings about `shards`.
+fn with_grouped_problems(status: &Status, shards: &ShardCase) -> Status {
+    let mut status = status.clone();
+    status.codes.resize(status.problems.len(), None);
+    for group in FindingGroup::all(&shards.findings()) {
+        let Some(first) = status.problems.iter_mut().find(|problem| **problem == group.first.title) else { continue };
+        first.push_str(&group.suffix());
+        for other in group.others {
+            if let Some(at) = status.problems.iter().position(|problem| *problem == other.title) {
+                status.problems.remove(at);
+                status.codes.remove(at);
+            }
+        }
+    }
+    status
+}
+
+fn grouped_notices(shards: &ShardCase) -> Vec<Notice> {
+    let of_group = |group: &FindingGroup<'_>| {
+        let mut notice = Notice::from(group.first.clone());
+        notice.text.push_str(&group.suffix());
+        notice
+    };
+    FindingGroup::all(&shards.notices(None)).iter().map(of_group).collect()
 }
 
 /// Returns whether the agent votes, or the voters are complete without it. An agent that has lost its disk is a new node:

@@ -5,5 +5,6 @@ pub(crate) mod doctor_scenarios;
 mod monitoring;
 mod mtu_black_hole;
 mod notices;
+mod repeated_findings;
 mod reporting;
 mod top;
