@@ -38,7 +38,9 @@ impl Membership {
             }
         }
         let entry = self.roster.get(node);
-        if entry.and_then(|entry| entry.contact()).is_some_and(|known| contact.run < known.run) {
+        // Without its connection, a later run proves nothing: it may have been that of a copied data directory.
+        let connected = entry.filter(|entry| entry.connected).and_then(|entry| entry.contact());
+        if connected.is_some_and(|known| contact.run < known.run) {
             // This connection was made before the peer's latest restart, and is reported late. Ignore it.
             return;
         }

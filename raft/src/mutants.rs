@@ -366,6 +366,12 @@ mutants! {
     /// A connection is accepted although its boot id, which changes at each start, is from before the peer's latest
     /// restart. A connection from a node that runs on a copied data directory is accepted too.
     StaleBootAccepted,
+    /// A copy of a data directory is admitted once it has been started more often than the original.
+    CloneAdmittedByCount,
+    /// A copy of a running agent is refused only while the original responds.
+    RefusedStartForgotten,
+    /// An agent that has run beside the holder of its name takes the name when the holder is silent.
+    NamesakeTakesName,
     /// A node rejoins with the same node id after its disk was wiped.
     WipedKeepsItsId,
 

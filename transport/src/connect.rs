@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::handshake::{self, DialOutcome, Established};
 use crate::inner::Inner;
 use crate::table::{CHANGES_MAX, Class, Link};
-use crate::{Code, DialError, Refused, certificate_update, dial, link, socket};
+use crate::{Code, DialError, Event, Refused, certificate_update, dial, link, socket};
 
 /// The longest time for which an incoming handshake delays a dial. Its source address may be forged.
 const INCOMING_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -73,18 +73,22 @@ async fn dial_now(
 
 /// Inserts an established connection into the table, emits the resulting events, and spawns the task that drives it.
 pub(crate) async fn register(inner: &Arc<Inner>, established: Established) -> Result<(), Refused> {
-    let Established { link, send, recv } = established;
+    let Established { link, send, recv, answer } = established;
     let info = &link.info;
     // Check again that no other process with this node id is connected. The handshake checked this too, but another
     // process may have connected since then.
-    let exclusive =
-        handshake::ensure_single_instance(inner, info.node, (info.boot_epoch, info.boot_id), info.remote).await;
-    let Some(mut permits) = inner.events.reserve(CHANGES_MAX).await else {
+    let boot = (info.boot_epoch, info.boot_id);
+    let exclusive = handshake::ensure_single_instance(inner, info.node, boot, info.remote, answer.as_deref()).await;
+    let answer = answer.filter(|_| link.class == Class::Peer);
+    let Some(mut permits) = inner.events.reserve(CHANGES_MAX + usize::from(answer.is_some())).await else {
         return Err(Code::GoingAway.into());
     };
     if let Err(why) = exclusive {
         link.close(&why);
         return Err(why);
+    }
+    if let Some(answer) = answer {
+        permits.send(Event::PeerAnswered { node: info.node, answer });
     }
     for change in inner.table().insert(&link) {
         permits.send(change);

@@ -240,6 +240,13 @@ impl Endpoint {
         links.iter().for_each(|link| link.close(why));
     }
 
+    /// Like [`disconnect`](Self::disconnect), but only if the connected process has this boot id.
+    #[doc(hidden)]
+    pub fn disconnect_process(&self, node: u64, boot_id: u64, why: &Refused) {
+        let links: Vec<_> = self.inner.table().links_to(node).cloned().collect();
+        links.iter().filter(|link| link.info.boot_id == boot_id).for_each(|link| link.close(why));
+    }
+
     /// Queues one frame for `node` on the main peer connection (as opposed to the bulk connection).
     pub fn send(&self, node: u64, frame: Bytes) -> Result<(), SendError> {
         self.inner.push(node, Class::Peer, &[frame])

@@ -142,6 +142,14 @@ pub enum Event {
         /// The peer's node id.
         node: u64,
     },
+    /// The answer with which a main peer connection was admitted. It precedes the other events of that connection.
+    #[doc(hidden)]
+    PeerAnswered {
+        /// The peer's node id.
+        node: u64,
+        /// The bytes that the gate has admitted.
+        answer: Bytes,
+    },
 }
 
 /// Maximum number of new client streams queued for the caller. Further streams wait in quinn.

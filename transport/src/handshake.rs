@@ -5,11 +5,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quinn::{Connection, SendStream};
 
 use crate::dial::{TlsConnection, write_frame};
 use crate::frame::{FrameError, FrameReader};
-use crate::hello::{self, Kind, VerifiedHello};
+use crate::hello::{self, HelloPayload, Kind, VerifiedHello};
 use crate::incoming::{handshake_aborted, read_handshake_frame};
 use crate::inner::Inner;
 use crate::link;
@@ -17,7 +18,7 @@ use crate::outbox::Outbox;
 use crate::quota::ConnectionPermit;
 use crate::session::Session;
 use crate::table::{Class, InstanceConflict, Link};
-use crate::{Code, DialError, PeerInfo, Reason, Refused, congestion, socket, tuning};
+use crate::{Code, DialError, PeerInfo, Reason, Refused, congestion, lineage, socket, tuning};
 
 /// When a process connects with the node id of another process that is still connected, the old connection is probed.
 /// Each unanswered probe closes one old connection. After this many probes, the new connection is refused.
@@ -28,6 +29,8 @@ pub(crate) struct Established {
     pub(crate) link: Arc<Link>,
     pub(crate) send: SendStream,
     pub(crate) recv: FrameReader,
+    /// The peer's answer about its earlier starts, if it was asked.
+    pub(crate) answer: Option<Bytes>,
 }
 
 /// The outcome of a successful outgoing handshake.
@@ -66,7 +69,18 @@ pub(crate) async fn outgoing(
         refuse(Refused::new(Code::IdentityMismatch, "another node was expected here"));
         return Err(DialError::OtherNode { addr, expected, found });
     }
-    admit(inner, &verified, conn).await.map_err(refuse)?;
+    let mut answer = None;
+    if let Some(gate) = inner.gate.lineage().filter(|_| verified.offers_lineage) {
+        let frame = recv.required().await.map_err(failed)?.bytes;
+        let question = lineage::decode(Kind::Question, &frame).map_err(refuse)?;
+        let own_answer = lineage::encode(Kind::Answer, &gate.answer(&question).map_err(refuse)?);
+        let own_question = lineage::encode(Kind::Question, &gate.question(&verified.hello));
+        write_frame(&mut send, &own_answer).await.map_err(failed)?;
+        write_frame(&mut send, &own_question).await.map_err(failed)?;
+        let frame = recv.required().await.map_err(failed)?.bytes;
+        answer = Some(lineage::decode(Kind::Answer, &frame).map_err(refuse)?);
+    }
+    admit(inner, &verified, conn, answer.as_deref()).await.map_err(refuse)?;
     let existing = inner.table().link(found, class).filter(|link| link.info.boot_id == verified.hello.boot_id).cloned();
     if let Some(existing) = existing.filter(|link| link.conn.close_reason().is_none()) {
         // We are already connected to this process, either through another address or because the process dialled us in
@@ -76,7 +90,7 @@ pub(crate) async fn outgoing(
         return Ok(DialOutcome::Existing(existing));
     }
     write_frame(&mut send, &[Kind::Ready as u8]).await.map_err(failed)?;
-    let connection = establish(inner, class, verified, opened.session.clone(), (send, recv), None);
+    let connection = establish(inner, class, verified, opened.session.clone(), (send, recv), None, answer);
     Ok(DialOutcome::New(Box::new(connection)))
 }
 
@@ -105,25 +119,49 @@ pub(crate) async fn incoming(
         inner.gate.turned_away(&verified.hello, socket::canonical(conn.remote_address()), &stale_instance());
         return Err(stale_instance());
     }
-    admit(inner, &verified, conn).await?;
-    let welcome = encode_hello(inner, Kind::Welcome, conn)?;
+    let mut answer = None;
+    let acceptance = if let Some(gate) = inner.gate.lineage().filter(|_| verified.offers_lineage) {
+        let ask = async {
+            let welcome = encode_hello(inner, Kind::Welcome, conn)?;
+            let own_question = lineage::encode(Kind::Question, &gate.question(&verified.hello));
+            write_frame(&mut send, &welcome).await.map_err(handshake_aborted)?;
+            write_frame(&mut send, &own_question).await.map_err(handshake_aborted)?;
+            answer = Some(lineage::decode(Kind::Answer, &read_handshake_frame(&mut recv).await?)?);
+            lineage::decode(Kind::Question, &read_handshake_frame(&mut recv).await?)
+        };
+        let question = tokio::time::timeout(deadline, ask).await.map_err(timed_out)??;
+        admit(inner, &verified, conn, answer.as_deref()).await?;
+        lineage::encode(Kind::Answer, &gate.answer(&question)?)
+    } else {
+        admit(inner, &verified, conn, None).await?;
+        encode_hello(inner, Kind::Welcome, conn)?
+    };
     let finish = async {
-        write_frame(&mut send, &welcome).await.map_err(handshake_aborted)?;
+        write_frame(&mut send, &acceptance).await.map_err(handshake_aborted)?;
         // Wait for Ready, which shows that the dialler accepts us too. Otherwise we could report a peer as connected
         // although it rejects us.
         let ready = read_handshake_frame(&mut recv).await?;
         if *ready == [Kind::Ready as u8] { Ok(()) } else { Err(Refused::from(Code::Malformed)) }
     };
     tokio::time::timeout(deadline, finish).await.map_err(timed_out)??;
-    Ok(establish(inner, class, verified, session.clone(), (send, recv), Some(permit)))
+    Ok(establish(inner, class, verified, session.clone(), (send, recv), Some(permit), answer))
 }
 
 /// Applies the admission policy, then checks that no other process with the same node id is connected and alive.
-async fn admit(inner: &Inner, verified: &VerifiedHello, conn: &Connection) -> Result<(), Refused> {
+async fn admit(
+    inner: &Inner,
+    verified: &VerifiedHello,
+    conn: &Connection,
+    answer: Option<&[u8]>,
+) -> Result<(), Refused> {
     let remote = socket::canonical(conn.remote_address());
     let boot = (verified.hello.boot_epoch, verified.hello.boot_id);
-    let verdict = match inner.gate.admit(&verified.hello, remote) {
-        Ok(()) => ensure_single_instance(inner, verified.hello.node, boot, remote).await,
+    let by_policy = match inner.gate.lineage().zip(answer) {
+        Some((gate, answer)) => gate.admit_answer(&verified.hello, answer),
+        None => inner.gate.admit(&verified.hello, remote),
+    };
+    let verdict = match by_policy {
+        Ok(()) => ensure_single_instance(inner, verified.hello.node, boot, remote, answer).await,
         refused => refused,
     };
     if let Err(why) = &verdict {
@@ -141,6 +179,7 @@ pub(crate) async fn ensure_single_instance(
     node: u64,
     boot: (u64, u64),
     remote: SocketAddr,
+    answer: Option<&[u8]>,
 ) -> Result<(), Refused> {
     for _ in 0..PROBES_MAX {
         let conflict = inner.table().instance_conflict(node, boot, remote);
@@ -152,6 +191,9 @@ pub(crate) async fn ensure_single_instance(
             InstanceConflict::OtherInstance(old) => old,
         };
         if link::probe(inner, &old).await {
+            if let Some((gate, answer)) = inner.gate.lineage().zip(answer) {
+                gate.duplicate(&old.info, answer);
+            }
             return Err(stale_instance());
         }
         old.close(&Code::Superseded.into());
@@ -174,8 +216,9 @@ fn establish(
     session: Arc<Session>,
     (send, recv): (SendStream, FrameReader),
     permit: Option<ConnectionPermit>,
+    answer: Option<Bytes>,
 ) -> Established {
-    let VerifiedHello { hello, observed } = verified;
+    let VerifiedHello { hello, observed, .. } = verified;
     let (limits, conn) = (&inner.limits, &session.conn);
     let (queue_bytes_max, frame_bytes_max) = match class {
         Class::Peer => (limits.peer_queue_bytes_max, limits.peer_frame_bytes_max),
@@ -200,13 +243,14 @@ fn establish(
     }
     let outbox = Outbox::new(queue_bytes_max, frame_bytes_max);
     let link = Link::new(inner.next_id(), class, info, session, outbox, permit);
-    Established { link: Arc::new(link), send, recv: recv.with_max(frame_bytes_max) }
+    Established { link: Arc::new(link), send, recv: recv.with_max(frame_bytes_max), answer }
 }
 
 /// Encodes the local Hello or Welcome, signed for this connection.
 fn encode_hello(inner: &Inner, kind: Kind, conn: &Connection) -> Result<Vec<u8>, Refused> {
     let observed = socket::canonical(conn.remote_address());
     let payload = hello::local_payload(&inner.local, inner.log_id(), inner.cluster, inner.port, observed);
+    let payload = HelloPayload { lineage: inner.gate.lineage().is_some(), ..payload };
     hello::encode_signed(kind, &payload, &inner.local.key, &exporter(conn))
 }
 

@@ -6,6 +6,7 @@
 //! | Hello, Welcome | kind (1 or 2), MessagePack map, Ed25519 signature (64) |
 //! | Ready | kind (3) |
 //! | rpc Hello, rpc Welcome | kind (4 or 5), MessagePack map |
+//! | Question, Answer | kind (6 or 7), bytes of the [`Gate`](crate::Gate); see `lineage.rs` |
 //!
 //! The handshake frames are the first frames on the first stream that the dialler opens. On `peer` and `bulk`
 //! connections, that stream stays open and carries all later frames. On `rpc` connections, the client may finish its
@@ -29,6 +30,7 @@
 //! | `advertised` | the address at which to dial the sender, or nil | yes | | |
 //! | `port` | the sender's UDP port, u16 | yes | | |
 //! | `observed` | the receiver's address as seen by the sender | yes | | yes |
+//! | `lineage` | true if the sender offers Question and Answer | optional | | |
 //!
 //! An address is a map with one entry: `{"V4": [[a, b, c, d], port]}`, or `"V6"` with 16 bytes as integers.
 //!
@@ -67,6 +69,8 @@ pub(crate) enum Kind {
     Ready = 3,
     RpcHello = 4,
     RpcWelcome = 5,
+    Question = 6,
+    Answer = 7,
 }
 
 /// The payload of a Hello or Welcome between agents.
@@ -86,6 +90,8 @@ pub(crate) struct HelloPayload {
     pub(crate) port: u16,
     /// The receiver's address as seen by the sender.
     pub(crate) observed: SocketAddr,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lineage: bool,
 }
 
 /// The payload of an RPC client's Hello.
@@ -144,6 +150,7 @@ pub(crate) type Export<'a> = &'a dyn Fn(&mut [u8], &[u8], &[u8]) -> bool;
 pub(crate) struct VerifiedHello {
     pub(crate) hello: PeerHello,
     pub(crate) observed: SocketAddr,
+    pub(crate) offers_lineage: bool,
 }
 
 /// Builds the local Hello or Welcome payload for the peer at `observed`.
@@ -168,6 +175,7 @@ pub(crate) fn local_payload(
         advertised: local.advertise,
         port,
         observed,
+        lineage: false,
     }
 }
 
@@ -229,7 +237,7 @@ pub(crate) fn decode_verified(
         bulk,
         dialled: kind == Kind::Welcome,
     };
-    Ok(VerifiedHello { hello, observed: payload.observed })
+    Ok(VerifiedHello { hello, observed: payload.observed, offers_lineage: payload.lineage })
 }
 
 /// Encodes an RPC client's Hello frame.

@@ -154,6 +154,7 @@ mod inner;
 pub mod join;
 mod join_server;
 mod key;
+mod lineage;
 mod link;
 mod lock;
 mod options;
@@ -188,6 +189,8 @@ pub use endpoint::Endpoint;
 pub use error::{BindError, DialError, ExchangeError, SendError};
 pub use event::{Event, Events, PeerInfo};
 pub use key::{KeyError, NodeKey, is_statement_of, node_id};
+#[doc(hidden)]
+pub use options::LineageGate;
 pub use options::{Gate, Limits, LocalNode, LogId, OpenGate, Options, PeerHello, Secrets};
 pub use runtime::runtime;
 pub use sanitize::sanitize;

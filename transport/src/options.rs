@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_certs::{AgentName, Identity};
 
-use crate::{NodeKey, Refused};
+use crate::{NodeKey, PeerInfo, Refused};
 
 /// The id of a replicated log. Opaque to the transport.
 pub type LogId = [u8; 16];
@@ -115,6 +115,30 @@ pub trait Gate: Send + Sync {
     /// Called when an authenticated peer is refused, either by this policy or because another running process has the
     /// same node id. Must not block.
     fn turned_away(&self, _peer: &PeerHello, _from: SocketAddr, _why: &Refused) {}
+
+    /// Returns the policy that replaces [`admit`](Self::admit) for the peers that have one too.
+    #[doc(hidden)]
+    fn lineage(&self) -> Option<&dyn LineageGate> {
+        None
+    }
+}
+
+/// An admission policy that asks a peer about the earlier starts of its data directory. No method may block, and each
+/// question and answer must be shorter than [`Limits::hello_bytes_max`].
+#[doc(hidden)]
+pub trait LineageGate: Send + Sync {
+    /// Returns the question for `peer`.
+    fn question(&self, peer: &PeerHello) -> Vec<u8>;
+
+    /// Answers the question of a peer, which may not have been admitted yet.
+    fn answer(&self, question: &[u8]) -> Result<Vec<u8>, Refused>;
+
+    /// Admits or refuses a peer that has given `answer`.
+    fn admit_answer(&self, peer: &PeerHello, answer: &[u8]) -> Result<(), Refused>;
+
+    /// Called when the peer that has given `answer` is refused, because the process `running` has the same node id, and
+    /// has responded to a probe that was sent after that answer.
+    fn duplicate(&self, running: &PeerInfo, answer: &[u8]);
 }
 
 /// A [`Gate`] that admits every agent of the cluster.

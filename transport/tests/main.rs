@@ -6,6 +6,7 @@ mod common;
 mod crashes;
 mod expiry;
 mod hostile;
+mod lineage;
 mod peers;
 mod streams;
 mod trust;

@@ -5,7 +5,7 @@
 
 use crate::bootstrap::Record;
 use crate::checkpoint::{Checkpoint, Loaded, RejectedCheckpoint, Store, Written, check_against_log};
-use crate::node::{AccessFile, Boot, KnownPeer, Node, OpenedShard, Options, ShardBoot};
+use crate::node::{AccessFile, Boot, KnownPeer, Node, OpenedShard, Options, ShardBoot, StoredLineage};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::wal::{Entry, EntryHeader, Error, Opened, Reader, Recovered, Writer};
 use quorate_raft::{LogIndex, Now};
@@ -41,6 +41,7 @@ pub struct PersistedState {
     /// The catalog file, and the folders of shards.
     pub shards: ShardBoot,
     pub access: AccessFile,
+    pub lineage: StoredLineage,
 }
 
 impl RecoveredStorage {
@@ -71,10 +72,10 @@ impl RecoveredStorage {
         options: Options,
         now: Now,
     ) -> Result<(Node, Writer, Reader), quorate_membership::Error> {
-        let PersistedState { known, tags, record, facts, shards, access } = remembered;
+        let PersistedState { known, tags, record, facts, shards, access, lineage } = remembered;
         let (OpenedShard { boot, measured, is_unconfirmed }, writer, reader) = self.into_shard();
         let boot = Boot { known, tags, record, facts, ..boot };
-        let mut node = Node::restore_with(options, boot, measured, (shards, access), now)?;
+        let mut node = Node::restore_with(options, boot, measured, (shards, access), lineage, now)?;
         if is_unconfirmed {
             node.resume_unconfirmed_state();
         }

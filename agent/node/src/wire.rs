@@ -29,6 +29,8 @@
 //!                     topics are enabled
 //! 44 ACCESS           a message about the access table, as MessagePack with field names; requires feature level 9
 //! 45 SIGNING_KEY      a message about the signing key, as MessagePack with field names; only with an own authority
+//! 46 LINEAGE          a message about the registration of a start, as MessagePack with field names; only if both
+//!                     greetings have offered `lineage`
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 
@@ -65,6 +67,7 @@ const SHARD: u8 = 42;
 const SHARDS: u8 = 43;
 const ACCESS: u8 = 44;
 const SIGNING_KEY: u8 = 45;
+const LINEAGE: u8 = 46;
 
 /// Encodes a message as a frame in several parts, so that entries and batches are not copied.
 #[must_use]
@@ -137,6 +140,7 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
         }
         PeerMessage::Access(message) => vec![[&[ACCESS], &encode_named(message)[..]].concat().into()],
         PeerMessage::SigningKey(message) => vec![[&[SIGNING_KEY], &encode_named(message)[..]].concat().into()],
+        PeerMessage::Lineage(message) => vec![[&[LINEAGE], &encode_named(message)[..]].concat().into()],
         PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
     }
 }
@@ -285,6 +289,7 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
         SHARDS => Ok(PeerMessage::Shards(Box::new(decode(&fields.rest(), "message about shards")?))),
         ACCESS => Ok(PeerMessage::Access(Box::new(decode(&fields.rest(), "message about access")?))),
         SIGNING_KEY => Ok(PeerMessage::SigningKey(Box::new(decode(&fields.rest(), "message about the signing key")?))),
+        LINEAGE => Ok(PeerMessage::Lineage(decode(&fields.rest(), "message about a registration")?)),
         _ => Err(Malformed("peer frame kind")),
     }
 }

@@ -67,7 +67,7 @@ async fn exchange(global: &Global, token: &JoinToken, certs: &Path) -> Result<Id
     };
     refuse_other_files(&dir, certs)?;
     let joiner = Joiner::with_token(token).map_err(|error| find::identity_error(&error))?;
-    let enrolment = Enrolment { dir: dir.into(), joiner, agent_name: None, addrs: &global.addrs() };
+    let enrolment = Enrolment { dir: dir.into(), joiner, agent_name: None, applicant: None, addrs: &global.addrs() };
     enrolment.join(global.timeout).await.map_err(|error| match (login_error(error), Identity::load(certs)) {
         (error, Ok(present)) if error.exit == Exit::NotAuthorised => {
             let (dir, name) = (certs.display(), present.principal().name());

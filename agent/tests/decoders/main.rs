@@ -13,6 +13,7 @@ mod checkpoint;
 mod enrolment;
 mod formation;
 mod gossip;
+mod lineage;
 mod text;
 mod topics;
 mod wire;

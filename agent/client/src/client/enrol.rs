@@ -10,7 +10,7 @@ use quorate_protocol::api::WriteEffect;
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::log;
-use quorate_protocol::wire::enrol::{self, EnrolRequest, Enrolled};
+use quorate_protocol::wire::enrol::{self, Applicant, EnrolRequest, Enrolled};
 use quorate_transport::{DialError, join};
 use std::path::Path;
 use std::sync::Arc;
@@ -159,6 +159,8 @@ pub struct Enrolment<'a> {
     pub joiner: Joiner,
     /// `None` for a client.
     pub agent_name: Option<String>,
+    /// `None` unless an agent joins.
+    pub applicant: Option<Applicant>,
     /// The agents to ask, as `HOST:PORT`, in order of preference.
     pub addrs: &'a [String],
 }
@@ -220,7 +222,8 @@ impl Enrolment<'_> {
         });
         let key = key.await?;
         let request = EnrolRequest { csr: key.csr().map_err(EnrolError::Files)?, agent_name: self.agent_name.clone() };
-        let Enrolled { cert_pem, ca_pem } = self.first_response(enrol::encode_request(&request), deadline).await?;
+        let request = enrol::encode_application(request, self.applicant);
+        let Enrolled { cert_pem, ca_pem } = self.first_response(request, deadline).await?;
         let issued = Issued { cert_pem, key_pem: key.pem().to_owned(), ca_pem };
         Identity::from_issued(&issued).map_err(EnrolError::Unusable)?;
         self.with_dir(move |dir| dir.install(&issued)).await
@@ -271,7 +274,7 @@ pub async fn renew(dir: &Path, identity: &Identity, addrs: &[String]) -> Result<
     let Some(locked) = IdentityDir::try_lock(dir).map_err(EnrolError::Files)? else { return Ok(()) };
     if is_unchanged().map_err(EnrolError::Files)? {
         let joiner = Joiner::for_renewal(identity, None).map_err(EnrolError::Files)?;
-        let enrolment = Enrolment { dir: Arc::new(locked), joiner, agent_name: None, addrs };
+        let enrolment = Enrolment { dir: Arc::new(locked), joiner, agent_name: None, applicant: None, addrs };
         let renewed = enrolment.attempt(Instant::now() + ATTEMPT_TIMEOUT).await?;
         log::info!("the certificate of {} was renewed until {}", renewed.principal(), renewed.not_after());
     }

@@ -107,4 +107,4 @@ pub fn seed(log_id: &[u8; 16]) -> u64 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -12,7 +12,7 @@ use quorate_raft::{Term, Wall};
 use std::collections::BTreeSet;
 
 /// Builds a checkpoint at entry `index` with the given number of streams.
-pub(super) fn example(index: u64, streams: usize) -> Checkpoint {
+pub(crate) fn example(index: u64, streams: usize) -> Checkpoint {
     let mut registry = Registry::default();
     let register =
         |node, name: &str| Command::Register(Registration { node, name: name.into(), epoch: node, boot: 7 * node });

@@ -3,8 +3,11 @@
 //! Admission control does not filter Raft traffic, because this node's copy of the member registry may be out of date,
 //! and a lagging voter must still receive messages from its leader.
 
-use super::boots::Boots;
+use super::boots::{Boots, KnownStarts};
 use super::denied::Denied;
+use super::lineage_io::{LineageInput, Question};
+use super::references::Answer;
+use super::starts::{Start, Starts};
 use crate::machine::registry::Registry;
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +25,10 @@ pub struct Gate(Arc<AdmissionState>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct AdmissionState {
-    /// The newest known boot epoch (start count) and boot id (random id of that start) of each node.
-    boots: Boots,
+    known: Arc<KnownStarts>,
+    /// `None` until the node has published a gate.
+    lineage: Option<OwnLineage>,
+    namesakes: Namesakes,
     /// The member names that are still reserved. A name is reserved while the node that holds it is alive, and for a
     /// limited time after that node becomes unreachable.
     held: BTreeMap<String, NameReservation>,
@@ -35,6 +40,21 @@ struct AdmissionState {
     own: (String, u64),
     /// The feature level (cluster-wide format version) that a connecting agent must support.
     level: u32,
+}
+
+/// What this agent needs to answer the questions of its peers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OwnLineage {
+    pub(crate) starts: Arc<Starts>,
+    pub(crate) is_namesake: bool,
+}
+
+/// What the gate needs to refuse the agents that have run beside the holders of their names.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Namesakes {
+    pub(super) known: BTreeSet<u64>,
+    /// The silent nodes that keep their names against namesakes, by name.
+    pub(super) holders: BTreeMap<String, u64>,
 }
 
 /// The node that holds a member name, and how much longer the name stays reserved if that node remains unreachable. The
@@ -72,24 +92,58 @@ impl Gate {
         registry: &Registry,
         held: impl Fn(u64) -> Option<NameReservation>,
         needed: impl Fn(u64) -> bool,
+        (lineage, namesakes): (Option<OwnLineage>, Namesakes),
     ) -> Self {
         let held = registry.nodes().filter_map(|r| Some((r.name.clone(), held(r.node)?))).collect();
         let superseded = registry.superseded().collect();
         let forgotten = registry.forgotten().map(|(node, _)| node).filter(|node| !needed(*node)).collect();
         let level = registry.level();
-        Self(Arc::new(AdmissionState { boots: boots.clone(), held, superseded, forgotten, own, level }))
+        let known = Arc::clone(boots.known());
+        Self(Arc::new(AdmissionState { known, lineage, namesakes, held, superseded, forgotten, own, level }))
+    }
+
+    /// Returns the question for a caller with the id `node`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn question(&self, node: u64) -> Question {
+        let references = self.0.known.references(node).cloned().unwrap_or_default();
+        Question { references, is_namesake: self.0.namesakes.known.contains(&node) }
+    }
+
+    /// Answers a peer's question, unless the node has not started yet. Also returns what the node must learn from it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn answer(&self, question: &Question) -> Option<(Answer, Option<LineageInput>)> {
+        let own = self.0.lineage.as_ref()?;
+        let answer = Answer::to(&question.references, &own.starts, own.is_namesake);
+        let input = if question.is_namesake && !own.is_namesake {
+            Some(LineageInput::Namesake)
+        } else {
+            question.references.check(&answer).is_err().then_some(LineageInput::Disputed)
+        };
+        Some((answer, input))
     }
 
     /// Checks whether `caller` may connect.
     pub fn admit(&self, caller: &Caller<'_>) -> Result<(), Denied> {
-        let AdmissionState { boots, held, superseded, forgotten, own, level } = &*self.0;
+        self.admit_answer(caller, &Answer::unknown(Start { epoch: caller.epoch, boot: caller.boot }))
+    }
+
+    /// Checks whether `caller` may connect, after it has answered the [question](Self::question).
+    #[doc(hidden)]
+    pub fn admit_answer(&self, caller: &Caller<'_>, answer: &Answer) -> Result<(), Denied> {
+        let AdmissionState { known, namesakes, held, superseded, forgotten, own, level, .. } = &*self.0;
         let node = caller.node;
         if forgotten.contains(&node) {
             return Err(Denied::Forgotten);
         }
-        boots.check(node, caller.epoch, caller.boot)?;
+        known.references(node).map_or(Ok(()), |references| references.check(answer))?;
         if caller.supports < *level && !mutant!(OldProgramAdmitted) {
             return Err(Denied::Level { needed: *level, supports: caller.supports });
+        }
+        let is_namesake = caller.log_id.is_none() && (answer.is_namesake || namesakes.known.contains(&node));
+        if let Some(&holder) = namesakes.holders.get(caller.name).filter(|holder| is_namesake && **holder != node) {
+            return Err(Denied::Namesake { holder });
         }
         let ours = NameReservation { holder: own.1, remaining: None };
         let held = if caller.name == own.0 { Some(&ours) } else { held.get(caller.name) };
@@ -131,7 +185,7 @@ mod tests {
         let (mut registry, mut boots) = (Registry::default(), Boots::default());
         for (node, name) in names {
             registry.command(Command::Register(Registration { node: *node, name: (*name).into(), epoch: 5, boot: 50 }));
-            boots.observe(*node, 5, 50);
+            boots.update(*node, |references| references.observe((5, 50).into()));
         }
         (registry, boots)
     }
@@ -150,6 +204,7 @@ mod tests {
                 _ => None,
             },
             |_| false,
+            Default::default(),
         );
         let admit = |node, name, epoch, boot| gate.admit(&caller(node, name, epoch, boot));
         assert_eq!(admit(2, "b", 4, 40), Err(Denied::Stale { got: 4, known: 5 }));
@@ -169,7 +224,9 @@ mod tests {
     #[test]
     fn agent_below_cluster_feature_level_is_rejected() {
         let (mut registry, boots) = registry(&[(2, "b")]);
-        let draw = |registry: &Registry| Gate::build(("a".into(), 1), &boots, registry, |_| None, |_| false);
+        let draw = |registry: &Registry| {
+            Gate::build(("a".into(), 1), &boots, registry, |_| None, |_| false, Default::default())
+        };
         let old = Caller { supports: 2, ..caller(2, "b", 5, 50) };
         assert_eq!(draw(&registry).admit(&old), Ok(()));
         registry.command(Command::RaiseLevel { level: 3 });
@@ -185,7 +242,8 @@ mod tests {
     fn removed_node_is_admitted_while_raft_group_needs_it() {
         let (mut registry, boots) = registry(&[(1, "a"), (2, "b")]);
         registry.command(Command::Remove { node: 2, name: "b".into(), heir: None });
-        let draw = |needed| Gate::build(("a".into(), 1), &boots, &registry, |_| None, move |_| needed);
+        let draw =
+            |needed| Gate::build(("a".into(), 1), &boots, &registry, |_| None, move |_| needed, Default::default());
         assert_eq!(draw(true).admit(&caller(2, "b", 5, 50)), Ok(()));
         assert_eq!(draw(false).admit(&caller(2, "b", 5, 50)), Err(Denied::Forgotten));
     }
@@ -197,7 +255,8 @@ mod tests {
     fn agent_with_log_is_admitted_unless_superseded() {
         let alive = |holder| Some(NameReservation { holder, remaining: None });
         let (mut registry, boots) = registry(&[(2, "b")]);
-        let draw = |registry: &Registry| Gate::build(("a".into(), 1), &boots, registry, alive, |_| false);
+        let draw =
+            |registry: &Registry| Gate::build(("a".into(), 1), &boots, registry, alive, |_| false, Default::default());
         let new = Caller { log_id: Some(LOG), ..caller(9, "b", 1, 9) };
         assert_eq!(draw(&registry).admit(&new), Ok(()));
         assert_eq!(draw(&registry).admit(&Caller { log_id: Some([8; 16]), ..new }), Ok(()), "a history of its own");

@@ -1,25 +1,58 @@
-//! A table of the newest known boot (agent start) of each data directory.
+//! The table of the known starts of each node. `references.rs` has the rule that uses them.
 //!
-//! An agent that presents an older boot of the same directory runs on a copy or a backup, and is rejected. To make this
-//! check reliable, the table never evicts a node. The table is also filled before any connection is accepted. Its
-//! sources are the log entries on disk, committed or not, and the saved peer addresses.
+//! The table is filled before any connection is accepted, and evicts no node while the agent runs. Its sources are its own
+//! file, the log's entries, committed or not, and the saved peer addresses, which earlier versions write too.
 
-use super::denied::Denied;
 use super::options::Boot;
+use super::references::{Answer, References};
+use super::starts::{Rank, Start};
+use crate::checkpoint::{self, Checkpoint};
 use crate::machine::bootstrap::Bootstrap;
 use crate::machine::registry::{Command, Registration};
-use quorate_raft::mutant;
+use quorate_raft::Position;
 use quorate_raft::wal::{Entry, EntryKind};
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The maximum number of nodes that are added from connections and saved addresses. This is far above the largest
 /// cluster size. The limit does not apply to nodes that are registered in the log, because the log already bounds their
 /// number.
 const NODES_MAX: usize = 16_384;
 
-/// The newest known boot epoch (start count) and boot id (random id of that start) of each node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Boots(BTreeMap<u64, (u64, u64)>);
+/// The part of the table that is published and stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownStarts(BTreeMap<u64, KnownNode>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct KnownNode {
+    references: References,
+    /// The start that the registry lists. The registry ignores a registration with a lower epoch.
+    listed: Option<Start>,
+}
+
+impl KnownStarts {
+    pub(crate) fn references(&self, node: u64) -> Option<&References> {
+        self.0.get(&node).map(|known| &known.references)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
+        self.0.retain(|node, _| is_wanted(*node));
+    }
+}
+
+/// The known starts of each node, and the answers of the connected ones.
+#[derive(Debug, Default)]
+pub(crate) struct Boots {
+    known: Arc<KnownStarts>,
+    answers: BTreeMap<u64, Answer>,
+    /// The nodes that have changed since `take_changed`.
+    changed: BTreeSet<u64>,
+}
 
 /// Returns the node registrations in a log entry: one for a `Register` command, or those of the initial members for a
 /// bootstrap entry.
@@ -37,62 +70,138 @@ pub(crate) fn registrations(entry: &Entry) -> Vec<Registration> {
     }
 }
 
+/// Returns the rank of a registration. Epoch zero names no start.
+fn rank_of(registration: &Registration, log_id: Option<[u8; 16]>, at: Position) -> Option<Rank> {
+    let start = Start { epoch: registration.epoch, boot: registration.boot };
+    let log = checkpoint::seed(&log_id?);
+    (start.epoch > 0).then_some(Rank { log, term: at.term.0, index: at.index.0, start })
+}
+
 impl Boots {
-    /// Builds the table from the log entries on disk, committed or not, and from the saved peer addresses.
-    pub(crate) fn on_disk(boot: &Boot) -> Self {
-        let mut boots = Self::default();
-        boot.control.iter().for_each(|entry| boots.observe_entry(entry));
-        boot.known.iter().for_each(|known| boots.observe(known.node, known.epoch, known.boot));
+    /// Builds the table from the `stored` one and the rest of the data directory.
+    pub(crate) fn on_disk(stored: KnownStarts, boot: &Boot) -> Self {
+        let mut boots = Self { known: Arc::new(stored), ..Self::default() };
+        boot.checkpoints.checkpoint.iter().for_each(|checkpoint| boots.load_checkpoint(checkpoint));
+        boot.control.iter().for_each(|entry| boots.observe_entry(boot.meta.log_id, entry));
+        for known in &boot.known {
+            boots.update(known.node, |references| references.observe(Start { epoch: known.epoch, boot: known.boot }));
+        }
         boots
     }
 
-    /// Records a boot (agent start) of `node`. Earlier boots of the same data directory are rejected from now on.
-    pub(crate) fn observe(&mut self, node: u64, epoch: u64, boot: u64) {
-        // Epochs start at 1. Zero means that no boot has been seen.
-        if epoch > 0 && (self.0.len() < NODES_MAX || self.0.contains_key(&node)) {
-            self.insert_if_newer(node, epoch, boot);
+    pub(crate) fn known(&self) -> &Arc<KnownStarts> {
+        &self.known
+    }
+
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Changes the references of `node`, unless it is new and the table is full.
+    pub(crate) fn update(&mut self, node: u64, change: impl FnOnce(&mut References)) {
+        if self.known.len() < NODES_MAX || self.known.0.contains_key(&node) {
+            self.update_unbounded(node, |known| change(&mut known.references));
         }
     }
 
-    fn insert_if_newer(&mut self, node: u64, epoch: u64, boot: u64) {
-        let known = self.0.entry(node).or_insert((epoch, boot));
-        if known.0 < epoch {
-            *known = (epoch, boot);
+    fn update_unbounded(&mut self, node: u64, change: impl FnOnce(&mut KnownNode)) {
+        let before = self.known.0.get(&node).cloned().unwrap_or_default();
+        let mut after = before.clone();
+        change(&mut after);
+        if after != before {
+            Arc::make_mut(&mut self.known).0.insert(node, after);
+            self.changed.insert(node);
         }
     }
 
-    /// Records the boot epoch (start count) and boot id of each node that a log entry registers.
-    pub(crate) fn observe_entry(&mut self, entry: &Entry) {
-        for Registration { node, epoch, boot, .. } in registrations(entry) {
-            // Ignore the table's size limit for registered nodes. Otherwise, agents that merely connect could fill the
-            // table and keep registered nodes out.
-            self.insert_if_newer(node, epoch, boot);
+    /// Records the registrations of an entry that may not be committed.
+    pub(crate) fn observe_entry(&mut self, log_id: Option<[u8; 16]>, entry: &Entry) {
+        for registration in registrations(entry) {
+            if let Some(rank) = rank_of(&registration, log_id, entry.header().position()) {
+                self.update_unbounded(registration.node, |known| known.references.register(rank));
+            }
         }
     }
 
-    /// Loads the newest known boot (agent start) of each node from a checkpoint.
-    pub(crate) fn load_checkpoint(&mut self, boots: &[(u64, u64, u64)]) {
-        boots.iter().for_each(|(node, epoch, boot)| self.insert_if_newer(*node, *epoch, *boot));
+    /// Records the registrations of a committed entry.
+    pub(crate) fn apply_entry(&mut self, log_id: Option<[u8; 16]>, entry: &Entry) {
+        for registration in registrations(entry) {
+            let Some(rank) = rank_of(&registration, log_id, entry.header().position()) else { continue };
+            self.update_unbounded(registration.node, |known| {
+                known.references.register(rank);
+                known.listed = known.listed.filter(|listed| listed.epoch > rank.start.epoch).or(Some(rank.start));
+            });
+        }
     }
 
-    /// Returns all known boots as `(node id, epoch, boot id)`, ordered by node id.
+    /// Records the registrations of a checkpoint. It lacks their positions, so the new ones get its own.
+    pub(crate) fn load_checkpoint(&mut self, checkpoint: &Checkpoint) {
+        for registration in checkpoint.state.registry.nodes() {
+            let Some(rank) = rank_of(registration, Some(checkpoint.log_id), checkpoint.last.position()) else {
+                continue;
+            };
+            self.update_unbounded(registration.node, |known| {
+                let registered = known.references.registered.filter(|known| known.applies_to(rank.log));
+                if registered.is_none_or(|it| it.start != rank.start && known.listed != Some(rank.start)) {
+                    known.references.register(rank);
+                }
+                known.listed = known.listed.filter(|listed| listed.epoch > rank.start.epoch).or(Some(rank.start));
+            });
+        }
+        for &(node, epoch, boot) in &checkpoint.boots {
+            // These are the observations of the checkpoint's writer, which a rank may have overruled.
+            if !self.known.references(node).is_some_and(References::has_rank) {
+                self.update_unbounded(node, |known| known.references.observe(Start { epoch, boot }));
+            }
+        }
+    }
+
+    /// Discards the ranks of other logs than the one with the seed `log`.
+    pub(crate) fn forget_other_logs(&mut self, log: u64) {
+        for node in Vec::from_iter(self.known.0.keys().copied()) {
+            self.update(node, |references| references.forget_other_logs(log));
+        }
+    }
+
+    pub(crate) fn set_answer(&mut self, node: u64, answer: Answer) {
+        self.answers.insert(node, answer);
+    }
+
+    /// Returns the answer of the connected process `start`, or `None` if it was not asked.
+    pub(crate) fn answer(&self, node: u64, start: Start) -> Option<&Answer> {
+        self.answers.get(&node).filter(|answer| answer.start == start)
+    }
+
+    pub(crate) fn forget_answer(&mut self, node: u64, start: Start) {
+        if self.answer(node, start).is_some() {
+            self.answers.remove(&node);
+        }
+    }
+
+    /// Returns whether the connected process `start` still passes the check, without another question.
+    pub(crate) fn admits(&self, node: u64, start: Start) -> bool {
+        self.known.references(node).is_none_or(|references| match self.answer(node, start) {
+            Some(answer) => references.check(answer).is_ok() && references.are_covered_by(answer),
+            None => references.check(&Answer::unknown(start)).is_ok(),
+        })
+    }
+
+    /// Returns the newest registration of `node`.
+    pub(crate) fn registered(&self, node: u64) -> Option<Rank> {
+        self.known.references(node)?.registered
+    }
+
+    /// Returns the start with the highest count of each node as `(node id, epoch, boot id)`, ordered by node id.
     pub(crate) fn all(&self) -> impl Iterator<Item = (u64, u64, u64)> {
-        self.0.iter().map(|(node, (epoch, boot))| (*node, *epoch, *boot))
+        self.known.0.iter().filter_map(|(node, known)| {
+            let start = known.listed.into_iter().chain(known.references.newest()).max_by_key(|start| start.epoch)?;
+            Some((*node, start.epoch, start.boot))
+        })
     }
 
     /// Returns the epoch and id of the newest known boot of `node`.
     pub(crate) fn of(&self, node: u64) -> Option<(u64, u64)> {
-        self.0.get(&node).copied()
-    }
-
-    /// Rejects a boot (agent start) if its epoch (start count) is lower than the known epoch. Also rejects a boot that
-    /// has the known epoch but a different boot id.
-    pub(crate) fn check(&self, node: u64, epoch: u64, boot: u64) -> Result<(), Denied> {
-        match self.of(node).filter(|_| !mutant!(StaleBootAccepted)) {
-            Some((known, _)) if epoch < known => Err(Denied::Stale { got: epoch, known }),
-            Some((known, of)) if epoch == known && boot != of => Err(Denied::Copy { epoch }),
-            _ => Ok(()),
-        }
+        self.known.references(node)?.newest().map(Into::into)
     }
 }
 
@@ -103,17 +212,17 @@ mod tests {
     #[test]
     fn boot_table_keeps_newest_boot_and_is_bounded() {
         let mut boots = Boots::default();
-        boots.observe(1, 5, 50);
-        boots.observe(1, 4, 40);
-        boots.observe(1, 5, 51);
+        for start in [(5, 50), (4, 40), (5, 51)] {
+            boots.update(1, |references| references.observe(start.into()));
+        }
         assert_eq!(boots.of(1), Some((5, 50)));
         for node in 2..19_000 {
-            boots.observe(node, 1, 1);
+            boots.update(node, |references| references.observe((1, 1).into()));
         }
-        assert_eq!(boots.0.len(), NODES_MAX);
-        boots.insert_if_newer(20_000, 1, 1);
+        assert_eq!(boots.known.len(), NODES_MAX);
+        boots.update_unbounded(20_000, |known| known.references.observe((1, 1).into()));
         assert_eq!(boots.of(20_000), Some((1, 1)), "the log is believed all the same");
-        boots.observe(1, 6, 60);
-        assert_eq!(boots.check(1, 5, 50), Err(Denied::Stale { got: 5, known: 6 }));
+        boots.update(1, |references| references.observe((6, 60).into()));
+        assert!(!boots.admits(1, (5, 50).into()));
     }
 }

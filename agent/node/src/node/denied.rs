@@ -2,11 +2,12 @@
 //!
 //! The decision itself is made in `admission`.
 
+use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
 use std::time::Duration;
 
 /// Maps rejection messages to machine-readable reasons. Each message is recognized by a phrase that is unique to it.
 /// The mapping is needed because a rejection is sent as text, and several reasons share one error code.
-const REASON_BY_PHRASE: [(&str, &str); 9] = [
+const REASON_BY_PHRASE: [(&str, &str); 10] = [
     ("this data directory is a copy or an old backup", "stale"),
     ("this data directory is a copy or has been copied", "copy"),
     // These two messages come from the transport, because only the transport sees both of the conflicting connections.
@@ -16,6 +17,7 @@ const REASON_BY_PHRASE: [(&str, &str); 9] = [
     ("this node was dropped by an operator", "forgotten"),
     ("which is alive; stop that agent", "name_held"),
     ("which is silent; it is free in", "name_kept"),
+    ("keeps it until it is removed", "name_held"),
     ("and this program supports only", "level"),
 ];
 
@@ -78,6 +80,24 @@ pub enum Denied {
         /// The time until the name becomes free, if its holder remains unreachable.
         left: Duration,
     },
+    /// The data directory has run at the same time as another with its node key, and has lost against it.
+    #[doc(hidden)]
+    #[error(
+        "this data directory is a copy or has been copied: another agent used its node key during its boot {epoch}; wipe one of the two to join as a new node"
+    )]
+    Duplicate {
+        /// The boot epoch (start count) of the start that was refused.
+        epoch: u64,
+    },
+    /// The agent has run beside the holder of its name.
+    #[doc(hidden)]
+    #[error(
+        "the name is held by node {holder:016x} {NAMESAKE_PHRASE}, which keeps it until it is removed; choose another name with --name"
+    )]
+    Namesake {
+        /// The id of the node that holds the name.
+        holder: u64,
+    },
 }
 
 impl Denied {
@@ -100,6 +120,8 @@ mod tests {
             (Denied::Copy { epoch: 1 }, "copy"),
             (Denied::Superseded { holder: 3 }, "superseded"),
             (Denied::Forgotten, "forgotten"),
+            (Denied::Duplicate { epoch: 1 }, "copy"),
+            (Denied::Namesake { holder: 3 }, "name_held"),
             (Denied::NameHeld { holder: 3 }, "name_held"),
             (Denied::NameKept { holder: 3, left: Duration::from_secs(10) }, "name_kept"),
             (Denied::Level { needed: 3, supports: 2 }, "level"),

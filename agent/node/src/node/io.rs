@@ -3,6 +3,7 @@
 use super::access_io::{AccessInput, AccessOutput};
 use super::admission::Gate;
 use super::known::KnownPeer;
+use super::lineage_io::{LineageInput, LineageOutput};
 use super::message::{LeaderResponse, PeerMessage};
 use super::shard_io::{ShardInput, ShardOutput};
 use super::signing_io::{SigningInput, SigningKey};
@@ -274,6 +275,9 @@ pub enum Input {
     /// The result of an `Output::Compact`.
     #[doc(hidden)]
     Compacted { token: u64, job: Box<Job>, result: JobResult },
+    /// The result of the questions in a handshake.
+    #[doc(hidden)]
+    Lineage(LineageInput),
 }
 
 impl Input {
@@ -348,6 +352,12 @@ pub struct Peer {
     pub expects: bool,
     /// Whether the peer understands broadcast messages (events and queries).
     pub hears_news: bool,
+}
+
+impl Peer {
+    pub(crate) fn start(&self) -> super::starts::Start {
+        (self.epoch, self.boot).into()
+    }
 }
 
 /// The cluster-wide unique id of a query.
@@ -733,6 +743,9 @@ pub enum Output {
     /// Runs one step of `job` on a background thread, throttled like reads for a member that catches up.
     #[doc(hidden)]
     Compact { token: u64, job: Box<Job> },
+    /// An action that concerns the starts of data directories.
+    #[doc(hidden)]
+    Lineage(LineageOutput),
 }
 
 /// The position at which a log restarts after it is reset.

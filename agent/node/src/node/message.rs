@@ -5,8 +5,9 @@
 
 use super::access_io::AccessMessage;
 use super::broadcast_message::BroadcastMessage;
+use super::lineage_io::LineageMessage;
 use super::shard_message::ShardsMessage;
-use super::signing_io::{EnrolCall, KeyMessage};
+use super::signing_io::{EnrolCall, JoiningAgent, KeyMessage};
 use super::state_message::StateMessage;
 use crate::bootstrap::Report;
 use quorate_protocol::access::AccessCall;
@@ -142,6 +143,9 @@ pub enum PeerMessage {
     /// A message about the signing key of the cluster's own authority. Requires feature level 9.
     #[doc(hidden)]
     SigningKey(Box<KeyMessage>),
+    /// A message about the registration of a start.
+    #[doc(hidden)]
+    Lineage(LineageMessage),
 }
 
 /// The chain hash of the log at one entry: a running hash of that entry and all earlier ones.
@@ -251,6 +255,9 @@ pub enum LeaderRequest {
     /// A request to join or to renew. Sent only to a leader that supports feature level 9.
     #[doc(hidden)]
     Enrol(Box<EnrolCall>),
+    /// Like `Enrol`, for an agent that joins. Requires a leader whose greeting has offered `lineage`.
+    #[doc(hidden)]
+    Join(Box<EnrolCall>, JoiningAgent),
 }
 
 /// The leader's response to a request from another agent.

@@ -10,6 +10,7 @@
 //! | `replica` | one log: Raft, entries, state machines, appends, commands, reads, leadership |
 //! | `group` | rules about the Raft group: which members are healthy, may vote or lead, or can be spared |
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
+//! | `lineage`, `namesakes` | recognizing copies of data directories, and two machines with one name |
 //! | `broadcast` | broadcast of events, queries, key-value facts and services |
 //! | `completeness` | whether the lists of members and services are complete, incomplete or stale |
 //! | `formation` | bootstrapping a log, or finding the one to join |
@@ -38,12 +39,16 @@ mod host;
 mod io;
 mod known;
 pub mod level;
+mod lineage;
+mod lineage_io;
 mod links;
 mod message;
+mod namesakes;
 mod operations;
 mod options;
 mod placement;
 mod queue;
+mod references;
 mod replica;
 mod report;
 mod route;
@@ -51,6 +56,7 @@ mod shard_io;
 mod shard_message;
 mod shards;
 mod signing_io;
+mod starts;
 mod state_message;
 mod stored_catalog;
 
@@ -66,11 +72,15 @@ pub use broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Chan
 pub use denied::Denied;
 pub use io::*;
 pub use known::KnownPeer;
+#[doc(hidden)]
+pub use lineage_io::{KnownStarts, LineageInput, LineageMessage, LineageOutput, Question, StoredLineage};
 pub use message::*;
 pub use options::{
     Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
     NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, others_in,
 };
+#[doc(hidden)]
+pub use references::Answer;
 pub use shard_io::CatalogFile;
 pub use shard_io::ShardBoot;
 #[doc(hidden)]
@@ -83,8 +93,10 @@ pub use shard_message::{CatalogDigest, Pulse, ReplicaReport, ReportChanges, Shar
 pub use signing_io::Signer;
 #[doc(hidden)]
 pub use signing_io::{
-    Certified, EnrolCall, InitialAuthority, KeyMessage, Secret, SigningBoot, SigningInput, SigningKey,
+    Certified, EnrolCall, InitialAuthority, JoiningAgent, KeyMessage, Secret, SigningBoot, SigningInput, SigningKey,
 };
+#[doc(hidden)]
+pub use starts::{Rank, Start, Starts};
 pub use state_message::{LogStart, StateHash, StateMessage};
 #[doc(hidden)]
 pub use stored_catalog::StoredCatalog;
@@ -96,6 +108,7 @@ use autopilot::{Autopilot, Step};
 use broadcast::Broadcaster;
 use completeness::ContactWatch;
 use host::Host;
+use lineage::Lineage;
 use links::Links;
 use operations::{Operations, OwnTags};
 use placement::Planner;
@@ -113,6 +126,7 @@ pub struct Node {
     host: Host,
     replica: Replica,
     links: Links,
+    lineage: Lineage,
     formation: formation::Formation,
     operations: Operations,
     autopilot: Autopilot,
@@ -135,7 +149,14 @@ impl Node {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn restore(options: Options, boot: Boot, now: Now) -> Result<Self, quorate_membership::Error> {
-        Self::restore_with(options, boot, None, (ShardBoot::default(), AccessFile::Missing), now)
+        Self::restore_with(
+            options,
+            boot,
+            None,
+            (ShardBoot::default(), AccessFile::Missing),
+            StoredLineage::default(),
+            now,
+        )
     }
 
     /// Like [`restore`](Self::restore), with shards and the access table. `measured` is the size and the state hash of the checkpoint in `boot`, which
@@ -145,6 +166,7 @@ impl Node {
         mut boot: Boot,
         measured: Option<Written>,
         (shards, access): (ShardBoot, AccessFile),
+        lineage: StoredLineage,
         now: Now,
     ) -> Result<Self, quorate_membership::Error> {
         let (own_tags, tags, tags_check) = OwnTags::begin(&options.tags, boot.tags.clone());
@@ -152,12 +174,15 @@ impl Node {
         let shards = Shards::new(&mut host, shards);
         let formation = formation::Formation::restore(&host, &boot, now.mono);
         let broadcast = Broadcaster::new(host.options.seed, std::mem::take(&mut boot.facts), now.mono);
+        let boots = boots::Boots::on_disk(lineage.known, &boot);
         let mut replica = Replica::restore(&host, boot, measured, None, now);
+        replica.cx.boots = boots;
         if let Err(why) = tags_check {
             replica.cx.note(Level::Warn, format!("the tags that were set with `quorate tags` are ignored: {why}"));
         }
         let mut node = Self {
             links: Links::new(formation.is_local()),
+            lineage: Lineage::new(&host, lineage.starts, lineage.is_namesake),
             operations: Operations::new(own_tags),
             autopilot: Autopilot::default(),
             planner: Planner::default(),
@@ -211,7 +236,11 @@ impl Node {
             Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(cx, now, &seed, &why, refusal),
             Input::Resolved { name, found } => self.formation.resolved(host, cx, now, &name, found),
             Input::PledgeKept { change } => self.formation.on_bootstrap_vote_saved(now, change),
+            Input::Lineage(input) => self.lineage.handle_input(host, cx, now, input),
             Input::TurnedAway { node, name, addr, why } => {
+                if matches!(Denied::word_of(&why), Some("name_held" | "name_kept")) {
+                    namesakes::on_refusal(cx, now.mono, node, &name, &why);
+                }
                 self.links.rejected_peers.record_rejection(host, cx, now, (node, name), addr, why);
             }
             Input::Written { .. }
@@ -418,7 +447,9 @@ impl Node {
         self.process_pending(now);
         self.broadcast.flush(&self.host, &mut self.replica.cx, now);
         self.replica.checkpoint(&self.host, now);
-        if let Some(published) = self.publisher.next(&self.host, &self.replica, now, is_tick_due) {
+        if let Some(published) =
+            self.publisher.next(&self.host, &self.replica, Some(self.lineage.own()), now, is_tick_due)
+        {
             self.replica.cx.emit(self.publisher.publish(published));
         }
         self.shards.pump(&self.host, &mut self.replica.cx, now);
@@ -430,6 +461,7 @@ impl Node {
         self.replica.tick_clocks(&self.host, now);
         self.formation.tick(&mut self.host, &mut self.replica.cx, now);
         self.process_pending(now);
+        self.tick_identities(now);
         self.links.tick(&mut self.host, &mut self.replica.cx, now);
         self.replica.tick_log(&self.host, now);
         self.autopilot.tick(&mut self.host, &mut self.replica.cx, now);
@@ -451,6 +483,14 @@ impl Node {
         self.process_pending(now);
         self.update_completeness(now);
         self.notices.tick(&mut self.host, &self.replica.cx, &self.broadcast, now);
+    }
+
+    fn tick_identities(&mut self, now: Now) {
+        let (host, cx) = (&self.host, &mut self.replica.cx);
+        self.lineage.tick(host, cx, now);
+        for namesakes::Report { node, name, addr, why } in namesakes::tick(host, cx, now.mono) {
+            self.links.rejected_peers.record_rejection(host, cx, now, (node, name), addr, why.to_string());
+        }
     }
 
     /// Decides again whether the lists of members and services are complete, and publishes a change.

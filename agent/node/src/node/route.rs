@@ -6,7 +6,7 @@ use super::failures::{not_applied, not_leading, unlisted_variant};
 use super::io::{Input, Output, Peer, Reply, Request};
 use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
 use super::signing_io::SigningInput;
-use super::{Node, report};
+use super::{Node, lineage, namesakes, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use quorate_protocol::fields;
 use quorate_protocol::listing::Listing;
@@ -94,6 +94,7 @@ impl Node {
         if node == host.me.get() {
             return;
         }
+        lineage::peer_up(cx, &peer);
         self.links.peer_up(host, cx, now, peer);
         self.broadcast.peer_up(host, cx, now, node);
         self.operations.peer_up(cx, now, node);
@@ -104,6 +105,9 @@ impl Node {
     }
 
     pub(super) fn peer_down(&mut self, now: Now, node: u64) {
+        if let Some(peer) = self.host.peers.get(node) {
+            self.replica.cx.boots.forget_answer(node, peer.start());
+        }
         if self.links.peer_down(&mut self.host, now, node) {
             self.replica.handle_peer_down(&self.host, now, node);
             self.access.connection_changed(node);
@@ -128,7 +132,8 @@ impl Node {
             // is decided.
             PeerMessage::Raft(_) if self.formation.is_bound() && cx.log_id.is_none() => {}
             PeerMessage::Answered { id, ref result } => {
-                if !self.operations.handle_tags_response(cx, node, id, result) {
+                if !self.operations.handle_tags_response(cx, node, id, result) && !namesakes::on_response(cx, node, id)
+                {
                     self.replica.handle_message(host, now, node, message);
                 }
             }
@@ -143,6 +148,7 @@ impl Node {
             PeerMessage::Ask { id, timeout_ms, ask: request } => {
                 self.handle_peer_request(now, node, id, timeout_ms, request)
             }
+            PeerMessage::Lineage(message) => self.lineage.handle_message(cx, node, message),
             PeerMessage::View(view) => self.links.view_received(host, cx, now, node, view),
             PeerMessage::Joined { log_id } => self.links.peer_joined(host, cx, now, node, log_id),
             PeerMessage::Missed { seed, nodes } => self.autopilot.on_unreachable_report(host, cx, node, seed, &nodes),
@@ -193,8 +199,14 @@ impl Node {
                 self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
             }
             SigningInput::PeerKey { node, key } => self.host.peers.set_key(node, key),
-            SigningInput::Enrol { id, deadline, call } => {
-                self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Enrol(Box::new(call)));
+            SigningInput::Enrol { id, deadline, call, agent } => {
+                let cx = &self.replica.cx;
+                let leader = cx.reachable_leader(&self.host).and_then(|leader| self.host.peers.get(leader));
+                let request = match agent.filter(|_| leader.is_none_or(|leader| lineage::is_offered_by(cx, leader))) {
+                    Some(agent) => LeaderRequest::Join(Box::new(call), agent),
+                    None => LeaderRequest::Enrol(Box::new(call)),
+                };
+                self.route_to_leader(now, Requester::Operator(id), deadline, request);
             }
         }
     }
@@ -374,7 +386,8 @@ impl Node {
                 };
                 cx.respond(requester, answer.map(|answer| LeaderResponse::Autopilot(Box::new(answer))));
             }
-            LeaderRequest::Enrol(call) => self.access.enrol(cx, now, (requester, deadline), *call),
+            LeaderRequest::Enrol(call) => self.access.enrol(cx, now, (requester, deadline), *call, None),
+            LeaderRequest::Join(call, agent) => self.access.enrol(cx, now, (requester, deadline), *call, Some(agent)),
             LeaderRequest::Access(call) => self.access.request(host, cx, now, (requester, deadline), call),
             request => self.operations.handle_as_leader(host, cx, now, requester, deadline, request),
         }

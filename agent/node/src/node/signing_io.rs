@@ -107,6 +107,8 @@ pub enum SigningInput {
         deadline: quorate_raft::Mono,
         /// The request.
         call: EnrolCall,
+        /// The sender, if it is a joining agent of version 0.1.5 or later.
+        agent: Option<JoiningAgent>,
     },
 }
 
@@ -119,6 +121,16 @@ pub struct EnrolCall {
     pub csr: Vec<u8>,
     /// The name of a joining agent.
     pub agent_name: Option<String>,
+}
+
+/// The sender of an [`EnrolCall`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoiningAgent {
+    pub node: u64,
+    /// Whether it has run beside another holder of its name.
+    pub is_namesake: bool,
+    pub addr: std::net::SocketAddr,
 }
 
 /// The response to an [`EnrolCall`], sent as MessagePack with field names. Certificates are in DER.

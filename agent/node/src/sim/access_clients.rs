@@ -12,13 +12,14 @@ use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
 use super::random::Random;
 use super::world::World;
-use crate::node::{Certified, EnrolCall, Input, Reply, SigningInput};
+use crate::node::{Certified, EnrolCall, Input, JoiningAgent, Reply, SigningInput};
 use quorate_protocol::access::{
     AccessRequest, AccessResponse, CredentialId, Grant, JoinTerms, NewToken, Owner, OwnerRole, Resource, RevokeTarget,
     Right,
 };
 use quorate_protocol::api::Code;
 use quorate_protocol::codec;
+use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
 
 const TIMEOUT_US: u64 = 3 * SECOND;
 const CLIENTS: [&str; 3] = ["app", "red/app", "blue/app"];
@@ -117,9 +118,9 @@ impl World {
                 key
             }
         };
-        let name = identity.certified.is_none().then(|| machine.name.clone());
+        let joining = identity.certified.is_none().then_some(agent);
         let key = *self.machines[agent].identity.pending.get_or_insert_with(|| new_key(&mut self.streams.access));
-        self.machines[agent].identity.operation = self.send_enrolment(Enrolment { proof, key }, name);
+        self.machines[agent].identity.operation = self.send_enrolment(Enrolment { proof, key }, joining);
     }
 
     fn any_running_agent(&mut self) -> Option<usize> {
@@ -137,11 +138,18 @@ impl World {
         Some(number)
     }
 
-    fn send_enrolment(&mut self, enrolment: Enrolment, agent_name: Option<String>) -> Option<usize> {
+    fn send_enrolment(&mut self, enrolment: Enrolment, joining: Option<usize>) -> Option<usize> {
+        let joining = joining.map(|agent| &self.machines[agent]);
+        let agent_name = joining.map(|it| it.name.clone());
+        let agent = joining.map(|it| JoiningAgent {
+            node: it.node.get(),
+            is_namesake: it.lineage.stored.is_namesake,
+            addr: it.addr,
+        });
         let machine = self.any_running_agent()?;
         self.checker.on_enrolment_sent(enrolment);
         let call = EnrolCall { proof: enrolment.proof, csr: enrolment.key.0.into(), agent_name };
-        let input = |id, deadline| Input::Signing(SigningInput::Enrol { id, deadline, call });
+        let input = |id, deadline| Input::Signing(SigningInput::Enrol { id, deadline, call, agent });
         let number = self.send_input(machine, LogName::Main, OperationKind::Access, TIMEOUT_US, input)?;
         self.log(format_args!("    {enrolment:?}"));
         self.access_clients.sent.insert(number, SentAccessRequest::Enrol(enrolment));
@@ -165,6 +173,9 @@ impl World {
             }
             (sent, Err(failure)) => {
                 self.log(format_args!("    {sent:?}: {}", failure.what));
+                if let Some(agent) = agent.filter(|_| failure.what.contains(NAMESAKE_PHRASE)) {
+                    self.machines[agent].lineage.stored.is_namesake = true;
+                }
                 if matches!(sent, SentAccessRequest::Enrol(_)) && failure.code == Code::NotAuthorised {
                     self.counters.count("enrolments refused");
                     // The token was never listed, or a rotation has voided it.

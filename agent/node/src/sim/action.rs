@@ -99,6 +99,11 @@ pub enum Action {
     StaleTail { agent: usize, sectors: u64, down_us: u64 },
     /// Runs a second process on a copy of the agent's disk, at another address, for `for_us`.
     Clone { agent: usize, for_us: u64 },
+    /// Like `Clone`, but the copy reaches only the agents that must refuse it. If `is_stopped`, the agent is stopped
+    /// while its disk is copied.
+    StartClone { agent: usize, is_stopped: bool, for_us: u64 },
+    /// Restarts the machines of `StartClone`.
+    RestartClones { times: u32 },
     /// Takes a copy of the agent's disk.
     Backup { agent: usize },
     /// Restarts the agent from the disk copy taken by `Backup`, provided that the agent has been restarted since that
@@ -252,6 +257,8 @@ impl Action {
             Self::MisdirectWrite { .. } => "misdirect-write",
             Self::StaleTail { .. } => "stale-tail",
             Self::Clone { .. } => "clone",
+            Self::StartClone { .. } => "start-clone",
+            Self::RestartClones { .. } => "restart-clones",
             Self::Backup { .. } => "backup",
             Self::Restore { .. } => "restore",
             Self::Keep { .. } => "keep",
@@ -300,6 +307,7 @@ impl Action {
             Self::Halves { left } => left.iter_mut().collect(),
             Self::CrashLeader { .. }
             | Self::CrashAll { .. }
+            | Self::RestartClones { .. }
             | Self::IsolateLeader
             | Self::Ring
             | Self::Heal
@@ -344,6 +352,7 @@ impl Action {
             | Self::MisdirectWrite { agent, .. }
             | Self::StaleTail { agent, .. }
             | Self::Clone { agent, .. }
+            | Self::StartClone { agent, .. }
             | Self::Backup { agent }
             | Self::Restore { agent, .. }
             | Self::LoseStates { agent, .. }

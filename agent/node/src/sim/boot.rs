@@ -49,7 +49,14 @@ impl Machine {
         let record = bootstrap_file::load(&*disk, self.node.get())?;
         let expects = self.expect > 0 || !record.is_empty();
         let (known, tags, facts) = (self.known.clone(), self.tags.clone(), self.facts.clone());
+        // A failing disk leaves gaps in the record of starts. A clone with a gap could be undetectable.
+        let is_stored = !self.had_disk_fault() || boot.is_multiple_of(2) || self.lineage.is_clone;
+        if knobs.mesh_max > 0 {
+            // An agent of a large cluster need not store the members that it meets in passing.
+            self.lineage.sightings.clear();
+        }
         let remembered = PersistedState {
+            lineage: self.lineage.begin(self.node.get(), (epoch, boot).into(), is_stored),
             known,
             tags,
             record,
@@ -83,6 +90,7 @@ impl Machine {
             tick_began_at: Mono(0),
             reading_until: 0,
             peer_boots: BTreeMap::new(),
+            answers: BTreeMap::new(),
             declared: BTreeMap::new(),
             deferred_events: VecDeque::new(),
             requests: BTreeMap::new(),

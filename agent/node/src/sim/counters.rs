@@ -78,6 +78,7 @@ pub const FAULTS: [&[&str]; 9] = [
     DISK_FAULTS,
     // Membership changes and faults.
     &[
+        "clones refused",
         "copies refused",
         "crashed with a pledge",
         "demote",

@@ -50,7 +50,7 @@ impl FaultPhase {
 /// One fault: a sequence of actions, each with its delay after the previous one.
 type FaultSequence = Vec<(u64, Action)>;
 
-const CLASSES: [fn(&mut Random, usize, &FaultPhase) -> FaultSequence; 21] = [
+const CLASSES: [fn(&mut Random, usize, &FaultPhase) -> FaultSequence; 22] = [
     crash,
     crash_loop,
     stop,
@@ -72,6 +72,7 @@ const CLASSES: [fn(&mut Random, usize, &FaultPhase) -> FaultSequence; 21] = [
     copies,
     members,
     moves,
+    clones,
 ];
 
 /// Generates the faults of all classes, sorted by time.
@@ -296,6 +297,18 @@ fn copies(random: &mut Random, n: usize, _: &FaultPhase) -> FaultSequence {
             (random.between(500, 4_000) * MS, Action::Restore { agent, down_us }),
         ],
     }
+}
+
+/// Clones an agent, and restarts the clone before and after the original has stopped.
+fn clones(random: &mut Random, n: usize, _: &FaultPhase) -> FaultSequence {
+    let agent = random_index(random, n);
+    let restart = |random: &mut Random| Action::RestartClones { times: 1 << random.below(5) };
+    vec![
+        (0, Action::StartClone { agent, is_stopped: random.chance(500), for_us: random.between(4_000, 9_000) * MS }),
+        (random.between(0, 1_000) * MS, restart(random)),
+        (random.between(500, 2_500) * MS, Action::Crash { agent, down_us: random.between(500, 3_000) * MS }),
+        (random.between(0, 500) * MS, restart(random)),
+    ]
 }
 
 fn members(random: &mut Random, n: usize, _: &FaultPhase) -> FaultSequence {

@@ -3,6 +3,7 @@
 //! can tolerate.
 
 mod access;
+mod clones;
 mod corruption;
 mod disks;
 mod members;
@@ -73,6 +74,8 @@ impl World {
             Action::LoseWrite { agent } => self.lose_write(agent),
             Action::MisdirectWrite { agent, sectors, by, down_us } => self.misdirect_write(agent, sectors, by, down_us),
             Action::StaleTail { agent, sectors, down_us } => self.stale_tail(agent, sectors, down_us),
+            Action::StartClone { agent, is_stopped, for_us } => self.start_clone(agent, is_stopped, for_us),
+            Action::RestartClones { times } => self.restart_clones(times),
             Action::Clone { agent, for_us } => self.clone_disk(agent, for_us),
             Action::Backup { agent } => self.back_up(agent),
             Action::Restore { agent, down_us } => self.restore(agent, down_us),

@@ -8,7 +8,7 @@ use super::machine::PersistentPeer;
 use super::network::LinkEnd;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
-use crate::node::{Caller, Denied, Input, Peer, SigningInput};
+use crate::node::{Caller, Denied, Input, Peer, Rank, SigningInput, Start};
 use quorate_raft::NodeId;
 use std::net::SocketAddr;
 
@@ -88,10 +88,15 @@ impl World {
     fn may_connect(&self, who: usize, other: usize) -> bool {
         let (me, there) = (&self.machines[who], self.machines[other].process.as_ref());
         let (Some(mine), Some(there)) = (&me.process, there) else { return true };
-        let twins = self.machines.iter().filter(|m| m.node == me.node && m.addr != me.addr);
+        if me.lineage.is_clone {
+            let is_detected =
+                self.has_seen_fork(other, who) || self.count_stale_connections(other, &self.end_of(who)).is_err();
+            return is_detected && !self.machines[other].retired;
+        }
+        let twins = self.machines.iter().filter(|m| m.node == me.node && m.addr != me.addr && !m.lineage.is_clone);
         let earlier =
             twins.filter_map(|m| m.process.as_ref()).find(|twin| me.retired || twin.started_at < mine.started_at);
-        let knows_me = there.peer_boots.get(&me.node).is_some_and(|(_, boot, _)| *boot == mine.boot);
+        let knows_me = there.peer_boots.get(&me.node).is_some_and(|(_, boot, ..)| *boot == mine.boot);
         match earlier {
             Some(twin) => {
                 knows_me || (twin.paused_until <= self.at && self.reaches(other, there.run_id, me.node.get()))
@@ -106,11 +111,11 @@ impl World {
         let (Some(node), Some((epoch, boot))) = (NodeId::new(other.node), started.map(|p| (p.epoch, p.boot))) else {
             return;
         };
-        let at = self.at;
+        let (at, rank) = (self.at, self.rank_at(machine, other.machine));
         if let Some(process) = &mut self.machines[machine].process {
-            let known = process.peer_boots.entry(node).or_insert((epoch, boot, at));
-            if known.0 < epoch {
-                *known = (epoch, boot, at);
+            let known = process.peer_boots.entry(node).or_insert((epoch, boot, at, rank));
+            if known.0 < epoch || (known.1 != boot && is_preferred(rank, known.3)) {
+                *known = (epoch, boot, at, rank);
             }
         }
     }
@@ -130,13 +135,14 @@ impl World {
 
     /// Checks that machine `at` has not admitted an outdated or copied data directory. The boot epoch (count of starts)
     /// of machine `who` must not be lower than the epoch that `at` has seen for that node. If the epochs are equal, the
-    /// boot IDs, which identify a single start, must be equal too.
+    /// boot IDs, which identify a single start, must be equal too. The exception is a directory that the log has
+    /// registered since.
     fn check_admitted_boot(&mut self, at: usize, who: usize) {
         let (gate, caller) = (&self.machines[at], &self.machines[who]);
         let (Some(gate), Some(process)) = (&gate.process, &caller.process) else { return };
-        let Some((epoch, boot, since)) = gate.peer_boots.get(&caller.node).copied() else { return };
+        let Some((epoch, boot, since, rank)) = gate.peer_boots.get(&caller.node).copied() else { return };
         let is_second = process.epoch < epoch || (process.epoch == epoch && process.boot != boot);
-        if is_second && self.at > since + GATE_UPDATE_US {
+        if is_second && !is_preferred(self.rank_at(at, who), rank) && self.at > since + GATE_UPDATE_US {
             let (who, at, now) = (letter(who), letter(at), process.epoch);
             let what =
                 format!("{at} has seen boot {epoch} of a data directory, but admits {who} with another boot {now}");
@@ -189,9 +195,10 @@ impl World {
             return self.dial_failed(machine, run_id, dial, &why);
         }
         for (at, who) in [(to, machine), (machine, to)] {
+            self.deliver_question(at, who);
             let Err(why) = self.admits(at, who) else { continue };
             self.counters.count("refused at the gate");
-            self.machines[who].copy_reported |= matches!(why, Denied::Stale { .. } | Denied::Copy { .. });
+            self.on_denied(at, who, &why);
             let why = why.to_string();
             return match dial {
                 Dial::Seed(seed) if at == to => {
@@ -211,7 +218,12 @@ impl World {
         // disk copy.
         let older = match (self.count_stale_connections(to, &mine), self.count_stale_connections(machine, &theirs)) {
             (Ok(ours), Ok(others)) => ours + others,
-            _ => {
+            refused => {
+                match refused {
+                    (Err(Some(running)), _) => self.on_duplicate(to, machine, running),
+                    (Ok(_), Err(Some(running))) => self.on_duplicate(machine, to, running),
+                    _ => {}
+                }
                 self.counters.count("copies refused");
                 return self.dial_failed(machine, run_id, dial, "this data directory is a copy, or has been copied");
             }
@@ -220,6 +232,8 @@ impl World {
         self.machines[to].admitted = true;
         self.counters.count("handshakes");
         let link = self.network.insert(mine, theirs);
+        self.on_admitted(to, machine, link);
+        self.on_admitted(machine, to, link);
         let wait = if older > 0 { PROBE_US } else { 0 };
         let handshake_result = self.at + wait + self.network.delay(&mut self.streams.network[to]);
         for end in 0..2 {
@@ -251,6 +265,7 @@ impl World {
         LinkEnd {
             machine,
             run_id,
+            boot: m.process.as_ref().map_or(0, |p| p.boot),
             node: m.node.get(),
             addr: m.addr,
             up: false,
@@ -273,13 +288,16 @@ impl World {
             log_id: process.log_id,
             supports: other.feature_level,
         };
-        gate.gate.admit(&caller)
+        match self.answer(at, who) {
+            Some((answer, _)) => gate.gate.admit_answer(&caller, &answer),
+            None => gate.gate.admit(&caller),
+        }
     }
 
     /// Counts the unresponsive connections from machine `at` to processes that have the same node ID as `end` but
     /// another address. Returns an error if such a process responds, or if it has a higher boot epoch (count of starts)
-    /// than the process at `end`.
-    fn count_stale_connections(&self, at: usize, end: &LinkEnd) -> Result<usize, ()> {
+    /// than the process at `end`. The error names a process that responds.
+    fn count_stale_connections(&self, at: usize, end: &LinkEnd) -> Result<usize, Option<Start>> {
         let run_id = self.machines[at].process.as_ref().map_or(0, |p| p.run_id);
         let boot =
             |m: usize, run_id: u64| self.machines[m].process.as_ref().filter(|p| p.run_id == run_id).map(|p| p.epoch);
@@ -295,7 +313,8 @@ impl World {
             let answers = other.up && awake && open && self.is_alive(other.machine, other.run_id);
             let later = boot(other.machine, other.run_id) > boot(end.machine, end.run_id);
             if answers || later {
-                return Err(());
+                let epoch = boot(other.machine, other.run_id).filter(|_| answers);
+                return Err(epoch.map(|epoch| Start { epoch, boot: other.boot }));
             }
             silent += 1;
         }
@@ -398,6 +417,7 @@ impl World {
         l.ends[side].last_received = self.at;
         let (mine, other) = (l.ends[side].clone(), l.ends[1 - side].clone());
         self.record_peer_boot(mine.machine, &other);
+        self.deliver_answer(mine.machine, other.node, link);
         let before = self.network.links_of(mine.machine, mine.run_id);
         let mut connected = false;
         for (id, end) in before {
@@ -503,6 +523,7 @@ impl World {
 
     /// Runs the transport's timers, which close connections that have timed out or whose peer has restarted.
     pub(super) fn housekeeping(&mut self) {
+        self.age_sightings();
         let mut ends = Vec::new();
         let (at, idle_us) = (self.at, self.plan.knobs.idle_us);
         for (id, link) in &mut self.network.links {
@@ -539,4 +560,8 @@ impl World {
         let alive = |e: &LinkEnd| machines[e.machine].process.as_ref().is_some_and(|p| p.run_id == e.run_id);
         self.network.retain(|l| l.ends.iter().any(|e| e.up && alive(e)));
     }
+}
+
+fn is_preferred(rank: Option<Rank>, other: Option<Rank>) -> bool {
+    rank.is_some_and(|rank| rank.is_after(other.unwrap_or(Rank::LOWEST)))
 }

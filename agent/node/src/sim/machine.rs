@@ -6,12 +6,13 @@
 use super::agent_identity::{AgentIdentity, TablePromises};
 use super::clock::Clock;
 use super::event::Event;
+use super::lineage::DiskLineage;
 use super::logs::{Durable, LogName, OpenLog, ShardFolder, StoredLog};
 use super::plan::{AgentPlan, SECOND, letter};
 use super::random::Random;
 use crate::machine::access::AccessTable;
 use crate::machine::catalog::Shard;
-use crate::node::{Gate, KnownPeer, Node, ShardKey, StoredCatalog};
+use crate::node::{Answer, Gate, KnownPeer, Node, Rank, ShardKey, StoredCatalog};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::wal::Disk;
 use quorate_raft::wal::sim::SimDisk;
@@ -41,6 +42,7 @@ pub(super) struct Machine {
     pub(super) expect: usize,
     pub(super) join: Vec<String>,
     pub(super) known: Vec<KnownPeer>,
+    pub(super) lineage: DiskLineage,
     /// The persisted tags that were set at run time.
     pub(super) tags: BTreeMap<String, String>,
     /// The persisted facts (gossiped key-value pairs).
@@ -144,8 +146,10 @@ pub(super) struct Process {
     /// The time until which the reader thread is busy.
     pub(super) reading_until: u64,
     /// For each peer, the newest start of that peer that this process has seen. The values are the boot epoch (count of
-    /// starts), the boot ID that identifies this start, and the time of first contact.
-    pub(super) peer_boots: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// starts), the boot ID that identifies this start, the time of first contact, and the peer's rank at that time.
+    pub(super) peer_boots: BTreeMap<NodeId, (u64, u64, u64, Option<Rank>)>,
+    /// The peers' answers on the connections that are not up yet, by link.
+    pub(super) answers: BTreeMap<u64, Answer>,
     /// For each peer, the shards that its pulses have declared, by seed, and their terms.
     pub(super) declared: BTreeMap<u64, BTreeMap<u64, Term>>,
     /// The events that arrived while the process was suspended.
@@ -194,6 +198,7 @@ impl Machine {
             expect: plan.expect,
             join: plan.join.iter().map(|j| host(*j)).collect(),
             known: Vec::new(),
+            lineage: DiskLineage::default(),
             tags: BTreeMap::new(),
             facts: Facts::default(),
             process: None,
@@ -254,6 +259,7 @@ impl Machine {
             addr: address(at, 0),
             join: self.join.clone(),
             known: self.known.clone(),
+            lineage: self.lineage.clone(),
             tags: self.tags.clone(),
             facts: self.facts.clone(),
             process: None,
@@ -381,6 +387,7 @@ impl Machine {
             self.node = fresh_node(random);
         }
         self.known.clear();
+        self.lineage = DiskLineage::default();
         self.tags.clear();
         self.facts = Facts::default();
         self.main = StoredLog::default();

@@ -58,9 +58,9 @@
 //! - There are no malicious agents.
 //! - Idempotency keys never expire here, but producers do.
 //! - A connection's bulk lane fails together with the connection.
-//! - While a second process runs on a copy of a disk, there are no partitions, and the second process reaches only
-//!   agents that have met the first one since their own start. Two copies that never meet cannot be distinguished by
-//!   any means.
+//! - A clone (`faults/clones`) reaches only the agents that can recognize it. A copy that may be admitted
+//!   (`Action::Clone`) runs once, without partitions, and reaches only agents that have met the original since their
+//!   own start.
 //! - Faults that destroy durable data affect one agent at a time, and only while every other voter has that data
 //!   (`faults/corruption`). Runs with topics have none of them, but lose whole folders of shards.
 //! - Clients send the requests for a shard to its holders. No agent relays them.
@@ -111,6 +111,7 @@ mod folder;
 mod generate;
 mod gossip_progress;
 mod handler_lists;
+mod handshake;
 mod invariant;
 mod key_client;
 mod key_clients;
@@ -118,6 +119,7 @@ mod key_clients;
 mod key_histories;
 mod large_plan;
 mod lifecycle;
+mod lineage;
 mod links;
 mod lock_client;
 mod lock_clients;

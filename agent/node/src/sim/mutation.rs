@@ -119,6 +119,7 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::LostEventsStayLost => {
             Harness::Tales("events_and_facts::events_missed_during_partition_are_delivered_after_healing")
         }
+        Mutant::NamesakeTakesName => Harness::Tales("namesakes::namesake_waits_until_the_holder_is_removed"),
         Mutant::EventsOvertake => Harness::Tales("events_and_facts::events_arrive_in_order_despite_connection_resets"),
         Mutant::ServicesStayApart => Harness::Tales("services::partitioned_agent_learns_service_changes_after_healing"),
         Mutant::FactsStayApart => {

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 pub(super) struct LinkEnd {
     pub(super) machine: usize,
     pub(super) run_id: u64,
+    pub(super) boot: u64,
     pub(super) node: u64,
     pub(super) addr: SocketAddr,
     /// Whether this side considers the connection up. The peer may disagree.

@@ -102,6 +102,7 @@ impl World {
                     self.log_ids.insert(log_id);
                 }
             }
+            Output::Lineage(output) => self.lineage_output(machine, run_id, output),
             Output::Remember(known) => self.machines[machine].known = known,
             Output::SaveTags { id, tags } => {
                 self.machines[machine].tags = tags;
@@ -433,5 +434,6 @@ fn label(message: &PeerMessage) -> &'static str {
         PeerMessage::Shards(_) => "shards",
         PeerMessage::Access(_) => "access",
         PeerMessage::SigningKey(_) => "signing key",
+        PeerMessage::Lineage(_) => "lineage",
     }
 }

@@ -130,7 +130,7 @@ impl ReplayState {
     /// must have been advanced exactly to the checkpoint's index.
     pub(super) fn differs(&self, from: &Checkpoint) -> Option<String> {
         let boots: BTreeMap<u64, u64> = from.boots.iter().map(|(node, epoch, _)| (*node, *epoch)).collect();
-        let knows_boots = self.epochs.iter().all(|(node, epoch)| boots.get(node).is_some_and(|known| known >= epoch));
+        let knows_boots = self.epochs.iter().all(|(node, epoch)| boots.get(node).unwrap_or(&0) >= epoch);
         let parts = [
             (self.entries as u64 == from.index().0, "the index"),
             (self.lamport == from.lamport, "the Lamport time"),

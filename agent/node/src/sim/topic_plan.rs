@@ -59,6 +59,8 @@ pub(super) fn damages_disk(action: &Action) -> bool {
             | Action::MisdirectWrite { .. }
             | Action::StaleTail { .. }
             | Action::Clone { .. }
+            | Action::StartClone { .. }
+            | Action::RestartClones { .. }
             | Action::Backup { .. }
             | Action::Restore { .. }
     )

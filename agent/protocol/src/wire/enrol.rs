@@ -1,7 +1,7 @@
 //! The two frames of the ALPN `quorate-join/1`, with which an agent or a client obtains or renews its certificate.
 //!
 //! ```text
-//! request    u8 version (1), then `EnrolRequest` as MessagePack with field names
+//! request    u8 version (1), then `EnrolRequest` as MessagePack with field names; a joining agent adds `applicant`
 //! response   u8 version (1), then `Result<Enrolled, Failure>` as MessagePack with field names
 //! ```
 //!
@@ -14,7 +14,7 @@
 //! | code | meaning |
 //! |---|---|
 //! | `NoQuorum`, `Unknown`, `Busy`, `Unavailable`, `NoSpace` | temporary: repeat the request, also at another agent |
-//! | `Conflict` | the name belongs to an agent that is alive, or has not been silent for long enough |
+//! | `Conflict` | the name belongs to an agent that is alive, has not been silent for long enough, or is on another machine |
 //! | `NotAuthorised` | the token or key is unknown, expired, used up, revoked or already renewed |
 //! | `Invalid`, `Refused` | the request is malformed, or the cluster cannot grant it |
 
@@ -40,6 +40,29 @@ pub struct EnrolRequest {
     pub agent_name: Option<String>,
 }
 
+/// The words by which a `Conflict` says that the applicant has run beside the holder of the name.
+#[doc(hidden)]
+pub const NAMESAKE_PHRASE: &str = "on another machine";
+
+/// What a joining agent says about itself, in the field `applicant` of its request.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    pub node: u64,
+    /// Whether an earlier refusal has contained [`NAMESAKE_PHRASE`].
+    pub is_namesake: bool,
+}
+
+/// An [`EnrolRequest`] with the field that agents before version 0.1.5 ignore.
+#[derive(Serialize, Deserialize)]
+struct Application {
+    #[serde(with = "serde_bytes")]
+    csr: Vec<u8>,
+    agent_name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    applicant: Option<Applicant>,
+}
+
 /// An issued certificate, as the contents of the requester's files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolled {
@@ -57,7 +80,21 @@ pub fn encode_request(request: &EnrolRequest) -> Bytes {
 
 /// Decodes a request frame.
 pub fn decode_request(frame: &[u8]) -> Result<EnrolRequest, Malformed> {
-    decode_frame(frame, REQUEST_BYTES_MAX, "enrolment request")
+    decode_application(frame).map(|(request, _)| request)
+}
+
+/// Encodes a request frame, with the field of a joining agent.
+#[doc(hidden)]
+#[must_use]
+pub fn encode_application(EnrolRequest { csr, agent_name }: EnrolRequest, applicant: Option<Applicant>) -> Bytes {
+    encode_frame(&Application { csr, agent_name, applicant })
+}
+
+/// Decodes a request frame, with the field of a joining agent.
+#[doc(hidden)]
+pub fn decode_application(frame: &[u8]) -> Result<(EnrolRequest, Option<Applicant>), Malformed> {
+    let Application { csr, agent_name, applicant } = decode_frame(frame, REQUEST_BYTES_MAX, "enrolment request")?;
+    Ok((EnrolRequest { csr, agent_name }, applicant))
 }
 
 /// Encodes a response frame.

@@ -4,7 +4,7 @@
 use super::access::{Access, enrolment};
 use super::data_dir::archive::FORMATION;
 use super::data_dir::files;
-use super::data_dir::gossip_state;
+use super::data_dir::{gossip_state, lineage_files};
 use super::disk::fatal::fatal;
 use super::handlers::DispatchHandle;
 use super::network::{self, SharedGate};
@@ -18,7 +18,9 @@ use super::shards::{Shards, StoppedShards, StorageEvent};
 use bytes::Bytes;
 use quorate_certs::{ClusterId, KeyHash};
 use quorate_client::id_map::IdMap;
-use quorate_node::node::{Input, Level, LogReset, Node, Output, Reply, Request, RequestBody, SigningInput, Topic};
+use quorate_node::node::{
+    Input, Level, LineageOutput, LogReset, Node, Output, Reply, Request, RequestBody, SigningInput, Topic,
+};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
 use quorate_protocol::capacity::TableUsage;
@@ -322,6 +324,7 @@ impl EventLoop {
                 }
                 self.input(Input::PeerUp(peer));
             }
+            Heard::PeerAnswered { node, answer } => self.input(network::answered(node, &answer)),
             Heard::PeerRenewed { node } => self.update_peer_key(node),
             Heard::PeerDown { node, reason } => {
                 log::debug!("connection to node {node:016x} ended: {reason}");
@@ -342,7 +345,7 @@ impl EventLoop {
                 self.exchanges.insert(token, reply);
                 self.input(Input::Exchange { node, token, bytes: request.to_vec() });
             }
-            Heard::Join { key, request, reply, .. } => self.enrol(key, &request, reply),
+            Heard::Join { key, from, request, reply, .. } => self.enrol(key, from, &request, reply),
             Heard::Rpc(stream) => drop(self.streams.spawn(quic::serve(*stream, self.context.clone()))),
             Heard::Refused { from, why, suppressed: 0, .. } if network::is_reported_by_node(why.code) => {
                 log::debug!("refused {from}: {why}");
@@ -367,8 +370,8 @@ impl EventLoop {
     }
 
     /// Passes a request to join or to renew to the node. Its sender has proven `key`.
-    fn enrol(&mut self, key: KeyHash, frame: &[u8], reply: oneshot::Sender<Bytes>) {
-        let call = match enrolment::call(key, frame) {
+    fn enrol(&mut self, key: KeyHash, from: SocketAddr, frame: &[u8], reply: oneshot::Sender<Bytes>) {
+        let (call, agent) = match enrolment::call(key, from, frame) {
             Ok(call) => call,
             Err(refusal) => return drop(reply.send(refusal)),
         };
@@ -376,7 +379,7 @@ impl EventLoop {
         self.next_request += 1;
         let (id, deadline) = (self.next_request, self.clock.now().mono.after(enrolment::TIMEOUT));
         self.waiters.insert(id, Waiter { replies, id, cost: 0, shard: None });
-        self.input(Input::Signing(SigningInput::Enrol { id, deadline, call }));
+        self.input(Input::Signing(SigningInput::Enrol { id, deadline, call, agent }));
         tokio::spawn(async move {
             if let Some(last) = responses.recv().await {
                 let _ = reply.send(enrolment::response_frame(last.response));
@@ -505,6 +508,7 @@ impl EventLoop {
                 self.endpoint.set_log_id(log_id);
                 self.log_id.send_replace(Some(log_id));
             }
+            Output::Lineage(output) => self.execute_lineage(output),
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),
             Output::SaveFacts { id, facts } => self.save_facts(id, facts, false),
@@ -699,6 +703,23 @@ impl EventLoop {
             let result = save(&path, *facts).map_err(|error| error.to_string());
             let _ = inputs.send(Input::FactsSaved { id, result });
         });
+    }
+
+    fn execute_lineage(&self, output: LineageOutput) {
+        let path = self.data.clone();
+        let disk = &self.main.disk;
+        match output {
+            LineageOutput::SaveStarts(starts) => disk.run_in_order(move || lineage_files::write_starts(&path, &starts)),
+            LineageOutput::SaveKnown(known) => disk.run_in_order(move || lineage_files::write_known(&path, &known)),
+            LineageOutput::SaveNamesake => {
+                let node = self.endpoint.node();
+                let name = self.context.name.clone();
+                disk.run_in_order(move || lineage_files::write_namesake(&path, node, &name));
+            }
+            LineageOutput::Disconnect { node, boot } => {
+                self.endpoint.disconnect_process(node, boot, &quorate_transport::Code::Superseded.into());
+            }
+        }
     }
 
     fn save_peers(&self, peers: Vec<quorate_node::node::KnownPeer>) {

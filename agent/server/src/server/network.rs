@@ -5,12 +5,15 @@ use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
 use crate::config::addresses;
 use bytes::Bytes;
 use quorate_certs::KeyHash;
-use quorate_node::node::{Caller, Class, Gate as NodeGate, Input, Offence, Peer, PeerMessage, Published, level};
+use quorate_node::node::{
+    Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Peer, PeerMessage, Published, Start,
+    level,
+};
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::diagnostics::ConnectFailure;
-use quorate_protocol::log;
-use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, PeerHello, PeerInfo, Refused};
+use quorate_protocol::{codec, log};
+use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, LineageGate, PeerHello, PeerInfo, Refused};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Mutex, PoisonError, RwLock};
@@ -43,6 +46,10 @@ impl SharedGate {
         *self.rules.write().unwrap_or_else(PoisonError::into_inner) = published.gate.clone();
     }
 
+    fn rules(&self) -> NodeGate {
+        self.rules.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn may_report(&self) -> bool {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
         if window.0.elapsed() >= Duration::from_secs(1) {
@@ -61,25 +68,11 @@ pub(super) fn is_reported_by_node(code: Code) -> bool {
 
 impl Gate for SharedGate {
     fn admit(&self, peer: &PeerHello, _from: SocketAddr) -> Result<(), Refused> {
-        use quorate_node::node::Denied;
-        let gate = self.rules.read().unwrap_or_else(PoisonError::into_inner);
-        let caller = Caller {
-            node: peer.node,
-            name: peer.name.as_str(),
-            epoch: peer.boot_epoch,
-            boot: peer.boot_id,
-            log_id: peer.log_id,
-            supports: level::supported(peer.features),
-        };
-        gate.admit(&caller).map_err(|denied| {
-            let code = match denied {
-                Denied::Stale { .. } | Denied::Copy { .. } | Denied::Superseded { .. } | Denied::Forgotten => {
-                    Code::StaleInstance
-                }
-                Denied::NameHeld { .. } | Denied::NameKept { .. } | Denied::Level { .. } => Code::NotAdmitted,
-            };
-            Refused::new(code, denied.to_string())
-        })
+        self.rules().admit(&caller(peer)).map_err(refused)
+    }
+
+    fn lineage(&self) -> Option<&dyn LineageGate> {
+        Some(self)
     }
 
     fn turned_away(&self, peer: &PeerHello, from: SocketAddr, why: &Refused) {
@@ -88,6 +81,71 @@ impl Gate for SharedGate {
             let _ = self.inputs.send(Input::TurnedAway { node: peer.node, name, addr: from, why });
         }
     }
+}
+
+impl LineageGate for SharedGate {
+    fn question(&self, peer: &PeerHello) -> Vec<u8> {
+        codec::encode_named(&self.rules().question(peer.node))
+    }
+
+    fn answer(&self, question: &[u8]) -> Result<Vec<u8>, Refused> {
+        let question = codec::decode(question, "question").map_err(|_| Code::Malformed)?;
+        let (answer, input) = self.rules().answer(&question).ok_or(Code::Busy)?;
+        if let Some(input) = input.filter(|_| self.may_report()) {
+            let _ = self.inputs.send(Input::Lineage(input));
+        }
+        Ok(codec::encode_named(&answer))
+    }
+
+    fn admit_answer(&self, peer: &PeerHello, answer: &[u8]) -> Result<(), Refused> {
+        let start = Start { epoch: peer.boot_epoch, boot: peer.boot_id };
+        let answer = decode_answer(answer).ok().filter(|answer| answer.start == start).ok_or(Code::Malformed)?;
+        self.rules().admit_answer(&caller(peer), &answer).map_err(refused)
+    }
+
+    fn duplicate(&self, peer: &PeerInfo, answer: &[u8]) {
+        if let Ok(answer) = decode_answer(answer) {
+            let running = Start { epoch: peer.boot_epoch, boot: peer.boot_id };
+            let _ = self.inputs.send(Input::Lineage(LineageInput::Duplicate { node: peer.node, running, answer }));
+        }
+    }
+}
+
+fn decode_answer(bytes: &[u8]) -> Result<Answer, codec::Malformed> {
+    codec::decode(bytes, "answer about earlier starts")
+}
+
+/// Converts the answer with which a peer was admitted into a node input.
+pub(super) fn answered(node: u64, answer: &[u8]) -> Input {
+    match decode_answer(answer) {
+        Ok(answer) => Input::Lineage(LineageInput::Answered { node, answer }),
+        Err(error) => Input::Malformed { node, what: error.0 },
+    }
+}
+
+fn caller(peer: &PeerHello) -> Caller<'_> {
+    Caller {
+        node: peer.node,
+        name: peer.name.as_str(),
+        epoch: peer.boot_epoch,
+        boot: peer.boot_id,
+        log_id: peer.log_id,
+        supports: level::supported(peer.features),
+    }
+}
+
+fn refused(denied: Denied) -> Refused {
+    let code = match denied {
+        Denied::Stale { .. }
+        | Denied::Copy { .. }
+        | Denied::Duplicate { .. }
+        | Denied::Superseded { .. }
+        | Denied::Forgotten => Code::StaleInstance,
+        Denied::NameHeld { .. } | Denied::NameKept { .. } | Denied::Namesake { .. } | Denied::Level { .. } => {
+            Code::NotAdmitted
+        }
+    };
+    Refused::new(code, denied.to_string())
 }
 
 /// Converts the transport's peer information to the node's `Peer`.

@@ -109,6 +109,7 @@ impl Replica {
             | Output::Shards(_)
             | Output::Access(_)
             | Output::SaveSigningKeys(_)
+            | Output::Lineage(_)
             | Output::SendSecret { .. } => unreachable!("this output does not concern a log: {output:?}"),
         }
     }

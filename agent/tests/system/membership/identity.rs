@@ -27,7 +27,7 @@ fn problems(cluster: &Cluster, name: &str) -> String {
 
 /// Waits until the agent reports a problem that contains all of `parts`, and returns it.
 #[track_caller]
-fn wait_problem(cluster: &Cluster, name: &str, parts: &[&str]) -> String {
+pub(super) fn wait_problem(cluster: &Cluster, name: &str, parts: &[&str]) -> String {
     wait_until(&format!("{name} says {parts:?}; it says {:?}", problems(cluster, name)), || {
         let reported = problems(cluster, name);
         reported.lines().find(|line| parts.iter().all(|part| line.contains(part))).map(str::to_owned)
@@ -270,9 +270,9 @@ fn cloned_data_directory_is_rejected_while_original_runs() {
 }
 
 /// If an agent is dead, a copy of its data directory is accepted as the same member at a new address. The original
-/// directory is then stale. It is rejected both while the copy runs and after the copy has died. Each directory counts
-/// its starts in a boot number. Once the original has been started more often than the copy, that number no longer
-/// shows that the original is stale. The leader still detects that the original lacks acknowledged entries.
+/// directory is then stale. It is rejected both while the copy runs and after the copy has died, however often
+/// it starts. Without its file `starts`, only the counts are compared. The leader then still detects that the original
+/// lacks acknowledged entries.
 #[test]
 fn original_data_directory_is_rejected_once_its_copy_has_run_in_the_cluster() {
     let mut cluster = Cluster::of(3);
@@ -311,9 +311,13 @@ fn original_data_directory_is_rejected_once_its_copy_has_run_in_the_cluster() {
     before.assert_undisturbed(&group_state(&cluster, &leader));
     assert_eq!(cluster.run_via(&third, &["append", "x"]).ok(), "10\n");
 
-    // This restart raises the original's boot number (the count of its starts) above the copy's. Only the missing log
-    // entries now reveal that the original's directory is stale.
+    // This restart raises the original's boot number (the count of its starts) above the copy's.
     cluster.kill(&original);
+    cluster.restart(&original, &["--join", &seed]);
+    wait_problem(&cluster, &original, &["not admitted by the others", "its boot 2 was another process"]);
+
+    cluster.kill(&original);
+    fs::remove_file(data.join("starts")).unwrap();
     cluster.restart(&original, &["--join", &seed]);
     // Check this only if the leader is unchanged: a newly elected leader would not know which entries this node had
     // acknowledged.

@@ -1,11 +1,13 @@
 //! Tests how agents form a cluster, join it and leave it, and how the cluster identifies its members.
 
 pub(crate) mod bootstrap_expect;
+mod clones;
 mod discovery;
 mod forget;
 mod formation;
 mod identity;
 mod joining;
 mod leave;
+mod namesakes;
 mod operate;
 mod tags;

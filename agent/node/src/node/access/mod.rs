@@ -14,7 +14,7 @@ use super::failures::not_leading;
 use super::group::Group;
 use super::host::Host;
 use super::message::LeaderResponse;
-use super::signing_io::{EnrolCall, KeyMessage, SigningBoot};
+use super::signing_io::{EnrolCall, JoiningAgent, KeyMessage, SigningBoot};
 use crate::machine::access::AccessTable;
 use crate::machine::registry::Command;
 use distribution::Distribution;
@@ -135,9 +135,16 @@ impl Access {
     }
 
     /// Queues a request to join or to renew on the leader.
-    pub(crate) fn enrol(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), call: EnrolCall) {
+    pub(crate) fn enrol(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        from: (Requester, Mono),
+        call: EnrolCall,
+        agent: Option<JoiningAgent>,
+    ) {
         match &mut self.signing {
-            Some(signing) => signing.enrol(cx, now, from, call),
+            Some(signing) => signing.enrol(cx, now, from, call, agent),
             None => cx.respond(from.0, Err(not_leading())),
         }
     }

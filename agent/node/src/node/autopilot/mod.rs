@@ -58,6 +58,7 @@ struct Plan {
     removed: Option<Duration>,
     transfer_at: Mono,
     absences: AbsenceRecorder,
+    repetitions: registration::Repetitions,
 }
 
 /// A step that has been proposed and has no outcome yet.
@@ -126,6 +127,9 @@ impl Autopilot {
         }
         match decided {
             Ok((rule, step, inputs, about)) => {
+                if let Step::Registry(Command::Register(registration), _) = &step {
+                    cx.leading.disputed.remove(&registration.node);
+                }
                 let (ticket, description) = (cx.token(), step.why().to_owned());
                 cx.note(Level::Info, description.clone());
                 let number = self.decisions.record(now, (rule, description.clone()), inputs, about);
@@ -211,7 +215,7 @@ impl Plan {
         if let Some(step) = removal::removal(group, &mut self.leaving) {
             return Some(("removal", step));
         }
-        let (step, not_admitted) = registration::registration(group);
+        let (step, not_admitted) = registration::registration(group, &mut self.repetitions);
         *refused = Some((not_admitted, step.is_none()));
         if let Some(step) = step {
             return Some(("registration", step));

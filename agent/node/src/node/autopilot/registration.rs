@@ -1,5 +1,5 @@
 //! The autopilot rule that records a connected agent in the replicated member registry, if the agent is new or has
-//! restarted.
+//! restarted. Among copies of a data directory, the newest registration decides which one is admitted.
 //!
 //! Each member name belongs to one node (data directory). The name is never reassigned while that node may still be
 //! alive.
@@ -7,41 +7,77 @@
 use super::step::Step;
 use crate::machine::registry::{Command, Registration};
 use crate::node::context::{Context, LOG_REPEAT_INTERVAL};
+use crate::node::denied::Denied;
 use crate::node::group::Group;
 use crate::node::io::{Level, Peer};
+use crate::node::namesakes;
+use crate::node::starts::Start;
 use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The minimum interval between the registrations of a node that do not raise its count of starts.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time of the last such registration, by node id.
+pub(super) type Repetitions = BTreeMap<u64, Mono>;
 
 /// The name and rejection reason of each connected agent that is not admitted, by node id.
 pub(super) type Rejections = BTreeMap<u64, (String, String)>;
 
 /// Returns the next registration step, if any, and the agents that were rejected.
-pub(super) fn registration(group: &Group<'_>) -> (Option<Step>, Rejections) {
+pub(super) fn registration(group: &Group<'_>, repetitions: &mut Repetitions) -> (Option<Step>, Rejections) {
     let mut refused = BTreeMap::new();
     let registry = &group.state.registry;
+    repetitions.retain(|_, at| group.now.mono.since(*at) < REPEAT_INTERVAL);
     if let Some(step) = own_registration(group) {
         return (Some(step), refused);
     }
-    for Peer { node, name, epoch, boot, log_id, .. } in group.host.peers.up() {
-        let known = registry.node(*node).filter(|known| known.name == *name);
-        if known.is_some_and(|known| known.epoch >= *epoch) || !group.is_present(*node) || registry.has_departed(*node)
-        {
-            continue;
+    for peer @ Peer { node, name, epoch, boot, log_id, .. } in group.host.peers.up() {
+        let is_eligible =
+            || group.is_present(*node) && !registry.has_departed(*node) && group.boots.admits(*node, peer.start());
+        if let Some(known) = registry.node(*node).filter(|known| known.name == *name) {
+            if is_outdated(group, known, peer.start(), repetitions) && is_eligible() {
+                return (Some(renewal(group, known, peer.start(), repetitions)), refused);
+            }
+        } else if is_eligible() {
+            let new = Registration { node: *node, name: name.clone(), epoch: *epoch, boot: *boot };
+            let Some(why) = rejection_reason(group, &new, *log_id) else {
+                let why = format!("registering {name} as node {node:016x}");
+                return (Some(Step::Registry(Command::Register(new), why)), refused);
+            };
+            refused.insert(*node, (name.clone(), why));
         }
-        let new = Registration { node: *node, name: name.clone(), epoch: *epoch, boot: *boot };
-        let why = match known {
-            Some(_) => format!("{name} has started again (start number {epoch})"),
-            None => match rejection_reason(group, &new, *log_id) {
-                Some(why) => {
-                    refused.insert(*node, (name.clone(), why));
-                    continue;
-                }
-                None => format!("registering {name} as node {node:016x}"),
-            },
-        };
-        return (Some(Step::Registry(Command::Register(new), why)), refused);
     }
-    (None, refused)
+    // Without a peer, no agent could use the registration of the leader's own start.
+    let start = Start { epoch: group.host.epoch, boot: group.host.boot() };
+    let own = registry.node(group.host.me.get()).filter(|_| !group.host.peers.is_empty());
+    let own = own.filter(|known| is_outdated(group, known, start, repetitions));
+    (own.map(|known| renewal(group, known, start, repetitions)), refused)
+}
+
+/// Returns whether the process `start` of a registered node needs another registration now.
+fn is_outdated(group: &Group<'_>, known: &Registration, start: Start, repetitions: &Repetitions) -> bool {
+    let is_disputed = group.leading.disputed.contains(&known.node)
+        || group.boots.registered(known.node).is_some_and(|rank| rank.start != start)
+        || (known.epoch == start.epoch && known.boot != start.boot);
+    known.epoch < start.epoch || (is_disputed && !repetitions.contains_key(&known.node))
+}
+
+fn renewal(
+    group: &Group<'_>,
+    known: &Registration,
+    Start { epoch, boot }: Start,
+    repetitions: &mut Repetitions,
+) -> Step {
+    let name = &known.name;
+    let why = if known.epoch < epoch {
+        format!("{name} has started again (start number {epoch})")
+    } else {
+        repetitions.insert(known.node, group.now.mono);
+        format!("choosing start number {epoch} of {name} over a copy of its data directory")
+    };
+    Step::Registry(Command::Register(Registration { epoch, boot, ..known.clone() }), why)
 }
 
 /// Registers the leader of a restored log, which no entry names, because only registered agents get replicas of shards.
@@ -50,7 +86,7 @@ fn own_registration(group: &Group<'_>) -> Option<Step> {
     let is_missing =
         || registry.node(node).is_none() && !registry.has_departed(node) && registry.holder(name).is_none();
     (group.state.catalog.is_enabled() && is_missing()).then(|| {
-        // Epoch zero names no boot. A later leader registers the current one.
+        // Epoch zero names no boot. The current one is registered once the leader has a peer.
         let own = Registration { node, name: name.clone(), epoch: 0, boot: 0 };
         Step::Registry(Command::Register(own), format!("registering {name} as node {node:016x}"))
     })
@@ -75,6 +111,11 @@ fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 1
     if holder == group.host.me.get() || group.is_alive(holder) || group.host.peers.is_up(holder) {
         return Some(format!("the name belongs to node {holder:016x}, which is alive"));
     }
+    let answer = group.boots.answer(new.node, Start { epoch: new.epoch, boot: new.boot });
+    let is_namesake = group.applicants.is_namesake(new.node) || answer.is_some_and(|answer| answer.is_namesake);
+    if is_namesake && namesakes::keeps_name(group.host, group, group.now, holder) {
+        return Some(Denied::Namesake { holder }.to_string());
+    }
     let (silent, hold) = (group.silent_for(NodeId::new(holder)?), group.host.options.name_hold);
     (silent < hold).then(|| {
         let (silent, hold) = (silent.as_secs(), hold.as_secs());
@@ -98,6 +139,7 @@ pub(super) fn report_rejections(cx: &mut Context, now: Mono, refused: Rejections
         cx.leading.not_admitted.retain(|node, _| refused.contains_key(node));
     }
     for (node, (name, why)) in refused {
+        namesakes::on_refusal(cx, now, node, &name, &why);
         if cx.notes.is_due(now, node, "not admitted", LOG_REPEAT_INTERVAL) {
             let name = quorate_protocol::limits::printable(&name);
             cx.note(Level::Warn, format!("agent {name} ({node:016x}) is not admitted: {why}"));

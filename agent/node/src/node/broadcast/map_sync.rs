@@ -33,6 +33,8 @@ pub(super) struct MapSync<T: Announcement> {
     pub(super) changed: BTreeSet<u64>,
     first_list: FirstList,
     is_startup_over: bool,
+    /// The processes that have outlived a start of their node with a higher epoch, which was that of a copy.
+    survivors: BTreeMap<u64, ProcessRun>,
 }
 
 /// The data that this agent still awaits from peers after startup. The first service list waits for it briefly, because
@@ -71,6 +73,7 @@ impl<T: Announcement> MapSync<T> {
     /// Drops the maps of the members that gossip has forgotten.
     pub(super) fn drop_forgotten(&mut self, host: &Host) {
         let is_gone = |node: &u64| *node != host.me.get() && host.members.member(*node).is_none();
+        self.survivors.retain(|node, _| !is_gone(node));
         for node in Vec::from_iter(self.maps.keys().copied().filter(is_gone)) {
             self.maps.remove(&node);
             self.mark_changed(node);
@@ -103,7 +106,19 @@ impl<T: Announcement> MapSync<T> {
         send::<T>(host, cx, node, Class::Peer, SyncMessage::Hash(self.hash()));
     }
 
+    /// Drops the map of `node` if it is that of a copy. The higher epoch would otherwise hide the map of the connected
+    /// process.
+    fn drop_map_of_copy(&mut self, host: &Host, cx: &Context, node: u64) {
+        let Some(run) = connected_run(host, node).filter(|run| cx.boots.of(node) == Some(*run)) else { return };
+        if self.maps.get(&node).is_some_and(|map| map.run.0 > run.0) {
+            self.maps.remove(&node);
+            self.survivors.insert(node, run);
+            self.mark_changed(node);
+        }
+    }
+
     pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage<T>) {
+        self.drop_map_of_copy(host, cx, from);
         match message {
             SyncMessage::Hash(hash) => self.on_hash(host, cx, from, hash),
             SyncMessage::Versions { asks, next } => self.on_versions(host, cx, from, asks, &next),
@@ -204,6 +219,9 @@ impl<T: Announcement> MapSync<T> {
         if node == host.me.get() || has_restarted_since(host, cx, node, run) {
             return;
         }
+        if self.survivors.get(&node).is_some_and(|it| *it != run && connected_run(host, node) == Some(*it)) {
+            return;
+        }
         if self.maps.len() >= SERVICE_MAPS_MAX && !self.maps.contains_key(&node) {
             return;
         }
@@ -244,6 +262,10 @@ impl<T: Announcement> MapSync<T> {
             }
         }
     }
+}
+
+fn connected_run(host: &Host, node: u64) -> Option<ProcessRun> {
+    host.peers.get(node).map(|peer| peer.start().into())
 }
 
 /// Returns whether `run` identifies a later start of `node` than `other` does. Each is a boot epoch (start count) and a

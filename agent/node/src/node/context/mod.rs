@@ -3,6 +3,7 @@
 //! This module makes no decisions. Each component keeps its private state to itself. State that other components need
 //! is stored here, and is written only by the component that owns it.
 
+mod applicants;
 mod clock_observations;
 mod clock_watch;
 mod clocks;
@@ -20,6 +21,7 @@ mod shard;
 mod time;
 mod timers;
 
+pub(crate) use applicants::{Applicant, Applicants, Finding};
 pub(crate) use clock_observations::ClockWatch;
 pub(crate) use clocks::{Clocks, format_skew, has_stepped, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
@@ -79,6 +81,8 @@ pub(crate) struct Context {
     /// Whether a peer has named a leader that this agent has yet to reach. Written by `links`.
     pub(crate) has_leader_hint: bool,
     pub(crate) boots: Boots,
+    /// Written by `namesakes`.
+    pub(crate) applicants: Applicants,
     pub(crate) clocks: Clocks,
     /// Written by `log`.
     pub(crate) clock_watch: ClockWatch,
@@ -185,6 +189,8 @@ pub(crate) struct LeaderState {
     pub(crate) declined: BTreeMap<NodeId, Mono>,
     /// The reason why each connected agent has not been added to the Raft group.
     pub(crate) not_admitted: BTreeMap<u64, String>,
+    /// The agents that a peer refuses as copies, and that have not been registered since.
+    pub(crate) disputed: BTreeSet<u64>,
     /// The members that requested entries to repair their own log, with the time of the last request.
     pub(crate) damaged: BTreeMap<u64, Mono>,
     /// Written by `access`.
@@ -297,6 +303,7 @@ impl Context {
             (self.leading.since, self.leading.watched_from) =
                 (term.map(|term| (term, now.mono)), host.liveness.clock());
             self.leading.not_admitted.clear();
+            self.leading.disputed.clear();
         }
         let learners = &self.raft.configuration().learners;
         self.leading.learners_since.retain(|node, _| learners.contains(node));

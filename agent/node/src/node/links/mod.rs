@@ -53,7 +53,6 @@ impl Links {
 
     /// Handles the first connection to `peer` being established.
     pub(crate) fn peer_up(&mut self, host: &mut Host, cx: &mut Context, now: Now, peer: Peer) {
-        cx.boots.observe(peer.node, peer.epoch, peer.boot);
         log_if_other_log(host, cx, &peer);
         self.own_address.peer_up(host, cx, now, &peer);
         let contact = Input::Contact {
@@ -64,7 +63,9 @@ impl Links {
             boot: peer.boot,
             version: peer.version.clone(),
         };
-        host.gossip(now, contact);
+        if cx.boots.admits(peer.node, peer.start()) {
+            host.gossip(now, contact);
+        }
         let (node, addr) = (peer.node, peer.addr);
         host.peers.insert(peer, now.mono);
         self.rejected_peers.admitted(node, addr);

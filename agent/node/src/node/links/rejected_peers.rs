@@ -59,6 +59,11 @@ impl RejectedPeers {
         addr: SocketAddr,
         why: String,
     ) {
+        let holder = cx.state.registry.holder(&name).filter(|_| Denied::word_of(&why) == Some("name_held"));
+        let why = match holder.and_then(|holder| host.last_addr_of(holder.node)) {
+            Some(held_at) => format!("{why} (the holder is at {held_at})"),
+            None => why,
+        };
         let key = (node, name);
         let is_recently_logged =
             |old: &RejectedPeer| old.why == why && now.mono.since(old.logged_at) < LOG_REPEAT_INTERVAL;

@@ -209,7 +209,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Topics(TopicRequest::Kafka(_)) => Some(LEVEL_KAFKA_TOPICS),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),
-        LeaderRequest::Enrol(_) => Some(LEVEL_ACCESS),
+        LeaderRequest::Enrol(_) | LeaderRequest::Join(..) => Some(LEVEL_ACCESS),
         LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PROGRESS)),
         LeaderRequest::Machine(request) if request.is_query => Some(queries::leader_level(request).unwrap_or(u32::MAX)),
         LeaderRequest::Machine(request) => {

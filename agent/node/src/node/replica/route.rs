@@ -65,6 +65,7 @@ impl Replica {
             | Input::Shard { .. }
             | Input::Shards(_)
             | Input::Access(_)
+            | Input::Lineage(_)
             | Input::Signing(_) => unreachable!("the node passes only storage inputs"),
         }
     }
@@ -114,6 +115,7 @@ impl Replica {
             | PeerMessage::Shard { .. }
             | PeerMessage::Shards(_)
             | PeerMessage::Access(_)
+            | PeerMessage::Lineage(_)
             | PeerMessage::SigningKey(_) => unreachable!("the node passes only messages about the log"),
         }
     }

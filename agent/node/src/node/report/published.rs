@@ -1,10 +1,11 @@
 //! Publishes the node state that log readers and the transport's admission check need, whenever it changes.
 
 use crate::machine::hidden::Hidden;
-use crate::node::admission::{Gate, NameReservation};
+use crate::node::admission::{Gate, NameReservation, Namesakes, OwnLineage};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Output, Published};
+use crate::node::namesakes::keeps_name;
 use crate::node::replica::Replica;
 use quorate_membership::State;
 use quorate_raft::{LogIndex, Now, mutant};
@@ -35,7 +36,14 @@ impl Publisher {
 
     /// Returns the new state to publish, if it has changed. `is_tick` is whether a tick has just ended. Most fields are
     /// recomputed only after a tick, because they depend only on time, gossip and the member registry.
-    pub(crate) fn next(&mut self, host: &Host, replica: &Replica, now: Now, is_tick: bool) -> Option<Published> {
+    pub(crate) fn next(
+        &mut self,
+        host: &Host,
+        replica: &Replica,
+        lineage: Option<&OwnLineage>,
+        now: Now,
+        is_tick: bool,
+    ) -> Option<Published> {
         let (cx, log) = (&replica.cx, replica.log());
         // Until a truncation is durable, the disk may still hold the truncated entries, and a reader would mistake them
         // for committed ones.
@@ -84,7 +92,9 @@ impl Publisher {
             let name_hold =
                 |holder| name_reservation(host, now, holder).map(|left| NameReservation { holder, remaining: left });
             let own = (host.options.name.clone(), host.me.get());
-            next.gate = Gate::build(own, &cx.boots, &cx.state.registry, name_hold, |node| cx.is_in_configuration(node));
+            let is_needed = |node| cx.is_in_configuration(node);
+            let lineage = (lineage.cloned(), namesakes(host, cx, now));
+            next.gate = Gate::build(own, &cx.boots, &cx.state.registry, name_hold, is_needed, lineage);
         }
         // Stream policies hide some records from readers. Recompute the filter for those records as soon as this node
         // has caught up, because readers start at that moment. With the old filter, they would see records that were
@@ -107,6 +117,12 @@ impl Publisher {
         self.last = Arc::new(next);
         Output::Published(Arc::clone(&self.last))
     }
+}
+
+fn namesakes(host: &Host, cx: &Context, now: Now) -> Namesakes {
+    let silent = cx.state.registry.nodes().filter(|it| name_reservation(host, now, it.node) != Some(None));
+    let holders = silent.filter(|it| keeps_name(host, cx, now, it.node)).map(|it| (it.name.clone(), it.node));
+    Namesakes { known: cx.applicants.namesakes().collect(), holders: holders.collect() }
 }
 
 /// Returns how long the name of the node `holder` stays reserved for it:

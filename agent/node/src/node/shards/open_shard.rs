@@ -213,6 +213,7 @@ impl OpenShard {
             | PeerMessage::Shard { .. }
             | PeerMessage::Shards(_)
             | PeerMessage::Access(_)
+            | PeerMessage::Lineage(_)
             | PeerMessage::SigningKey(_) => {}
         }
     }
@@ -277,7 +278,7 @@ impl OpenShard {
         self.replica.propose_appends(host, now);
         self.process_pending(host, now);
         self.replica.checkpoint(host, now);
-        if let Some(published) = self.publisher.next(host, &self.replica, now, is_tick_due) {
+        if let Some(published) = self.publisher.next(host, &self.replica, None, now, is_tick_due) {
             self.replica.cx.emit(self.publisher.publish(published));
         }
         let has_work = !self.resend_at.is_empty() || self.is_moving() || !self.duties.is_idle(host, now.mono);

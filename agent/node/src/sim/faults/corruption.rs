@@ -3,6 +3,7 @@
 //! a time, and only while all other voters have that agent's data and form a majority without it. A planned fault is
 //! postponed for a limited time until these conditions hold.
 
+use crate::node::Answer;
 use crate::sim::access_files;
 use crate::sim::client::OperationKind;
 use crate::sim::counters::Role;
@@ -110,10 +111,15 @@ impl World {
         let copy = &self.machines[machine];
         let Some(process) = copy.process.as_ref().filter(|_| copy.copied) else { return false };
         // A peer that is currently down may reject the copy after restarting. It does so if it remembers a different
-        // start of the same node whose boot epoch (count of starts) is at least as high as the copy's.
+        // start of the same node whose boot epoch (count of starts) is at least as high as the copy's, or that the copy denies.
         let will_refuse = |other: &Machine| {
             let mut boots = other.known.iter().filter(|known| known.node == copy.node.get());
-            other.is_participant() && boots.any(|known| known.epoch >= process.epoch && known.boot != process.boot)
+            let stored = other.lineage.stored.known.references(copy.node.get());
+            let is_fork = stored
+                .zip(copy.lineage.stored.starts.as_ref())
+                .is_some_and(|(references, starts)| references.check(&Answer::to(references, starts, false)).is_err());
+            other.is_participant()
+                && (is_fork || boots.any(|known| known.epoch >= process.epoch && known.boot != process.boot))
         };
         let mut others = self.machines.iter().enumerate().filter(|(at, _)| *at != machine);
         others.any(
@@ -280,6 +286,7 @@ impl World {
             (machine.disk, machine.main.durable, machine.admitted) = (disk, durable, false);
             machine.main.pending_reset = None;
             machine.copied = true;
+            machine.lineage.restore();
             machine.corruption_known_at_start = machine.start_count + 1;
             w.start_at(agent, w.at + down_us);
             true

@@ -43,6 +43,7 @@ impl World {
             // The copy is crash-consistent: unsynced writes may or may not be in it.
             let copy = machine.disk.fork();
             copy.crash();
+            machine.lineage.back_up();
             machine.backup = Some((machine.start_count, copy, machine.main.durable.clone()));
         }
         up
@@ -54,30 +55,40 @@ impl World {
         let quiet =
             self.network.cut.is_empty() && self.machines.iter().all(|m| !m.corrupted && (!m.retired || !m.is_up()));
         let awake = machine.process.as_ref().is_some_and(|p| p.paused_until <= self.at);
-        let copy_index = self.machines.len();
         // Copy the disk only if the cluster can tolerate losing the agent, because peers will reject either the
         // original or the copy. This condition also excludes a sole voter. That voter and its copy would each form a
         // quorum.
         let is_tolerable = self.may_corrupt(agent);
         let machine = &self.machines[agent];
-        if !quiet || !awake || !is_tolerable || !machine.is_participant() || copy_index >= MACHINES_MAX {
+        if !quiet || !awake || !is_tolerable || !machine.is_participant() || !self.has_room_for_copy() {
             return false;
         }
-        let copy = machine.copy(copy_index);
-        copy.disk.crash();
         self.count_fault("copies started", agent);
         self.machines[agent].was_corrupted = true;
         self.machines[agent].admitted = false;
         self.machines[agent].copied = true;
+        self.start_copy(agent, for_us, false);
+        true
+    }
+
+    pub(super) fn has_room_for_copy(&self) -> bool {
+        self.machines.len() < MACHINES_MAX
+    }
+
+    /// Adds a machine with a copy of the agent's disk, and runs it for `for_us`.
+    pub(super) fn start_copy(&mut self, agent: usize, for_us: u64, is_clone: bool) {
+        let copy_index = self.machines.len();
+        let mut copy = self.machines[agent].copy(copy_index);
+        copy.disk.crash();
+        copy.lineage.is_clone = is_clone;
         self.machines.push(copy);
         self.moves.push(0);
         RandomStreams::add_machine(&mut self.streams);
         self.log(format_args!("{} is a copy of {}", letter(copy_index), letter(agent)));
         self.start(copy_index);
-        // The copy never restarts and does not count as one of the agents.
+        // No supervisor restarts the copy, and it does not count as one of the agents.
         self.machines[copy_index].retired = true;
         self.push(self.at + for_us, Event::StopCopy { copy: copy_index });
-        true
     }
 
     /// Adds the disk's new fault counts to the run's counters. Must be called before the disk is replaced.

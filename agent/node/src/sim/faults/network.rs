@@ -12,7 +12,7 @@ const OLD_US: u64 = 60 * SECOND;
 impl World {
     /// Blocks each (sender, receiver) direction in `paths`.
     pub(super) fn cut(&mut self, paths: impl IntoIterator<Item = (usize, usize)>) -> bool {
-        if self.machines.iter().any(|m| m.retired && m.is_up()) {
+        if self.machines.iter().any(|m| m.retired && m.is_up() && !m.lineage.is_clone) {
             self.log(format_args!("no partition is injected while a disk copy runs"));
             return false;
         }

@@ -49,6 +49,8 @@ fn simulator_does_not_corrupt_disks_while_copied_disk_is_rejected() {
     let leader = w.leader().expect("one leads");
     let (copied, other, copy) = ((leader + 1) % 3, (leader + 2) % 3, 3);
     w.wait_for("any disk may be corrupted", 2 * SECOND, |w| (0..3).all(|agent| w.may_corrupt(agent)));
+    // Without this record the copy has no rank, so no registration of the original can overrule its count.
+    w.machines[copied].lineage.stored.starts = None;
     w.act(&Action::Clone { agent: copied, for_us: 4 * SECOND });
     w.network.cut.extend([(copied, other), (other, copied)]);
     w.wait_for("the copy gets in", 4 * SECOND, |w| w.machines[copy].admitted);

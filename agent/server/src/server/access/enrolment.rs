@@ -2,22 +2,28 @@
 
 use bytes::Bytes;
 use quorate_certs::{KeyHash, certificates_to_pem};
-use quorate_node::node::{Certified, EnrolCall};
+use quorate_node::node::{Certified, EnrolCall, JoiningAgent};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::codec::{self, Malformed};
-use quorate_protocol::wire::enrol::{self, EnrolRequest, Enrolled};
+use quorate_protocol::wire::enrol::{self, Applicant, EnrolRequest, Enrolled};
 use quorate_protocol::wire::rpc::Response;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How long the leader may take. The requester then repeats its request, possibly at another agent.
 pub(in crate::server) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Decodes the request of a peer that has proven `key`. The error is the response frame.
-pub(in crate::server) fn call(key: KeyHash, frame: &[u8]) -> Result<EnrolCall, Bytes> {
-    let EnrolRequest { csr, agent_name } =
-        enrol::decode_request(frame).map_err(|why| enrol::encode_response(&Err(malformed(why))))?;
-    Ok(EnrolCall { proof: CredentialId(key.to_bytes()), csr, agent_name })
+pub(in crate::server) fn call(
+    key: KeyHash,
+    addr: SocketAddr,
+    frame: &[u8],
+) -> Result<(EnrolCall, Option<JoiningAgent>), Bytes> {
+    let (EnrolRequest { csr, agent_name }, applicant) =
+        enrol::decode_application(frame).map_err(|why| enrol::encode_response(&Err(malformed(why))))?;
+    let agent = applicant.map(|Applicant { node, is_namesake }| JoiningAgent { node, is_namesake, addr });
+    Ok((EnrolCall { proof: CredentialId(key.to_bytes()), csr, agent_name }, agent))
 }
 
 /// Encodes the node's response.

@@ -11,7 +11,7 @@ use crate::config::issued::dir_to_enrol;
 use crate::config::token::TokenSource;
 use crate::config::{CERT_TTL_DEFAULT, Config, ConfigError, host_name};
 use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
-use crate::server::data_dir::{DataDir, access_file, files};
+use crate::server::data_dir::{DataDir, access_file, files, lineage_files};
 use crate::server::error::Error;
 use crate::server::init_probe::ResponderSlot;
 use quorate_certs::{
@@ -20,6 +20,7 @@ use quorate_certs::{
 use quorate_client::client::enrol::{self, EnrolError, Enrolment};
 use quorate_node::node::AccessFile;
 use quorate_protocol::log;
+use quorate_protocol::wire::enrol::{Applicant, NAMESAKE_PHRASE};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -83,7 +84,7 @@ pub(in crate::server) fn prepare(
         if config.init {
             create_cluster(&data, name, config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))?;
         } else {
-            join(&config, &data, &name, token)?;
+            join(&config, &data, locked.node()?.get(), &name, token)?;
         }
     } else {
         return unchanged(config);
@@ -228,7 +229,7 @@ fn create_cluster(data: &Path, name: AgentName, cert_ttl: Duration) -> Result<()
     Ok(())
 }
 
-fn join(config: &Config, data: &Path, name: &AgentName, token: &TokenSource) -> Result<(), Error> {
+fn join(config: &Config, data: &Path, node: u64, name: &AgentName, token: &TokenSource) -> Result<(), Error> {
     let joiner = Joiner::with_token(token.read()?)?;
     // An interrupted `init` must not make this agent bootstrap.
     signing_key::remove(data)?;
@@ -237,8 +238,15 @@ fn join(config: &Config, data: &Path, name: &AgentName, token: &TokenSource) -> 
     files::remove(data, ACCESS)?;
     let dir = lock_identity(data, &data.join(IDENTITY))?;
     files::sync_dir(data).map_err(files::at("sync", data))?;
-    let enrolment = Enrolment { dir: dir.into(), joiner, agent_name: Some(name.to_string()), addrs: &config.join };
-    let identity = block_on(enrolment.join(ATTEMPT_TIMEOUT))?.map_err(|error| failure("cannot join", error))?;
+    let is_namesake = lineage_files::is_namesake(data, node, name.as_str());
+    let applicant = Some(Applicant { node, is_namesake });
+    let agent_name = Some(name.to_string());
+    let enrolment = Enrolment { dir: dir.into(), joiner, agent_name, applicant, addrs: &config.join };
+    let result = block_on(enrolment.join(ATTEMPT_TIMEOUT))?;
+    if !is_namesake && matches!(&result, Err(EnrolError::Failed(refusal)) if refusal.what.contains(NAMESAKE_PHRASE)) {
+        lineage_files::write_namesake(data, node, name.as_str());
+    }
+    let identity = result.map_err(|error| failure("cannot join", error))?;
     log::info!("received a certificate of the cluster {}; the token is not needed again", identity.cluster());
     Ok(())
 }

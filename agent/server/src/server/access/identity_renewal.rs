@@ -221,7 +221,7 @@ pub(super) fn renewal_request<'a>(
 ) -> Result<Enrolment<'a>, EnrolError> {
     let policy = table.map(super::policy::of);
     let joiner = Joiner::for_renewal(identity, policy).map_err(EnrolError::Files)?;
-    Ok(Enrolment { dir, joiner, agent_name: Some(identity.subject().name().to_string()), addrs })
+    Ok(Enrolment { dir, joiner, agent_name: Some(identity.subject().name().to_string()), applicant: None, addrs })
 }
 
 /// Signs and stores a certificate for the present key of `identity`. Returns `None` if the agent has no signing key, or

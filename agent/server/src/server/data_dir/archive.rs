@@ -27,6 +27,12 @@ pub(in crate::server) const CATALOG: &str = "catalog";
 pub(in crate::server) const CATALOG_COPY: &str = "catalog.copy";
 /// File with this agent's copy of the access table.
 pub(in crate::server) const ACCESS: &str = "access";
+/// File with the starts of this directory.
+pub(super) const STARTS: &str = "starts";
+/// File with the known starts of other nodes.
+pub(super) const PEER_STARTS: &str = "peer-starts";
+/// File that marks this node as a second machine with a member's name.
+pub(super) const NAMESAKE: &str = "namesake";
 /// File with this node's durable promises in the bootstrap protocol.
 pub const FORMATION: &str = "formation";
 /// File with the services that were added, or put into maintenance, at run time.
@@ -157,7 +163,9 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let small = [INIT, FORMATION, PEERS, TAGS, SERVICES, API_CERTIFICATE, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
     // The cluster's own authority revokes the certificate of an agent that leaves. Any other stays valid.
     let is_revoked = Identity::load_for_renewal(&path.join(IDENTITY)).is_ok_and(|own| own.renews_at().is_some());
-    for name in logs.into_iter().chain(small).chain(is_revoked.then_some(IDENTITY)) {
+    for name in
+        logs.into_iter().chain([STARTS, PEER_STARTS, NAMESAKE]).chain(small).chain(is_revoked.then_some(IDENTITY))
+    {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at("move", &from)(error)),

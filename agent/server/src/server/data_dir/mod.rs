@@ -10,6 +10,9 @@
 //! DATA/INIT             marker that `--init` has yet to record its authority in the log; makes the agent bootstrap
 //! DATA/formation        this node's promises in the bootstrap protocol, encoded by `bootstrap::Record`
 //! DATA/peers.json       cache of the last known peer addresses, with a checksum
+//! DATA/starts           this directory's starts, by which peers distinguish it from its copies
+//! DATA/peer-starts      the starts of other nodes that this agent has admitted, refused or seen registered
+//! DATA/namesake         present if this node has run beside another holder of its name
 //! DATA/log/             the write-ahead log
 //! DATA/checkpoints/     two state machine checkpoints; a cache that saves replaying the log at startup
 //! DATA/catalog          the catalog of topics and shards, once topics are enabled; `catalog.copy` is a second copy
@@ -33,6 +36,7 @@ pub(super) mod checksummed_json;
 pub(super) mod files;
 pub(super) mod gossip_state;
 pub(super) mod keys;
+pub(super) mod lineage_files;
 pub(super) mod log_folder;
 #[cfg(unix)]
 pub(super) mod ownership;

@@ -5,7 +5,7 @@
 
 use super::archive::{
     CATALOG, CATALOG_COPY, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, IDENTITY, INIT, LEFT, LOCK, LOG,
-    LOG_RESET_STAGING, RECOVERED, RECOVERING, RESTORING, SHARDS, STREAMS,
+    LOG_RESET_STAGING, NAMESAKE, PEER_STARTS, RECOVERED, RECOVERING, RESTORING, SHARDS, STARTS, STREAMS,
 };
 use super::gossip_state::{PEERS, TAGS};
 use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
@@ -17,13 +17,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Names that an agent creates in its data directory, plus `lost+found` of a fresh file system.
-const AGENT_FILES: [&str; 23] = [
+const AGENT_FILES: [&str; 26] = [
     LOCK,
     NODE_KEY,
     NODE_KEY_COPY,
     QUIC_KEY,
     FORMATION,
     PEERS,
+    STARTS,
+    PEER_STARTS,
+    NAMESAKE,
     TAGS,
     LOG,
     CHECKPOINTS,

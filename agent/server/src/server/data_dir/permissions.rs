@@ -4,7 +4,9 @@
 //! This module only removes permissions, and only from the agent's own files: a directory shared with other programs
 //! keeps its mode. It is not used on platforms without Unix permissions.
 
-use super::archive::{CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, SERVICES, SHARDS, STREAMS};
+use super::archive::{
+    CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, NAMESAKE, PEER_STARTS, SERVICES, SHARDS, STARTS, STREAMS,
+};
 use super::files::{at, read, write};
 use super::gossip_state::{FACTS, PEERS, TAGS};
 use super::keys::{API_CERTIFICATE, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY};
@@ -19,8 +21,22 @@ use std::path::Path;
 const KEYS: [&str; 5] = [NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY, API_CERTIFICATE];
 /// The agent's private files and directories, other than its keys. The contents of an owner-only directory need no
 /// further protection.
-const PRIVATE_FILES: [&str; 11] =
-    [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, FORMATION, PEERS, TAGS, FACTS, SERVICES];
+const PRIVATE_FILES: [&str; 14] = [
+    LOG,
+    CHECKPOINTS,
+    STREAMS,
+    SHARDS,
+    CATALOG,
+    CATALOG_COPY,
+    FORMATION,
+    PEERS,
+    STARTS,
+    PEER_STARTS,
+    NAMESAKE,
+    TAGS,
+    FACTS,
+    SERVICES,
+];
 /// Permission bits for group and others.
 const NOT_OWNER: u32 = 0o077;
 const NOT_OWNER_WRITE: u32 = 0o022;

@@ -3,12 +3,14 @@
 use super::boot::Boot;
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
-use crate::server::data_dir::{DataDir, access_file, gossip_state, log_folder, recovered_shards, rejoin_file};
+use crate::server::data_dir::{
+    DataDir, access_file, gossip_state, lineage_files, log_folder, recovered_shards, rejoin_file,
+};
 use crate::server::error::Error;
 use crate::server::open_files::{check_open_files, within_open_files};
 use quorate_node::checkpoint::Store;
 use quorate_node::machine::access::AccessTable;
-use quorate_node::node::{AccessFile, ShardBoot};
+use quorate_node::node::{AccessFile, ShardBoot, Start};
 use quorate_node::start::{PersistedState, RecoveredStorage};
 use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::log;
@@ -69,7 +71,9 @@ impl StoredState {
             rejoins: rejoin_file::read(data.path())?,
             wants_own_kafka_topics: boot.kafka_topics == Some(KafkaTopics::Own),
         };
+        let start = Start { epoch: boot_epoch, boot: boot.entropy.boot_id };
         let persisted = PersistedState {
+            lineage: lineage_files::begin(data.path(), data.node()?.get(), &boot.options.name, start),
             access: access_file::read(data.path()),
             known: data.cached_peers(),
             tags: gossip_state::read_tags(data.path()),

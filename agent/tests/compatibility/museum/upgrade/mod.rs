@@ -14,6 +14,7 @@ mod machines;
 mod many_shards;
 mod own_authority;
 mod replica;
+mod starts;
 mod topics;
 
 use crate::harness::cluster::{Cluster, wait_until};

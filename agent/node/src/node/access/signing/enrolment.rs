@@ -5,17 +5,19 @@ use super::keyring::Keyring;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Detail, Issue, Rejection};
 use crate::machine::registry::Command;
 use crate::node::access::verdict::{check, rejected, unix_time, write};
-use crate::node::context::{Context, Requester, Timer};
+use crate::node::context::{Context, Finding, Requester, Timer};
 use crate::node::failures::{not_applied, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
+use crate::node::namesakes;
 use crate::node::queue::{Pending, Queue, Verdict};
-use crate::node::signing_io::{Certified, EnrolCall, Secret, Signer};
+use crate::node::signing_io::{Certified, EnrolCall, JoiningAgent, Secret, Signer};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec;
 use quorate_protocol::limits::printable;
+use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
 use quorate_raft::{Mono, NodeId, Now};
 use serde_bytes::ByteBuf;
 use std::time::Duration;
@@ -47,6 +49,8 @@ struct Enrolment {
     /// The time of its first validation, in Unix seconds. With a later one, the applied command would again change the
     /// table.
     time: Option<i64>,
+    /// Whether the requester has run beside the holder of the name that it asks for.
+    is_namesake: bool,
 }
 
 impl Enrolments {
@@ -57,7 +61,9 @@ impl Enrolments {
         signer: &dyn Signer,
         from: (Requester, Mono),
         call: EnrolCall,
+        agent: Option<JoiningAgent>,
     ) {
+        let mut accepted = None;
         self.queue.add(cx, now, from, |queue, cx| {
             if cx.state.access.authority().is_none() {
                 return Err(rejected(&Rejection::OutsideAuthority));
@@ -75,8 +81,20 @@ impl Enrolments {
                 ));
             }
             let key = signer.requested_key(&call.csr).map_err(|why| not_applied(Code::Invalid, why, ""))?;
-            Ok(Enrolment { call, key, time: None })
+            // An earlier version sends no node id, but repeats its key.
+            let node = agent.map_or_else(|| xxhash_rust::xxh3::xxh3_64(&key.0), |agent| agent.node);
+            let is_namesake = agent.is_some_and(|agent| agent.is_namesake) || cx.applicants.is_namesake(node);
+            accepted = joining_name(&cx.state.access, &call, key).map(|name| (node, name, is_namesake));
+            Ok(Enrolment { call, key, time: None, is_namesake })
         });
+        if let Some((node, name, is_namesake)) = accepted
+            && let Some(applicant) = namesakes::on_request(cx, now.mono, node, &name)
+        {
+            applicant.unreported = agent.map(|agent| agent.addr);
+            if is_namesake {
+                applicant.finding = Finding::Namesake;
+            }
+        }
     }
 
     /// Answers the requests that are complete, refused or late, up to the first that needs an entry.
@@ -181,6 +199,9 @@ impl Enrolment {
             (None, Some(_), _) => format!("renewing the certificate of {} with the key {key}", origin.owner.name),
             (None, None, None) => format!("{} logs in with the token {proof} and the key {key}", origin.owner.name),
             (None, None, Some(name)) => {
+                if self.is_namesake {
+                    check_holder_is_gone(group, name)?;
+                }
                 check_name_is_free(group, name, time)?;
                 format!("{name} joins with the token {proof} and the key {key}")
             }
@@ -216,6 +237,26 @@ impl Enrolment {
             _ => rejected(rejection),
         }
     }
+}
+
+/// Returns the name that `call` asks for, if it presents a token for an agent and a new key.
+fn joining_name(table: &AccessTable, call: &EnrolCall, key: CredentialId) -> Option<String> {
+    let origin = table.credential(&call.proof)?;
+    let is_joining = origin.owner.is_agent() && origin.key().is_none() && table.credential(&key).is_none();
+    call.agent_name.clone().filter(|_| is_joining)
+}
+
+/// Fails if the holder of `name` keeps it against a namesake.
+fn check_holder_is_gone(group: &Group<'_>, name: &str) -> Result<(), Failure> {
+    let holder = group.state.registry.holder(name).map(|holder| holder.node);
+    let Some(holder) = holder.filter(|holder| namesakes::keeps_name(group.host, group, group.now, *holder)) else {
+        return Ok(());
+    };
+    let name = printable(name);
+    let state = if group.is_present(holder) { "alive" } else { "silent" };
+    let what = format!("the name {name} belongs to an agent that is {state} {NAMESAKE_PHRASE}");
+    let hint = format!("choose another name with --name, or replace that agent: `quorate remove {name}`");
+    Err(not_applied(Code::Conflict, what, hint))
 }
 
 /// Fails if another agent has `name`, unless it has been silent for as long as a name is reserved.

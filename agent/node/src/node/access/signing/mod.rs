@@ -24,7 +24,9 @@ use crate::machine::registry::Command;
 use crate::node::context::{Context, KeyCopies, Requester};
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::signing_io::{Certified, EnrolCall, InitialAuthority, KeyMessage, Signer, SigningBoot, SigningKey};
+use crate::node::signing_io::{
+    Certified, EnrolCall, InitialAuthority, JoiningAgent, KeyMessage, Signer, SigningBoot, SigningKey,
+};
 use enrolment::Enrolments;
 use exchange::Exchange;
 use holders::Holders;
@@ -117,8 +119,15 @@ impl Signing {
     }
 
     /// Queues a request for a certificate on the leader.
-    pub(super) fn enrol(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), call: EnrolCall) {
-        self.enrolments.add(cx, now, &*self.signer, from, call);
+    pub(super) fn enrol(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        from: (Requester, Mono),
+        call: EnrolCall,
+        agent: Option<JoiningAgent>,
+    ) {
+        self.enrolments.add(cx, now, &*self.signer, from, call, agent);
     }
 
     /// Signs a certificate for the HTTP API of the agent `name`.

@@ -17,10 +17,11 @@ use std::time::Duration;
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// Returns the nodes with this name that `quorate forget` has not removed yet, from both the member registry and
-/// gossip.
+/// gossip. A namesake that waits for the name is not among them.
 pub(in super::super) fn nodes_named(group: &Group<'_>, name: &str) -> BTreeSet<u64> {
     let registry = &group.state.registry;
     let listed = group.host.members.members().filter(|m| m.name == name).map(|m| m.node);
+    let listed = listed.filter(|node| !group.applicants.is_namesake(*node));
     let held = registry.holder(name).map(|r| r.node);
     let mut nodes: BTreeSet<u64> = listed.chain(held).filter(|n| !registry.is_forgotten(*n)).collect();
     if name == group.host.options.name {

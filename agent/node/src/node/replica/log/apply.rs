@@ -180,7 +180,7 @@ impl Apply {
 
 fn apply(host: &Host, cx: &mut Context, entry: &Entry) -> Result<(), String> {
     let header = entry.header();
-    cx.boots.observe_entry(entry);
+    cx.boots.apply_entry(cx.log_id, entry);
     let results = cx.state.apply_with_results(entry)?;
     if !results.is_empty() && cx.raft.is_leader() {
         cx.applied.results.extend(results.into_iter().map(|result| (header.position(), result)));

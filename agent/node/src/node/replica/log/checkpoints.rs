@@ -127,7 +127,7 @@ impl Checkpoints {
         let last = checkpoint.last;
         (cx.applied.index, cx.applied.term, cx.applied.lamport) = (last.index, last.term, checkpoint.lamport);
         cx.applied.lacks_state = false;
-        cx.boots.load_checkpoint(&checkpoint.boots);
+        cx.boots.load_checkpoint(&checkpoint);
         cx.record_bytes_max = checkpoint.record_bytes_max;
         let replaced = std::mem::replace(&mut cx.state, checkpoint.state);
         cx.emit(Output::Free(Garbage::State(Box::new(replaced))));

@@ -488,7 +488,7 @@ impl Repair {
         cx.note(Level::Info, format!("entries {first} to {last} are repaired with copies from {}", from.join(", ")));
         for entry in &current.control {
             cx.read_log_options(entry);
-            cx.boots.observe_entry(entry);
+            cx.boots.observe_entry(cx.log_id, entry);
             if let Some(configuration) = configuration_of(entry) {
                 let index = entry.header().index;
                 cx.raft.handle(now, Input::Learned { index, configuration });

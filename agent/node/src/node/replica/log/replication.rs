@@ -275,6 +275,7 @@ impl Replication {
         let mut append = Vec::with_capacity(persist.append.len());
         for shape in persist.append {
             let entry = self.resolve_entry(host, cx, now, shape);
+            cx.boots.observe_entry(cx.log_id, &entry);
             self.tail.push(entry.clone());
             append.push(entry);
         }
