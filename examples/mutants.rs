@@ -138,6 +138,7 @@ fn run_and_print_table(args: &Args) -> ExitCode {
                         | Harness::Fleet
                         | Harness::Rest
                         | Harness::Compaction
+                        | Harness::Outages
                         | Harness::Slow => check_in_simulation(mutant, args),
                         Harness::Stories(filter) => check_in_tests(mutant, &["--lib", "--test", "main"], filter),
                         Harness::Processes(filter) | Harness::Ledger(filter) => {

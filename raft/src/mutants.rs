@@ -375,6 +375,20 @@ mutants! {
     /// A node rejoins with the same node id after its disk was wiped.
     WipedKeepsItsId,
 
+    // Deliberate bugs that keep a cluster from settling after its faults.
+    /// The accusations of an agent that was itself cut off count as failures of the accused.
+    CutOffAccusationCounts,
+    /// A graceful restart counts as a failure.
+    CleanRestartCounts,
+    /// An unstable leader yields at any time, without back-off, to a voter whose own count of failures it ignores.
+    UnstableLeadersTakeTurns,
+    /// A shard is handed to its preferred leader at a fixed interval, however often that agent hands it back.
+    ReturnsDoNotBackOff,
+    /// An unstable agent takes no replica, even if a new topic needs it.
+    UnstableAgentBlocksTopic,
+    /// The leader of a restored log that has deleted no record names no point at which a new member can begin.
+    RestoredLogNotAnnounced,
+
     // Deliberate bugs in the autopilot, which chooses the voters and replaces dead ones.
     /// A voter is replaced as soon as gossip declares it failed, however short the outage and even if other members
     /// still reach it.

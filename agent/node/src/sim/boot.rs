@@ -24,6 +24,8 @@ use std::time::Duration;
 pub(super) const CLUSTER: [u8; 16] = *b"simulated-world!";
 /// The id of a second, foreign cluster.
 const OTHER_CLUSTER: [u8; 16] = *b"the-world-beside";
+/// The maximum size of a record in every simulated log.
+pub(super) const RECORD_BYTES_MAX: usize = 64 << 10;
 
 impl Machine {
     /// Starts the agent from this machine's disk.
@@ -142,7 +144,7 @@ impl Machine {
                 ..quorate_raft::Options::default()
             },
             membership,
-            record_bytes_max: 64 << 10,
+            record_bytes_max: RECORD_BYTES_MAX,
             voters_target: knobs.replicas_max.min(5),
             replicas_max: knobs.replicas_max,
             name_hold: Duration::from_micros(knobs.name_hold_us),

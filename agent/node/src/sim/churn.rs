@@ -42,6 +42,7 @@ impl Plan {
                 super::large_plan::enlarge(Self::draw_with(seed, kinds[seed as usize % kinds.len()]))
             }
             Faults::Compaction => super::compacting::draw(seed),
+            Faults::Outages => super::outage_plan::draw(seed),
             Faults::Rest => super::resting::draw(seed),
             Faults::Fleet => super::fleet_plan::draw(seed),
             Faults::Moves => super::move_plan::draw(seed),

@@ -60,6 +60,14 @@ impl World {
             return;
         }
         self.heal_all_faults();
+        if !self.plan.knobs.only_settles {
+            self.check_after_faults();
+        }
+        self.check_settles();
+    }
+
+    /// Performs the checks that depend on the kind of plan. Some of them inject further faults.
+    fn check_after_faults(&mut self) {
         if self.plan.knobs.is_fleet {
             // Long enough for the checks after a quiet period.
             return self.run_to(self.at + QUIET_US + 30 * SECOND);
@@ -130,7 +138,7 @@ impl World {
         FLAP_BACKOFF_FACTOR_MAX * self.plan.knobs.stabilization_us + self.plan.knobs.flap_window_us
     }
 
-    fn heal_all_faults(&mut self) {
+    pub(super) fn heal_all_faults(&mut self) {
         self.log(format_args!("--- calm"));
         self.clients_run = false;
         self.network.loss = 0;
@@ -168,7 +176,7 @@ impl World {
         self.run_operator();
     }
 
-    fn converge(&mut self) {
+    pub(super) fn converge(&mut self) {
         let since = self.at;
         let mut why = String::new();
         let mut stable = 0;
@@ -423,7 +431,7 @@ impl World {
     }
 
     /// Checks that every agent serves an append and a read.
-    fn check_serving(&mut self) {
+    pub(super) fn check_serving(&mut self) {
         for machine in (0..self.machines.len()).filter(|m| self.machines[*m].is_participant()).collect::<Vec<_>>() {
             // Try the append twice. Two agents may still dial each other simultaneously, and one of the two connections
             // is then closed. The requests on the closed connection are dropped, and the client correctly gets an

@@ -312,6 +312,15 @@ impl Counters {
                 "coordinators fenced",
                 "deletions looked up",
             ],
+            Faults::Outages => vec![
+                "isolate",
+                "stopped",
+                "pause",
+                "empty logs restored",
+                "trimmed logs restored",
+                "flap windows watched",
+                "copies to new agents",
+            ],
             Faults::Slow => vec!["crash-leader", "crash-all", "isolate-leader", "slow topics", "slow failovers"],
         }
     }

@@ -272,6 +272,14 @@ invariants! {
     RoundsWait = "rounds-wait",
     /// The disk use of a compacted shard is bounded by its live size, and full disks free their replaced records.
     DiskBounded = "disk-bounded",
+    /// Soon after the last fault, no leader and no voter changes any more, except for one return to each preferred leader.
+    Settles = "settles",
+    /// An agent that passes the readiness check serves appends.
+    ReadyServes = "ready-serves",
+    /// After the last fault, a new topic takes a record.
+    NewTopicServes = "new-topic-serves",
+    /// After the last fault, a new agent gets a copy of each log that it is given.
+    NewAgentGetsCopies = "new-agent-gets-copies",
 }
 
 impl fmt::Display for Invariant {

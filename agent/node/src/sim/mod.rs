@@ -12,6 +12,7 @@
 //! | `broken_links` | cuts links between followers for good, and checks the reported fault tolerance |
 //! | `compacting`, `base_readers` | strike the rounds of a compacted shard, and read its bases |
 //! | `resting` | lets shards rest between single faults, and checks their elections and lease clocks |
+//! | `outage_plan`, `restored_log` | generates plans with repeated short outages; writes the log that some of them start with |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
@@ -49,6 +50,7 @@
 //! | `mutation` | checks that a deliberate bug is caught (feature `mutants`) |
 //! | `random`, `counters`, `trace` | random numbers, counts of faults that took effect, and the trace log |
 //! | `convergence` | checks that the cluster converges and serves requests after the fault phase |
+//! | `settling` | the last check of every run: the cluster stays as it is, and takes a new topic and a new agent |
 //!
 //! # Events
 //! An event is one occurrence at one instant: a timer or other input of a node, the arrival of a frame or datagram, the
@@ -132,6 +134,7 @@ pub mod mutation;
 mod network;
 mod operator;
 mod outage;
+mod outage_plan;
 mod outputs;
 mod pin_clients;
 mod pin_request;
@@ -148,7 +151,9 @@ mod report;
 mod requests;
 mod resolver;
 mod resting;
+mod restored_log;
 mod script;
+mod settling;
 mod shard_files;
 mod shard_storage;
 mod shrink;

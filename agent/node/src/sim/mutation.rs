@@ -51,6 +51,8 @@ pub enum Harness {
     Rest,
     /// Generated runs with a compacted shard.
     Compaction,
+    /// Generated runs with repeated short outages, some of a restored log.
+    Outages,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -277,6 +279,17 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::RoundIgnoresPins
         | Mutant::NoMarkersAfterRound
         | Mutant::FullDisksStopRounds => Harness::Compaction,
+        Mutant::UnstableLeadersTakeTurns | Mutant::UnstableAgentBlocksTopic | Mutant::RestoredLogNotAnnounced => {
+            Harness::Outages
+        }
+        // The following bugs only make an agent count as unstable, or repeat a handover at a long interval.
+        Mutant::CutOffAccusationCounts => {
+            Harness::Tales("flapping::outages_count_only_against_the_agent_that_was_cut_off")
+        }
+        Mutant::CleanRestartCounts => {
+            Harness::Tales("flapping::crashes_count_as_failures_and_graceful_restarts_do_not")
+        }
+        Mutant::ReturnsDoNotBackOff => Harness::Tales("topics::leadership::returns_to_the_preferred_leader_back_off"),
         Mutant::HoldersNotPinned => Harness::Large,
         // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
         Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
@@ -326,6 +339,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Fleet) => Faults::Fleet,
         Some(Harness::Rest) => Faults::Rest,
         Some(Harness::Compaction) => Faults::Compaction,
+        Some(Harness::Outages) => Faults::Outages,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);
@@ -416,6 +430,16 @@ mod tests {
             (Mutant::RoundIgnoresPins, Some(Invariant::RoundsWait)),
             (Mutant::NoMarkersAfterRound, Some(Invariant::DiskBounded)),
             (Mutant::FullDisksStopRounds, Some(Invariant::DiskBounded)),
+        ]);
+    }
+
+    #[test]
+    #[ignore = "`.ci/full-tests` runs it"]
+    fn deliberate_bugs_that_keep_a_cluster_from_settling_are_caught() {
+        assert_caught([
+            (Mutant::UnstableLeadersTakeTurns, Some(Invariant::Settles)),
+            (Mutant::UnstableAgentBlocksTopic, Some(Invariant::NewTopicServes)),
+            (Mutant::RestoredLogNotAnnounced, Some(Invariant::NewAgentGetsCopies)),
         ]);
     }
 

@@ -22,8 +22,8 @@ const DETECTION_US: u64 = 5 * SECOND;
 const POLL_INTERVAL_US: u64 = 250 * MS;
 
 impl World {
-    /// Checks that the placement settles and then stays as it is, in some runs despite a short restart.
-    pub(super) fn check_placement_settles(&mut self) {
+    /// Checks that all moves end, and leave the replicas complete and balanced.
+    pub(super) fn await_placement(&mut self) {
         // Until the leader notices that an agent has died for good, it may still place replicas there.
         if self.machines.iter().any(|machine| machine.retired) {
             self.run_to(self.at.max(self.wiped_at + DETECTION_US));
@@ -39,6 +39,14 @@ impl World {
             self.run_operator();
             self.restart_stuck_agents();
             self.run_to(self.at + POLL_INTERVAL_US);
+        }
+    }
+
+    /// Checks that the placement settles and then stays as it is, in some runs despite a short restart.
+    pub(super) fn check_placement_settles(&mut self) {
+        self.await_placement();
+        if self.checker.violation().is_some() {
+            return;
         }
         self.counters.count("placements settled");
         // A shard that may lack a majority was not waited for, but it may have one after all.

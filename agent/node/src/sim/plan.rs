@@ -43,6 +43,8 @@ pub enum Faults {
     Rest,
     /// A compacted shard, with faults at each step of its rounds.
     Compaction,
+    /// Repeated short outages and restarts under the default settings, in some runs of a restored log.
+    Outages,
 }
 
 impl Faults {
@@ -59,6 +61,7 @@ impl Faults {
         ("fleet", Self::Fleet),
         ("rest", Self::Rest),
         ("compaction", Self::Compaction),
+        ("outages", Self::Outages),
     ];
 }
 
@@ -233,6 +236,13 @@ pub struct Knobs {
     /// Whether the run ends with a compacted shard under faults, instead of the usual final checks.
     #[serde(default)]
     pub compacts: bool,
+    /// Whether the only final check is that the cluster settles, which then follows the faults directly.
+    #[serde(default)]
+    pub only_settles: bool,
+    /// If set, the first agent starts with a restored log instead of bootstrapping one. The backup had this many trimmed
+    /// records, and this many readable ones.
+    #[serde(default)]
+    pub restored: Option<(u64, u64)>,
 }
 
 fn replicas_max() -> usize {
@@ -294,6 +304,8 @@ impl Knobs {
             tombstone_us: 0,
             rests: false,
             compacts: false,
+            only_settles: false,
+            restored: None,
         }
     }
 

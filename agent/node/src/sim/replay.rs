@@ -3,6 +3,7 @@
 //! restoring.
 
 use crate::checkpoint::Checkpoint;
+use crate::machine::checkpoint_marker::CheckpointMarker;
 use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::dedup::LEVEL_DEDUP;
 use crate::machine::internal_command::{self, InternalCommand};
@@ -50,6 +51,10 @@ impl ReplayState {
         }
         if let Some(next) = configuration(entry) {
             self.configuration = Some((header.index, next));
+            // A restored log has no bootstrap entry.
+            if let (0, Ok(Some(marker))) = (self.record_bytes_max, CheckpointMarker::of(&entry.payload())) {
+                self.record_bytes_max = marker.record_bytes_max;
+            }
         }
         let at = ApplyContext { level: self.state.registry.level() };
         let time = (at.level >= LEVEL_DEDUP).then_some(header.time);

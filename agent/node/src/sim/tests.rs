@@ -28,6 +28,8 @@ const FLEET_SEEDS: Range<u64> = 0..2;
 const REST_SEEDS: Range<u64> = 0..20;
 /// The seeds of the runs with a compacted shard.
 const COMPACTION_SEEDS: Range<u64> = 0..30;
+/// The seeds of the runs with repeated outages.
+const OUTAGE_SEEDS: Range<u64> = 0..20;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -223,6 +225,12 @@ fn simulations_with_resting_shards_violate_no_invariant() {
 #[ignore = "`.ci/full-tests` runs it"]
 fn simulations_with_compaction_violate_no_invariant() {
     assert_campaign_passes(Faults::Compaction, COMPACTION_SEEDS);
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn simulations_with_repeated_outages_violate_no_invariant() {
+    assert_campaign_passes(Faults::Outages, OUTAGE_SEEDS);
 }
 
 /// Runs the `seeds`, and prints the trace if a single one was selected and fails.

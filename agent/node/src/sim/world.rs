@@ -18,7 +18,7 @@ use super::network::{Link, Network};
 use super::pin_request::SentPinRequest;
 use super::plan::{MS, Plan, letter};
 use super::program::Program;
-use super::random::RandomStreams;
+use super::random::{Random, RandomStreams};
 use super::report::Report;
 use super::script::Consumer;
 use super::store_request::{SentRequest, StoreRequest};
@@ -159,6 +159,9 @@ impl World {
             machines,
             plan,
         };
+        if let Some((trimmed, readable)) = world.plan.knobs.restored {
+            world.restore_backup(trimmed, readable);
+        }
         world.schedule();
         world
     }
@@ -226,6 +229,15 @@ impl World {
             None => self.pending.push(Some(event)),
         }
         self.queue.push(Reverse((at.max(self.at), self.sequence, slot)));
+    }
+
+    /// Adds a machine that is not in the plan, and returns its index.
+    pub(super) fn add_machine(&mut self, build: impl FnOnce(usize, &mut Random) -> Machine) -> usize {
+        let at = self.machines.len();
+        self.streams.add_machine();
+        self.machines.push(build(at, &mut self.streams.ids[at]));
+        self.moves.push(0);
+        at
     }
 
     pub(super) fn start_at(&mut self, machine: usize, at: u64) {

@@ -296,6 +296,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
         let is_common = matches!(
             cause,
             Cause::LogTimeAhead
+                | Cause::HandoverChurn
                 | Cause::ConsumerBehind
                 | Cause::ConsumerLostRecords
                 | Cause::RecordsOverdue

@@ -229,6 +229,10 @@ causes! {
     Reported = 190, Warning, "an agent reports a problem";
     /// An agent has refused its configuration at the last reload, and runs with an earlier one.
     ReloadRefused = 158, Warning, "an agent has refused its new configuration";
+    /// Leaders keep handing leadership over.
+    HandoverChurn = 153, Warning, "leadership is handed over too often";
+    /// A connected learner receives none of the entries that it lacks.
+    CopyStalled = 154, Error, "the copy of the log to a new member makes no progress";
 }
 
 impl Cause {

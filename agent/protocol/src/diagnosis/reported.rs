@@ -97,6 +97,8 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::DiskFull => finding.next("free space on that disk, or delete old records on all agents: `quorate log trim`"),
         Cause::VoterBehind => finding
             .next("wait until it has caught up: LAG in `quorate members`, asked of the leader, must fall"),
+        Cause::HandoverChurn => finding.next("search the logs of the voters for `handing leadership over`, which gives the reason"),
+        Cause::CopyStalled => finding.next("read the log of that learner; `quorate transfer` lets another voter send the copy"),
         Cause::AdvertiseUnreachable => finding.next("restart these agents one at a time, each with --advertise HOST:PORT and an address that leads only to it"),
         Cause::StateMissing => finding.next(format!("keep {about} and the voters running: it copies the snapshot by itself")),
         Cause::ConsumerBehind => finding.next("see whether its program runs: `quorate consumer list`"),

@@ -4,7 +4,6 @@
 
 use crate::sim::event::Event;
 use crate::sim::plan::letter;
-use crate::sim::random::RandomStreams;
 use crate::sim::world::World;
 use quorate_raft::wal::sim::{Fault, Injection, Op};
 
@@ -81,9 +80,7 @@ impl World {
         let mut copy = self.machines[agent].copy(copy_index);
         copy.disk.crash();
         copy.lineage.is_clone = is_clone;
-        self.machines.push(copy);
-        self.moves.push(0);
-        RandomStreams::add_machine(&mut self.streams);
+        self.add_machine(|_, _| copy);
         self.log(format_args!("{} is a copy of {}", letter(copy_index), letter(agent)));
         self.start(copy_index);
         // No supervisor restarts the copy, and it does not count as one of the agents.

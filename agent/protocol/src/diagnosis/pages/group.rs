@@ -134,6 +134,28 @@ pub(in crate::diagnosis) const TermChurn: Page = Page {
     avoid: "Do not restart all agents at once: that causes another election.",
 };
 
+pub(in crate::diagnosis) const HandoverChurn: Page = Page {
+    meaning: "The leaders of a log keep handing leadership to each other. Appends wait during each handover.",
+    detection: "The agent saw six handovers or more within a minute. Those from an agent that stops or is drained do not count.",
+    steps: &[
+        "Search the logs of the voters for `handing leadership over`. Each such line gives the reason.",
+        "If the reason is a disk or a clock, repair that. If an operator asked for it, stop the script that runs `quorate transfer`.",
+        "If the voters run different versions, finish the upgrade.",
+    ],
+    avoid: "Do not raise the election timeouts: they do not affect handovers.",
+};
+
+pub(in crate::diagnosis) const CopyStalled: Page = Page {
+    meaning: "A learner needs a copy of the log, and gets none. It cannot replace a voter until it has one.",
+    detection: "The learner is connected to the leader and lacks committed entries, but has stored none for 20 seconds.",
+    steps: &[
+        "Read the learner's log, and run `quorate doctor` on its machine.",
+        "Look for the loss of large packets between the leader and the learner: `quorate reachability`.",
+        "Let another voter send the copy: `quorate transfer`.",
+    ],
+    avoid: "Do not stop or remove a voter in the expectation that this learner replaces it.",
+};
+
 pub(in crate::diagnosis) const FirstEntryUncommitted: Page = Page {
     meaning: "A new leader serves clients after it has committed a first entry of its own term. This leader has not managed that in time.",
     detection: "The leader was elected several election timeouts ago, and its first entry is not committed.",
