@@ -1,6 +1,7 @@
 //! Tests backup and restore, export and import, and recovery from a single data directory.
 
 mod import;
+mod new_members;
 mod online;
 mod recover;
 mod restore;

@@ -31,11 +31,17 @@ impl RetentionState {
         }
     }
 
+    /// Returns the latest point from which a log has all readable records. Unlike [`disk_start`](Self::disk_start), it
+    /// exists even if no record was deleted: a restored log starts at a checkpoint marker from the beginning.
+    pub(crate) fn latest_start(&self) -> Option<&TrimPoint> {
+        self.disk_start().or(self.begin())
+    }
+
     /// Returns whether a log that starts after the entry `last_trimmed` has all readable records.
     #[doc(hidden)]
     #[must_use]
     pub fn is_served_from(&self, last_trimmed: LogIndex) -> bool {
-        last_trimmed <= self.disk_start().or(self.begin()).map_or(LogIndex::ZERO, |start| start.before.index)
+        last_trimmed <= self.latest_start().map_or(LogIndex::ZERO, |start| start.before.index)
     }
 
     /// Returns the last of the markers that the current base needs, once it is applied.

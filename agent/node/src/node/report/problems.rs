@@ -66,6 +66,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     }
     if cx.raft.is_leader() {
         problems.extend(leader_problems(&group, tolerance));
+        problems.extend(log.stalled_copies.problems(&group).into_iter().map(with_cause(Cause::CopyStalled)));
     }
     problems.extend(zone_problem(&group, &voters).map(|text| (None, text)));
     problems.extend(other_logs(host, cx, &voters).into_iter().map(with_cause(Cause::TwoHistories)));

@@ -46,6 +46,7 @@ mod record_ages;
 mod record_expiry;
 mod rejoin;
 mod renewals;
+mod restored_log;
 mod retention;
 mod services;
 mod slow_disks;

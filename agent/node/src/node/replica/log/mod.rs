@@ -17,6 +17,7 @@ mod replication;
 mod reset;
 mod round_schedule;
 mod snapshots;
+mod stalled_copies;
 mod state_hashes;
 mod tail_cache;
 mod trimming;
@@ -49,6 +50,7 @@ use repair_server::RepairServer;
 use replication::Replication;
 use reset::LogResets;
 use snapshots::Snapshots;
+use stalled_copies::StalledCopies;
 use state_hashes::Report;
 use trimming::Trimming;
 
@@ -62,6 +64,7 @@ pub(crate) struct Log {
     repair_server: RepairServer,
     pub(crate) divergence: DivergenceCheck,
     pub(crate) snapshots: Snapshots,
+    pub(crate) stalled_copies: StalledCopies,
     markers: MarkerScheduler,
     trimming: Trimming,
     compactor: Compactor,
@@ -82,6 +85,7 @@ impl Log {
             repair_server: RepairServer::default(),
             divergence: DivergenceCheck::default(),
             snapshots: Snapshots::default(),
+            stalled_copies: StalledCopies::default(),
             markers: MarkerScheduler::default(),
             trimming: Trimming::new(start.index),
             compactor: Compactor::default(),
@@ -225,6 +229,7 @@ impl Log {
         if self.repair.trimmed_by_peer().is_some_and(|gone| gone > cx.applied.index) && !cx.applied.lacks_state {
             cx.applied.lacks_state = true;
         }
+        self.stalled_copies.tick(host, cx, now);
         self.snapshots.tick(host, cx, now, self.trimming.last_trimmed());
         self.resets.tick(host, cx, now, self.trimming.last_trimmed());
         self.compactor.tick(cx);
