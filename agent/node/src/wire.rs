@@ -31,6 +31,8 @@
 //! 45 SIGNING_KEY      a message about the signing key, as MessagePack with field names; only with an own authority
 //! 46 LINEAGE          a message about the registration of a start, as MessagePack with field names; only if both
 //!                     greetings have offered `lineage`
+//! 47 STABILITY        the sender's count of its own failures, and whether it is stopping, as MessagePack with field
+//!                     names; requires feature level 13
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 
@@ -68,6 +70,7 @@ const SHARDS: u8 = 43;
 const ACCESS: u8 = 44;
 const SIGNING_KEY: u8 = 45;
 const LINEAGE: u8 = 46;
+const STABILITY: u8 = 47;
 
 /// Encodes a message as a frame in several parts, so that entries and batches are not copied.
 #[must_use]
@@ -141,6 +144,7 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
         PeerMessage::Access(message) => vec![[&[ACCESS], &encode_named(message)[..]].concat().into()],
         PeerMessage::SigningKey(message) => vec![[&[SIGNING_KEY], &encode_named(message)[..]].concat().into()],
         PeerMessage::Lineage(message) => vec![[&[LINEAGE], &encode_named(message)[..]].concat().into()],
+        PeerMessage::Stability(report) => vec![[&[STABILITY], &encode_named(report)[..]].concat().into()],
         PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
     }
 }
@@ -290,6 +294,7 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
         ACCESS => Ok(PeerMessage::Access(Box::new(decode(&fields.rest(), "message about access")?))),
         SIGNING_KEY => Ok(PeerMessage::SigningKey(Box::new(decode(&fields.rest(), "message about the signing key")?))),
         LINEAGE => Ok(PeerMessage::Lineage(decode(&fields.rest(), "message about a registration")?)),
+        STABILITY => Ok(PeerMessage::Stability(decode(&fields.rest(), "report of failures")?)),
         _ => Err(Malformed("peer frame kind")),
     }
 }
@@ -333,6 +338,7 @@ mod tests {
         let options = AppendOptions::new(Some(Idempotency::Producer { name: "p".into(), token: 7, at: 9 }), Vec::new());
         round_trip(&PeerMessage::ForwardOnTerms { id: 1, append: append.clone(), terms: Box::new(options) });
         round_trip(&PeerMessage::Forward { id: 1, append });
+        round_trip(&PeerMessage::Stability(crate::node::StabilityReport { flaps: 3, is_stopping: true }));
         let appended = Appended { first: 1, last: 2, term: 3, time: -4, lamport: 5, deduped: false };
         round_trip(&PeerMessage::Forwarded { id: 2, result: Ok(appended) });
         let failure = Failure { code: Code::Busy, effect: Effect::NotApplied, what: "w".into(), hint: "h".into() };

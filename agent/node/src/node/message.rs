@@ -146,6 +146,19 @@ pub enum PeerMessage {
     /// A message about the registration of a start.
     #[doc(hidden)]
     Lineage(LineageMessage),
+    /// The sender's own failures. Sent only to agents that support feature level 13.
+    #[doc(hidden)]
+    Stability(StabilityReport),
+}
+
+/// What an agent reports about its own failures, whenever that changes.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StabilityReport {
+    /// The number of outages from which the process has recovered within `flap_window`.
+    pub(crate) flaps: u32,
+    /// Whether the process is stopping gracefully, so that its disappearance is no failure.
+    pub(crate) is_stopping: bool,
 }
 
 /// The chain hash of the log at one entry: a running hash of that entry and all earlier ones.

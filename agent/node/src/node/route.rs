@@ -98,6 +98,7 @@ impl Node {
         self.links.peer_up(host, cx, now, peer);
         self.broadcast.peer_up(host, cx, now, node);
         self.operations.peer_up(cx, now, node);
+        self.autopilot.connection_changed(host, cx, node);
         self.access.connection_changed(node);
         cx.request_tick_for(host, now, node);
         self.replica.handle_peer_up(host, now, node);
@@ -119,6 +120,7 @@ impl Node {
     /// Handles the loss of one of several connections to `node`.
     pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
         self.links.frames_lost(node);
+        self.autopilot.connection_changed(&self.host, &mut self.replica.cx, node);
         self.access.connection_changed(node);
         self.replica.handle_frames_lost(&self.host, now, node);
         self.shards.frames_lost(&self.host, now, node);
@@ -149,6 +151,11 @@ impl Node {
                 self.handle_peer_request(now, node, id, timeout_ms, request)
             }
             PeerMessage::Lineage(message) => self.lineage.handle_message(cx, node, message),
+            PeerMessage::Stability(report) => {
+                if let Some(peer) = host.peers.get(node) {
+                    host.liveness.record_report(peer, report);
+                }
+            }
             PeerMessage::View(view) => self.links.view_received(host, cx, now, node, view),
             PeerMessage::Joined { log_id } => self.links.peer_joined(host, cx, now, node, log_id),
             PeerMessage::Missed { seed, nodes } => self.autopilot.on_unreachable_report(host, cx, node, seed, &nodes),

@@ -14,6 +14,7 @@ mod rebalance;
 mod registration;
 mod removal;
 mod replacement;
+mod stability_reports;
 mod step;
 
 pub(crate) use step::Step;
@@ -28,6 +29,7 @@ use decisions::Decisions;
 use observe::Observer;
 use quorate_protocol::api::{AutopilotRequest, AutopilotResponse, Failure};
 use quorate_raft::{Mono, NodeId, Now, Outcome, mutant};
+use stability_reports::StabilityReporter;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -40,6 +42,7 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Autopilot {
     observer: Observer,
+    reporter: StabilityReporter,
     decisions: Decisions,
     plan: Plan,
 }
@@ -74,9 +77,15 @@ impl Autopilot {
     /// Runs one tick. Every agent updates its observations, and the plan is reset when leadership changes.
     pub(crate) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
         self.observer.tick(host, cx, now);
+        self.reporter.tick(host, cx);
         if cx.track_leadership_start(host, now) {
             self.plan = Plan::default();
         }
+    }
+
+    /// Repeats this agent's report of its own failures to `node`, which may have missed it.
+    pub(crate) fn connection_changed(&self, host: &Host, cx: &mut Context, node: u64) {
+        self.reporter.send(host, cx, node);
     }
 
     /// Records that group member `by` reports `nodes` as unreachable.

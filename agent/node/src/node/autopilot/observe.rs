@@ -36,8 +36,9 @@ impl Observer {
             let gone_agents: BTreeSet<NodeId> = agents.chain(gone.iter().copied()).collect();
             (gone, gone_agents, unresponsive(&group))
         };
+        let has_contact = has_contact(host, cx);
         host.liveness.tick(now.mono);
-        host.liveness.renewed(host.members.renewals());
+        host.liveness.observe_self(now.mono, has_contact, host.members.renewals());
         unresponsive.into_iter().for_each(|node| host.liveness.mark_unresponsive(node));
         host.liveness.down(&gone_agents);
         self.report_to_leader(host, cx, now, &gone);
@@ -54,6 +55,13 @@ impl Observer {
         let nodes = gone.iter().take(MISSED_MAX).map(|n| n.get()).collect();
         cx.send(leader, Class::Peer, PeerMessage::Missed { seed, nodes });
     }
+}
+
+/// Returns whether this agent is in contact with the cluster: it has a leader, and its gossip reaches most voters.
+fn has_contact(host: &Host, cx: &Context) -> bool {
+    let (voters, _) = cx.group(host);
+    let is_alive = |voter: &&u64| **voter == host.me.get() || host.members.state_of(**voter) == Some(State::Alive);
+    cx.leader(host).is_some() && voters.iter().filter(is_alive).count() > voters.len() / 2
 }
 
 /// Returns whether `node` counts as gone. All of the following must hold:

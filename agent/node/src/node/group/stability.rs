@@ -1,6 +1,7 @@
 //! Decides which members are flapping (repeatedly failing and recovering), and which are permanently dead.
 
 use super::Group;
+use crate::machine::settings::FLAPS_MAX;
 use quorate_protocol::units::format_duration;
 use quorate_raft::{NodeId, mutant};
 use std::time::Duration;
@@ -12,11 +13,12 @@ impl Group<'_> {
     /// Returns how many times `node` failed and recovered within the configured flap window.
     pub(crate) fn flap_count(&self, node: u64) -> u32 {
         let window = self.settings(self.host).flap_window();
+        let liveness = &self.host.liveness;
         if node == self.host.me.get() {
-            self.host.liveness.own_flaps(window)
-        } else {
-            self.host.liveness.flaps(node, window)
+            return liveness.own_flaps(window);
         }
+        let peer = self.host.peers.get(node).filter(|_| !mutant!(UnstableLeadersTakeTurns));
+        liveness.flaps(node, window).max(peer.map_or(0, |peer| liveness.report_of(peer).flaps.min(FLAPS_MAX)))
     }
 
     /// Returns whether `node` has failed and recovered so often that it has reached the configured limit, `flaps_max`.

@@ -12,11 +12,12 @@ use std::collections::BTreeSet;
 const LAG_ENTRIES_MAX: u64 = 1024;
 
 impl Group<'_> {
-    /// Returns the most up-to-date healthy voter, preferring those with free disk space.
+    /// Returns the most up-to-date healthy voter, preferring stable ones with free disk space.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let eligible = self.status().peers.iter().filter(|(node, _)| self.leadership_blocker(**node).is_none());
-        let best =
-            eligible.max_by_key(|(node, peer)| (!peer.full, self.decline_rank(**node), peer.matched, peer.last_heard));
+        let best = eligible.max_by_key(|(node, peer)| {
+            (!peer.full, self.decline_rank(**node), !self.is_flapping(node.get()), peer.matched, peer.last_heard)
+        });
         best.map(|(node, _)| *node)
     }
 

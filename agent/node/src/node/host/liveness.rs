@@ -3,9 +3,12 @@
 //! Every agent tracks this, so that a new leader already knows how long a member has been up or down. The tracker has
 //! its own clock. That clock stops while the process is paused, because nothing is observed then.
 
+use super::flaps::FlapCounter;
+use crate::node::io::Peer;
+use crate::node::message::StabilityReport;
 use quorate_membership::{Event, Member};
 use quorate_raft::{Mono, NodeId, mutant};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum amount by which one tick advances the tracker's clock. A longer gap between ticks means that the process
@@ -13,8 +16,6 @@ use std::time::Duration;
 const TICK_ELAPSED_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of tracked agents, equal to the default member limit of gossip.
 const WATCHED_MAX: usize = 16_384;
-/// The number of failures tracked per agent. The `flaps_max` setting cannot exceed it.
-const FLAPS_KEPT: usize = crate::machine::settings::FLAPS_MAX as usize;
 /// How long another member's report of an unreachable peer stays valid. Members repeat the report every two seconds.
 const DOWN_REPORT_TTL: Duration = Duration::from_secs(6);
 
@@ -23,10 +24,6 @@ const DOWN_REPORT_TTL: Duration = Duration::from_secs(6);
 struct Observations {
     /// The time since which gossip has continuously reported the agent alive.
     alive: Option<Duration>,
-    /// Whether gossip has reported the observed agent as failed, and that agent has not recovered since.
-    failed: bool,
-    /// The times at which the agent recovered from a failure, oldest first.
-    flaps: VecDeque<Duration>,
     /// The last time at which the local agent, as leader, found the observed agent unresponsive.
     unresponsive_at: Option<Duration>,
 }
@@ -41,10 +38,7 @@ pub(crate) struct LivenessTracker {
     down_since: BTreeMap<u64, Duration>,
     /// The time of each report that an agent is down, by that agent and the reporting member.
     down_reports: BTreeMap<(u64, u64), Duration>,
-    /// The number of times that this agent had to rejoin gossip after it was declared failed. `own_flaps` records when
-    /// each rejoin happened.
-    renewals: u64,
-    own_flaps: VecDeque<Duration>,
+    flaps: FlapCounter,
 }
 
 impl LivenessTracker {
@@ -70,36 +64,39 @@ impl LivenessTracker {
         }
         let clock = self.clock;
         let seen = self.seen.entry(member.node).or_default();
+        seen.alive = alive.then_some(clock);
         if alive {
-            if std::mem::take(&mut seen.failed) {
-                seen.flaps.push_back(clock);
-                if seen.flaps.len() > FLAPS_KEPT {
-                    seen.flaps.pop_front();
-                }
-            }
-            seen.alive = Some(clock);
-        } else {
-            seen.alive = None;
-            seen.failed |= matches!(event, Event::Failed(_));
+            self.flaps.on_returned(clock, member.node);
+        } else if matches!(event, Event::Failed(_)) {
+            self.flaps.on_failed(clock, member);
         }
     }
 
     /// Discards the observations of a node that has left permanently.
     pub(crate) fn forget(&mut self, node: u64) {
         self.seen.remove(&node);
+        self.flaps.forget(node);
         self.down_since.remove(&node);
         self.down_reports.retain(|(about, _), _| *about != node);
     }
 
-    /// Updates the number of times that this process was declared failed and had to rejoin gossip.
-    pub(crate) fn renewed(&mut self, times: u64) {
-        if times > self.renewals {
-            self.renewals = times;
-            self.own_flaps.push_back(self.clock);
-            if self.own_flaps.len() > FLAPS_KEPT {
-                self.own_flaps.pop_front();
-            }
+    /// Records whether this agent has contact with the cluster, and how often peers have declared this process failed.
+    pub(crate) fn observe_self(&mut self, now: Mono, has_contact: bool, renewals: u64) {
+        self.flaps.observe_contact(self.clock, now, has_contact);
+        self.flaps.observe_renewals(self.clock, renewals);
+    }
+
+    /// Records what a connected agent reports about itself.
+    pub(crate) fn record_report(&mut self, peer: &Peer, report: StabilityReport) {
+        if self.seen.len() < WATCHED_MAX || self.seen.contains_key(&peer.node) {
+            self.seen.entry(peer.node).or_default();
+            self.flaps.on_report(peer.node, peer.boot, report);
         }
+    }
+
+    /// Returns what a connected agent has last reported about itself.
+    pub(crate) fn report_of(&self, peer: &Peer) -> StabilityReport {
+        self.flaps.report_of(peer.node, peer.boot)
     }
 
     /// Records that a member is not responding to this leader.
@@ -150,19 +147,20 @@ impl LivenessTracker {
         self.down_reports.contains_key(&(node, by))
     }
 
-    /// Returns how often `node` failed and recovered within the window `within`.
+    /// Returns how often this agent has seen `node` fail and recover within the window `within`.
     pub(crate) fn flaps(&self, node: u64, within: Duration) -> u32 {
-        self.seen.get(&node).map_or(0, |seen| recent(&seen.flaps, self.clock, within))
+        self.flaps.observed(self.clock, node, within)
     }
 
     /// Returns how often this agent itself failed and recovered within the window `within`.
     pub(crate) fn own_flaps(&self, within: Duration) -> u32 {
-        recent(&self.own_flaps, self.clock, within)
+        self.flaps.own(self.clock, within)
     }
-}
 
-fn recent(flaps: &VecDeque<Duration>, clock: Duration, within: Duration) -> u32 {
-    flaps.iter().filter(|at| clock.saturating_sub(**at) <= within).count() as u32
+    /// Returns the time since this agent itself last recovered from a failure.
+    pub(crate) fn since_own_flap(&self) -> Option<Duration> {
+        self.flaps.last_own().map(|at| self.since(at))
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The state of the agent that does not belong to any one log.
 
+mod flaps;
 mod gossip;
 mod last_known;
 mod liveness;

@@ -51,10 +51,10 @@ impl RecentEvents {
 
     /// Records that the node `by` has advanced the Raft term to `term`. A change within `transfer_window` of the last
     /// contact with the leader is assumed to be a planned transfer, and is not counted. While a quorum is in contact
-    /// with the leader, a voter campaigns only for a transfer.
-    pub(crate) fn observe_term(&mut self, now: Mono, term: Term, by: NodeId, transfer_window: Duration) {
+    /// with the leader, a voter campaigns only for a transfer. Returns whether the term has changed by a transfer.
+    pub(crate) fn observe_term(&mut self, now: Mono, term: Term, by: NodeId, transfer_window: Duration) -> bool {
         if term <= self.term {
-            return;
+            return false;
         }
         self.term = term;
         let is_handed_over = self.leader_contact.take().is_some_and(|contact| now.since(contact) < transfer_window);
@@ -62,6 +62,7 @@ impl RecentEvents {
             self.term_changes.push_back((now, by));
         }
         self.evict(now);
+        is_handed_over
     }
 
     fn evict(&mut self, now: Mono) {

@@ -116,6 +116,7 @@ impl Replica {
             | PeerMessage::Shards(_)
             | PeerMessage::Access(_)
             | PeerMessage::Lineage(_)
+            | PeerMessage::Stability(_)
             | PeerMessage::SigningKey(_) => unreachable!("the node passes only messages about the log"),
         }
     }
@@ -127,7 +128,16 @@ impl Replica {
         }
         self.log.received(host, cx, now, node, message);
         if let Some(from) = from {
-            self.recent.observe_term(now.mono, cx.raft.term(), from, host.leader_silence_timeout());
+            self.observe_term(host, now, from);
+        }
+    }
+
+    /// Records for diagnostics that `by` has advanced the term, if it has changed.
+    fn observe_term(&mut self, host: &Host, now: Now, by: NodeId) {
+        if self.recent.observe_term(now.mono, self.cx.raft.term(), by, host.leader_silence_timeout())
+            && let Some(from) = self.recent.last_leader()
+        {
+            self.leadership.handovers.record(host, &self.cx, now.mono, from);
         }
     }
 
@@ -262,9 +272,9 @@ impl Replica {
 
     /// Handles a change of term, leader or role. Returns `None` if none of them differs from the last call.
     pub(crate) fn handle_role_change(&mut self, host: &Host, now: Now) -> Option<RoleChange> {
+        let change = self.leadership.role_changed(host, &mut self.cx, now)?;
+        self.observe_term(host, now, host.me);
         let cx = &mut self.cx;
-        let change = self.leadership.role_changed(host, cx, now)?;
-        self.recent.observe_term(now.mono, cx.raft.term(), host.me, host.leader_silence_timeout());
         self.appends.role_changed(host, cx, change.lost_leadership);
         // Fail all queued commands, because a command must not outlive the Raft term in which it was accepted.
         self.commands.leadership_lost(cx);

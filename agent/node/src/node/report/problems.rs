@@ -89,6 +89,7 @@ fn replica_problems(host: &Host, cx: &Context, (log, leadership): (&Log, &Leader
     problems.extend(log.snapshots.problem(host, cx).map(with_cause(Cause::StateMissing)));
     problems.extend(log.checkpoints.problems().map(with_cause(Cause::CheckpointTrouble)));
     problems.extend(leadership.fitness.problems(host, cx, now).into_iter().map(coded));
+    problems.extend(leadership.handovers.problem(now.mono).map(with_cause(Cause::HandoverChurn)));
     problems.extend(cx.disk.problem(&host.options).map(with_cause(Cause::DiskFull)));
     problems
 }

@@ -8,6 +8,7 @@ use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::replica::Replica;
+use crate::node::replica::leadership::Backoff;
 use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ pub(super) struct Duties {
     proposed: Option<u64>,
     /// The term that this replica leads, and the preferred leader at its start. That is forgotten after a move.
     term: Option<(Term, Option<u64>)>,
-    preferred_not_before: Mono,
+    /// The preferred leader, and the delay between the transfers to it.
+    returns: (Option<u64>, Backoff),
     moving_not_before: Mono,
     has_transferred_to_stop: bool,
     /// The last time at which this replica was transferring leadership.
@@ -48,12 +50,17 @@ impl Duties {
             self.term.take_if(|(led, _)| *led != term);
             let is_planned = self.term.get_or_insert((term, preferred)).1 != preferred;
             let group = Group::new(host, cx, now);
-            if now.mono >= self.preferred_not_before
+            if self.returns.0 != preferred {
+                self.returns = (preferred, Backoff::default());
+            }
+            let (_, backoff) = &mut self.returns;
+            if backoff.is_due(now.mono)
                 && let Some(preferred) = preferred_successor(&group, is_planned)
             {
-                let next_attempt = now.mono.after(preferred_interval(&group));
+                let base = preferred_interval(&group);
+                let window = if mutant!(ReturnsDoNotBackOff) { base } else { group.settings(host).flap_window() };
                 if cx.leading.transfer_turn.claim() {
-                    self.preferred_not_before = next_attempt;
+                    backoff.record_attempt(now.mono, base, window);
                     cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
                 }
             } else if now.mono >= self.moving_not_before
@@ -115,7 +122,7 @@ impl Duties {
     }
 }
 
-/// Returns how long a leader leads before it transfers to the preferred agent, and between two attempts: a minute with
+/// Returns how long a leader leads before it transfers to the preferred agent, and the first delay between attempts: a minute with
 /// the default settings. It bounds how often balancing interrupts appends, and how soon it undoes an operator's transfer.
 fn preferred_interval(group: &Group<'_>) -> Duration {
     let stabilization = group.settings(group.host).stabilization(0);

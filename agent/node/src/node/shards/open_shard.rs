@@ -214,6 +214,7 @@ impl OpenShard {
             | PeerMessage::Shards(_)
             | PeerMessage::Access(_)
             | PeerMessage::Lineage(_)
+            | PeerMessage::Stability(_)
             | PeerMessage::SigningKey(_) => {}
         }
     }

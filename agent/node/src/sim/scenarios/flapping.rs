@@ -1,7 +1,8 @@
-//! Flapping: an agent that repeatedly fails and recovers is not promoted. The time for which a learner has been stable
-//! is preserved across a leader change.
+//! Flapping: what counts as a failure of an agent, and how an agent that repeatedly fails is kept from voting and leading.
+//! The time for which a learner has been stable is preserved across a leader change.
 
 use super::plan;
+use crate::sim::client::OperationKind;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 
@@ -63,7 +64,7 @@ fn leader_change_neither_skips_nor_resets_learner_stabilization_time() {
     w.wait_for("it learns", 10 * SECOND, |w| w.checker.configuration().is_some_and(|c| !c.learners.is_empty()));
     w.run_to(joined_at + 30 * SECOND);
     let transfer =
-        w.send_request(None, leader, crate::sim::client::OperationKind::Transfer { to: Some(next) }, 5 * SECOND);
+        w.send_request(None, leader, OperationKind::Transfer { to: Some(next) }, 5 * SECOND);
     w.wait_for("another one leads", 5 * SECOND, |w| w.leader() == Some(next));
     assert!(transfer.is_some());
     w.run_to(joined_at + 58 * SECOND);
@@ -92,4 +93,111 @@ fn flapping_leader_transfers_leadership() {
     assert!(w.leader().is_some_and(|now| now != leader));
     w.append_ok(leader);
     assert_eq!(w.voters(), 3, "it remains a voter");
+}
+
+impl World {
+    /// Performs `actions` three times, and heals the network each time after gossip has declared the failures.
+    pub(super) fn repeat_outage(&mut self, actions: &[Action]) {
+        for _ in 0..3 {
+            actions.iter().for_each(|action| self.act(action));
+            self.run_to(self.at + 20 * SECOND);
+            self.act(&Action::Heal);
+            self.wait_for("all agents are alive", 30 * SECOND, |w| w.members_differ().is_none());
+            self.wait_converged(20 * SECOND);
+            self.run_to(self.at + 12 * SECOND);
+        }
+    }
+
+    /// Returns the failures of each agent, as the leader counts them.
+    fn flaps(&mut self) -> Vec<u32> {
+        let mut members = self.autopilot_state().expect("one leads").members;
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.iter().map(|member| member.flaps).collect()
+    }
+
+    fn transfer_to(&mut self, agent: usize) {
+        self.send_request(None, agent, OperationKind::Transfer { to: Some(agent) }, 5 * SECOND);
+        self.wait_for("that agent leads", 5 * SECOND, |w| w.leader() == Some(agent));
+        self.run_to(self.at + 500 * MS);
+    }
+
+    fn reports_handovers(&mut self, agent: usize) -> bool {
+        self.status(agent).expect("it runs").problems.iter().any(|problem| problem.contains("handed over"))
+    }
+}
+
+/// The learner declares all others failed in each outage, and they must refute that when it returns.
+#[test]
+fn outages_count_only_against_the_agent_that_was_cut_off() {
+    let mut w = World::formed(4);
+    let (voters, standby) = roles(&w);
+    let term = w.checker.term();
+    w.repeat_outage(&[Action::Isolate { agent: standby }]);
+    let expected: Vec<u32> = (0..4).map(|agent| if agent == standby { 3 } else { 0 }).collect();
+    assert_eq!((w.flaps(), w.checker.term()), (expected.clone(), term));
+    w.transfer_to(voters[0]);
+    assert_eq!(w.flaps(), expected);
+}
+
+#[test]
+fn agent_that_was_cut_off_counts_no_failures_of_the_others() {
+    let mut w = World::formed(3);
+    w.repeat_outage(&[Action::Isolate { agent: 1 }]);
+    w.run_to(w.at + 20 * SECOND);
+    w.transfer_to(1);
+    assert_eq!(w.flaps(), [0, 3, 0]);
+}
+
+#[test]
+fn crashes_count_as_failures_and_graceful_restarts_do_not() {
+    let mut w = World::formed(3);
+    w.repeat_outage(&[Action::Stop { agent: 1, down_us: 20 * SECOND }]);
+    w.repeat_outage(&[Action::Kill { agent: 2, down_us: 20 * SECOND }]);
+    assert_eq!(w.flaps(), [0, 0, 3]);
+}
+
+/// No agent observes the failures of the others, so each would take them for better leaders than itself.
+#[test]
+fn leader_stays_after_outages_of_the_whole_network() {
+    let mut w = World::formed(3);
+    w.repeat_outage(&[0, 1].map(|agent| Action::Isolate { agent }));
+    assert_eq!(w.flaps(), [3, 3, 3]);
+    let term = w.checker.term();
+    w.run_to(w.at + w.plan.knobs.flap_window_us);
+    assert_eq!((w.flaps(), w.checker.term()), (vec![0, 0, 0], term));
+}
+
+#[test]
+fn unstable_leader_with_a_hung_disk_yields_even_to_an_unstable_voter() {
+    let mut w = World::formed(3);
+    w.repeat_outage(&[0, 1].map(|agent| Action::Isolate { agent }));
+    let leader = w.leader().expect("one leads");
+    w.act(&Action::HangDisk { agent: leader, for_us: 60 * SECOND });
+    w.begin_append(leader, 5 * SECOND);
+    w.wait_for("another voter leads", 2 * SECOND, |w| w.leader().is_some_and(|now| now != leader));
+}
+
+#[test]
+fn every_voter_reports_frequent_handovers_for_a_minute() {
+    let mut w = World::formed(3);
+    for turn in 1..=6 {
+        assert!(!w.reports_handovers(0), "after {} handovers", turn - 1);
+        w.transfer_to(turn % 3);
+    }
+    assert_eq!([0, 1, 2].map(|agent| w.reports_handovers(agent)), [true; 3]);
+    w.run_to(w.at + 60 * SECOND);
+    assert_eq!([0, 1, 2].map(|agent| w.reports_handovers(agent)), [false; 3]);
+}
+
+#[test]
+fn handovers_of_leaders_that_stop_are_not_reported() {
+    let mut w = World::formed(3);
+    for _ in 0..4 {
+        w.transfer_to(1);
+        w.act(&Action::Stop { agent: 1, down_us: 100 * MS });
+        w.run_to(w.at + 2 * SECOND);
+        w.wait_converged(10 * SECOND);
+    }
+    assert!(w.checker.term().0 > 8 && w.at < 60 * SECOND);
+    assert!(!w.reports_handovers(0));
 }

@@ -16,11 +16,15 @@ use crate::node::group::Group;
 use crate::node::host::Host;
 use quorate_protocol::diagnosis::Cause;
 use quorate_raft::{Input, LogIndex, Mono, Now, mutant};
+use std::ops::Range;
 use std::time::Duration;
 
 /// How long this agent's clock must appear wrong before the agent counts as unfit to lead. The delay is needed after a
 /// process pause: the agent first reads old messages, and their timestamps briefly make the local clock look wrong.
 const CLOCK_GRACE: Duration = Duration::from_secs(1);
+/// The time after its last failure in which an unstable leader yields. Before it, the other voters report whether the same
+/// outage has struck them. After it, a handover would disturb a cluster that has settled.
+const YIELD_PERIOD: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(20);
 
 /// Tracks the conditions that make this agent unfit to lead.
 #[derive(Debug, Default)]
@@ -84,7 +88,7 @@ impl Fitness {
             Some(Transfer::DiskFull)
         } else if is_drained(host, cx) {
             Some(Transfer::Drained)
-        } else if is_flapping(host, cx, now) {
+        } else if is_flapping(host, cx, now) && (has_just_recovered(host) || mutant!(UnstableLeadersTakeTurns)) {
             Some(Transfer::Flaps)
         } else {
             None
@@ -148,6 +152,10 @@ fn defers_first_election(host: &Host, cx: &Context) -> bool {
 
 fn is_flapping(host: &Host, cx: &Context, now: Now) -> bool {
     Group::new(host, cx, now).is_flapping(host.me.get())
+}
+
+fn has_just_recovered(host: &Host) -> bool {
+    host.liveness.since_own_flap().is_some_and(|since| YIELD_PERIOD.contains(&since))
 }
 
 /// Tracks how long a log index has not advanced. `at` is the current index, or `None` if no progress is expected.

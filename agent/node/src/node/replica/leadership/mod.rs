@@ -1,16 +1,21 @@
 //! Tracks the current leader, checks whether this agent is fit to lead, and transfers leadership.
 
+mod backoff;
 mod fitness;
 mod free_space;
+mod handovers;
 mod snapshot_space;
 mod stalled_commits;
 mod transfer;
+
+pub(crate) use backoff::Backoff;
 
 use crate::node::context::{Context, Requester, SnapshotSpace, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::{Level, Topic};
 use fitness::Fitness;
+use handovers::RecentHandovers;
 use quorate_raft::wal::Space;
 use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, Outcome, Role, Term, mutant};
 use snapshot_space::SpaceReporter;
@@ -22,6 +27,7 @@ use transfer::Transfers;
 #[derive(Debug)]
 pub(crate) struct Leadership {
     pub(crate) fitness: Fitness,
+    pub(crate) handovers: RecentHandovers,
     transfers: Transfers,
     /// The term, leader and role at the time of the last logged change.
     last_logged: (Term, Option<NodeId>, Role),
@@ -42,6 +48,7 @@ impl Leadership {
         let last_logged = (cx.raft.term(), cx.raft.leader(), cx.raft.role());
         Self {
             fitness: Fitness::default(),
+            handovers: RecentHandovers::default(),
             transfers: Transfers::default(),
             last_logged,
             stall_detector: StallDetector::default(),

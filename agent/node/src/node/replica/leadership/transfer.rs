@@ -3,6 +3,7 @@
 //!
 //! A transfer takes at most an election timeout, plus the time for a few writes if disks or links are slow.
 
+use super::backoff::Backoff;
 use crate::node::context::{Context, Requester, Timer, Transfer};
 use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
@@ -12,11 +13,13 @@ use crate::node::message::{LeaderResponse, PeerMessage};
 use crate::node::replica::appends::notify_forwarders;
 use crate::node::state_message::StateMessage;
 use quorate_protocol::api::{Code, Effect, Failure};
-use quorate_raft::{Input, Mono, NodeId, Now, Outcome, Reject, Ticket};
+use quorate_raft::{Input, Mono, NodeId, Now, Outcome, Reject, Ticket, mutant};
 use std::time::Duration;
 
 /// Delay before this node starts another transfer on its own after one failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The initial delay between two handovers of an unstable leader.
+const UNSTABLE_DELAY: Duration = Duration::from_secs(5);
 /// How long a voter that declined a leadership transfer is ranked behind the others as a successor. A typical cause is
 /// a hung disk, which either recovers within this time or not at all.
 const DECLINED_FOR: Duration = Duration::from_secs(60);
@@ -59,6 +62,8 @@ pub(super) struct Transfers {
     current: Option<ActiveTransfer>,
     /// The earliest time at which this node may start another transfer on its own.
     not_before: Mono,
+    /// Delays only the transfers because of instability, so that those for a faulty disk never wait for it.
+    unstable: Backoff,
 }
 
 impl Transfers {
@@ -128,12 +133,14 @@ impl Transfers {
             return cx.timers.rearm(Timer::Transfer, deadline);
         }
         let Some(why) = why.filter(|_| cx.raft.is_leader() && now.mono >= self.not_before) else { return };
+        if why == Transfer::Flaps {
+            return self.yield_to_stable_voter(host, cx, now);
+        }
         let successor = {
             let group = Group::new(host, cx, now);
             match why {
                 // A successor with a full disk would be no better.
                 Transfer::Clock | Transfer::DiskFull => group.successor_with_space(),
-                Transfer::Flaps => group.successor_with_space().filter(|successor| !group.is_flapping(successor.get())),
                 _ => group.successor(),
             }
         };
@@ -143,6 +150,20 @@ impl Transfers {
             None if why == Transfer::Disk => step_down(cx, now),
             // No voter would be a better leader, so this one stays. `quorate status` reports the problem.
             None => self.not_before = now.mono.after(RETRY_DELAY),
+        }
+    }
+
+    fn yield_to_stable_voter(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        if !self.unstable.is_due(now.mono) && !mutant!(UnstableLeadersTakeTurns) {
+            return;
+        }
+        let group = Group::new(host, cx, now);
+        let successor = group.successor_with_space().filter(|successor| !group.is_flapping(successor.get()));
+        if let Some(successor) = successor
+            && cx.leading.transfer_turn.claim()
+        {
+            self.unstable.record_attempt(now.mono, UNSTABLE_DELAY, cx.settings(host).flap_window());
+            self.begin(host, cx, now, successor, Transfer::Flaps, None);
         }
     }
 
@@ -165,7 +186,10 @@ impl Transfers {
             }
             Ok(_) => {}
             Err(failure) => {
-                self.not_before = now.mono.after(RETRY_DELAY);
+                // The optional transfers have their own back-off, and must not delay a necessary one.
+                if !matches!(current.why, Transfer::Flaps | Transfer::Preferred) {
+                    self.not_before = now.mono.after(RETRY_DELAY);
+                }
                 cx.leading.declined.retain(|_, at| now.mono.since(*at) < DECLINED_FOR);
                 if matches!(outcome, Outcome::Rejected(Reject::HeirLate { asked: true })) {
                     cx.leading.declined.insert(current.successor, now.mono);

@@ -1,8 +1,9 @@
 //! The leadership of shards: drains, graceful stops, and the return to the preferred leader.
 
-use super::{TIMEOUT_US, cluster_with_topic};
+use super::{TIMEOUT_US, cluster_with_topic, growing_cluster, topic_plan};
 use crate::node::ShardKey;
 use crate::sim::client::OperationKind;
+use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::Code;
@@ -75,4 +76,22 @@ fn preferred_leader_with_a_slow_disk_takes_over_only_once_it_is_fast_again() {
     w.set_sync_time([preferred], MS, MS);
     load(&mut w);
     assert_eq!(w.shard_leader(shards[0]), Some((preferred, term + 2)));
+}
+
+/// An operator takes the leadership from the preferred agent as soon as that has it.
+#[test]
+fn returns_to_the_preferred_leader_back_off() {
+    let mut plan = topic_plan(3);
+    plan.knobs.flap_window_us = 600 * SECOND;
+    let (mut w, shards) = growing_cluster(plan, 3, (1, 3));
+    let (log, holders) = (LogName::Shard(shards[0]), w.holders_of(shards[0]));
+    let mut returns = Vec::new();
+    for _ in 0..5 {
+        w.wait_for("the preferred agent leads", 100 * SECOND, |w| w.unsettled_shard().is_none());
+        returns.push(w.at);
+        w.run_to(w.at + 100 * MS);
+        w.ask_log(holders[0], log, OperationKind::Transfer { to: Some(holders[1]) }).unwrap();
+    }
+    let intervals: Vec<u64> = returns.windows(2).map(|pair| (pair[1] - pair[0]) / SECOND).collect();
+    assert!(intervals[0] < 10 && intervals[3] >= 20, "{intervals:?}");
 }
