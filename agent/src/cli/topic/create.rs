@@ -10,8 +10,10 @@ use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol, Meaning};
 use quorate_protocol::compaction::Compaction;
 use quorate_protocol::duration;
 use quorate_protocol::kafka_names::{STORE, created_key};
+use quorate_protocol::limits::printable;
 use quorate_protocol::topics::TopicOptions;
 use quorate_server::json::topic::CreatedObject;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Arguments of `quorate topic create`.
@@ -66,6 +68,12 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
         let what = format!("shards of {name} have only {has} instead of {replicas}: too few agents could take one");
         let next = "the shards get more by themselves once enough agents have joined";
         ui.warn("fewer_replicas", &format!("{what}; {next}"));
+    }
+    let absent: BTreeSet<&str> = created.info.shards.iter().flat_map(|it| &it.impaired).map(String::as_str).collect();
+    if !absent.is_empty() {
+        let agents = printable(&Vec::from_iter(absent).join(", "));
+        let what = format!("the replicas of {name} on {agents} do not work now, so its shards tolerate fewer failures");
+        ui.warn("absent_replicas", &format!("{what}; they catch up by themselves once those agents are back"));
     }
     if created.is_new {
         warn_of_hidden_streams(client, name, meaning, ui).await;

@@ -9,6 +9,7 @@ mod spread;
 mod bound_stream;
 pub(crate) mod fixture;
 
+mod absent_agent;
 #[cfg(unix)]
 mod autoscaler;
 mod binding;

@@ -8,6 +8,7 @@ mod peers;
 mod shard_directory;
 
 pub(crate) use liveness::LivenessTracker;
+pub(crate) use shard_directory::Capacity;
 
 use super::failures::not_applied;
 use super::options::{Boot, Options};

@@ -6,6 +6,19 @@ use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::topics::{LEVEL_MANY_SHARDS, LogProblem};
 use std::collections::BTreeMap;
 
+/// The number of replicas that an agent may hold, and the number of further ones that fit on its disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Capacity {
+    pub(crate) replicas_max: u32,
+    pub(crate) disk_slots: u32,
+}
+
+impl Capacity {
+    pub(crate) fn of(report: &ReplicaReport) -> Self {
+        Self { replicas_max: report.replicas_max, disk_slots: report.disk_slots }
+    }
+}
+
 /// The catalog that this agent acts on, and the latest reports. Written by `shards`.
 #[derive(Debug, Default)]
 pub(crate) struct ShardDirectory {
@@ -21,6 +34,8 @@ pub(crate) struct ShardDirectory {
     pub(crate) wants_own_kafka_topics: bool,
     /// The reports of this agent and of the connected ones, by node id.
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
+    /// The capacity in the last report of each member that has disconnected.
+    last_capacities: BTreeMap<u64, Capacity>,
     /// Rises whenever a report changes in more than offsets and sizes.
     pub(crate) reports_version: u64,
     /// The notices of the main log, which clients receive along with those of the shards.
@@ -55,6 +70,20 @@ impl ShardDirectory {
     /// Returns the number of replicas that `node` holds, without tombstones.
     pub(crate) fn held_by(&self, node: u64) -> u32 {
         self.held.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Discards the report of an agent that has disconnected. Its capacity is remembered while `is_member` holds for it.
+    pub(crate) fn remove_report(&mut self, node: u64, is_member: impl Fn(u64) -> bool) {
+        if let Some(report) = self.reports.remove(&node) {
+            self.last_capacities.insert(node, Capacity::of(&report));
+            self.last_capacities.retain(|node, _| is_member(*node));
+        }
+        self.reports_version += 1;
+    }
+
+    /// Returns the capacity that `node` has last reported to this process, even if it has disconnected since.
+    pub(crate) fn capacity_of(&self, node: u64) -> Option<Capacity> {
+        self.reports.get(&node).map(Capacity::of).or_else(|| self.last_capacities.get(&node).copied())
     }
 
     /// Returns whether the feature level allows shards to rest, and agents to hold many.

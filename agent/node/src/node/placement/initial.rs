@@ -12,6 +12,8 @@ pub(crate) struct Candidate {
     /// The number of replicas that it has, and of shards that it should lead.
     pub(crate) held: u32,
     pub(crate) led: u32,
+    /// Whether it fails so often that other agents are preferred.
+    pub(crate) is_unstable: bool,
 }
 
 /// Returns how many replicas of a topic with `shards` shards fit on `candidates`. An agent holds a shard only once.
@@ -21,8 +23,8 @@ pub(crate) fn capacity(candidates: &[Candidate], shards: u32) -> u32 {
 
 /// Returns the holders of each shard, the preferred leader first, or `None` if the replicas do not fit.
 ///
-/// A replica goes to another zone than the shard's other replicas, then to the agent with the fewest replicas of this
-/// topic, then to the one with the fewest in all.
+/// A replica goes to another zone than the shard's other replicas, then to a stable agent, then to the agent with the
+/// fewest replicas of this topic, then to the one with the fewest in all.
 pub(crate) fn place(candidates: &[Candidate], shards: u32, replicas: u32) -> Option<Vec<Vec<u64>>> {
     let (mut taken, mut groups) = (vec![0; candidates.len()], Vec::new());
     for left in (1..=shards).rev() {
@@ -35,9 +37,9 @@ pub(crate) fn place(candidates: &[Candidate], shards: u32, replicas: u32) -> Opt
             let open = (0..candidates.len()).filter(|at| free[*at] > 0 && !group.contains(at));
             let needs_large = open.clone().filter(is_large).count() as u32 >= spare + picks;
             let best = open.filter(|at| !needs_large || is_large(at)).min_by_key(|at| {
-                let Candidate { node, zone, held, .. } = &candidates[*at];
+                let Candidate { node, zone, held, is_unstable, .. } = &candidates[*at];
                 let in_zone = group.iter().filter(|other| zone.is_some() && candidates[**other].zone == *zone).count();
-                (in_zone, taken[*at], held + taken[*at], *node)
+                (in_zone, *is_unstable, taken[*at], held + taken[*at], *node)
             });
             group.push(best?);
         }
@@ -48,7 +50,8 @@ pub(crate) fn place(candidates: &[Candidate], shards: u32, replicas: u32) -> Opt
     Some(groups.into_iter().map(|group| group.into_iter().map(|at| candidates[at].node).collect()).collect())
 }
 
-/// Moves the preferred leader to the front of each group, so that the agents lead as equally as their replicas allow.
+/// Moves the preferred leader to the front of each group, so that the stable agents lead as equally as their replicas
+/// allow.
 fn choose_leaders(candidates: &[Candidate], groups: &mut [Vec<usize>]) {
     let mut leads = vec![0; candidates.len()];
     for shard in 0..groups.len() {
@@ -66,7 +69,10 @@ fn choose_leaders(candidates: &[Candidate], groups: &mut [Vec<usize>]) {
                 }
             }
         }
-        let best = reached.keys().copied().min_by_key(|at| (leads[*at], candidates[*at].led, candidates[*at].node));
+        let best = reached.keys().copied().min_by_key(|at| {
+            let Candidate { node, led, is_unstable, .. } = candidates[*at];
+            (is_unstable, leads[*at], led, node)
+        });
         let Some(mut leader) = best else { continue };
         leads[leader] += 1;
         loop {
@@ -129,6 +135,16 @@ mod tests {
         }
         assert_eq!(spread(&agents, all.iter().flatten()), 0);
         assert_eq!(spread(&agents, all.iter().map(|group| &group[0])), 0);
+    }
+
+    #[test]
+    fn unstable_agent_gets_a_replica_only_if_it_is_needed_and_never_leads() {
+        for count in [3, 4] {
+            let mut agents = agents(count);
+            agents[0].is_unstable = true;
+            let groups = place(&agents, 6, 3).unwrap();
+            assert!(groups.iter().all(|group| group[0] != 1 && group.contains(&1) == (count == 3)), "{groups:?}");
+        }
     }
 
     #[test]

@@ -23,12 +23,21 @@ pub(super) enum Availability {
     Now,
     /// It is new, not stable yet, or down for less than `replace_after`.
     Soon,
-    /// It keeps its replicas but takes none: it is drained, flapping or dead, or a move to it has stalled.
+    /// It runs, but has failed too often. It takes only the replicas that must move and have no other destination.
+    Unstable,
+    /// It keeps its replicas but takes none: it is drained or dead, or a move to it has stalled.
     No,
     /// Its replicas must move before it departs.
     Retiring,
     /// It has departed, or another data directory has taken its name.
     Gone,
+}
+
+impl Availability {
+    /// Returns whether the agent takes a replica that must move, now or soon.
+    pub(super) fn is_expected(self) -> bool {
+        matches!(self, Self::Now | Self::Soon | Self::Unstable)
+    }
 }
 
 /// An agent that holds replicas or could take some.

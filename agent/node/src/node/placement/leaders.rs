@@ -1,9 +1,9 @@
 //! Reorders targets so that the agents lead equally many shards: within each topic, and then in all.
 //!
 //! Only a member can lead a shard, so a leadership may have to pass along a chain of agents, each of which takes one shard
-//! and hands over another.
+//! and hands over another. An agent that is absent or unstable gets no further leadership.
 
-use super::layout::{Change, Counts, Layout, Reason};
+use super::layout::{Availability, Change, Counts, Layout, Reason};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -64,7 +64,8 @@ impl Leaders<'_> {
     fn reachable(&self, shards: &Range<usize>, from: usize) -> Paths<usize> {
         search(from, |agent| {
             let led = shards.clone().filter(|at| self.leaders[*at] == agent);
-            led.flat_map(|at| self.layout.shards[at].target.iter().map(move |member| (at, *member))).collect()
+            let steps = led.flat_map(|at| self.layout.shards[at].target.iter().map(move |member| (at, *member)));
+            steps.filter(|(_, member)| self.layout.agents[*member].availability == Availability::Now).collect()
         })
     }
 

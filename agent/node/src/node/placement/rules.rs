@@ -121,11 +121,12 @@ impl Plan<'_> {
     fn evacuate(&mut self, at: usize, member: usize, reason: Reason, may_drop: bool) -> bool {
         let (agents, shard) = (&self.layout.agents, &self.layout.shards[at]);
         let others: Vec<usize> = shard.target.iter().copied().filter(|other| *other != member).collect();
-        let best = self.takers(shard, Availability::Now).min_by_key(|agent| {
+        let best = self.running_takers(shard).min_by_key(|agent| {
             // A repair uses any free agent in the best zone. Other moves wait for the best agent, and then move only once.
             let delays_repair = reason == Reason::Replace && self.is_busy(*agent, shard);
             let changes_zone = agents[*agent].zone != agents[member].zone;
             (
+                self.is_unstable(*agent),
                 self.in_zone(&others, *agent),
                 delays_repair,
                 changes_zone,
@@ -133,9 +134,7 @@ impl Plan<'_> {
                 self.is_busy(*agent, shard),
             )
         });
-        let is_expected = |agent: &usize| {
-            matches!(agents[*agent].availability, Availability::Now | Availability::Soon) && !shard.lost.contains(agent)
-        };
+        let is_expected = |agent: &usize| agents[*agent].availability.is_expected() && !shard.lost.contains(agent);
         let expects_taker =
             self.takers(shard, Availability::Soon).next().is_some() || shard.former.iter().any(is_expected);
         let has_majority =
@@ -165,9 +164,11 @@ impl Plan<'_> {
         }
         let mut target = shard.target.clone();
         while target.len() < wanted {
-            let takers = self.takers(shard, Availability::Now).filter(|agent| !target.contains(agent));
-            let key =
-                |agent: &usize| (self.in_zone(&target, *agent), self.is_busy(*agent, shard), self.load(shard, *agent));
+            let takers = self.running_takers(shard).filter(|agent| !target.contains(agent));
+            let key = |&agent: &usize| {
+                let in_zone = self.in_zone(&target, agent);
+                (self.is_unstable(agent), in_zone, self.is_busy(agent, shard), self.load(shard, agent))
+            };
             let Some(best) = takers.min_by_key(key) else { return };
             target.push(best);
         }
@@ -231,6 +232,15 @@ impl Plan<'_> {
         agents.filter(move |agent| {
             self.layout.agents[*agent].availability == availability && self.can_take(shard, *agent)
         })
+    }
+
+    /// Returns the agents that can take a replica of `shard` that must move.
+    fn running_takers(&self, shard: &Shard) -> impl Iterator<Item = usize> {
+        self.takers(shard, Availability::Now).chain(self.takers(shard, Availability::Unstable))
+    }
+
+    fn is_unstable(&self, agent: usize) -> bool {
+        self.layout.agents[agent].availability == Availability::Unstable
     }
 
     fn can_take(&self, shard: &Shard, at: usize) -> bool {

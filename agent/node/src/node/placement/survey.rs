@@ -15,7 +15,7 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
         shard.holders.union(&shard.former).for_each(|node| *held.entry(*node).or_default() += 1);
     }
     let availability = |node: u64| match availability(group, node) {
-        Availability::Now | Availability::Soon if is_avoided(node) => Availability::No,
+        availability if availability.is_expected() && is_avoided(node) => Availability::No,
         other => other,
     };
     // Beyond the limit on holders, only the replacement of a failed or departing holder may involve a further agent.
@@ -59,9 +59,13 @@ fn availability(group: &Group<'_>, node: u64) -> Availability {
         Availability::Gone
     } else if group.state.catalog.content().retiring.contains_key(&node) {
         Availability::Retiring
-    } else if registry.is_draining(node) || group.is_flapping(node) || group.seems_dead(node) {
+    } else if registry.is_draining(node) || group.seems_dead(node) {
         Availability::No
-    } else if group.is_present(node) && group.is_stable(node) && group.host.shards.reports.contains_key(&node) {
+    } else if !group.is_present(node) || !group.host.shards.reports.contains_key(&node) {
+        Availability::Soon
+    } else if group.is_flapping(node) {
+        Availability::Unstable
+    } else if group.is_stable(node) {
         Availability::Now
     } else {
         Availability::Soon
@@ -79,7 +83,7 @@ fn may_rejoin(group: &Group<'_>, node: u64) -> bool {
 /// Returns whether `node` takes further replicas now, or is expected to soon.
 pub(in crate::node) fn may_take(group: &Group<'_>, node: u64) -> bool {
     let report = group.host.shards.reports.get(&node);
-    matches!(availability(group, node), Availability::Now | Availability::Soon)
+    availability(group, node).is_expected()
         && report.is_none_or(|report| report.disk_slots > 0 && report.replicas_max > group.host.shards.held_by(node))
 }
 

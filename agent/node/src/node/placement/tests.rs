@@ -287,3 +287,23 @@ fn new_agent_receives_small_replicas_in_batches_and_large_ones_singly() {
         cluster.assert_balanced();
     }
 }
+
+#[test]
+fn unstable_agent_takes_only_replicas_that_must_move_and_have_no_other_destination() {
+    let mut cluster = Cluster::new(3, &[1], 3);
+    cluster.add(&[None, None]);
+    cluster.layout.agents[3].availability = Availability::Unstable;
+    cluster.fail(0, Availability::No);
+    let newcomers = |cluster: &Cluster| {
+        let targets = plan(&cluster.layout).into_iter().flat_map(|change| change.target);
+        targets.filter(|agent| *agent > 2).collect::<Vec<_>>()
+    };
+    assert_eq!(newcomers(&cluster), [4]);
+    cluster.layout.agents[4].availability = Availability::No;
+    assert_eq!(newcomers(&cluster), [3]);
+
+    let mut healthy = Cluster::new(3, &[6], 3);
+    healthy.add(&[None]);
+    healthy.layout.agents[3].availability = Availability::Unstable;
+    assert_eq!(plan(&healthy.layout), []);
+}

@@ -323,8 +323,7 @@ impl Shards {
     }
 
     pub(super) fn peer_down(&mut self, host: &mut Host, now: Now, node: u64) {
-        host.shards.reports.remove(&node);
-        host.shards.reports_version += 1;
+        host.shards.remove_report(node, |node| host.members.state_of(node).is_some());
         (self.routes_due, self.has_changed) = (Mono(0), true);
         self.distribution.peer_down(node);
         self.reporting.peer_down(node);

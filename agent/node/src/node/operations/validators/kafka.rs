@@ -1,6 +1,7 @@
 //! Validates the creation and deletion of Kafka names, and changes of the Kafka ports' settings.
 
-use super::topics::{self, Away};
+use super::topic_holders::Away;
+use super::topics;
 use crate::machine::catalog::Phase;
 use crate::machine::kafka_command::KafkaCommand;
 use crate::machine::kafka_names::{CREATED_MAX, KafkaNames};

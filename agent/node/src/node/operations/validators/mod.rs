@@ -13,6 +13,7 @@ pub(super) mod remove;
 pub(super) mod retirement;
 pub(super) mod roles;
 pub(super) mod settings;
+mod topic_holders;
 pub(super) mod topics;
 
 use crate::node::group::Group;

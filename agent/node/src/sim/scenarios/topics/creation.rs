@@ -15,10 +15,7 @@ use sha2::{Digest, Sha256};
 /// Each round creates and deletes a topic while an agent loses power one step later than in the round before.
 #[test]
 fn power_loss_between_any_two_steps_leaves_one_replica_or_none() {
-    let mut plan = topic_plan(3);
-    // Placement avoids an agent that has failed several times within this window.
-    plan.knobs.flap_window_us = SECOND;
-    let mut w = cluster(plan);
+    let mut w = cluster(topic_plan(3));
     let agent = (w.leader().unwrap() + 1) % 3;
     for steps in 0.. {
         w.act(&Action::CrashAtFolderStep { agent, steps, down_us: 100 * MS });
@@ -135,12 +132,92 @@ fn first_topic_waits_for_agents_with_slow_disks() {
 
 /// An agent that is merely slow refutes the suspicion.
 #[test]
-fn topic_is_refused_only_once_a_suspected_agent_has_failed() {
-    let (mut w, _) = cluster_with_topic(3, 1);
+fn topic_without_a_majority_is_refused_only_once_the_suspected_agents_have_failed() {
+    let (mut w, _) = cluster_with_topic(5, 1);
     let leader = w.leader().unwrap();
-    w.act(&Action::Pause { agent: (leader + 1) % 3, for_us: 60 * SECOND });
-    w.wait_for("the agent is suspected", TIMEOUT_US, |w| w.problems_of(leader).contains("is suspect"));
-    let kind = w.creation_of(1, 1);
-    let failure = w.ask_main_leader(kind).unwrap_err();
+    let follower = w.main_members().into_iter().find(|member| *member != leader).unwrap();
+    for agent in (0..5).filter(|agent| ![leader, follower].contains(agent)) {
+        w.act(&Action::Pause { agent, for_us: 120 * SECOND });
+    }
+    w.run_to(w.at + 5 * SECOND);
+    let create = OperationKind::CreateTopic { topic: 1, shards: 1, replicas: 5, nonce: 1 };
+    let creation = w.send_to_log(leader, LogName::Main, create, 60 * SECOND).unwrap();
+    w.wait_for("the request ends", 60 * SECOND, |w| w.is_finished(creation));
+    let failure = w.await_answer(Some(creation)).unwrap_err();
     assert!(failure.code == Code::Refused && failure.what.contains("is failed in gossip"), "{failure}");
+}
+
+impl World {
+    /// Keeps `count` followers of the main log or agents without it down, and waits until they have failed.
+    fn fail_agents(&mut self, count: usize) -> Vec<usize> {
+        let absent: Vec<usize> = (0..self.machines.len()).rev().filter(|it| Some(*it) != self.leader()).take(count).collect();
+        absent.iter().for_each(|agent| self.hold_down(*agent));
+        self.run_to(self.at + 15 * SECOND);
+        absent
+    }
+}
+
+/// The absent agent has never reported its capacity, because this is the cluster's first topic.
+#[test]
+fn majority_creates_a_topic_and_the_absent_agent_catches_up() {
+    let mut w = cluster(topic_plan(3));
+    let absent = w.fail_agents(1)[0];
+    let shards = w.create_topic_ok(0, 6);
+    w.run_to(w.at + 30 * SECOND);
+    for shard in &shards {
+        let holders = w.holders_of(*shard);
+        assert!(holders.len() == 3 && holders[0] != absent, "{holders:?}");
+        w.assert_shard_serves(*shard, &[]);
+    }
+    w.release_held(absent);
+    w.check_shards();
+    let preferred = |w: &mut World| shards.iter().filter(|shard| w.holders_of(**shard)[0] == absent).count();
+    w.wait_for("it gets its share of the leaders", 3 * TIMEOUT_US, |w| preferred(w) == 2 && w.unsettled_shard().is_none());
+}
+
+#[test]
+fn absent_agents_get_only_the_replicas_for_which_too_few_are_present() {
+    for (down, replicas, absent_replicas) in [(2, 3, 0), (1, 5, 1), (2, 5, 2)] {
+        let mut plan = topic_plan(5);
+        plan.knobs.replicas_max = 5;
+        let mut w = cluster(plan);
+        let absent = w.fail_agents(down);
+        w.ask_main_leader(OperationKind::CreateTopic { topic: 0, shards: 4, replicas, nonce: 1 }).unwrap();
+        for holders in w.shards_of(0).into_iter().map(|shard| w.holders_of(shard)) {
+            let on_absent = holders.iter().filter(|holder| absent.contains(holder)).count();
+            assert_eq!((holders.len(), on_absent), (replicas as usize, absent_replicas));
+            assert!(!absent.contains(&holders[0]));
+        }
+    }
+}
+
+#[test]
+fn topic_that_was_created_without_an_agent_can_be_deleted_before_that_returns() {
+    let mut w = cluster(topic_plan(3));
+    let absent = w.fail_agents(1)[0];
+    w.create_topic_ok(0, 2);
+    w.ask_main_leader(w.deletion_of(0)).unwrap();
+    w.release_held(absent);
+    w.wait_for("all replicas are deleted", 2 * TIMEOUT_US, |w| w.undeleted_shard().is_none());
+}
+
+#[test]
+fn drained_or_unstable_agent_gets_replicas_but_no_leadership() {
+    for is_drained in [true, false] {
+        let mut plan = topic_plan(3);
+        plan.knobs.flap_window_us = 600 * SECOND;
+        let mut w = cluster(plan);
+        let agent = (w.leader().unwrap() + 1) % 3;
+        if is_drained {
+            w.ask_main_leader(OperationKind::Drain { agent, undo: false }).unwrap();
+        } else {
+            w.repeat_outage(&[Action::Kill { agent, down_us: 20 * SECOND }]);
+        }
+        let shards = w.create_topic_ok(0, 6);
+        w.run_to(w.at + 30 * SECOND);
+        for shard in shards {
+            assert_eq!(w.holders_of(shard).iter().position(|it| *it == agent).map(|at| at > 0), Some(true));
+            w.assert_shard_serves(shard, &[agent]);
+        }
+    }
 }
