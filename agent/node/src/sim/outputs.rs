@@ -435,5 +435,6 @@ fn label(message: &PeerMessage) -> &'static str {
         PeerMessage::Access(_) => "access",
         PeerMessage::SigningKey(_) => "signing key",
         PeerMessage::Lineage(_) => "lineage",
+        PeerMessage::Stability(_) => "stability",
     }
 }

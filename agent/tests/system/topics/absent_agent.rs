@@ -7,7 +7,8 @@ use crate::topics::fixture::{append, cluster_of, shard_client, values};
 fn topic_is_created_with_a_warning_and_the_absent_agent_catches_up() {
     let mut cluster = cluster_of(3);
     cluster.stop("n3");
-    let created = cluster.run_via("n1", &["topic", "create", "orders", "--shards", "1", "--format", "json", "--timeout", "60s"]);
+    let created =
+        cluster.run_via("n1", &["topic", "create", "orders", "--shards", "1", "--format", "json", "--timeout", "60s"]);
     assert_eq!(created.json()["replicas"], 3);
     assert!(created.err.contains("absent_replicas") && created.err.contains("on n3"), "{}", created.err);
     let shown = cluster.run_via("n1", &["topic", "show", "orders", "--format", "json"]).json();

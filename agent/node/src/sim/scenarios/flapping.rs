@@ -63,8 +63,7 @@ fn leader_change_neither_skips_nor_resets_learner_stabilization_time() {
     let joined_at = 40 * SECOND;
     w.wait_for("it learns", 10 * SECOND, |w| w.checker.configuration().is_some_and(|c| !c.learners.is_empty()));
     w.run_to(joined_at + 30 * SECOND);
-    let transfer =
-        w.send_request(None, leader, OperationKind::Transfer { to: Some(next) }, 5 * SECOND);
+    let transfer = w.send_request(None, leader, OperationKind::Transfer { to: Some(next) }, 5 * SECOND);
     w.wait_for("another one leads", 5 * SECOND, |w| w.leader() == Some(next));
     assert!(transfer.is_some());
     w.run_to(joined_at + 58 * SECOND);

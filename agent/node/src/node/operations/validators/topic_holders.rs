@@ -38,7 +38,12 @@ struct Agents {
 }
 
 /// Returns the holders of each shard, or else the verdict on the creation. The request arrived at `since`.
-pub(super) fn choose(group: &Group<'_>, options: TopicOptions, since: Mono, away: Away) -> Result<Vec<Vec<u64>>, Verdict> {
+pub(super) fn choose(
+    group: &Group<'_>,
+    options: TopicOptions,
+    since: Mono,
+    away: Away,
+) -> Result<Vec<Vec<u64>>, Verdict> {
     let has_time = group.now.mono.since(since) < REPORT_TIMEOUT + group.host.dial_spread();
     if has_time && !group.expected_agents().iter().all(|node| has_reported(group, *node)) {
         return Err(Verdict::wait("the agents to report their capacity"));
@@ -85,7 +90,8 @@ fn refusal(group: &Group<'_>, agents: Agents, shards: u32, replicas: u32, away: 
         "the topic needs {needed} replicas, {replicas} of each shard on different agents, but the agents can take only {capacity}: {}",
         obstacles.join(", ")
     );
-    let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
+    let hint =
+        "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
     Verdict::refused(what, format!("{hint}{}", upgrade_hint(group)))
 }
 
@@ -136,7 +142,9 @@ fn survey(group: &Group<'_>) -> Agents {
         agents.count += 1;
         let obstacle = match (why_absent(group, node), known) {
             (Some(why), _) => {
-                agents.absent.extend(known.or_else(|| assumed_capacity(group)).and_then(|it| candidate(group, node, it).ok()));
+                agents
+                    .absent
+                    .extend(known.or_else(|| assumed_capacity(group)).and_then(|it| candidate(group, node, it).ok()));
                 why
             }
             (None, Some(capacity)) if has_reported(group, node) => match candidate(group, node, capacity) {

@@ -11,9 +11,7 @@ use crate::node::report;
 use quorate_protocol::api::Code;
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{
-    KafkaTraits, ShardLimits, TopicFilter, TopicOptions, TopicResponse, TopicState,
-};
+use quorate_protocol::topics::{KafkaTraits, ShardLimits, TopicFilter, TopicOptions, TopicResponse, TopicState};
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeSet;
 

@@ -202,7 +202,8 @@ fn announce(host: &Host, cx: &mut Context, last_trimmed: LogIndex) {
     // Prefer the latest trim point that preserves every readable record. After a restart, however, the applied state
     // may be older than this disk's last trim, and the state cannot catch up without a majority. In that case use the
     // point at which the log on this disk starts.
-    let latest = if mutant!(RestoredLogNotAnnounced) { cx.state.keep.disk_start() } else { cx.state.keep.latest_start() };
+    let latest =
+        if mutant!(RestoredLogNotAnnounced) { cx.state.keep.disk_start() } else { cx.state.keep.latest_start() };
     let latest = latest.filter(|trim_point| trim_point.before.index >= last_trimmed);
     let trim_point =
         latest.or_else(|| cx.state.keep.places().find(|trim_point| trim_point.before.index == last_trimmed)).copied();

@@ -150,7 +150,8 @@ fn topic_without_a_majority_is_refused_only_once_the_suspected_agents_have_faile
 impl World {
     /// Keeps `count` followers of the main log or agents without it down, and waits until they have failed.
     fn fail_agents(&mut self, count: usize) -> Vec<usize> {
-        let absent: Vec<usize> = (0..self.machines.len()).rev().filter(|it| Some(*it) != self.leader()).take(count).collect();
+        let absent: Vec<usize> =
+            (0..self.machines.len()).rev().filter(|it| Some(*it) != self.leader()).take(count).collect();
         absent.iter().for_each(|agent| self.hold_down(*agent));
         self.run_to(self.at + 15 * SECOND);
         absent
@@ -172,7 +173,9 @@ fn majority_creates_a_topic_and_the_absent_agent_catches_up() {
     w.release_held(absent);
     w.check_shards();
     let preferred = |w: &mut World| shards.iter().filter(|shard| w.holders_of(**shard)[0] == absent).count();
-    w.wait_for("it gets its share of the leaders", 3 * TIMEOUT_US, |w| preferred(w) == 2 && w.unsettled_shard().is_none());
+    w.wait_for("it gets its share of the leaders", 3 * TIMEOUT_US, |w| {
+        preferred(w) == 2 && w.unsettled_shard().is_none()
+    });
 }
 
 #[test]
