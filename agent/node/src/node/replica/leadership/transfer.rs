@@ -42,6 +42,7 @@ impl Transfer {
             Self::Preferred => "it is the preferred leader",
             Self::SigningKey => "this agent does not have the signing key",
             Self::Moving => "this replica moves to another agent",
+            Self::BrokenLink => "it reaches a voter that this agent cannot reach",
         }
     }
 }
