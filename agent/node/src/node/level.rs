@@ -61,6 +61,9 @@ pub(super) const LEVEL_CLOCK_REPORTS: u32 = 10;
 /// The lowest feature level at which agents understand a member's report of the voters that it cannot reach.
 pub(super) const LEVEL_UNREACHABLE_VOTERS: u32 = 10;
 
+/// The lowest feature level whose agents do not return a shard to a preferred leader that has a broken link.
+pub(super) const LEVEL_BROKEN_LINKS: u32 = 13;
+
 /// The lowest feature level at which agents send the time of each event along with it.
 pub(super) const LEVEL_DATED_EVENTS: u32 = 12;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A link counts as broken once it has been down for this long. That exceeds the time to reconnect after a restart, and
 /// the time until the leader reports a voter that has died.
-const BROKEN_AFTER: Duration = Duration::from_secs(7);
+pub(crate) const BROKEN_AFTER: Duration = Duration::from_secs(7);
 
 /// The links without which some voters may be unable to elect a leader.
 #[derive(Debug)]
@@ -43,6 +43,12 @@ impl Group<'_> {
     /// Returns whether a link is down, but did not count as broken at the last tick.
     pub(crate) fn has_link_about_to_break(&self) -> bool {
         self.links_down_since.values().any(|since| self.timers.last_tick().since(*since) < BROKEN_AFTER)
+    }
+
+    /// Returns for how long `node` has lacked a link to a running member, if it lacks one.
+    pub(crate) fn link_down_for(&self, node: u64) -> Option<Duration> {
+        let own = self.links_down_since.iter().filter(|(link, _)| link.contains(&node));
+        own.map(|(_, since)| self.now.mono.since(*since)).max()
     }
 
     pub(crate) fn down_links_broken_after(&self, time: Duration) -> DownLinks {

@@ -16,6 +16,7 @@ mod tolerance;
 mod versions;
 
 pub(crate) use candidates::Vacancy;
+pub(crate) use links::BROKEN_AFTER;
 pub(crate) use removal::Members;
 pub(crate) use role_changes::VoterChange;
 pub(crate) use tolerance::QuorumShortfall;

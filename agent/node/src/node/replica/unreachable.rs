@@ -121,6 +121,11 @@ impl UnreachableVoters {
         links
     }
 
+    /// Iterates over the voters that the member `node` has last reported as unreachable.
+    pub(crate) fn reported_by(&self, node: u64) -> impl Iterator<Item = NodeId> {
+        self.reports.get(&node).into_iter().flat_map(|report| report.voters.iter().copied())
+    }
+
     /// Returns whether the current leader cannot reach `voter`, as far as this agent knows.
     pub(crate) fn contains(&self, group: &Group<'_>, voter: u64) -> bool {
         let Some(voter) = NodeId::new(voter) else { return false };

@@ -1,6 +1,7 @@
 //! What the leader of a shard does in place of the main log's autopilot: it raises the feature level, moves
 //! replicas, and hands leadership to the preferred agent or, before it stops or moves away, to any other.
 
+use super::broken_links::LinkWatch;
 use super::moves::{self, ProgressMeter, Step};
 use crate::machine::registry::Command;
 use crate::node::context::{Signal, Transfer};
@@ -36,7 +37,7 @@ pub(super) struct Duties {
 
 impl Duties {
     /// Starts a leadership transfer if one is due.
-    pub(super) fn transfer(&mut self, host: &Host, replica: &mut Replica, now: Now) {
+    pub(super) fn transfer(&mut self, host: &Host, replica: &mut Replica, links: &LinkWatch, now: Now) {
         let cx = &mut replica.cx;
         if cx.leading.is_transferring {
             self.transferring_at = Some(now.mono);
@@ -56,6 +57,7 @@ impl Duties {
             let (_, backoff) = &mut self.returns;
             if backoff.is_due(now.mono)
                 && let Some(preferred) = preferred_successor(&group, is_planned)
+                && links.allows_return(&group, preferred, preferred_interval(&group))
             {
                 let base = preferred_interval(&group);
                 let window = if mutant!(ReturnsDoNotBackOff) { base } else { group.settings(host).flap_window() };

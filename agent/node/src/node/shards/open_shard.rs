@@ -1,5 +1,6 @@
 //! Runs the replica of one shard, as `Node` runs that of the main log.
 
+use super::broken_links::LinkWatch;
 use super::duties::Duties;
 use super::moves;
 use super::pulses::Pulses;
@@ -43,6 +44,7 @@ pub(super) struct OpenShard {
     pub(super) problems: LogProblems,
     publisher: Publisher,
     duties: Duties,
+    links: LinkWatch,
     /// The unanswered requests of clients, with the effect that each has if the replica closes.
     requests: BTreeMap<u64, Effect>,
     /// When to restart the replication to each peer whose send queue was full.
@@ -128,6 +130,7 @@ impl OpenShard {
             problems: LogProblems::default(),
             publisher,
             duties: Duties::default(),
+            links: LinkWatch::default(),
             requests: BTreeMap::new(),
             resend_at: BTreeMap::new(),
             placed_at_open,
@@ -313,7 +316,11 @@ impl OpenShard {
         self.replica.cx.track_leadership_start(host, now);
         self.replica.tick_log(host, now);
         self.replica.tick_leadership(host, now);
-        self.duties.transfer(host, &mut self.replica, now);
+        self.links.tick(host, &mut self.replica, now);
+        if self.links.needs_ticks() {
+            self.rest.watch(now.mono);
+        }
+        self.duties.transfer(host, &mut self.replica, &self.links, now);
         self.process_pending(host, now);
         self.replica.tick_commands(host, now);
         self.process_pending(host, now);

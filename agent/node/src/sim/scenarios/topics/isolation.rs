@@ -130,11 +130,13 @@ fn busy_shards_on_slow_links_keep_their_leaders() {
     assert!(percent >= 60, "{percent} % of the links");
 }
 
+/// The third voter is drained, so it cannot take over.
 #[test]
 fn voter_cut_off_from_leader_of_shard_is_a_problem_of_that_shard() {
     let (mut w, shards) = cluster_with_topic(3, 1);
     let (leader, _) = w.shard_leader(shards[0]).expect("one leads");
     let [cut_off, third] = [(leader + 1) % 3, (leader + 2) % 3];
+    w.ask_main_leader(OperationKind::Drain { agent: third, undo: false }).unwrap();
     w.cut_link(leader, cut_off);
     w.run_to(w.at + 6 * SECOND);
     w.assert_reports_voter(&[leader, third], LogName::Shard(shards[0]), cut_off, 0);

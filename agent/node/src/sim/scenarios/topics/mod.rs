@@ -1,5 +1,6 @@
 //! Topics and their shards, in clusters whose main log has three replicas.
 
+mod broken_links;
 mod creation;
 mod deletion;
 mod false_alarms;

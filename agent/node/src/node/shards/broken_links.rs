@@ -1,0 +1,99 @@
+//! Moves the leadership of a shard away from a broken link, and keeps it from returning there.
+//!
+//! A voter without a connection to the leader receives no entries and can forward no requests, although it may reach
+//! a majority. The leader therefore hands over to a voter that reaches all that it does, and more. Each such transfer
+//! reduces the set of voters that are cut off, so they cannot form a cycle.
+
+use crate::node::context::{Signal, Transfer};
+use crate::node::group::{BROKEN_AFTER, Group};
+use crate::node::host::Host;
+use crate::node::level::LEVEL_BROKEN_LINKS;
+use crate::node::replica::Replica;
+use quorate_raft::{Mono, NodeId, Now};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// What one replica has observed about the links of its shard.
+#[derive(Debug, Default)]
+pub(super) struct LinkWatch {
+    /// On the leader, the time since which another voter has been better connected, or of the last attempt to hand over.
+    outmatched_since: Option<Mono>,
+    /// The last time at which the preferred leader had a broken link.
+    preferred_broken_at: Option<Mono>,
+}
+
+impl LinkWatch {
+    /// Starts a leadership transfer once another voter has been better connected for longer than a restart explains.
+    pub(super) fn tick(&mut self, host: &Host, replica: &mut Replica, now: Now) {
+        let group = Group::new(host, &replica.cx, now);
+        let preferred_down_for = group.preferred_leader(host).and_then(|node| group.link_down_for(node));
+        if preferred_down_for.is_some_and(|time| time >= BROKEN_AFTER) {
+            self.preferred_broken_at = Some(now.mono);
+        }
+        let cut_off = cut_off_voters(&group);
+        let mut successors = better_connected(&group, replica, &cut_off);
+        if successors.is_empty() {
+            return self.outmatched_since = None;
+        }
+        let since = *self.outmatched_since.get_or_insert(now.mono);
+        // The idle connection of a follower can outlive an agent that has died, but gossip then suspects that agent.
+        if now.mono.since(since) < BROKEN_AFTER || !cut_off.iter().any(|voter| group.is_alive(voter.get())) {
+            return;
+        }
+        successors.retain(|voter| would_stay_leader(&group, *voter));
+        let cx = &mut replica.cx;
+        if !successors.is_empty() && !cx.leading.is_transferring && cx.leading.transfer_turn.claim() {
+            self.outmatched_since = Some(now.mono);
+            cx.signal(Signal::TransferToOneOf(successors, Transfer::BrokenLink));
+        }
+    }
+
+    /// Returns whether a transfer may become due without a further input.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.outmatched_since.is_some()
+    }
+
+    /// Returns whether the `preferred` leader has all its links, and has had no broken one for `time`.
+    pub(super) fn allows_return(&self, group: &Group<'_>, preferred: NodeId, time: Duration) -> bool {
+        let has_healed = self.preferred_broken_at.is_none_or(|at| group.now.mono.since(at) >= time);
+        has_healed && group.link_down_for(preferred.get()).is_none()
+    }
+}
+
+/// On the leader, returns the voters that run according to gossip, but are not connected.
+fn cut_off_voters(group: &Group<'_>) -> BTreeSet<NodeId> {
+    let host = group.host;
+    let voters = group.raft.configuration().voters.iter().copied();
+    let is_cut_off = |voter: &NodeId| *voter != host.me && !host.peers.is_up(voter.get()) && is_running(host, *voter);
+    voters.filter(|voter| group.is_ready_leader() && is_cut_off(voter)).collect()
+}
+
+fn is_running(host: &Host, voter: NodeId) -> bool {
+    host.members.state_of(voter.get()).is_some_and(|state| state.is_present())
+}
+
+/// Returns the connected voters that reach some of those that are `cut_off` from this leader, and all the others.
+fn better_connected(group: &Group<'_>, replica: &Replica, cut_off: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    if cut_off.is_empty() {
+        return BTreeSet::new();
+    }
+    let is_better = |voter: &NodeId| {
+        let reported = replica.tolerance().unreachable.reported_by(voter.get());
+        let missing: BTreeSet<NodeId> = reported.filter(|other| is_running(group.host, *other)).collect();
+        missing.len() < cut_off.len() && missing.is_subset(cut_off)
+    };
+    let voters = group.raft.configuration().voters.iter().copied();
+    voters.filter(|voter| group.host.peers.is_up(voter.get())).filter(is_better).collect()
+}
+
+/// Returns whether `voter` can lead, and has no reason of its own to hand leadership back.
+fn would_stay_leader(group: &Group<'_>, voter: NodeId) -> bool {
+    let (host, node) = (group.host, voter.get());
+    let shard = group.shard.as_ref().and_then(|shard| host.shards.content().shards.get(&shard.number));
+    shard.is_some_and(|shard| shard.target.contains(&node))
+        && host.supports(node) >= Some(LEVEL_BROKEN_LINKS)
+        && group.leadership_blocker(voter).is_none()
+        && !group.is_full(voter)
+        && !group.is_flapping(node)
+        && !group.raft.has_slow_disk(voter)
+}
