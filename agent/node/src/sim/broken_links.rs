@@ -1,5 +1,6 @@
 //! Runs in which links between followers are cut for good. They compare the reported fault tolerance, and the operations
-//! that the leader accepts, with what the cluster really survives.
+//! that the leader accepts, with what the cluster really survives. Other runs cut any one link, and check that every
+//! replica of a topic still serves.
 
 use super::client::{OperationKind, OperationOutcome};
 use super::clock::NOMINAL_RATE;
@@ -14,6 +15,8 @@ const DETECT_WITHIN_US: u64 = 30 * SECOND;
 /// The time limit for the survivors to serve. It is too short for the autopilot to replace a voter.
 const SERVE_WITHIN_US: u64 = 30 * SECOND;
 const FORM_WITHIN_US: u64 = 150 * SECOND;
+/// The time after which idle shards rest, and for which their leaders must stay beside a broken link.
+const REST_US: u64 = 70 * SECOND;
 
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::of(seed, "links", 0);
@@ -55,16 +58,53 @@ impl Cuts {
 impl World {
     pub(super) fn check_broken_links(&mut self) {
         let mut random = Random::of(self.plan.seed, "broken links", 0);
+        if Random::of(self.plan.seed, "topic beside a broken link", 0).chance(250) {
+            return self.check_topic_beside_broken_link(&mut random);
+        }
         if self.cut_and_check(&mut random).is_none() && self.checker.violation().is_none() {
             self.checker
                 .report_violation(Invariant::MajorityServes, "no leader, although it reaches all voters".into());
         }
     }
 
+    /// Cuts a link of a shard's leader. All shards must serve at all their replicas, and keep their leaders until it heals.
+    fn check_topic_beside_broken_link(&mut self, random: &mut Random) {
+        self.expect_within(FORM_WITHIN_US, Invariant::Converges, |w| w.check_converged().err());
+        let Some(log) = self.create_shards(random, 3) else { return };
+        self.run_to(self.at + random.between(0, REST_US));
+        let Some((leader, followers)) = self.leader_and_followers(log) else { return };
+        let Some(follower) = random.pick(&followers) else { return };
+        let directions = [(leader, follower), (follower, leader)];
+        let spared = random_index(random, 2 * directions.len());
+        for (_, (from, to)) in directions.into_iter().enumerate().filter(|(at, _)| *at != spared) {
+            self.act(&Action::Cut { from, to });
+        }
+        self.counters.count("cut links of shard leaders");
+        self.run_to(self.at + DETECT_WITHIN_US);
+        let before = self.shard_leaders();
+        self.run_to(self.at + REST_US);
+        for shard in self.live_shards() {
+            self.check_shard_serves(shard.key, &self.expected_holders(&shard), Invariant::ShardsServe);
+        }
+        let after = self.shard_leaders();
+        if after != before {
+            let what = format!("beside a broken link, leaders and terms changed from {before:?} to {after:?}");
+            self.checker.report_violation(Invariant::LeadersSettle, what);
+        }
+        self.act(&Action::Heal);
+        self.expect_within(FORM_WITHIN_US, Invariant::LeadersSettle, Self::unsettled_shard);
+    }
+
+    /// Returns the leader and the term of each shard.
+    pub(super) fn shard_leaders(&mut self) -> Vec<Option<(usize, u64)>> {
+        let logs = self.live_shards().into_iter().map(|shard| LogName::Shard(shard.key));
+        logs.map(|log| self.leader_among(self.available_members().collect(), log)).collect()
+    }
+
     /// Returns `None` if the log lacks a leader before any voter is stopped for good.
     fn cut_and_check(&mut self, random: &mut Random) -> Option<()> {
         self.expect_within(FORM_WITHIN_US, Invariant::Converges, |w| w.check_converged().err());
-        let log = if random.chance(400) { self.create_shard(random)? } else { LogName::Main };
+        let log = if random.chance(400) { self.create_shards(random, 1)? } else { LogName::Main };
         if random.chance(300) {
             self.check_restart_breaks_no_link(log, random)?;
         }
@@ -93,9 +133,10 @@ impl World {
         Some(())
     }
 
-    fn create_shard(&mut self, random: &mut Random) -> Option<LogName> {
+    /// Creates a topic, and returns its first shard.
+    fn create_shards(&mut self, random: &mut Random, shards: u32) -> Option<LogName> {
         let replicas = if self.machines.len() >= 5 && random.chance(500) { 5 } else { 3 };
-        let create = OperationKind::CreateTopic { topic: 0, shards: 1, replicas, nonce: 1 };
+        let create = OperationKind::CreateTopic { topic: 0, shards, replicas, nonce: 1 };
         self.expect_within(FORM_WITHIN_US, Invariant::Serves, |w| {
             (!w.succeeds(0, LogName::Main, create, 10 * SECOND)).then(|| "the topic was not created".into())
         });

@@ -9,7 +9,7 @@
 //! | `topic_plan`, `move_plan` | generate plans with topics; small ones with many moves of replicas |
 //! | `access_plan` | generates plans with an own authority |
 //! | `slow_plan`, `slow_progress` | generates plans whose disks or links stay slow; their progress checks |
-//! | `broken_links` | cuts links between followers for good, and checks the reported fault tolerance |
+//! | `broken_links` | cuts links for good, and checks the reported fault tolerance and that topics serve |
 //! | `compacting`, `base_readers` | strike the rounds of a compacted shard, and read its bases |
 //! | `resting` | lets shards rest between single faults, and checks their elections and lease clocks |
 //! | `outage_plan`, `restored_log` | generates plans with repeated short outages; writes the log that some of them start with |

@@ -166,7 +166,9 @@ fn simulations_with_broken_links_violate_no_invariant() {
     let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
     println!("{}", totals.counters);
     assert_eq!(totals.failures, [], "run `simulate --faults links --seed N`");
-    for kind in ["tolerated failures", "shards with cut links", "refusals beside cut links"] {
+    for kind in
+        ["tolerated failures", "shards with cut links", "refusals beside cut links", "cut links of shard leaders"]
+    {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }
