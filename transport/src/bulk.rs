@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::inner::Inner;
 use crate::lock::lock;
 use crate::table::{Class, Link};
-use crate::{Event, SendError, connect};
+use crate::{DialError, Event, SendError, connect};
 
 /// Queues a bulk frame, and dials the bulk connection if there is none.
 pub(crate) fn send(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
@@ -29,7 +29,7 @@ pub(crate) fn send(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) -> Result<(),
 }
 
 async fn open(inner: Arc<Inner>, node: u64, addr: SocketAddr) {
-    let dialled = connect::dial(&inner, addr, Some(node), Class::Bulk).await;
+    let dialled = dial(&inner, node, addr).await;
     if flush_pending(&inner, node, dialled.ok().as_deref()) {
         return;
     }
@@ -37,6 +37,17 @@ async fn open(inner: Arc<Inner>, node: u64, addr: SocketAddr) {
     // Report the lost frames only if the main connection to the peer is still open. Otherwise the `PeerDown` event
     // reports the loss.
     inner.events.send(lost, None, || inner.table().link(node, Class::Peer).is_some()).await;
+}
+
+/// Dials `addr`, and if that fails the address of the main connection. The advertised address of a peer that has moved
+/// may be outdated for as long as its DNS record is.
+async fn dial(inner: &Arc<Inner>, node: u64, addr: SocketAddr) -> Result<Arc<Link>, DialError> {
+    let dialled = connect::dial(inner, addr, Some(node), Class::Bulk).await;
+    let remote = inner.table().link(node, Class::Peer).map(|link| link.info.remote);
+    match remote.filter(|remote| dialled.is_err() && *remote != addr) {
+        Some(remote) => connect::dial(inner, remote, Some(node), Class::Bulk).await,
+        None => dialled,
+    }
 }
 
 /// Moves the frames that are pending for `node` into the send queue of `link`. Returns `false` if any frames were lost.
@@ -59,7 +70,7 @@ pub(crate) async fn send_wait(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) ->
         Some(link) => link,
         None => {
             let addr = addr(inner, node)?;
-            connect::dial(inner, addr, Some(node), Class::Bulk).await.map_err(|_| SendError::NotConnected)?
+            dial(inner, node, addr).await.map_err(|_| SendError::NotConnected)?
         }
     };
     loop {

@@ -157,6 +157,7 @@ mod key;
 mod lineage;
 mod link;
 mod lock;
+mod lost_path;
 mod options;
 mod outbox;
 mod pending_bulk;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream, VarInt};
+use quinn::{ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::sync::oneshot;
 
 use crate::activity::Activity;
@@ -13,7 +13,7 @@ use crate::frame::{FrameError, FrameReader};
 use crate::incoming::reject_datagrams;
 use crate::inner::Inner;
 use crate::table::{Class, Link};
-use crate::{Code, Event, ExchangeError, Reason, Refused, expiry};
+use crate::{Code, Event, ExchangeError, Reason, Refused, expiry, lost_path};
 
 /// The tags that identify the type of a side stream, which is any stream except the main frame stream. The first byte
 /// of each side stream is its tag.
@@ -40,7 +40,12 @@ pub(crate) async fn drive(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, 
     if let Some(why) = &refused {
         link.close(why);
     }
-    let reason = match (refused, link.conn.closed().await) {
+    let error = link.conn.closed().await;
+    let is_lost = matches!(error, ConnectionError::TimedOut | ConnectionError::Reset);
+    if link.class == Class::Peer && (is_lost || link.is_stalled() || link.is_abandoned()) {
+        lost_path::close_dependents(&inner, &link);
+    }
+    let reason = match (refused, error) {
         _ if link.is_stalled() || link.session.has_crashed() => Reason::Silent,
         (Some(why), _) => Reason::Local(why),
         (None, error) => Reason::of(&error),

@@ -227,7 +227,8 @@ pub struct Limits {
     pub events_max: usize,
     /// Maximum total size of the large frames that are being received or are waiting in the event queue.
     pub received_bytes_max: usize,
-    /// A peer connection is closed if sent data gets no response for this long. Rounded down to whole seconds.
+    /// A peer connection is closed if sent data gets no response for this long. Rounded down to whole seconds. A bulk
+    /// connection gets twice as long.
     pub peer_unanswered: Duration,
     /// Idle timeout of peer connections.
     ///

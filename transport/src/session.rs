@@ -45,6 +45,7 @@ pub(crate) struct Session {
     pub(crate) principal: Principal,
     /// The peer's address, which never changes.
     remote: SocketAddr,
+    pub(crate) opened_at: Instant,
     crash: CrashDetector,
     /// The fingerprint of the local certificate that was presented in the handshake.
     pub(crate) local_fingerprint: [u8; 32],
@@ -104,6 +105,14 @@ impl Sessions {
         }
     }
 
+    /// Returns the sessions that this endpoint has dialled to the agent `principal`.
+    pub(crate) fn dialled(&self, principal: &Principal) -> Vec<Arc<Session>> {
+        // Dropping a session takes the lock, so it is released before the others are dropped.
+        let mut open: Vec<_> = lock(&self.state).agents.values().filter_map(Weak::upgrade).collect();
+        open.retain(|session| session.principal == *principal && session.conn.side().is_client());
+        open
+    }
+
     pub(crate) fn credentials(&self) -> Credentials {
         lock(&self.state).credentials.clone()
     }
@@ -158,6 +167,7 @@ impl Sessions {
             conn: conn.clone(),
             principal: peer.principal().clone(),
             remote: socket::canonical(conn.remote_address()),
+            opened_at: Instant::now(),
             crash: CrashDetector::default(),
             local_fingerprint: credentials.fingerprint,
             sessions: self.clone(),

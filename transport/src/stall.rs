@@ -2,6 +2,7 @@
 //! sends no probes of its own, so an idle connection never counts as stalled.
 
 use quinn::ConnectionStats;
+use tokio::time::Instant;
 
 /// Detects a stalled connection by comparing its frame counters between periodic checks.
 #[derive(Debug, Default)]
@@ -10,6 +11,8 @@ pub(crate) struct StallDetector {
     sent: u64,
     /// Number of consecutive checks in which sent data has had no response.
     stalled_checks: u32,
+    /// The time of the last check that found newly received frames.
+    pub(crate) heard_at: Option<Instant>,
 }
 
 impl StallDetector {
@@ -20,7 +23,7 @@ impl StallDetector {
     /// the sender retransmits with backoff until it does.
     fn check(&mut self, received: u64, sent: u64) -> u32 {
         if received != self.received {
-            *self = Self { received, sent, stalled_checks: 0 };
+            *self = Self { received, sent, stalled_checks: 0, heard_at: Some(Instant::now()) };
         } else if self.stalled_checks > 0 || sent != self.sent {
             self.stalled_checks += 1;
         }

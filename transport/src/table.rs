@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::lock::lock;
 use crate::outbox::Outbox;
@@ -53,6 +54,7 @@ pub(crate) struct Link {
     replaced: AtomicBool,
     stall_detector: Mutex<StallDetector>,
     stalled: AtomicBool,
+    abandoned: AtomicBool,
     /// Set to `true` once the connection has been removed from the table and will cause no more events.
     removed: watch::Sender<bool>,
 }
@@ -68,7 +70,21 @@ impl Link {
     ) -> Self {
         let (replaced, stalled, removed) = (AtomicBool::new(false), AtomicBool::new(false), watch::Sender::new(false));
         let (stall_detector, conn) = (Mutex::default(), session.conn.clone());
-        Self { id, class, info, conn, session, outbox, _permit: permit, replaced, stall_detector, stalled, removed }
+        let abandoned = AtomicBool::new(false);
+        Self {
+            id,
+            class,
+            info,
+            conn,
+            session,
+            outbox,
+            _permit: permit,
+            replaced,
+            stall_detector,
+            stalled,
+            abandoned,
+            removed,
+        }
     }
 
     /// Returns whether data received on this connection should still be delivered. That is the case until the
@@ -92,6 +108,16 @@ impl Link {
     /// Returns whether the connection was closed because the peer stopped responding.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a new connection to the same process has replaced this one, which the peer has therefore lost.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Relaxed)
+    }
+
+    /// Returns the time of the last stall check that found a sign of life.
+    pub(crate) fn heard_at(&self) -> Option<Instant> {
+        lock(&self.stall_detector).heard_at
     }
 
     /// Marks the connection as removed from the table, waking `wait_removed`.
@@ -199,6 +225,7 @@ impl ConnectionTable {
         let pair = self.pairs.entry((node, link.class)).or_default();
         let first = pair.preferred().is_none();
         if let Some(old) = pair.slot(link.info.dialled).replace(link.clone()) {
+            old.abandoned.store(true, Ordering::Relaxed);
             old.close(&superseded);
             changes.push(Event::FramesLost { node, bulk: link.class == Class::Bulk });
         }

@@ -25,8 +25,9 @@ pub(crate) async fn watch(inner: Arc<Inner>) {
         timer.tick().await;
         let mut links: Vec<Arc<Link>> = inner.table().all().cloned().collect();
         for link in &links {
-            // A bulk connection is checked only to know, at its idle timeout, whether it has lost anything.
-            if link.stalled_checks() > checks_max && link.class == Class::Peer {
+            // A bulk connection yields to other traffic, and gets more time. It can fail alone if it uses other addresses.
+            let limit = if link.class == Class::Bulk { checks_max.saturating_mul(2) } else { checks_max };
+            if link.stalled_checks() > limit {
                 link.close_stalled();
             }
         }
