@@ -82,6 +82,8 @@ impl Endpoint {
         let accepting = tuning::accepting(&limits)?;
         let server = tuning::server(Arc::new(crypto), Arc::clone(&accepting.remote));
         let udp = socket::bind(bind)?;
+        #[cfg(target_os = "linux")]
+        crate::udp::stable_source::prefer_stable_source(&udp);
         let io = |source| BindError::Io { addr: bind, source };
         let port = udp.local_addr().map_err(io)?.port();
         let runtime = timer::quic_runtime().ok_or(BindError::NoRuntime)?;
@@ -116,6 +118,7 @@ impl Endpoint {
             response_budget: Budget::of_bytes(limits.received_bytes_max, CLIENT_SMALL_BYTES),
             client_streams,
             log_id: Mutex::new(local.log_id),
+            advertised: Mutex::new(local.advertise),
             sessions,
             join_server: JoinServer::default(),
             persistent_peers: PersistentPeers::default(),
@@ -163,6 +166,12 @@ impl Endpoint {
     /// Sets the id of the local replicated log, which is announced to peers in all future handshakes.
     pub fn set_log_id(&self, log_id: LogId) {
         *lock(&self.inner.log_id) = Some(log_id);
+    }
+
+    /// Sets the address that is advertised in all future handshakes.
+    #[doc(hidden)]
+    pub fn set_advertised(&self, addr: SocketAddr) {
+        *lock(&self.inner.advertised) = Some(addr);
     }
 
     /// Replaces the identity for all future handshakes, incoming and outgoing. It is also presented on all open
@@ -328,6 +337,12 @@ impl Endpoint {
     /// Returns the current round-trip time estimate for `node`, if it is connected.
     pub fn rtt(&self, node: u64) -> Option<Duration> {
         self.inner.table().link(node, Class::Peer).map(|link| link.conn.rtt())
+    }
+
+    /// Returns the peer `node` as it is known from the connection on which frames are sent to it.
+    #[doc(hidden)]
+    pub fn peer(&self, node: u64) -> Option<PeerInfo> {
+        self.inner.table().link(node, Class::Peer).map(|link| link.info.clone())
     }
 
     /// Returns all connected peers, ordered by node id.

@@ -14,6 +14,7 @@ use crate::hello::{self, HelloPayload, Kind, VerifiedHello};
 use crate::incoming::{handshake_aborted, read_handshake_frame};
 use crate::inner::Inner;
 use crate::link;
+use crate::lock::lock;
 use crate::outbox::Outbox;
 use crate::quota::ConnectionPermit;
 use crate::session::Session;
@@ -250,7 +251,8 @@ fn establish(
 fn encode_hello(inner: &Inner, kind: Kind, conn: &Connection) -> Result<Vec<u8>, Refused> {
     let observed = socket::canonical(conn.remote_address());
     let payload = hello::local_payload(&inner.local, inner.log_id(), inner.cluster, inner.port, observed);
-    let payload = HelloPayload { lineage: inner.gate.lineage().is_some(), ..payload };
+    let advertised = *lock(&inner.advertised);
+    let payload = HelloPayload { lineage: inner.gate.lineage().is_some(), advertised, ..payload };
     hello::encode_signed(kind, &payload, &inner.local.key, &exporter(conn))
 }
 

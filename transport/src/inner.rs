@@ -58,6 +58,7 @@ pub(crate) struct Inner {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) join_server: JoinServer,
     pub(crate) log_id: Mutex<Option<LogId>>,
+    pub(crate) advertised: Mutex<Option<SocketAddr>>,
     pub(crate) table: Mutex<ConnectionTable>,
     /// Quotas for RPC client connections.
     pub(crate) client_quotas: ConnectionQuotas,

@@ -4,6 +4,7 @@
 //! after a read that emptied the queue.
 
 mod icmp;
+pub(crate) mod stable_source;
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
