@@ -154,6 +154,15 @@ impl Entry {
         intent.is_some() && intent == self.last_direct_record()
     }
 
+    /// Returns whether third parties report a new address for this connected node, which only the node can confirm.
+    pub(crate) fn has_unconfirmed_addr(&self) -> bool {
+        let differs = |record: &Arc<Record>| {
+            let is_current = Some(record.run) == self.run();
+            is_current && record.compact_addr.is_dialable() && record.compact_addr != self.compact_addr
+        };
+        self.connected && self.record.as_ref().is_some_and(differs)
+    }
+
     /// Returns the record to gossip, including the latest tag changes if they are stored and small.
     pub(crate) fn record_to_gossip(&self) -> Option<Record> {
         let record = self.record.as_deref()?;

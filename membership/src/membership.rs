@@ -4,7 +4,7 @@
 //! The roster and foca decide which member records and SWIM updates to accept.
 
 use crate::broadcast::{Broadcasts, Priority, QUEUED_BYTES_MAX};
-use crate::entry::Contact;
+use crate::entry::{Contact, Entry};
 use crate::error::Error;
 use crate::failure_report::FailureReport;
 use crate::health::Health;
@@ -232,12 +232,15 @@ impl Membership {
             Input::Exchange { from, bytes } => self.handle_exchange_request(from, &bytes),
             Input::ExchangeReply { from, bytes } => self.handle_exchange_reply(from, &bytes),
             Input::SetTags(tags) => self.set_tags(tags),
-            Input::SetAddr(addr) => self.publish(|record| record.compact_addr = addr.into()),
+            Input::SetAddr(addr) => self.set_addr(addr),
             Input::Leave => self.leave(),
             Input::Forget { node } => self.forget(node),
             Input::Witness { lamport } => self.witness(lamport),
         }
         self.roster.set_sender(None);
+        if let Some(sender) = sender.filter(|node| self.roster.get(*node).is_some_and(Entry::has_unconfirmed_addr)) {
+            self.resolve_conflicts(&[sender]);
+        }
         self.track_silence(sender);
         self.run_timers();
         self.update_neighbours();

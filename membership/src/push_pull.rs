@@ -103,9 +103,8 @@ impl Membership {
         self.report_dropped(from, &dropped);
     }
 
-    /// Asks each member in `nodes` for its own record (name, version, address and tags). This node and a peer hold two
-    /// different copies of that record with the same Lamport time. One copy is forged, and only the member itself can
-    /// correct it.
+    /// Asks each member in `nodes` for its own record (name, version, address and tags), because a copy of it may be
+    /// forged: a peer holds a different one with the same Lamport time, or a third party has reported a new address.
     pub(crate) fn resolve_conflicts(&mut self, nodes: &[u64]) {
         if nodes.is_empty() || self.now.mono < self.push_pull.resolve_from {
             return;

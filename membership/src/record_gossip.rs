@@ -8,6 +8,7 @@ use crate::membership::Membership;
 use crate::record::{LAMPORT_LIMIT, LAMPORT_WITNESSED_MAX, RECORD_JUMP_MAX, Record};
 use crate::record_merge::{MergeResult, OwnTags};
 use crate::tags::Tags;
+use std::net::SocketAddr;
 
 impl Membership {
     pub(crate) fn witness(&mut self, lamport: u64) {
@@ -20,6 +21,15 @@ impl Membership {
         change(&mut record);
         let priority = if record.leaving { Priority::Urgent } else { Priority::Metadata };
         self.publish_record(record, OwnTags::Keep, priority);
+    }
+
+    /// Publishes a new address. Connected members accept it only from this node, so each of them gets it directly.
+    pub(crate) fn set_addr(&mut self, addr: SocketAddr) {
+        self.publish(|record| record.compact_addr = addr.into());
+        let connected: Vec<u64> = self.roster.others().filter(|it| it.connected).map(|it| it.node).collect();
+        for node in connected {
+            self.exchange_rows(node, &[]);
+        }
     }
 
     pub(crate) fn set_tags(&mut self, tags: Tags) {

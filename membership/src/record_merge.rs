@@ -218,6 +218,8 @@ impl Roster {
     /// Replaces this node's own record.
     pub(crate) fn set_own_record(&mut self, mut record: Record, tags: OwnTags, now: Now) {
         let (node, direct_time) = (record.node, (record.run, record.lamport));
+        // This comes first, because an entry takes its address only from a direct record.
+        self.update_peer_info(node, |peer| peer.last_direct_record = Some(direct_time));
         self.change(node, now, |entry| {
             let mut store = entry.tags().clone();
             match tags {
@@ -230,6 +232,5 @@ impl Roster {
             entry.tags = (store.version() > 0).then(|| Box::new(store));
             entry.record = Some(Arc::new(record));
         });
-        self.update_peer_info(node, |peer| peer.last_direct_record = Some(direct_time));
     }
 }

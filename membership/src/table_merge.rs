@@ -115,7 +115,9 @@ impl Membership {
         let Some(entry) = self.roster.get(record.node) else { return true };
         let Some(known) = entry.record.as_ref() else { return true };
         let about_either_side = [from, self.me].contains(&record.node);
-        record.rank() > known.rank() || (about_either_side && !same_content(known, record)) || entry.lacks_tags()
+        let confirms_addr = record.node == from && entry.has_unconfirmed_addr();
+        let differs = record.rank() > known.rank() || (about_either_side && !same_content(known, record));
+        differs || confirms_addr || entry.lacks_tags()
     }
 
     /// Returns whether a received record of `node` was refused. `run` and `lamport` identify the record. It was refused
