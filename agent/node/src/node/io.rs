@@ -233,6 +233,9 @@ pub enum Input {
     /// The local IP address of this machine, for an agent that listens on all addresses. The node uses this address
     /// until a peer reports the address from which this agent connects.
     LocalAddress(std::net::IpAddr),
+    /// An address of this agent or of a connection may have changed.
+    #[doc(hidden)]
+    Address(super::address_io::AddressInput),
     /// The current definition and health of a service that this agent offers.
     Offered(Offer),
     /// The instances of this agent that have changed, with their details. The first such input has all of them.
@@ -669,6 +672,9 @@ pub enum Output {
     /// The new IP address at which this agent publishes its services. It applies to the services that are configured
     /// with only a port (`:PORT`).
     ServiceAddress(std::net::IpAddr),
+    /// The advertised host name has a new address, which future handshakes must announce.
+    #[doc(hidden)]
+    Advertise(SocketAddr),
     /// The names of the services that are not listed because their agents have stopped.
     StoppedServices(Arc<[String]>),
     /// The node state that other tasks in this process read has changed. Carries the new state.

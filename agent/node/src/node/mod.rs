@@ -24,6 +24,7 @@
 
 mod access;
 mod access_io;
+mod address_io;
 mod admission;
 mod autopilot;
 mod boots;
@@ -65,6 +66,8 @@ pub use crate::machine::bootstrap::Bootstrap;
 pub use access_io::AccessFile;
 #[doc(hidden)]
 pub use access_io::{AccessCopy, AccessInput, AccessMessage, AccessOutput};
+#[doc(hidden)]
+pub use address_io::AddressInput;
 pub use admission::{Caller, Gate};
 #[doc(hidden)]
 pub use broadcast::{MemberKeys, members_to_restore, services_to_restore};
@@ -266,6 +269,11 @@ impl Node {
                 );
             }
             Input::LocalAddress(ip) => host.local_address = Some(ip),
+            Input::Address(input) => {
+                if self.links.address_input(host, cx, now, input) {
+                    self.broadcast.addresses_changed();
+                }
+            }
             Input::Offered(offer) => self.broadcast.update_local_service(host, offer),
             Input::Registered { sequence, changed } => self.broadcast.register(host, cx, sequence, changed),
             Input::Request(request) => self.request(now, request),
@@ -564,10 +572,11 @@ fn is_routine(cx: &context::Context, input: &Input) -> bool {
             | Input::ExchangeReply { .. }
             | Input::Space { .. }
             | Input::LocalAddress(_)
+            | Input::Address(AddressInput::Resolved(_))
     )
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "sim"))]
 impl Node {
     pub(crate) fn advertised(&self) -> std::net::SocketAddr {
         self.host.options.advertise

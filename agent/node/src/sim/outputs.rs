@@ -92,6 +92,7 @@ impl World {
             | Output::Directory(_)
             | Output::Completeness(_)
             | Output::ServiceAddress(_)
+            | Output::Advertise(_)
             | Output::StoppedServices(_) => {}
             Output::JoinedLog { log_id } => {
                 process.log_id = Some(log_id);

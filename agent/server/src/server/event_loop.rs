@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quorate_certs::{ClusterId, KeyHash};
 use quorate_client::id_map::IdMap;
 use quorate_node::node::{
-    Input, Level, LineageOutput, LogReset, Node, Output, Reply, Request, RequestBody, SigningInput, Topic,
+    Input, Level, LineageOutput, LogReset, Node, Output, Peer, Reply, Request, RequestBody, SigningInput, Topic,
 };
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
@@ -33,7 +33,7 @@ use quorate_protocol::services::directory::Directory;
 use quorate_protocol::shared_facts::Facts;
 use quorate_protocol::wire::rpc::Response;
 use quorate_raft::{Mono, Now, Wall};
-use quorate_transport::{Endpoint, Event as Heard, Events};
+use quorate_transport::{Endpoint, Event as Heard, Events, PeerInfo};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -131,6 +131,8 @@ pub(super) struct EventLoop {
     pub(super) gate: Arc<SharedGate>,
     /// The id of the main log, once this agent belongs to one.
     pub(super) log_id: watch::Sender<Option<[u8; 16]>>,
+    /// The current address of `--advertise`.
+    pub(super) advertised: watch::Sender<Option<SocketAddr>>,
     /// Pending client requests by internal id.
     pub(super) waiters: IdMap<Waiter>,
     pub(super) next_request: u64,
@@ -315,14 +317,10 @@ impl EventLoop {
         match event {
             Heard::PeerUp(info) => {
                 self.update_peer_key(info.node);
-                let peer = network::peer(&info);
-                // Behind a proxy, the interface that leads to it is a better guess than that of the default route.
-                if peer.observed.is_none()
-                    && let Some(ip) = info.observed_self.and_then(network::source_address)
-                {
-                    self.input(Input::LocalAddress(ip));
-                }
+                let peer = self.describe_peer(&info);
+                let addresses = network::connection_addresses(&info, &peer);
                 self.input(Input::PeerUp(peer));
+                self.input(addresses);
             }
             Heard::PeerAnswered { node, answer } => self.input(network::answered(node, &answer)),
             Heard::PeerRenewed { node } => self.update_peer_key(node),
@@ -330,8 +328,12 @@ impl EventLoop {
                 log::debug!("connection to node {node:016x} ended: {reason}");
                 self.input(Input::PeerDown { node });
             }
-            Heard::FramesLost { node, .. } => {
+            Heard::FramesLost { node, bulk } => {
                 self.update_peer_key(node);
+                if !bulk && let Some(info) = self.endpoint.peer(node) {
+                    let peer = self.describe_peer(&info);
+                    self.input(network::connection_addresses(&info, &peer));
+                }
                 self.input(Input::FramesLost { node });
             }
             Heard::PeerFrame { node, bytes } | Heard::BulkFrame { node, bytes } => {
@@ -361,6 +363,18 @@ impl EventLoop {
             _ => {}
         }
         None
+    }
+
+    /// Converts `info`, and passes this machine's address to the node if the peer cannot see it.
+    fn describe_peer(&mut self, info: &PeerInfo) -> Peer {
+        let peer = network::peer(info);
+        // Behind a proxy, the interface that leads to it is a better guess than that of the default route.
+        if peer.observed.is_none()
+            && let Some(ip) = info.observed_self.and_then(network::source_address)
+        {
+            self.input(Input::LocalAddress(ip));
+        }
+        peer
     }
 
     fn update_peer_key(&mut self, node: u64) {
@@ -499,6 +513,10 @@ impl EventLoop {
             Output::Services(services) => drop(self.services.send_replace(Some(services))),
             Output::Completeness(completeness) => drop(self.completeness.send_replace(completeness)),
             Output::ServiceAddress(ip) => self.context.checks.set_address(ip),
+            Output::Advertise(addr) => {
+                self.endpoint.set_advertised(addr);
+                self.advertised.send_replace(Some(addr));
+            }
             Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
             Output::Published(published) => {
                 self.gate.set(&published);

@@ -6,8 +6,8 @@ use crate::config::addresses;
 use bytes::Bytes;
 use quorate_certs::KeyHash;
 use quorate_node::node::{
-    Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Peer, PeerMessage, Published, Start,
-    level,
+    AddressInput, Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Peer, PeerMessage,
+    Published, Start, level,
 };
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::access::CredentialId;
@@ -177,6 +177,13 @@ pub(super) fn peer(info: &PeerInfo) -> Peer {
     }
 }
 
+/// Returns the input that reports the addresses of the connection to `peer`, which was converted from `info`.
+pub(super) fn connection_addresses(info: &PeerInfo, peer: &Peer) -> Input {
+    let Peer { node, boot, addr, observed, .. } = *peer;
+    let is_configured = info.advertised == Some(addr);
+    Input::Address(AddressInput::Connection { node, boot, addr, is_configured, observed })
+}
+
 /// Returns whether both ends of a connection see each other at one IP address that is not of this machine.
 fn is_proxy(observed: std::net::IpAddr, remote: std::net::IpAddr) -> bool {
     let is_foreign = || matches!(check_bindable((remote, 0).into()), Err(Error::Bind(BindError::NotOurs { .. })));
@@ -281,16 +288,18 @@ async fn dial_address(endpoint: &Endpoint, addr: SocketAddr, seed: String, diagn
 }
 
 /// Resolves a host name to its current addresses.
-async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
-    let (host, (sender, receiver)) = (name.clone(), oneshot::channel());
+pub(super) async fn resolve(name: String) -> io::Result<Vec<SocketAddr>> {
+    let (sender, receiver) = oneshot::channel();
     // Resolve on a dedicated thread instead of a blocking task. A runtime waits for its blocking tasks at shutdown, and
     // a stopping agent must not wait for DNS.
-    let look_up = move || drop(sender.send(addresses::resolve_host(&host)));
-    let resolved = match thread::Builder::new().name("resolver".into()).spawn(look_up) {
-        Ok(_) => receiver.await.unwrap_or_else(|error| Err(io::Error::other(error))),
-        Err(error) => Err(error),
-    };
-    let resolved = resolved.map(|resolved| resolved.take(ADDRESSES_MAX).collect());
+    let look_up = move || drop(sender.send(addresses::resolve_host(&name)));
+    thread::Builder::new().name("resolver".into()).spawn(look_up)?;
+    Ok(receiver.await.map_err(io::Error::other)??.take(ADDRESSES_MAX).collect())
+}
+
+/// Resolves the host name of a join address.
+async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
+    let resolved = resolve(name.clone()).await;
     let resolved = resolved.map_err(|error| format!("the name does not resolve ({error}); check it"));
     match &resolved {
         Ok(_) => diagnostics.dial_succeeded(&name),

@@ -96,6 +96,7 @@ impl Replica {
             | Output::Directory(_)
             | Output::Completeness(_)
             | Output::ServiceAddress(_)
+            | Output::Advertise(_)
             | Output::StoppedServices(_)
             | Output::JoinedLog { .. }
             | Output::Remember(_)

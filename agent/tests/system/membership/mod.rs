@@ -10,4 +10,5 @@ mod joining;
 mod leave;
 mod namesakes;
 mod operate;
+mod renumbering;
 mod tags;

@@ -149,8 +149,14 @@ impl Network {
     /// Starts the agent `nN` on machine N, with the file `hosts` mounted as `/etc/hosts`.
     #[track_caller]
     pub(crate) fn start_with_hosts(&self, cluster: &mut Cluster, machine: u32, hosts: &Path, args: &[&str]) {
+        let agent = cluster.agent_command(&format!("n{machine}"), &format!("10.73.0.{machine}:7373"), args);
+        self.spawn_with_hosts(cluster, machine, hosts, &agent);
+    }
+
+    /// Runs the command `agent` as the agent `nN` on machine N, with the file `hosts` mounted as `/etc/hosts`.
+    #[track_caller]
+    pub(crate) fn spawn_with_hosts(&self, cluster: &mut Cluster, machine: u32, hosts: &Path, agent: &Command) {
         let name = format!("n{machine}");
-        let agent = cluster.agent_command(&name, &format!("10.73.0.{machine}:7373"), args);
         let mut command = Command::new("sh");
         command.args(["-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(hosts);
         command.arg(agent.get_program()).args(agent.get_args());
@@ -169,6 +175,12 @@ impl Network {
     pub(crate) fn set_address(&self, machine: u32, addr: Ipv4Addr) {
         let script = format!("ip -n m{machine} -4 addr flush dev eth0; ip -n m{machine} addr add {addr}/24 dev eth0");
         assert!(self.inside().args(["sh", "-c", &script]).status().unwrap().success(), "{addr}");
+    }
+
+    /// Runs a shell script on `machine`, and returns its output.
+    #[track_caller]
+    pub(crate) fn shell(&self, machine: u32, script: &str) -> String {
+        CommandOutput::run(&mut self.on(machine, Command::new("sh").args(["-ec", script]))).ok().to_owned()
     }
 
     /// Runs a command on `machine` against its local agent, with the admin role.

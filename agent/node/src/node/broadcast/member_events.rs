@@ -96,6 +96,8 @@ impl MemberEvents {
         // The first tick runs before any input arrives. At that point, an agent that listens on a wildcard address does
         // not know its real address yet.
         let is_too_early = !std::mem::replace(&mut self.has_ticked, true) && advertised.ip().is_unspecified();
+        let local = host.local_address.filter(|_| advertised.ip().is_unspecified());
+        let advertised = local.map_or(advertised, |ip| SocketAddr::new(ip, advertised.port()));
         if is_too_early || self.advertised == Some(advertised) {
             return;
         }

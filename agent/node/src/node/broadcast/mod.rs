@@ -99,6 +99,11 @@ impl Broadcaster {
         self.services.members_changed();
     }
 
+    /// Marks the service list as outdated, because a member may be listed at another address.
+    pub(crate) fn addresses_changed(&mut self) {
+        self.services.members_changed();
+    }
+
     /// Reports a change in gossip to local listeners.
     pub(crate) fn on_member_event(&mut self, host: &Host, cx: &mut Context, event: Gossip) {
         self.services.members_changed();

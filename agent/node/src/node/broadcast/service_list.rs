@@ -208,7 +208,7 @@ fn is_healthy(service: &Service) -> bool {
 pub(super) fn published_ip(host: &Host, member: &Member) -> IpAddr {
     let (connected, advertised) = (host.member_addr(member).ip().to_canonical(), member.addr.ip().to_canonical());
     let fallback = host.local_address.filter(|_| member.node == host.me.get());
-    let public = if advertised.is_unspecified() { fallback } else { Some(advertised) };
+    let public = if advertised.is_unspecified() || advertised.is_loopback() { fallback } else { Some(advertised) };
     public.filter(|public| connected.is_loopback() && !public.is_loopback()).unwrap_or(connected)
 }
 

@@ -174,9 +174,12 @@ impl Host {
     }
 
     /// Returns a member's address. A live connection takes precedence over gossip, which may be out of date, unless
-    /// it passes through a proxy.
+    /// it passes through a proxy. A configured address can change while the connection lasts, which only gossip shows.
     pub(crate) fn member_addr(&self, member: &quorate_membership::Member) -> SocketAddr {
-        if let Some(peer) = self.peers.get(member.node).filter(|peer| peer.observed.is_some()) {
+        let is_gossiped = |boot| boot == member.boot && self.peers.has_configured_addr(member.node);
+        if let Some(peer) =
+            self.peers.get(member.node).filter(|peer| peer.observed.is_some() && !is_gossiped(peer.boot))
+        {
             return peer.addr;
         }
         let addr = member.addr;

@@ -20,6 +20,8 @@ pub(crate) struct Peers {
     last_up: BTreeMap<u64, Mono>,
     /// The connected agents that have voted to bootstrap a different log.
     bootstrapping: BTreeSet<u64>,
+    /// The connected agents whose `addr` is configured, and is not that of their connection.
+    configured: BTreeSet<u64>,
 }
 
 impl Peers {
@@ -62,9 +64,24 @@ impl Peers {
         self.up.insert(peer.node, peer);
     }
 
+    /// Replaces what is known of a connected peer's addresses.
+    pub(crate) fn update(&mut self, peer: Peer, is_configured: bool) {
+        if is_configured {
+            self.configured.insert(peer.node);
+        } else {
+            self.configured.remove(&peer.node);
+        }
+        self.up.insert(peer.node, peer);
+    }
+
+    pub(crate) fn has_configured_addr(&self, node: u64) -> bool {
+        self.configured.contains(&node)
+    }
+
     /// Records that the last connection to `node` has closed. Returns whether it was connected.
     pub(crate) fn remove(&mut self, node: u64, now: Mono) -> bool {
         self.bootstrapping.remove(&node);
+        self.configured.remove(&node);
         self.keys.remove(&node);
         self.up_since.remove(&node);
         let was_up = self.up.remove(&node).is_some();

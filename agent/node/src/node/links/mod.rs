@@ -1,6 +1,7 @@
 //! Manages this agent's connections to its peers, and the non-Raft traffic on them. That traffic consists of gossip and
 //! `View` messages. A `View` is the leader's summary of the Raft group, sent to agents outside the group.
 
+mod advertised_name;
 mod dial_queue;
 mod gossip;
 mod leader_search;
@@ -10,6 +11,7 @@ mod pool;
 mod rejected_peers;
 mod views;
 
+use super::address_io::AddressInput;
 use super::context::Context;
 use super::io::{Level, Output, Peer};
 use super::known::KnownPeer;
@@ -55,17 +57,7 @@ impl Links {
     pub(crate) fn peer_up(&mut self, host: &mut Host, cx: &mut Context, now: Now, peer: Peer) {
         log_if_other_log(host, cx, &peer);
         self.own_address.peer_up(host, cx, now, &peer);
-        let contact = Input::Contact {
-            node: peer.node,
-            name: peer.name.clone(),
-            addr: peer.addr,
-            epoch: peer.epoch,
-            boot: peer.boot,
-            version: peer.version.clone(),
-        };
-        if cx.boots.admits(peer.node, peer.start()) {
-            host.gossip(now, contact);
-        }
+        introduce_to_gossip(host, cx, now, &peer);
         let (node, addr) = (peer.node, peer.addr);
         host.peers.insert(peer, now.mono);
         self.rejected_peers.admitted(node, addr);
@@ -90,6 +82,31 @@ impl Links {
     pub(crate) fn frames_lost(&mut self, node: u64) {
         self.views.forget(node);
         self.leader_search.connection_changed(node);
+    }
+
+    /// Handles a possible change of address. Returns whether a member may be listed at another address without a gossip event.
+    pub(crate) fn address_input(&mut self, host: &mut Host, cx: &mut Context, now: Now, input: AddressInput) -> bool {
+        match input {
+            AddressInput::Machine { stable, transient } => {
+                self.own_address.machine_changed(host, cx, now, stable, transient);
+                true
+            }
+            AddressInput::Resolved(found) => {
+                self.own_address.resolved(host, cx, now, &found);
+                false
+            }
+            AddressInput::Connection { node, boot, addr, is_configured, observed } => {
+                let Some(known) = host.peers.get(node).filter(|peer| peer.boot == boot) else { return false };
+                let peer = Peer { addr, observed, ..known.clone() };
+                let has_changed = peer != *known;
+                host.peers.update(peer.clone(), is_configured);
+                if has_changed {
+                    self.own_address.peer_up(host, cx, now, &peer);
+                    introduce_to_gossip(host, cx, now, &peer);
+                }
+                has_changed
+            }
+        }
     }
 
     pub(crate) fn dial_failed(&mut self, now: Now, node: u64) {
@@ -227,6 +244,21 @@ impl Links {
             self.persisted.clone_from(&all);
             cx.emit(Output::Remember(all));
         }
+    }
+}
+
+/// Passes the identity and address that a connection has proved to gossip.
+fn introduce_to_gossip(host: &mut Host, cx: &Context, now: Now, peer: &Peer) {
+    let contact = Input::Contact {
+        node: peer.node,
+        name: peer.name.clone(),
+        addr: peer.addr,
+        epoch: peer.epoch,
+        boot: peer.boot,
+        version: peer.version.clone(),
+    };
+    if cx.boots.admits(peer.node, peer.start()) {
+        host.gossip(now, contact);
     }
 }
 

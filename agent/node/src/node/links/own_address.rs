@@ -1,11 +1,12 @@
-//! Chooses the address that an agent advertises if it listens on all addresses and has no `--advertise`.
+//! Chooses the address that an agent advertises, and replaces it when the machine or its name gets another one.
 //!
-//! The agent uses the address at which a peer sees it, which is also correct behind NAT. If that address belongs to a proxy
-//! or to another member, it uses the address of its own machine.
+//! An agent that listens on all addresses and has no `--advertise` uses the address at which a peer sees it, which is also
+//! correct behind NAT. If that address belongs to a proxy or to another member, it uses the address of its own machine.
 
+use super::advertised_name::AdvertisedName;
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::{Level, Peer};
+use crate::node::io::{Level, Output, Peer};
 use quorate_membership::{Input, State};
 use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, Now};
@@ -15,6 +16,10 @@ use std::time::Duration;
 /// The delay before an observed address is compared with those of the other members. By then, gossip has listed them, and
 /// suspects a dead predecessor at that address. There is no later check, so no member can displace an established one.
 const VERIFY_DELAY: Duration = Duration::from_secs(10);
+/// How long an agent whose address has vanished waits for it to return, or for a peer to see another, before it guesses.
+const GUESS_DELAY: Duration = Duration::from_secs(10);
+/// How long a connection may still report an address that this machine has lost: twice the transport's idle timeout.
+const VANISHED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct OwnAddress {
@@ -23,6 +28,16 @@ pub(super) struct OwnAddress {
     /// Whether the advertised address was chosen here, and may therefore be replaced.
     is_learned: bool,
     verify_at: Option<Mono>,
+    /// The addresses of this machine, as in [`AddressInput::Machine`](crate::node::address_io::AddressInput::Machine).
+    stable: Vec<IpAddr>,
+    transient: Vec<IpAddr>,
+    /// The addresses that this machine has lost recently, and when.
+    vanished: Vec<(IpAddr, Mono)>,
+    /// When the advertised address stopped being a stable address of this machine.
+    lost_at: Option<Mono>,
+    /// Whether the advertised address has replaced a lost one, and no peer has seen it yet.
+    is_guess: bool,
+    name: AdvertisedName,
 }
 
 impl OwnAddress {
@@ -34,7 +49,7 @@ impl OwnAddress {
     pub(super) fn peer_up(&mut self, host: &mut Host, cx: &mut Context, now: Now, peer: &Peer) {
         let (current, name) = (host.options.advertise.ip().to_canonical(), printable(&peer.name));
         let Some(observed) = peer.observed.map(|addr| addr.ip().to_canonical()) else {
-            if current.is_unspecified() || self.is_learned && current.is_loopback() {
+            if current.is_unspecified() || self.is_learned && (current.is_loopback() || self.lost_at.is_some()) {
                 self.use_local(host, cx, now, &format!("{name} is connected through a proxy"));
             }
             return;
@@ -42,12 +57,17 @@ impl OwnAddress {
         let is_better = if observed.is_loopback() {
             // A peer on the same machine observes a loopback address, which is useless to other machines.
             current.is_unspecified() && self.is_local
+        } else if self.is_obsolete(observed, now) {
+            if current.is_unspecified() || self.is_learned && current.is_loopback() {
+                self.guess(host, cx, now, observed);
+            }
+            false
         } else {
             // A non-loopback address replaces a wildcard address. It also replaces an address learned earlier, in two
             // cases: the earlier address is loopback, or no peer observes it any more. The second case means that the
             // machine's address has changed.
             let is_seen = |peer: &Peer| peer.observed.is_some_and(|addr| addr.ip().to_canonical() == current);
-            let is_gone = current.is_loopback() || !host.peers.up().any(is_seen);
+            let is_gone = current.is_loopback() || self.lost_at.is_some() || !host.peers.up().any(is_seen);
             current.is_unspecified() || (self.is_learned && is_gone)
         };
         if is_better && !observed.is_unspecified() && observed != current {
@@ -56,8 +76,100 @@ impl OwnAddress {
         }
     }
 
-    /// Replaces a recently adopted address if another member advertises it too.
+    /// Handles a new list of this machine's addresses.
+    pub(super) fn machine_changed(
+        &mut self,
+        host: &mut Host,
+        cx: &mut Context,
+        now: Now,
+        stable: Vec<IpAddr>,
+        transient: Vec<IpAddr>,
+    ) {
+        let current = host.options.advertise.ip().to_canonical();
+        // An address behind NAT was never one of this machine's.
+        let was_own = self.stable.contains(&current) || transient.contains(&current);
+        let lost_at = self.lost_at.or(was_own.then_some(now.mono));
+        self.lost_at = lost_at.filter(|_| !stable.contains(&current));
+        if current.is_unspecified() || self.is_learned {
+            host.local_address = stable.first().copied().or(host.local_address);
+        }
+        self.vanished.extend(self.stable.iter().chain(&self.transient).map(|ip| (*ip, now.mono)));
+        self.vanished.retain(|(ip, at)| now.mono.since(*at) < VANISHED_FOR && !stable.contains(ip));
+        self.stable = stable;
+        self.transient = transient;
+        self.replace_lost(host, cx, now);
+    }
+
+    /// Handles a lookup of the host name of `--advertise`.
+    pub(super) fn resolved(&mut self, host: &mut Host, cx: &mut Context, now: Now, found: &[SocketAddr]) {
+        if let Some(addr) = self.name.successor(host.options.advertise, found, &self.stable, self.lost_at.is_some()) {
+            cx.emit(Output::Advertise(addr));
+            self.publish(host, cx, now, addr, "the new address of the name in --advertise");
+        }
+    }
+
     pub(super) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
+        self.replace_lost(host, cx, now);
+        self.follow_nat(host, cx, now);
+        self.verify(host, cx, now);
+    }
+
+    /// Returns whether `ip` is an address of this machine that will vanish or has just done so.
+    fn is_obsolete(&self, ip: IpAddr, now: Now) -> bool {
+        let has_vanished = |(it, at): &(IpAddr, Mono)| *it == ip && now.mono.since(*at) < VANISHED_FOR;
+        self.transient.contains(&ip) || self.vanished.iter().any(has_vanished)
+    }
+
+    /// Replaces one address of a NAT by another once the last connection that has seen it has timed out.
+    fn follow_nat(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
+        let is_foreign = |ip: IpAddr| !ip.is_loopback() && !self.stable.contains(&ip) && host.local_address != Some(ip);
+        let observed = |peer: &Peer| peer.observed.map(|addr| addr.ip().to_canonical());
+        let current = host.options.advertise.ip();
+        if !self.is_learned || !is_foreign(current) || host.peers.up().any(|peer| observed(peer) == Some(current)) {
+            return;
+        }
+        let witness = host.peers.up().find(|peer| observed(peer).is_some_and(is_foreign)).cloned();
+        if let Some(peer) = witness {
+            self.peer_up(host, cx, now, &peer);
+        }
+    }
+
+    /// Replaces a lost or guessed address by one of this machine that a peer sees. Without one, guesses after a delay.
+    fn replace_lost(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
+        if !self.is_learned || self.lost_at.is_none() && !self.is_guess {
+            return;
+        }
+        let current = host.options.advertise.ip();
+        let observed = host.peers.up().filter_map(|peer| Some((peer.observed?.ip().to_canonical(), &peer.name)));
+        match observed.filter(|(ip, _)| self.stable.contains(ip)).min_by_key(|(ip, _)| *ip != current) {
+            Some((ip, _)) if ip == current => self.is_guess = false,
+            Some((ip, name)) => {
+                let source = format!("the address that {} sees", printable(name));
+                self.advertise(host, cx, now, ip, &source);
+            }
+            None if self.lost_at.is_some_and(|at| now.mono.since(at) >= GUESS_DELAY) => {
+                self.guess(host, cx, now, current)
+            }
+            None => {}
+        }
+    }
+
+    /// Advertises the address of this machine that is nearest to `unusable`, and so most likely in the same network.
+    fn guess(&mut self, host: &mut Host, cx: &mut Context, now: Now, unusable: IpAddr) {
+        let distance = |ip: &IpAddr| match (*ip, unusable) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).checked_ilog2(),
+            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).checked_ilog2(),
+            _ => Some(u32::MAX),
+        };
+        if let Some(ip) = self.stable.iter().copied().min_by_key(distance) {
+            let source = format!("an address of this machine, because {unusable} is gone, temporary or deprecated");
+            self.advertise(host, cx, now, ip, &source);
+            self.is_guess = true;
+        }
+    }
+
+    /// Replaces a recently adopted address if another member advertises it too.
+    fn verify(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
         if self.verify_at.take_if(|at| now.mono >= *at).is_none() {
             return;
         }
@@ -79,8 +191,14 @@ impl OwnAddress {
     }
 
     fn advertise(&mut self, host: &mut Host, cx: &mut Context, now: Now, ip: IpAddr, source: &str) {
-        let addr = SocketAddr::new(ip, host.options.advertise.port());
-        (host.options.advertise, self.is_learned) = (addr, true);
+        self.is_learned = true;
+        self.publish(host, cx, now, SocketAddr::new(ip, host.options.advertise.port()), source);
+    }
+
+    fn publish(&mut self, host: &mut Host, cx: &mut Context, now: Now, addr: SocketAddr, source: &str) {
+        host.options.advertise = addr;
+        self.lost_at = None;
+        self.is_guess = false;
         host.gossip(now, Input::SetAddr(addr));
         cx.note(Level::Info, format!("advertising {addr}, {source}"));
     }

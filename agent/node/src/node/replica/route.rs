@@ -57,6 +57,7 @@ impl Replica {
             | Input::QueryAnswered { .. }
             | Input::QueryAnsweredInPart { .. }
             | Input::LocalAddress(_)
+            | Input::Address(_)
             | Input::Offered(_)
             | Input::Registered { .. }
             | Input::FactsSaved { .. }

@@ -16,7 +16,7 @@ use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec;
 use quorate_protocol::log;
 use quorate_protocol::wire::rpc::Response;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,19 +37,25 @@ const WITHOUT_DNS_NAME_SECS: i64 = 15;
 const WARNING_DELAY: Duration = Duration::from_secs(15);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
+/// The addresses of `--advertise`, which follows its host name, and of `--kafka-advertise`.
+pub(super) struct Advertised {
+    pub(super) agent: watch::Receiver<Option<SocketAddr>>,
+    pub(super) kafka: Option<SocketAddr>,
+}
+
 /// The present certificate, and what is needed to renew it.
 pub(super) struct IssuedCertificate {
     data: PathBuf,
     /// The addresses of the ports that use TLS.
     bound: Vec<IpAddr>,
-    advertised: Vec<IpAddr>,
+    advertised: Advertised,
     present: Option<ApiCertificate>,
     config: watch::Sender<Option<Arc<ServerConfig>>>,
 }
 
 impl IssuedCertificate {
     /// Starts with the stored certificate, unless it is damaged or belongs to another cluster.
-    pub(super) fn load(data: &Path, cluster: ClusterId, bound: Vec<IpAddr>, advertised: Vec<IpAddr>) -> Self {
+    pub(super) fn load(data: &Path, cluster: ClusterId, bound: Vec<IpAddr>, advertised: Advertised) -> Self {
         let path = data.join(API_CERTIFICATE);
         let stored =
             files::read(&path).and_then(|pem| Ok(pem.map(|pem| ApiCertificate::from_pem(&path, &pem)).transpose()?));
@@ -118,7 +124,8 @@ impl IssuedCertificate {
             own.extend(all);
         }
         let mut ips = Vec::new();
-        for ip in self.advertised.iter().copied().chain(own).map(|ip| ip.to_canonical()) {
+        let advertised = [*self.advertised.agent.borrow(), self.advertised.kafka];
+        for ip in advertised.into_iter().flatten().map(|addr| addr.ip()).chain(own).map(|ip| ip.to_canonical()) {
             if ips.len() < ApiCertificateRequest::IPS_MAX && !ips.contains(&ip) {
                 ips.push(ip);
             }

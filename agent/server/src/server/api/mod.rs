@@ -18,7 +18,7 @@ use crate::config::{self, AgentOptions, ConfigError};
 use crate::gateway::listener::{self, CONNECTIONS_MAX, Listener, Tls};
 use backend::AgentBackend;
 pub(super) use certificate_files::CertificateFiles;
-use issued_certificate::IssuedCertificate;
+use issued_certificate::{Advertised, IssuedCertificate};
 use quorate_certs::Identity;
 use quorate_protocol::log;
 use quorate_transport::Endpoint;
@@ -64,7 +64,7 @@ pub(super) struct ServedAgent<'a> {
     pub(super) options: &'a AgentOptions,
     pub(super) identity: &'a Identity,
     /// The address at which other agents reach it, if that is configured.
-    pub(super) advertise: Option<SocketAddr>,
+    pub(super) advertise: watch::Receiver<Option<SocketAddr>>,
     /// Becomes true when the node must stop. A port replaces it if it must do something first.
     #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "only the Kafka port delays the stop"))]
     pub(super) stop_requested: &'a mut watch::Receiver<bool>,
@@ -190,8 +190,7 @@ impl ApiPorts {
         let is_kafka_secured = self.port(PortKind::Kafka).is_some_and(|port| port.uses_tls);
         let needs_name = is_kafka_secured && matches!(for_kafka, Some(Err(_)));
         let kafka_host = self.kafka_advertise.as_ref().and_then(|addr| Some(addr.rsplit_once(':')?.0.to_owned()));
-        let advertised = agent.advertise.into_iter().chain(for_kafka.and_then(Result::ok));
-        let advertised = advertised.map(|addr| addr.ip()).collect();
+        let advertised = Advertised { agent: agent.advertise.clone(), kafka: for_kafka.and_then(Result::ok) };
         let issued = IssuedCertificate::load(&agent.options.data, agent.identity.cluster(), bound, advertised);
         let tls = issued.subscribe();
         tokio::spawn(issued.renew(agent.context.clone(), kafka_host.filter(|_| needs_name)));

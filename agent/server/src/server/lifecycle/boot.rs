@@ -19,7 +19,7 @@ use std::time::Duration;
 pub(super) struct Boot {
     pub(super) options: AgentOptions,
     pub(super) identity: Arc<Identity>,
-    /// The address at which other agents reach this one, if that is configured.
+    /// The address of `--advertise` at the start of the boot.
     pub(super) advertise: Option<SocketAddr>,
     /// The highest feature level that the agent offers.
     pub(super) feature_level: u32,

@@ -34,7 +34,11 @@ impl DescriptorPublisher {
 
     /// Keeps the file by which local commands find this agent present and up to date. Dropping the future removes the
     /// file.
-    pub(super) async fn run(mut self, mut log_id: watch::Receiver<Option<[u8; 16]>>) {
+    pub(super) async fn run(
+        mut self,
+        mut log_id: watch::Receiver<Option<[u8; 16]>>,
+        advertised: watch::Receiver<Option<SocketAddr>>,
+    ) {
         loop {
             tokio::select! {
                 changed = log_id.changed() => if changed.is_err() {
@@ -43,6 +47,7 @@ impl DescriptorPublisher {
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
             self.descriptor.log_id = log_id.borrow_and_update().map(hex::encode);
+            self.descriptor.advertise = advertised.borrow().map(|addr| addr.to_string());
             self.publish();
         }
     }

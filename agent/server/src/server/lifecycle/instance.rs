@@ -1,5 +1,6 @@
 //! The startup and shutdown sequences of an agent. One run of the agent, from startup to shutdown, is called a boot.
 
+use super::address_watch;
 use super::boot::{self, Boot, Entropy};
 use super::certificate;
 use super::descriptor::{self, DescriptorPublisher};
@@ -136,6 +137,8 @@ pub(in crate::server) struct RunningAgent {
     api_thread: Option<thread::JoinHandle<()>>,
     follower: RecordFollower,
     renewal: Renewal,
+    /// The value of `--advertise`.
+    advertise: Option<String>,
 }
 
 impl RunningAgent {
@@ -175,7 +178,7 @@ impl RunningAgent {
 
         let port_addrs = ports.addrs.clone();
         event_loop.context.checks.set_listeners(port_addrs.values().copied().collect());
-        let port_threads = ports.serve(&event_loop, &boot.options, &boot.identity, advertise, &mut sources.stop);
+        let port_threads = ports.serve(&event_loop, &boot.options, &boot.identity, &mut sources.stop);
         let port_threads = port_threads.map_err(thread_failed)?;
         threads.push(port_threads.endpoints);
 
@@ -191,6 +194,7 @@ impl RunningAgent {
         };
         let running = Self {
             descriptor,
+            advertise: boot.options.advertise.clone(),
             follower: record_follower(&event_loop, extras),
             renewal: renewal(&boot, &event_loop, across_boots),
             data,
@@ -221,7 +225,8 @@ impl RunningAgent {
         let background_tasks = [
             tokio::spawn(certificate::maintain(endpoint.clone(), self.identity, self.identities, diagnostics)),
             tokio::spawn(self.renewal.run()),
-            tokio::spawn(self.descriptor.run(event_loop.log_id.subscribe())),
+            tokio::spawn(self.descriptor.run(event_loop.log_id.subscribe(), event_loop.advertised.subscribe())),
+            tokio::spawn(address_watch::run(endpoint.local_addr(), self.advertise, event_loop.inputs.clone())),
             tokio::spawn(announce_settled(event_loop.context.clone(), handlers.clone())),
         ];
         let (exit, mut streams, shards) = event_loop.run(sources).await;
@@ -360,6 +365,7 @@ fn wire(
         access,
         gate,
         log_id,
+        advertised: watch::Sender::new(boot.advertise),
         waiters: Default::default(),
         next_request: 0,
         exchanges: BTreeMap::new(),

@@ -1,30 +1,70 @@
-//! Chooses the address that an agent reports for itself when it listens on all addresses and no peer has seen it yet.
+//! Lists the addresses at which other machines may reach this one.
 
 use quorate_protocol::log;
-use std::net::{IpAddr, Ipv4Addr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Linux's flags of IPv6 addresses that will vanish or do not work: temporary, duplicate, deprecated and tentative.
+const TRANSIENT_FLAGS: u32 = 0x01 | 0x08 | 0x20 | 0x40;
+
+/// The addresses of this machine, without loopback and link-local ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct MachineAddresses {
+    /// IPv4 first, then those of the default route's interface, then in the order reported by the OS.
+    pub(super) stable: Vec<IpAddr>,
+    /// Empty if the machine has no better IPv6 address.
+    pub(super) transient: Vec<IpAddr>,
+}
+
+impl MachineAddresses {
+    pub(super) fn list(allows_ipv6: bool) -> io::Result<Self> {
+        let interfaces = if_addrs::get_if_addrs()?;
+        let addresses = interfaces.iter().map(|interface| (interface.name.as_str(), interface.ip()));
+        let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+        // getifaddrs(3) does not return the flags of addresses.
+        let flags = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
+        let ranked = rank(addresses, default_interface(&routes), allows_ipv6);
+        let flagged = transient_addresses(&flags);
+        let has_stable_ipv6 = ranked.iter().any(|ip| ip.is_ipv6() && !flagged.contains(ip));
+        let (transient, stable) = ranked.into_iter().partition(|ip| has_stable_ipv6 && flagged.contains(ip));
+        Ok(Self { stable, transient })
+    }
+}
 
 /// Returns the address at which other machines most likely reach this one; loopback if it has no other.
 pub(super) fn primary_address(allows_ipv6: bool) -> IpAddr {
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
+    let addresses = MachineAddresses::list(allows_ipv6).unwrap_or_else(|error| {
         log::warn!(
             "cannot list the addresses of this machine ({error}), so this agent reports loopback for itself until a peer connects; give --advertise, or allow AF_NETLINK in its unit"
         );
-        Vec::new()
+        MachineAddresses::default()
     });
-    let addresses = interfaces.iter().map(|interface| (interface.name.as_str(), interface.ip()));
-    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    choose(addresses, default_interface(&routes), allows_ipv6)
+    addresses.stable.first().copied().unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
-/// Picks an address to advertise. Prefers IPv4, then the default route's interface, then the order reported by the OS.
-fn choose<'a>(addresses: impl Iterator<Item = (&'a str, IpAddr)>, default: Option<&str>, allows_ipv6: bool) -> IpAddr {
+/// Returns the usable addresses, the best first.
+fn rank<'a>(
+    addresses: impl Iterator<Item = (&'a str, IpAddr)>,
+    default: Option<&str>,
+    allows_ipv6: bool,
+) -> Vec<IpAddr> {
     let is_usable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
         IpAddr::V6(ip) => allows_ipv6 && !ip.is_loopback() && !ip.is_unicast_link_local(),
     };
-    let best =
-        addresses.filter(|(_, ip)| is_usable(ip)).min_by_key(|(name, ip)| (ip.is_ipv6(), Some(*name) != default));
-    best.map_or(Ipv4Addr::LOCALHOST.into(), |(_, ip)| ip)
+    let mut usable: Vec<_> = addresses.filter(|(_, ip)| is_usable(ip)).collect();
+    usable.sort_by_key(|(name, ip)| (ip.is_ipv6(), Some(*name) != default));
+    usable.into_iter().map(|(_, ip)| ip).collect()
+}
+
+/// Returns the addresses in Linux's table of IPv6 addresses that have one of the [`TRANSIENT_FLAGS`].
+fn transient_addresses(table: &str) -> Vec<IpAddr> {
+    let parse = |line: &str| {
+        let [ip, _, _, _, flags, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        let ip = Ipv6Addr::from_bits(u128::from_str_radix(ip, 16).ok()?);
+        (u32::from_str_radix(flags, 16).ok()? & TRANSIENT_FLAGS != 0).then_some(IpAddr::V6(ip))
+    };
+    table.lines().filter_map(parse).collect()
 }
 
 /// Returns the interface of the default route with the lowest metric in Linux's routing table.
@@ -45,7 +85,8 @@ mod tests {
         let all =
             [("lo", "127.0.0.1"), ("e0", "fe80::1"), ("e0", "fd00::2"), ("br0", "172.17.0.1"), ("e0", "10.0.0.2")];
         let chosen = |count: usize, default, ipv6| {
-            choose(all[..count].iter().map(|(name, ip)| (*name, ip.parse().unwrap())), default, ipv6).to_string()
+            let ranked = rank(all[..count].iter().map(|(name, ip)| (*name, ip.parse().unwrap())), default, ipv6);
+            ranked.first().map_or("none".to_owned(), IpAddr::to_string)
         };
         let routes = "Iface Destination Gateway Flags RefCnt Use Metric Mask\n\
             br0 000011AC 00000000 0001 0 0 0 0000FFFF 0\n\
@@ -53,6 +94,6 @@ mod tests {
             e0 00000000 0100000A 0003 0 0 100 00000000 0\n";
         assert_eq!(chosen(5, default_interface(routes), true), "10.0.0.2");
         assert_eq!(chosen(5, None, true), "172.17.0.1");
-        assert_eq!((chosen(3, None, true).as_str(), chosen(3, None, false).as_str()), ("fd00::2", "127.0.0.1"));
+        assert_eq!((chosen(3, None, true).as_str(), chosen(3, None, false).as_str()), ("fd00::2", "none"));
     }
 }

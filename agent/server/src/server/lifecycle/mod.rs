@@ -1,5 +1,6 @@
 //! Starts, runs and stops an agent, and integrates it with the operating system: signals, the service manager, child processes.
 
+mod address_watch;
 mod boot;
 mod certificate;
 mod certificate_files;

@@ -9,7 +9,6 @@ use crate::server::event_loop::EventLoop;
 use crate::server::extras::Extras;
 use crate::server::port_kind::{PortAddrs, PortKind};
 use quorate_certs::Identity;
-use std::net::SocketAddr;
 use std::thread::JoinHandle;
 use tokio::sync::watch;
 
@@ -76,7 +75,6 @@ impl Ports {
         event_loop: &EventLoop,
         options: &AgentOptions,
         identity: &Identity,
-        advertise: Option<SocketAddr>,
         stop_requested: &mut watch::Receiver<bool>,
     ) -> std::io::Result<PortThreads> {
         let mut threads = PortThreads { endpoints: self.endpoints.serve(event_loop.context.clone())?, gateway: None };
@@ -84,6 +82,7 @@ impl Ports {
         if let Some(gateway) = self.gateway {
             let context = event_loop.context.clone();
             let endpoint = &event_loop.endpoint;
+            let advertise = event_loop.advertised.subscribe();
             let agent = ServedAgent { context, endpoint, options, identity, advertise, stop_requested };
             threads.gateway = Some(gateway.serve(agent)?);
         }
