@@ -48,7 +48,8 @@ pub(super) fn draw(seed: u64) -> Plan {
     // An agent that is wiped or has departed has no certificate until the leader admits it again, so it cannot introduce
     // agents that have moved.
     let has = |selects: fn(&Action) -> bool| steps.iter().any(|step| selects(&step.action));
-    let has_move = has(|action| matches!(action, Action::Move { .. } | Action::MoveAll { .. }));
+    let has_move =
+        has(|action| matches!(action, Action::Move { .. } | Action::MoveAll { .. } | Action::Renumber { .. }));
     if has(|action| matches!(action, Action::Wipe { .. })) || (has_move && has(removes_agent)) {
         agents[1..].iter_mut().for_each(|agent| agent.join = (0..n).collect());
     }

@@ -145,6 +145,8 @@ pub enum Action {
     TakeAddress { agent: usize, from: usize, down_us: u64 },
     /// Restarts all agents at new addresses.
     MoveAll { down_us: u64 },
+    /// Gives the agent's machine a new address while the agent runs.
+    Renumber { agent: usize },
     // ---- topics ----
     /// An operator creates the topic with this number, and retries until that succeeds.
     CreateTopic { topic: u8, shards: u32, replicas: u32 },
@@ -276,6 +278,7 @@ impl Action {
             Self::Move { .. } => "move",
             Self::TakeAddress { .. } => "take-address",
             Self::MoveAll { .. } => "move-all",
+            Self::Renumber { .. } => "renumber",
             Self::SlowLinks { .. } => "slow-links",
             Self::CreateTopic { .. } => "create-topic",
             Self::DeleteTopic { .. } => "delete-topic",
@@ -369,6 +372,7 @@ impl Action {
             | Self::LoseCatalog { agent, .. }
             | Self::RevokeAgent { agent }
             | Self::LoseAccessTable { agent, .. }
+            | Self::Renumber { agent }
             | Self::Move { agent, .. } => vec![agent],
         }
     }

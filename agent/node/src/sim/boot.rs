@@ -125,7 +125,7 @@ impl Machine {
             name: self.name.clone(),
             version: self.version.clone(),
             tags: self.zone.iter().map(|zone| ("zone".to_owned(), zone.clone())).collect(),
-            advertise: self.addr,
+            advertise: if self.learns_address { ([0; 4], self.addr.port()).into() } else { self.addr },
             formation: Formation {
                 bootstrap: self.bootstrap,
                 seeds: self.join.clone(),

@@ -90,6 +90,7 @@ pub const FAULTS: [&[&str]; 9] = [
         "move-all",
         "promote",
         "removed",
+        "renumber",
         "strangers refused",
         "two formers",
         "wiped with a pledge",

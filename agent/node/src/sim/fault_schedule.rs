@@ -322,5 +322,11 @@ fn members(random: &mut Random, n: usize, _: &FaultPhase) -> FaultSequence {
 
 fn moves(random: &mut Random, n: usize, _: &FaultPhase) -> FaultSequence {
     let (agent, down_us) = (random_index(random, n), downtime(random));
+    if random.chance(500) {
+        // Renumbers one, several or all running hosts, at once or within seconds.
+        let count = random.pick(&[1, 1 + n / 2, n]).unwrap_or(1);
+        let gap_us = random.pick(&[0, 0, 700 * MS]).unwrap_or(0);
+        return (0..count).map(|at| (gap_us, Action::Renumber { agent: (agent + at) % n })).collect();
+    }
     at_once(if random.chance(500) { Action::Move { agent, down_us } } else { Action::MoveAll { down_us } })
 }

@@ -11,6 +11,7 @@ mod moves;
 mod network;
 mod operators;
 mod processes;
+mod renumbering;
 mod retention;
 mod topics;
 
@@ -96,6 +97,7 @@ impl World {
             Action::Retire { agent } => self.retire(agent),
             Action::Upgrade { agent, down_us } => self.upgrade(agent, down_us),
             Action::Move { agent, down_us } => self.move_to_another_address(agent, down_us),
+            Action::Renumber { agent } => self.renumber(agent),
             Action::TakeAddress { agent, from, down_us } => self.take_address(agent, from, down_us),
             Action::MoveAll { down_us } => self.for_each_machine(|w, agent| w.move_to_another_address(agent, down_us)),
             Action::SlowLinks { bytes_per_second } => {

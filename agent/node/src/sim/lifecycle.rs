@@ -40,6 +40,7 @@ impl World {
                 self.counters.count(if last > 0 { "restarts on a used disk" } else { "starts on an empty disk" });
                 self.log(format_args!("{} starts as {node}, process run {run_id}, {last} entries", letter(machine)));
                 self.start_access(machine);
+                self.report_first_address(machine);
                 if self.plan.knobs.is_fleet {
                     self.offer_fleet_services(machine, run_id);
                 }

@@ -8,7 +8,7 @@ use super::machine::PersistentPeer;
 use super::network::LinkEnd;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
-use crate::node::{Caller, Denied, Input, Peer, Rank, SigningInput, Start};
+use crate::node::{AddressInput, Caller, Denied, Input, Peer, Rank, SigningInput, Start};
 use quorate_raft::NodeId;
 use std::net::SocketAddr;
 
@@ -76,7 +76,7 @@ impl World {
     pub(super) fn reaches(&self, machine: usize, run_id: u64, node: u64) -> bool {
         self.network.route(machine, run_id, node).is_some_and(|(link, to)| {
             let end = &self.network.links[&link].ends[to];
-            end.up && self.is_alive(end.machine, end.run_id)
+            end.up && self.is_alive(end.machine, end.run_id) && !self.network.links[&link].is_severed
         })
     }
 
@@ -262,12 +262,14 @@ impl World {
     fn end_of(&self, machine: usize) -> LinkEnd {
         let m = &self.machines[machine];
         let run_id = m.process.as_ref().map_or(0, |p| p.run_id);
+        let advertised = m.process.as_ref().map(|p| p.node.advertised());
         LinkEnd {
             machine,
             run_id,
             boot: m.process.as_ref().map_or(0, |p| p.boot),
             node: m.node.get(),
             addr: m.addr,
+            advertised: advertised.filter(|addr| !m.learns_address && !addr.ip().is_unspecified()),
             up: false,
             last_received: self.at,
             unacked_since: None,
@@ -305,12 +307,12 @@ impl World {
         for (id, side) in self.network.links_of(at, run_id) {
             let Some(link) = self.network.links.get(&id) else { continue };
             let other = &link.ends[1 - side];
-            if other.node != end.node || other.addr == end.addr {
+            if other.node != end.node || other.addr == end.addr || other.is_same_process(end) {
                 continue;
             }
             let awake = self.machines[other.machine].process.as_ref().is_some_and(|p| p.paused_until <= self.at);
             let open = self.network.is_open(at, other.machine) && self.network.is_open(other.machine, at);
-            let answers = other.up && awake && open && self.is_alive(other.machine, other.run_id);
+            let answers = other.up && awake && open && !link.is_severed && self.is_alive(other.machine, other.run_id);
             let later = boot(other.machine, other.run_id) > boot(end.machine, end.run_id);
             if answers || later {
                 let epoch = boot(other.machine, other.run_id).filter(|_| answers);
@@ -402,7 +404,7 @@ impl World {
     pub(super) fn finish_handshake(&mut self, link: u64) {
         let Some(l) = self.network.links.get(&link) else { return };
         let (dialler, acceptor) = (l.ends[0].clone(), l.ends[1].clone());
-        let dead = !self.is_alive(acceptor.machine, acceptor.run_id) || !dialler.up;
+        let dead = !self.is_alive(acceptor.machine, acceptor.run_id) || !dialler.up || l.is_severed;
         if dead || !self.network.is_open(dialler.machine, acceptor.machine) {
             // The handshake times out on the accepting side. The dialing side notices through its idle timeout.
             return;
@@ -439,6 +441,20 @@ impl World {
         if !connected {
             self.notify_peer_up(&mine, &other);
         }
+        self.notify_addresses(mine.machine, mine.run_id, other.node);
+    }
+
+    /// Reports the addresses of the connection on which the process sends to `node`.
+    fn notify_addresses(&mut self, machine: usize, run_id: u64, node: u64) {
+        let Some((link, to)) = self.network.route(machine, run_id, node) else { return };
+        let ends = &self.network.links[&link].ends;
+        let LinkEnd { boot, addr, advertised, .. } = ends[to];
+        let observed = Some(ends[1 - to].addr);
+        let is_configured = advertised.is_some();
+        let input = AddressInput::Connection { node, boot, addr: advertised.unwrap_or(addr), is_configured, observed };
+        if self.is_alive(machine, run_id) {
+            self.feed(machine, Input::Address(input));
+        }
     }
 
     fn notify_peer_up(&mut self, mine: &LinkEnd, other: &LinkEnd) {
@@ -450,7 +466,7 @@ impl World {
             epoch: process.epoch,
             boot: process.boot,
             log_id: process.log_id,
-            addr: other.addr,
+            addr: other.advertised.unwrap_or(other.addr),
             observed: Some(mine.addr),
             version: their.version.clone(),
             founder: their.bootstrap,
@@ -496,6 +512,7 @@ impl World {
             self.feed(machine, Input::PeerDown { node });
         } else if self.is_alive(machine, run_id) && remaining > 0 {
             self.counters.count("frames lost");
+            self.notify_addresses(machine, run_id, node);
             self.feed(machine, Input::FramesLost { node });
         }
     }
@@ -504,9 +521,10 @@ impl World {
     pub(super) fn link_down(&mut self, link: u64, side: usize, why: &str) {
         let Some(l) = self.network.links.get(&link).filter(|l| l.ends[side].up) else { return };
         let (mine, other) = (l.ends[side].clone(), l.ends[1 - side].clone());
+        let is_severed = l.is_severed;
         self.log(format_args!("{} drops a connection with {}: {why}", letter(mine.machine), letter(other.machine)));
         self.link_gone(link, side);
-        if self.network.is_open(mine.machine, other.machine) {
+        if self.network.is_open(mine.machine, other.machine) && !is_severed {
             let arrives = self.at + self.network.delay(&mut self.streams.network[mine.machine]);
             self.push(arrives, Event::Closed { link, side: 1 - side });
         }
@@ -535,7 +553,7 @@ impl World {
                 let their = &self.machines[other.machine];
                 let their_run_id = their.process.as_ref().map(|p| p.run_id);
                 let is_paused = their.process.as_ref().is_some_and(|p| p.paused_until > at);
-                let open = !self.network.cut.contains(&(other.machine, mine.machine));
+                let open = !self.network.cut.contains(&(other.machine, mine.machine)) && !link.is_severed;
                 let same_addr = their.addr == other.addr;
                 let since = mine
                     .unacked_since

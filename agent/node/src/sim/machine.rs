@@ -35,6 +35,8 @@ pub(super) struct Machine {
     pub(super) disk: SimDisk,
     pub(super) node: NodeId,
     pub(super) addr: SocketAddr,
+    /// Whether the agent listens on a wildcard address without `--advertise`, instead of advertising its host name.
+    pub(super) learns_address: bool,
     pub(super) wall_us: i64,
     /// The rate of the monotonic clock of each process on this machine, in thousandths of real time.
     pub(super) clock_rate: u64,
@@ -192,6 +194,7 @@ impl Machine {
             disk,
             node: fresh_node(ids),
             addr: address(at, 0),
+            learns_address: false,
             wall_us: plan.wall_us,
             clock_rate: plan.pace,
             bootstrap: plan.bootstrap,

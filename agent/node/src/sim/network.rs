@@ -17,6 +17,8 @@ pub(super) struct LinkEnd {
     pub(super) boot: u64,
     pub(super) node: u64,
     pub(super) addr: SocketAddr,
+    /// The configured address that this side has announced in the handshake.
+    pub(super) advertised: Option<SocketAddr>,
     /// Whether this side considers the connection up. The peer may disagree.
     pub(super) up: bool,
     /// The time at which this side last received anything.
@@ -45,6 +47,8 @@ pub(super) struct Link {
     /// A generation counter for the connection's bulk transfers. Incrementing it drops all bulk frames that are still
     /// in flight.
     pub(super) bulk_epoch: u64,
+    /// Whether one end has got another address, so that no packet arrives any more.
+    pub(super) is_severed: bool,
 }
 
 /// All connections, and the faults on the paths between machines.
@@ -157,7 +161,7 @@ impl Network {
         self.next += 1;
         self.index.extend([(dialler.machine, acceptor.node, self.next), (acceptor.machine, dialler.node, self.next)]);
         let stalled = [VecDeque::new(), VecDeque::new()];
-        let link = Link { ends: [dialler, acceptor], last: [[0; 2]; 2], stalled, bulk_epoch: 0 };
+        let link = Link { ends: [dialler, acceptor], last: [[0; 2]; 2], stalled, bulk_epoch: 0, is_severed: false };
         self.links.insert(self.next, link);
         self.next
     }

@@ -53,7 +53,8 @@ impl World {
                 let delivery =
                     self.network.arrival(link, to, (Class::Peer, bytes.len()), at, &mut self.streams.network[machine]);
                 let end = self.network.links[&link].ends[to].clone();
-                if self.network.is_open(machine, end.machine) && !self.is_gossip_lost(machine) {
+                let is_open = self.network.is_open(machine, end.machine) && !self.network.links[&link].is_severed;
+                if is_open && !self.is_gossip_lost(machine) {
                     let from_node = self.machines[machine].node.get();
                     let asked = ProcessEvent::ExchangeRequest { from: machine, from_run_id: run_id, from_node, bytes };
                     self.push_to(delivery.arrives, end.machine, end.run_id, asked);
@@ -240,7 +241,7 @@ impl World {
             return;
         }
         let not_read = self.network.not_reading.contains(&machine);
-        if not_read || self.network.cut.contains(&(from, machine)) || !l.stalled[to].is_empty() {
+        if not_read || l.is_severed || self.network.cut.contains(&(from, machine)) || !l.stalled[to].is_empty() {
             l.stalled[to].push_back((class, bytes));
             self.counters.count("frames stalled");
             return;
@@ -300,7 +301,7 @@ impl World {
     /// Resends the queued frames whose path is open again.
     pub(super) fn unstall(&mut self) {
         let mut released = Vec::new();
-        for (id, link) in &mut self.network.links {
+        for (id, link) in self.network.links.iter_mut().filter(|(_, link)| !link.is_severed) {
             for to in 0..2 {
                 let (from, machine) = (link.ends[1 - to].machine, link.ends[to].machine);
                 if !self.network.cut.contains(&(from, machine)) && !self.network.not_reading.contains(&machine) {
@@ -338,7 +339,7 @@ impl World {
             let arrives = self.at + self.network.delay(random) + reorder_delay;
             // Datagrams are not buffered for a receiver that has stopped reading.
             let unread = self.network.not_reading.contains(&end.machine) || self.is_gossip_lost(machine);
-            if lost || unread || !self.network.is_open(machine, end.machine) {
+            if lost || unread || self.network.links[&link].is_severed || !self.network.is_open(machine, end.machine) {
                 self.counters.count("datagrams lost");
                 continue;
             }

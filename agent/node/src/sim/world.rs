@@ -162,6 +162,7 @@ impl World {
         if let Some((trimmed, readable)) = world.plan.knobs.restored {
             world.restore_backup(trimmed, readable);
         }
+        world.choose_address_sources();
         world.schedule();
         world
     }
