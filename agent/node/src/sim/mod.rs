@@ -38,6 +38,7 @@
 //! | `access_storage`, `access_files`, `fake_signer` | enforces and saves access tables and signing keys; an authority without cryptography |
 //! | `access_progress` | checks that tables, signing keys and certificates converge |
 //! | `placement_progress` | checks that the replicas of shards end up complete and balanced, and then stay |
+//! | `true_addresses` | checks that all agents list the true address of each member |
 //! | `store_progress` | checks that keys are served and that abandoned leases expire |
 //! | `key_histories` | checks the clients' histories of keys with porcupine (tests only) |
 //! | `bootstrap_votes`, `bootstrap_file` | persistence of bootstrap votes |
@@ -168,6 +169,7 @@ mod topic_clients;
 mod topic_plan;
 mod topic_progress;
 mod trace;
+mod true_addresses;
 mod world;
 
 pub use action::{Action, MoveFault, MovePhase, MoveVictim};

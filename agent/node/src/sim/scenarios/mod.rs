@@ -47,6 +47,7 @@ mod record_expiry;
 mod rejoin;
 mod renewals;
 mod restored_log;
+mod renumbering;
 mod retention;
 mod services;
 mod slow_disks;
