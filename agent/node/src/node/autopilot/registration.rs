@@ -80,12 +80,19 @@ fn renewal(
     Step::Registry(Command::Register(Registration { epoch, boot, ..known.clone() }), why)
 }
 
-/// Registers the leader of a restored log, which no entry names, because only registered agents get replicas of shards.
+/// Returns whether `node` is the agent that has restored this log, which no entry names, and `name` is free for it.
+fn is_unnamed_member(group: &Group<'_>, node: u64, name: &str) -> bool {
+    let registry = &group.state.registry;
+    let is_unknown =
+        registry.node(node).is_none() && !registry.has_departed(node) && registry.superseded_by(node).is_none();
+    is_unknown && group.is_in_configuration(node) && registry.holder(name).is_none()
+}
+
+/// Registers the leader of a restored log once another agent could take its name, or it is needed for shards.
 fn own_registration(group: &Group<'_>) -> Option<Step> {
-    let (registry, node, name) = (&group.state.registry, group.host.me.get(), &group.host.options.name);
-    let is_missing =
-        || registry.node(node).is_none() && !registry.has_departed(node) && registry.holder(name).is_none();
-    (group.state.catalog.is_enabled() && is_missing()).then(|| {
+    let (node, name) = (group.host.me.get(), &group.host.options.name);
+    let is_needed = group.state.catalog.is_enabled() || !group.host.peers.is_empty();
+    (is_needed && is_unnamed_member(group, node, name)).then(|| {
         // Epoch zero names no boot. The current one is registered once the leader has a peer.
         let own = Registration { node, name: name.clone(), epoch: 0, boot: 0 };
         Step::Registry(Command::Register(own), format!("registering {name} as node {node:016x}"))
@@ -97,7 +104,7 @@ fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 1
         let advice = group.host.shards.rejoin_advice();
         return Some(format!("it belongs to another log; `quorate doctor` says what to do{advice}"));
     }
-    if log_id.is_some() {
+    if log_id.is_some() && !is_unnamed_member(group, new.node, &new.name) {
         return Some("its data directory contains this log, but its name is not registered for this node".into());
     }
     if has_unlisted_key(group, new) {

@@ -41,3 +41,16 @@ fn stalled_copy_is_reported_and_continues_after_an_upgrade() {
     w.wait_converged(30 * SECOND);
     assert!(!is_reported(&mut w));
 }
+
+/// No entry of a restored log names the agent that has restored it.
+#[test]
+fn restored_agent_is_a_member_after_another_has_taken_over() {
+    let mut w = restored(0, 3);
+    w.wait_converged(20 * SECOND);
+    w.act(&Action::Stop { agent: 0, down_us: SECOND });
+    w.run_to(w.at + 5 * SECOND);
+    w.wait_converged(20 * SECOND);
+    let leader = w.leader().filter(|leader| *leader != 0).expect("another agent leads");
+    assert_eq!(w.status(leader).expect("it runs").problems, [""; 0]);
+    assert!(w.checker.is_registered(w.machines[0].node.get()));
+}
