@@ -94,6 +94,5 @@ fn would_stay_leader(group: &Group<'_>, voter: NodeId) -> bool {
         && host.supports(node) >= Some(LEVEL_BROKEN_LINKS)
         && group.leadership_blocker(voter).is_none()
         && !group.is_full(voter)
-        && !group.is_flapping(node)
         && !group.raft.has_slow_disk(voter)
 }
