@@ -43,10 +43,11 @@ struct Watch {
 
 impl World {
     pub(super) fn check_settles(&mut self) {
-        let checks: [fn(&mut Self); 7] = [
+        let checks: [fn(&mut Self); 8] = [
             Self::end_all_faults,
             Self::check_ready_agents_serve,
             Self::check_changes_end,
+            Self::check_members,
             Self::check_serving,
             Self::check_new_topic,
             Self::check_leader_stays,
@@ -142,6 +143,14 @@ impl World {
         let preferred = *self.checker.known_shard(key)?.target.first()?;
         let (_, leader) = self.shard_leader_among(key, None)?;
         (self.machines[leader].node.get() == preferred).then_some(preferred)
+    }
+
+    /// Checks that every agent is registered, and lists the true addresses.
+    fn check_members(&mut self) {
+        self.expect_within(SETTLE_WITHIN_US, Invariant::Settles, |w| {
+            let unregistered = w.machines.iter().find(|it| it.is_participant() && !w.checker.is_registered(it.node.get()));
+            unregistered.map(|machine| format!("{} is not a member", machine.name)).or_else(|| w.check_addresses().err())
+        });
     }
 
     fn check_new_topic(&mut self) {
