@@ -1,4 +1,5 @@
-//! Generates runs in which the same few faults recur: short outages of one agent or of all, restarts, and pauses.
+//! Generates runs in which the same few faults recur: short outages of one agent or of all, restarts, pauses and
+//! changes of address.
 //!
 //! The autopilot has its default settings, so the faults of a run lie within one `flap_window`, and still count when the
 //! cluster must have settled.
@@ -11,7 +12,7 @@ use super::random::{Random, random_index};
 const FIRST_US: u64 = 20 * SECOND;
 /// The time of the first append. A restored log stays empty until it has had several checkpoint markers.
 const FIRST_APPEND_US: u64 = 15 * SECOND;
-const KINDS: u64 = 7;
+const KINDS: u64 = 8;
 
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::of(seed, "outages", 0);
@@ -61,6 +62,7 @@ fn outage(kind: u64, agent: usize, n: usize, for_us: u64) -> Vec<Action> {
         3 => vec![Action::Stop { agent, down_us: for_us }],
         4 => vec![Action::Kill { agent, down_us: for_us }],
         5 => vec![Action::Pause { agent, for_us }],
+        6 => vec![Action::Renumber { agent }],
         _ => vec![Action::Cut { from: agent, to: (agent + 1) % n }, Action::Cut { from: (agent + 1) % n, to: agent }],
     }
 }

@@ -148,8 +148,11 @@ impl World {
     /// Checks that every agent is registered, and lists the true addresses.
     fn check_members(&mut self) {
         self.expect_within(SETTLE_WITHIN_US, Invariant::Settles, |w| {
-            let unregistered = w.machines.iter().find(|it| it.is_participant() && !w.checker.is_registered(it.node.get()));
-            unregistered.map(|machine| format!("{} is not a member", machine.name)).or_else(|| w.check_addresses().err())
+            let unregistered =
+                w.machines.iter().find(|it| it.is_participant() && !w.checker.is_registered(it.node.get()));
+            unregistered
+                .map(|machine| format!("{} is not a member", machine.name))
+                .or_else(|| w.check_addresses().err())
         });
     }
 
