@@ -83,7 +83,7 @@ impl Membership {
     }
 
     pub(crate) fn handle_connection_lost(&mut self, node: u64) {
-        self.roster.lost(node);
+        self.roster.lost(node, self.now);
         if !self.departed && self.may_probe(node) {
             if self.is_sparse() {
                 self.probe_neighbour(node, Stage::Stream);

@@ -264,10 +264,10 @@ impl Entry {
         if self.tags().matches(&record.tags) || self.tags().version() > 0 {
             self.visible_tags = self.tags().view().clone();
         }
-        // While a member is connected, ignore address changes that come from third parties.
+        // While a member is connected, ignore address changes that come from third parties, unless the connection agrees.
         let is_third_party = self.connected && self.last_direct_record() != Some((record.run, record.lamport));
         match contact {
-            _ if self.is_authenticated() && is_third_party => {}
+            _ if self.is_authenticated() && is_third_party && contact != Some(record.compact_addr) => {}
             _ if record.compact_addr.is_dialable() => self.compact_addr = record.compact_addr,
             Some(compact_addr) => self.compact_addr = compact_addr,
             None => {}

@@ -228,7 +228,7 @@ impl Membership {
                 self.contact(node, Contact { run: ProcessRun { epoch, boot }, name, addr, version });
             }
             Input::Lost { node } => self.handle_connection_lost(node),
-            Input::Released { node } => self.roster.lost(node),
+            Input::Released { node } => self.roster.lost(node, self.now),
             Input::Exchange { from, bytes } => self.handle_exchange_request(from, &bytes),
             Input::ExchangeReply { from, bytes } => self.handle_exchange_reply(from, &bytes),
             Input::SetTags(tags) => self.set_tags(tags),

@@ -255,8 +255,11 @@ impl Roster {
     }
 
     /// Records that the last connection to `node` has closed.
-    pub(crate) fn lost(&mut self, node: u64) {
-        if let Some(entry) = self.entries.get_mut(&node) {
+    pub(crate) fn lost(&mut self, node: u64, now: Now) {
+        if self.get(node).is_some_and(Entry::has_unconfirmed_addr) {
+            // Only the connection has kept the gossiped address from being used.
+            self.change(node, now, |entry| entry.connected = false);
+        } else if let Some(entry) = self.entries.get_mut(&node) {
             entry.connected = false;
             self.version += 1;
         }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 const AGENT: usize = 2;
 
 impl World {
-    fn restart_advertising(&mut self, addr: SocketAddr) {
+    pub(super) fn restart_advertising(&mut self, addr: SocketAddr) {
         self.act(&Action::Kill { agent: AGENT, down_us: SECOND });
         let own = std::mem::replace(&mut self.machines[AGENT].addr, addr);
         while self.machines[AGENT].process.is_none() {

@@ -117,6 +117,21 @@ fn member_that_missed_the_new_address_asks_its_owner() {
 }
 
 #[test]
+fn gossiped_address_is_used_once_the_old_connection_has_closed() {
+    let mut w = cluster(plan(3), false);
+    w.run_to(w.at + 60 * SECOND);
+    w.plan.knobs.idle_us = 60 * SECOND;
+    w.act(&Action::Cut { from: 2, to: 1 });
+    w.machines[2].addr = address(2, 1);
+    (0..3).for_each(|_| w.feed(2, Input::Address(AddressInput::Resolved(vec![address(2, 1)]))));
+    w.run_to(w.at + 2 * SECOND);
+    let node = w.machines[2].node.get();
+    assert_eq!(w.membership(1).unwrap().member(node).unwrap().addr, address(2, 0));
+    w.feed(1, Input::PeerDown { node });
+    assert_eq!(w.membership(1).unwrap().member(node).unwrap().addr, address(2, 1));
+}
+
+#[test]
 fn address_that_is_briefly_missing_is_kept() {
     let mut w = cluster(plan(3), true);
     let own = w.machines[2].addr.ip();
@@ -142,12 +157,9 @@ fn guess_is_the_nearest_address_and_yields_to_one_that_a_peer_sees() {
 #[test]
 fn address_behind_nat_follows_the_nat_and_not_the_machine() {
     let mut w = cluster(plan(3), false);
-    w.machines[2].learns_address = true;
     let public = w.machines[2].addr.ip();
-    w.act(&Action::Kill { agent: 2, down_us: SECOND });
-    while w.machines[2].process.is_none() {
-        w.run_to(w.at + 10);
-    }
+    w.restart_advertising(([0; 4], 7373).into());
+    w.machines[2].learns_address = true;
     w.set_machine_addresses(2, &[[192, 168, 0, 2].into()], &[]);
     w.wait_true_addresses(5 * SECOND);
     for private in [[192, 168, 0, 3], [192, 168, 0, 4]] {
