@@ -141,6 +141,8 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
         let report: serde_json::Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
         assert_eq!((&report["v"], &report["good"], &report["seed"]), (&1.into(), &true.into(), &seed.into()));
         assert_eq!((&report["anomalies"], &report["findings"]), (&serde_json::json!({}), &serde_json::json!([])));
+        assert_eq!(report["settled"]["good"], true);
+        assert!(report["settled"]["logs_copied"].as_u64().unwrap() > 1, "{report}");
         let mut counts = COUNTS.iter().chain(COUNTS_OF_FIXED_SEED.iter().filter(|_| seed == 4));
         let Some(zero) = counts.find(|count| report.pointer(count).unwrap().as_u64().unwrap() == 0) else {
             break report;

@@ -44,6 +44,10 @@ clients may hold the lock at once; no former holder may write; all agents must e
 With --shards, further clients append to a topic by key, and each shard is checked like the main log. The records of a \
 key must stay in order. Replicas move when an agent leaves, is wiped, loses a replica, or is down for some seconds.
 
+Every run ends with a check that the cluster has settled: each agent that is ready serves an append; leaders and voters \
+stay, apart from one return to each preferred leader; all agents list the true addresses; a new topic takes records; and \
+a new agent gets a copy of each log that it is given.
+
 One seed always gives the same schedule, but not the same result, because the timing of real processes differs.
 
 Examples:

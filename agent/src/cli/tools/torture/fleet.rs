@@ -89,7 +89,19 @@ impl AgentDirectory {
 
     /// Returns an admin client that bypasses the proxy, so that it reaches a running agent despite network faults.
     pub(super) fn operator(&self, agent: usize, timeout: Duration) -> Result<Client, CliError> {
-        connect::pinned(&[self.real(agent).to_string()], &self.ops, timeout)
+        self.operator_at(&self.real(agent).to_string(), timeout)
+    }
+
+    /// Returns an admin client of the process that listens at `addr`.
+    pub(super) fn operator_at(&self, addr: &str, timeout: Duration) -> Result<Client, CliError> {
+        connect::pinned(&[addr.to_owned()], &self.ops, timeout)
+    }
+
+    /// Changes settings of the autopilot.
+    pub(super) async fn configure(&self, settings: &[(&str, &str)]) -> Result<(), CliError> {
+        let settings: Vec<_> = settings.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let request = async |client: &Client| client.autopilot_config(settings.clone()).await;
+        self.retry("the autopilot settings", request).await.map(drop)
     }
 
     /// Sends an admin request to each agent in turn until one succeeds. `what` names it in the error.
@@ -137,6 +149,8 @@ impl AgentExit {
 pub(super) struct Fleet {
     pub(super) agents: Vec<Agent>,
     pub(super) states: Vec<AgentState>,
+    /// The agent that joins after the last fault.
+    pub(super) newcomer: Agent,
     pub(super) directory: Arc<AgentDirectory>,
     proxy: Arc<Proxy>,
     scratch: PathBuf,
@@ -164,7 +178,8 @@ impl Fleet {
             app: Arc::new(client_identity(&layout, "app", Role::Append)?.1),
             ops: Arc::new(client_identity(&layout, "ops", Role::Admin)?.1),
         });
-        Ok(Self { agents, states: vec![AgentState::default(); nodes], directory, proxy, scratch })
+        let newcomer = Agent::prepare(&layout, nodes)?;
+        Ok(Self { agents, states: vec![AgentState::default(); nodes], newcomer, directory, proxy, scratch })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -200,6 +215,11 @@ impl Fleet {
         self.directory.start_counts[agent].fetch_add(1, Ordering::SeqCst);
         self.agents[agent].process = Some(process);
         (self.states[agent].is_paused, self.states[agent].exit_expected) = (false, false);
+        Ok(())
+    }
+
+    pub(super) fn start_newcomer(&mut self) -> Result<(), CliError> {
+        self.newcomer.process = Some(self.newcomer.launch(&self.directory.public).spawn()?);
         Ok(())
     }
 

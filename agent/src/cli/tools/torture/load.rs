@@ -52,6 +52,11 @@ const TAIL_RECORDS_MAX: u64 = 400;
 /// Range, in milliseconds, from which the time limit of each tail request is drawn.
 const TAIL_MS: (u64, u64) = (50, 4_000);
 
+/// How long an agent may take to become ready after the last fault.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a ready agent may take to serve an append. It allows for an election.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Handle to the running clients.
 pub(super) struct Load {
     /// The state of the main log, and then that of each shard.
@@ -154,6 +159,20 @@ impl Load {
         }
         self.tasks.push(tokio::spawn(topic::write(self.logs[1..].to_vec(), topic, rng.fork())));
         Ok(())
+    }
+
+    /// Appends through a voter as soon as it is ready, as `quorate status --ready` defines that. Returns the problem if
+    /// the agent does not become ready, or does not serve the append.
+    pub(super) async fn probe(&self, agent: usize) -> Result<Option<String>, CliError> {
+        let shared = &self.logs[0];
+        let client = shared.directory.pinned(agent, READY_TIMEOUT)?;
+        if let Err(error) = client.barrier().await {
+            return Ok(Some(format!("does not become ready: {error}")));
+        }
+        let (value, started) = (shared.next_value(), shared.now());
+        let result = client.append_deduplicated(&[RECORDS.record(value)], SERVE_TIMEOUT).await;
+        shared.record_append(vec![value], started, shared.outcome(&result, "an append"));
+        Ok(result.err().map(|error| format!("is ready, but does not serve an append: {error}")))
     }
 
     /// Returns the number of appends acknowledged so far.

@@ -21,6 +21,7 @@ mod plan;
 mod proxy;
 mod report;
 mod rng;
+mod settling;
 mod small_disk;
 mod tally;
 mod topic;
@@ -48,6 +49,7 @@ use quorate_protocol::history::keys::KeyVerdict;
 use quorate_protocol::history::{self, Verdict};
 use report::{Appends, Reads, Report, Trimmed};
 use rng::Rng;
+use settling::Settling;
 use small_disk::SmallDisk;
 use std::path::Path;
 use std::sync::Arc;
@@ -135,8 +137,8 @@ async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline
     let (nodes, span) = (args.nodes(), args.duration());
     let proxy = Arc::new(Proxy::start(nodes, args.base_link_policy(), proxy_rng)?);
     let mut fleet = Fleet::prepare(home, nodes, proxy.clone())?;
-    let small_disk =
-        SmallDisk::mount(nodes - 1, &home.join(fleet.name(nodes - 1)), args.minutes, args.shards.unwrap_or(0));
+    let all_shards = args.shards.unwrap_or(0) + settling::NEW_SHARDS;
+    let small_disk = SmallDisk::mount(nodes - 1, &home.join(fleet.name(nodes - 1)), args.minutes, all_shards);
     let mut without = args.without.clone();
     if small_disk.is_none() {
         without.push("disk_full".into());
@@ -179,6 +181,10 @@ async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline
         "all {nodes} agents vote and have the complete log after {:.2} s",
         convergence_time.as_secs_f64()
     ));
+    for (agent, name) in names.iter().enumerate() {
+        let problem = load.probe(agent).await?;
+        nemesis.findings.extend(problem.map(|problem| format!("the cluster has not settled: {name} {problem}")));
+    }
     tokio::time::sleep(LOAD_AFTER_HEALING).await;
     narrator.wait("waiting for the last requests");
     let (mut recorded, of_shards) = load.finish().await?;
@@ -254,7 +260,7 @@ async fn form_cluster(fleet: &mut Fleet, watch: &StatusMonitor, narrator: &Timel
     }
 }
 
-/// Reads every replica, checks the history and the data files, and builds the report.
+/// Reads every replica, checks the history, that the cluster has settled, and the data files, and builds the report.
 #[expect(clippy::too_many_arguments, reason = "the end of a story knows everybody")]
 async fn check(
     args: &TortureArgs,
@@ -290,6 +296,8 @@ async fn check(
         verdict.records,
         operations(recorded)
     ));
+    let Nemesis { fleet, watch, findings, .. } = &mut nemesis;
+    let settled = settling::check(fleet, watch, args.duration(), narrator, findings).await?;
     for agent in 0..nemesis.fleet.len() {
         nemesis.fleet.stop(agent).await?;
     }
@@ -315,7 +323,8 @@ async fn check(
         states_taken: nemesis.fleet.count_in_logs(LOG_SNAPSHOT_INSTALLED),
         states_lost: nemesis.tally.of("states_lost"),
     };
-    Ok(report(args, seed, &nemesis, recorded, (&verdict, &key_verdict, trimmed), findings, proxy, convergence_time))
+    let verdicts = (&verdict, &key_verdict, trimmed, settled);
+    Ok(report(args, seed, &nemesis, recorded, verdicts, findings, proxy, convergence_time))
 }
 
 fn operations(recorded: &Recording) -> u64 {
@@ -329,7 +338,7 @@ fn report(
     seed: u64,
     nemesis: &Nemesis<'_>,
     recorded: &Recording,
-    (verdict, key_verdict, trimmed): (&Verdict, &KeyVerdict, Trimmed),
+    (verdict, key_verdict, trimmed, settled): (&Verdict, &KeyVerdict, Trimmed, Settling),
     findings: Vec<String>,
     proxy: &Proxy,
     convergence_time: Duration,
@@ -378,6 +387,7 @@ fn report(
         longest_unavailable_ms: millis(longest_outage),
         longest_unavailable_at_s: at.as_secs_f64(),
         came_together_ms: millis(convergence_time),
+        settled,
         links,
         anomalies: Report::anomalies(verdict, key_verdict),
         findings,

@@ -4,6 +4,7 @@
 
 use super::keys::{KeyCounts, LockCounts};
 use super::link::LinkCounters;
+use super::settling::Settling;
 use super::topic::TopicCounts;
 use crate::cli::output::{bytes, thousands};
 use quorate_protocol::history::Verdict;
@@ -49,6 +50,7 @@ pub(super) struct Report {
     pub(super) longest_unavailable_ms: u64,
     pub(super) longest_unavailable_at_s: f64,
     pub(super) came_together_ms: u64,
+    pub(super) settled: Settling,
     pub(super) links: LinkCounters,
     pub(super) anomalies: BTreeMap<&'static str, u64>,
     pub(super) findings: Vec<String>,
@@ -185,6 +187,7 @@ impl Report {
             ),
         ];
         lines.extend(self.topic.iter().map(|topic| row("topic", topic.line())));
+        lines.push(row("settled", self.settled.line()));
         if self.good {
             lines.push(row("verdict", format!("nothing lost, duplicated or stale (seed {})", self.seed)));
         } else {

@@ -35,8 +35,7 @@ pub(super) async fn create(
     shards: u32,
     retained_records: Option<u64>,
 ) -> Result<Vec<TestedShard>, CliError> {
-    let settings = SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    directory.retry("the autopilot settings", async |client| client.autopilot_config(settings.to_vec()).await).await?;
+    directory.configure(&SETTINGS).await?;
     let topic = directory.retry("the topic", async |client| {
         client.create_topic(NAME, TopicOptions::new(shards)).await?;
         client.topic(NAME).await.map(|topic| topic.shards().iter().map(|shard| shard.shard_number()).collect())

@@ -1,0 +1,68 @@
+//! Checks that the cluster can grow: by a topic, and by an agent that copies its logs.
+
+use super::{REQUEST_TIMEOUT, eventually, failed};
+use crate::cli::tools::torture::fleet::Fleet;
+use quorate_client::client::Client;
+use quorate_protocol::api::RetentionRequest;
+use quorate_protocol::record::Record;
+use quorate_protocol::topics::TopicOptions;
+
+const TOPIC: &str = "settled";
+/// With this many shards, the share of a new agent is at least one replica, also beside five others.
+pub(in crate::cli::tools::torture) const NEW_SHARDS: u32 = 3;
+
+/// Creates a topic, and appends a record to each shard. Then trims those, because a log without records is the hardest
+/// to copy.
+pub(super) async fn fill_topic(client: &Client) -> Result<(), String> {
+    let created = client.create_topic(TOPIC, TopicOptions::new(NEW_SHARDS)).await;
+    let topic = created.and_then(|created| client.listed_topic(created.info));
+    for shard in topic.map_err(failed("no topic can be created"))?.shards() {
+        let appended = shard.append(&[Record::of("first")]).await.map_err(failed("a new topic takes no record"))?;
+        let trim = RetentionRequest::Trim { before: appended.last + 1 };
+        shard.keep(trim).await.map_err(failed("a new topic cannot be trimmed"))?;
+    }
+    Ok(())
+}
+
+/// Waits until the new agent has the main log and each shard that it is given, and returns the number of these logs.
+/// If the cluster `has_topic`, the agent must be given a shard.
+pub(super) async fn wait_for_copies(fleet: &Fleet, member: &Client, has_topic: bool) -> Result<usize, String> {
+    let name = &fleet.newcomer.name;
+    let newcomer = eventually(async || connect(fleet, member).await).await?;
+    eventually(async || check_copy(&newcomer, &format!("{name} has no copy of the main log")).await).await?;
+    eventually(async || {
+        let topics = member.topics().await.map_err(failed("the topics are not listed"))?;
+        let shards = topics.iter().flat_map(|topic| &topic.shards);
+        let given: Vec<_> = shards.filter(|shard| shard.target.contains(name)).collect();
+        if given.is_empty() && has_topic {
+            return Err(format!("{name} is given no shard"));
+        }
+        for shard in &given {
+            let what = format!("{name} has no copy of shard {}", shard.shard);
+            if !shard.voters.contains(name) {
+                return Err(format!("{what}, whose voters are {:?}", shard.voters));
+            }
+            check_copy(&newcomer.shard(shard.shard).await.map_err(failed(&what))?, &what).await?;
+        }
+        Ok(1 + given.len())
+    })
+    .await
+}
+
+/// Returns a client of the new agent, at the address that `member` lists.
+async fn connect(fleet: &Fleet, member: &Client) -> Result<Client, String> {
+    let name = &fleet.newcomer.name;
+    let members = member.members().await.map_err(failed("the members are not listed"))?;
+    let listed = members.iter().find(|member| member.name == *name).ok_or_else(|| format!("{name} cannot join"))?;
+    fleet.directory.operator_at(&listed.addr, REQUEST_TIMEOUT).map_err(|error| error.message)
+}
+
+/// Checks that the agent of `log` stores that log, up to its last acknowledged record. `what` begins the problem.
+async fn check_copy(log: &Client, what: &str) -> Result<(), String> {
+    let end = log.barrier().await.map_err(failed(what))?;
+    let status = log.status().await.map_err(failed(what))?;
+    if status.raft == "none" || status.applied_index == 0 || status.next < end {
+        return Err(format!("{what}: its role is {}, and it has {} of {end} records", status.raft, status.next));
+    }
+    Ok(())
+}

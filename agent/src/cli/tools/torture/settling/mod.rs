@@ -1,0 +1,117 @@
+//! The check that the cluster has settled after the last fault, and is fit for use.
+//!
+//! Every fault of a run is healed, so nothing is exempt. The check adds a topic and an agent, and therefore follows the
+//! comparison of the replicas. [`Load::probe`](super::load::Load::probe) checks earlier that ready agents serve.
+
+mod growth;
+mod stability;
+
+pub(super) use growth::NEW_SHARDS;
+
+use super::fleet::Fleet;
+use super::watch::StatusMonitor;
+use crate::cli::output::CliError;
+use crate::cli::tools::timeline::Timeline;
+use quorate_client::client::{Client, ClientError};
+use serde::Serialize;
+use std::time::{Duration, Instant};
+
+/// How long each step may take. It is a small part of `flap_window`, so that no step succeeds merely because the agents
+/// have forgotten the faults.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The default of `flap_window`. A run with a topic shortens it while faults are injected.
+const FLAP_WINDOW: &str = "10m";
+
+/// The result of the check.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Settling {
+    /// Whether every step succeeded.
+    good: bool,
+    /// For how long no leader and no voter changed.
+    stable_ms: u64,
+    /// Number of logs that the new agent has copied, including the main log.
+    logs_copied: usize,
+}
+
+impl Settling {
+    pub(super) fn line(&self) -> String {
+        if !self.good {
+            return "no".into();
+        }
+        format!(
+            "leaders and voters stayed for {:.1} s; a new topic took records, and a new agent copied {} logs",
+            self.stable_ms as f64 / 1e3,
+            self.logs_copied
+        )
+    }
+}
+
+/// Runs all steps after a run of length `span`, and adds a finding for each that fails.
+pub(super) async fn check(
+    fleet: &mut Fleet,
+    watch: &StatusMonitor,
+    span: Duration,
+    narrator: &Timeline<'_>,
+    findings: &mut Vec<String>,
+) -> Result<Settling, CliError> {
+    let directory = fleet.directory.clone();
+    directory.configure(&[("flap_window", FLAP_WINDOW)]).await?;
+    let clients = (0..fleet.len()).map(|agent| directory.operator(agent, REQUEST_TIMEOUT));
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+
+    narrator.wait("checking that leaders and voters stay");
+    let stable = stability::wait(watch, &clients[0], span).await;
+    narrator.wait("checking the addresses");
+    let addresses = eventually(async || check_addresses(fleet, &clients).await).await;
+    // The topic comes first, because the new agent could stand in for one that is wrongly considered unusable.
+    narrator.wait("creating a topic");
+    let topic = eventually(async || growth::fill_topic(&clients[0]).await).await;
+    narrator.wait("adding an agent");
+    directory.configure(&[("stabilization", "0s")]).await?;
+    fleet.start_newcomer()?;
+    let copied = growth::wait_for_copies(fleet, &clients[0], topic.is_ok()).await;
+    fleet.newcomer.kill().await?;
+
+    let problems = [stable.as_ref().err(), addresses.as_ref().err(), topic.as_ref().err(), copied.as_ref().err()];
+    findings.extend(problems.iter().flatten().map(|problem| format!("the cluster has not settled: {problem}")));
+    Ok(Settling {
+        good: problems.iter().all(Option::is_none),
+        stable_ms: stable.map_or(0, |time| time.as_millis() as u64),
+        logs_copied: copied.unwrap_or(0),
+    })
+}
+
+/// Repeats `step` until it succeeds. Returns its last problem after [`STEP_TIMEOUT`].
+async fn eventually<T>(mut step: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
+    let began = Instant::now();
+    loop {
+        match step().await {
+            Err(_) if began.elapsed() < STEP_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// Returns a function that describes a failed request.
+fn failed(what: &str) -> impl Fn(ClientError) -> String {
+    move |error| format!("{what}: {error}")
+}
+
+/// Checks that each agent lists each agent as alive, at its advertised address and no other.
+async fn check_addresses(fleet: &Fleet, clients: &[Client]) -> Result<(), String> {
+    for (at, client) in clients.iter().enumerate() {
+        let observer = fleet.name(at);
+        let members = client.members().await.map_err(failed(&format!("{observer} lists no members")))?;
+        for (agent, addr) in fleet.directory.public.iter().enumerate() {
+            let name = fleet.name(agent);
+            let alive = members.iter().filter(|member| member.name == name && member.state == "alive");
+            let listed: Vec<_> = alive.map(|member| &member.addr).collect();
+            if listed != [addr] {
+                return Err(format!("{name} is at {addr}, but {observer} lists it as alive at {listed:?}"));
+            }
+        }
+    }
+    Ok(())
+}
