@@ -159,6 +159,30 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
     std::fs::remove_dir(dir).expect("the directory is empty again");
 }
 
+/// Runs `torture` with `args` and no other faults than `faults`, and returns the report of its success.
+fn run_with_only(faults: &[&str], args: &[&str]) -> serde_json::Value {
+    let others = "kill,kill_all,crash_loop,pause,pause_all,restart,transfer,partition,weather,bad_cable,leave,wipe,clone,\
+                  rollback,damage,helical,disk_full,trim,away,lose_states,lose_replica";
+    let without = Vec::from_iter(others.split(',').filter(|name| !faults.contains(name))).join(",");
+    let output = torture(args).args(["--without", &without, "--format", "json"]).output().unwrap();
+    let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    assert!(output.status.success(), "{out}{err}");
+    serde_json::from_str(out.lines().last().unwrap()).unwrap()
+}
+
+/// The copies of stopped and of running agents alternate.
+#[test]
+fn torture_restarts_both_kinds_of_clone_without_their_originals() {
+    // On a loaded machine, a short run ends before its second clone.
+    let has_both = ["0.3", "1", "3"].into_iter().any(|minutes| {
+        let report = run_with_only(&["clone", "transfer"], &["--seed", "1", "--minutes", minutes]);
+        let count = |pointer| report.pointer(pointer).and_then(serde_json::Value::as_u64).unwrap_or(0);
+        let clones = count("/blows/clone");
+        clones >= 2 && count("/clones/starts") == clones + count("/clones/refused_alone")
+    });
+    assert!(has_both);
+}
+
 /// Ctrl-C during a run terminates every agent, even a paused one, and removes all temporary files.
 #[test]
 fn interrupted_torture_run_cleans_up() {

@@ -41,6 +41,9 @@ Other clients get, put, swap and delete a few keys, watch them, and contend for 
 Every key must be linearizable; no write may be applied twice; the watch may have no gap; tokens must grow; no two \
 clients may hold the lock at once; no former holder may write; all agents must end with the same keys.
 
+A clone is copied from a stopped or a running agent, and restarts several times while that agent is down. No other agent \
+may admit it.
+
 With --shards, further clients append to a topic by key, and each shard is checked like the main log. The records of a \
 key must stay in order. Replicas move when an agent leaves, is wiped, loses a replica, or is down for some seconds.
 

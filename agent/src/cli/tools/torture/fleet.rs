@@ -223,13 +223,15 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts a second process of this agent, with another data directory and address.
-    pub(super) fn start_on(&self, agent: usize, data: &Path) -> Result<Process, CliError> {
-        Launch { data, ..self.agents[agent].launch(&self.others(agent)) }.spawn()
+    /// Starts a second process of this agent, with another data directory and address. Returns that address too.
+    pub(super) fn start_on(&self, agent: usize, data: &Path) -> Result<(Process, String), CliError> {
+        let bind = free_port()?.to_string();
+        let process = Launch { data, bind: &bind, ..self.agents[agent].launch(&self.others(agent)) }.spawn()?;
+        Ok((process, bind))
     }
 
     /// Returns the proxy addresses of all agents except `agent`.
-    fn others(&self, agent: usize) -> Vec<String> {
+    pub(super) fn others(&self, agent: usize) -> Vec<String> {
         let mut others = self.directory.public.clone();
         others.remove(agent);
         others

@@ -47,7 +47,7 @@ use plan::Plan;
 use proxy::Proxy;
 use quorate_protocol::history::keys::KeyVerdict;
 use quorate_protocol::history::{self, Verdict};
-use report::{Appends, Reads, Report, Trimmed};
+use report::{Appends, Clones, Reads, Report, Trimmed};
 use rng::Rng;
 use settling::Settling;
 use small_disk::SmallDisk;
@@ -383,6 +383,7 @@ fn report(
         refused_damage: tally.of("refused_damage"),
         repaired_entries: nemesis.watch.repaired(),
         copies_refused: nemesis.fleet.count_in_logs(LOG_DATA_DIR_COPIED),
+        clones: Clones { starts: tally.of("clone_starts"), refused_alone: tally.of("clones_refused_alone") },
         elections: nemesis.fleet.count_in_logs(LOG_ELECTED),
         longest_unavailable_ms: millis(longest_outage),
         longest_unavailable_at_s: at.as_secs_f64(),

@@ -26,6 +26,8 @@ const OFFLINE_MIN: Duration = Duration::from_secs(15);
 /// The range from which the log's retention limit is drawn, in records. The load needs from a few seconds to a minute
 /// to append that many records.
 const RETAINED_RECORDS: (u64, u64) = (500, 4_000);
+/// The range of a clone's restarts. Two give it a higher count of starts than its original in any case.
+const CLONE_RESTARTS: (u64, u64) = (2, 12);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultTarget {
@@ -72,6 +74,15 @@ pub(super) enum CheckpointLoss {
     Overwritten,
 }
 
+/// How an agent is cloned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Cloning {
+    /// Whether the agent is stopped for the copy. Otherwise the copy is a snapshot of a running machine.
+    pub(super) is_stopped: bool,
+    /// How often the clone restarts while the original is down.
+    pub(super) restarts: u64,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultKind {
     /// Kills an agent with `kill -9`, and restarts it when the fault ends.
@@ -98,8 +109,8 @@ pub(super) enum FaultKind {
     Leave(FaultTarget),
     /// An agent loses its data directory and restarts with an empty one.
     Wipe(FaultTarget),
-    /// A second process starts on a copy of a running agent's data directory.
-    Clone(usize),
+    /// A second process starts on a copy of an agent's data directory, and restarts while the original is down.
+    Clone(usize, Cloning),
     /// An agent restarts from an outdated copy of its data directory, taken several restarts earlier.
     Rollback(usize),
     /// Corrupts bytes in the files of a stopped agent.
@@ -159,7 +170,7 @@ impl FaultKind {
             Self::DegradeLinksOf(..) => "bad_cable",
             Self::Leave(_) => "leave",
             Self::Wipe(_) => "wipe",
-            Self::Clone(_) => "clone",
+            Self::Clone(..) => "clone",
             Self::Rollback(_) => "rollback",
             Self::Damage(..) => "damage",
             Self::DamageAll(_) => "helical",
@@ -206,14 +217,14 @@ impl FaultKind {
             | Self::LoseCheckpoints(target, _)
             | Self::LoseReplica(target)
             | Self::Damage(target, _) => Some(target),
-            Self::Clone(nth) | Self::Rollback(nth) => Some(FaultTarget::Nth(nth)),
+            Self::Clone(nth, _) | Self::Rollback(nth) => Some(FaultTarget::Nth(nth)),
             _ => None,
         }
     }
 
     /// Returns whether the fault must run alone, because a concurrent fault would change its meaning.
     pub(super) fn is_exclusive(&self) -> bool {
-        matches!(self, Self::Clone(_) | Self::Rollback(_) | Self::DamageAll(_))
+        matches!(self, Self::Clone(..) | Self::Rollback(_) | Self::DamageAll(_))
     }
 
     /// Returns whether the fault leaves the cluster one voter short for about 30 seconds.
@@ -288,6 +299,14 @@ impl Plan {
         }
         faults.retain(|fault| fault.at < span);
         faults.sort_by_key(|fault| fault.at);
+        // The two kinds of copy alternate, so that a run with two clones has both.
+        let mut is_stopped = rng.chance(500);
+        for fault in &mut faults {
+            if let FaultKind::Clone(_, cloning) = &mut fault.kind {
+                *cloning = Cloning { is_stopped, restarts: rng.log_between(CLONE_RESTARTS.0, CLONE_RESTARTS.1) };
+                is_stopped = !is_stopped;
+            }
+        }
         Self { faults, retained_records }
     }
 }
@@ -360,7 +379,7 @@ fn severe_faults(rng: &mut Rng, nodes: usize) -> Vec<FaultKind> {
     vec![
         FaultKind::Damage(target(rng), corruption(rng)),
         FaultKind::Wipe(target(rng)),
-        FaultKind::Clone(nth(rng)),
+        FaultKind::Clone(nth(rng), Cloning::default()),
         FaultKind::Damage(target(rng), corruption(rng)),
         FaultKind::DiskFull,
         FaultKind::Leave(target(rng)),
@@ -489,7 +508,10 @@ impl fmt::Display for FaultKind {
             Self::DegradeLinksOf(nth, policy) => write!(f, "bad cable of n{}: {policy}", nth + 1),
             Self::Leave(target) => write!(f, "{target} leaves and joins again"),
             Self::Wipe(target) => write!(f, "wipe the directory of {target}"),
-            Self::Clone(nth) => write!(f, "start a clone of n{}", nth + 1),
+            Self::Clone(nth, Cloning { is_stopped, restarts }) => {
+                let state = if *is_stopped { "stopped" } else { "running" };
+                write!(f, "start a clone of the {state} n{}, {restarts} more times without the original", nth + 1)
+            }
             Self::Rollback(nth) => write!(f, "start n{} from an old copy", nth + 1),
             Self::Damage(target, corruption) => write!(f, "damage {target}: {corruption}"),
             Self::DamageAll(corruption) => write!(f, "damage all in different places: {corruption}"),

@@ -46,6 +46,7 @@ pub(super) struct Report {
     pub(super) repaired_entries: u64,
     /// Number of times that a copied or outdated data directory was rejected.
     pub(super) copies_refused: u64,
+    pub(super) clones: Clones,
     pub(super) elections: u64,
     pub(super) longest_unavailable_ms: u64,
     pub(super) longest_unavailable_at_s: f64,
@@ -77,6 +78,14 @@ pub(super) struct Reads {
     pub(super) failed: u64,
     pub(super) tails: u64,
     pub(super) records_seen: u64,
+}
+
+/// Counts of the starts of clones. An admitted one ends the run.
+#[derive(Debug, Serialize)]
+pub(super) struct Clones {
+    pub(super) starts: u64,
+    /// Starts that all other agents refused while the original was down.
+    pub(super) refused_alone: u64,
 }
 
 /// The effects of retention and trimming during the run.
@@ -160,6 +169,14 @@ impl Report {
                     n(self.refused_damage),
                     n(self.healed),
                     n(self.copies_refused)
+                ),
+            ),
+            row(
+                "clones",
+                format!(
+                    "{} starts, {} refused without the original",
+                    n(self.clones.starts),
+                    n(self.clones.refused_alone)
                 ),
             ),
             row(

@@ -113,14 +113,7 @@ impl Nemesis<'_> {
         Ok(Some(ActiveFault::Left(victim)))
     }
 
-    pub(super) async fn start_clone(&mut self, number: usize, victim: usize) -> Result<Option<ActiveFault>, CliError> {
-        self.reserve(number, victim);
-        let copy = self.fleet.scratch(&format!("clone-{number}"));
-        self.copy(victim, copy.clone()).await?;
-        Ok(Some(ActiveFault::Clone(victim, self.fleet.start_on(victim, &copy)?)))
-    }
-
-    async fn copy(&self, victim: usize, to: PathBuf) -> Result<(), CliError> {
+    pub(super) async fn copy(&self, victim: usize, to: PathBuf) -> Result<(), CliError> {
         let from = self.fleet.agents[victim].data.clone();
         let copied = tokio::task::spawn_blocking(move || copy_dir(&from, &to)).await;
         let copied = copied.map_err(|e| CliError::system("cannot copy a directory", &e, ""))?;

@@ -3,6 +3,7 @@
 //! The injector never targets an agent that another fault is already affecting. It also never damages a second replica
 //! before the first has recovered. This keeps data loss within what the cluster can tolerate.
 
+mod clones;
 mod faults;
 mod supervision;
 
@@ -18,8 +19,8 @@ use super::topic::TopicMonitor;
 use super::trims::Trims;
 use super::watch::StatusMonitor;
 use crate::cli::output::CliError;
-use crate::cli::tools::process::Process;
 use crate::cli::tools::timeline::Timeline;
+use clones::RunningClone;
 use quorate_client::client::ClientError;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -54,8 +55,8 @@ enum ActiveFault {
     Offline(usize, u8),
     /// The fault's link policies are applied to the network.
     Network,
-    /// A second process runs on a copy of this agent's data directory.
-    Clone(usize, Process),
+    /// A second process runs on a copy of an agent's data directory.
+    Clone(RunningClone),
     /// The agent runs on an old copy of its data directory; the current one is saved at this path.
     OldCopy(usize, PathBuf),
     /// The agent has left the cluster or is leaving.
@@ -195,7 +196,7 @@ impl<'a> Nemesis<'a> {
     /// Returns whether `fault` cannot begin yet. The plan lets an exclusive fault run alone, but faults that begin late
     /// also end late. A clone also waits for the agents to recover from the previous fault.
     fn must_wait(&self, fault: &ScheduledFault, now: Duration) -> bool {
-        let is_clone = matches!(fault.kind, FaultKind::Clone(_));
+        let is_clone = matches!(fault.kind, FaultKind::Clone(..));
         self.active.keys().any(|number| fault.kind.is_exclusive() || self.faults[*number].kind.is_exclusive())
             || is_clone && now < fault.at + CLONE_DELAY_MAX && !self.has_settled()
     }
@@ -307,7 +308,7 @@ impl<'a> Nemesis<'a> {
             }
             FaultKind::Leave(_) => self.leave(number, victim)?,
             FaultKind::Wipe(_) => self.kill_and_damage(number, victim, |this| this.wipe_data_dir(victim)).await?,
-            FaultKind::Clone(_) => self.start_clone(number, victim).await?,
+            FaultKind::Clone(_, cloning) => self.start_clone(number, victim, cloning).await?,
             FaultKind::Rollback(_) => self.roll_back(number, victim).await?,
             FaultKind::Damage(_, corruption) => {
                 self.kill_and_damage(number, victim, |this| this.damage(victim, corruption, LogPart::Any)).await?
@@ -347,7 +348,7 @@ impl<'a> Nemesis<'a> {
             },
             // An agent that meets a clone without being connected to the original rejects the original permanently. So no
             // agent may be starting, or lag so far that it restarts itself to reset its log.
-            FaultKind::Clone(_) if !self.has_settled() => Err("an agent is starting or catching up"),
+            FaultKind::Clone(..) if !self.has_settled() => Err("an agent is starting or catching up"),
             FaultKind::Transfer => self.watch.leader().ok_or("there is no leader"),
             FaultKind::KillAll | FaultKind::PauseAll if self.free().is_empty() => Err("no agent is free"),
             FaultKind::Partition(
@@ -434,11 +435,10 @@ impl<'a> Nemesis<'a> {
                 self.small_disk.as_ref().map_or(Ok(()), SmallDisk::free_space)?;
                 vec![agent]
             }
-            ActiveFault::Clone(agent, mut clone) => {
-                let _ = clone.kill();
-                let _ = clone.reap().await;
-                let _ = std::fs::remove_dir_all(self.fleet.scratch(&format!("clone-{number}")));
-                vec![agent]
+            ActiveFault::Clone(clone) => {
+                let original = clone.original;
+                self.end_clone(clone).await?;
+                vec![original]
             }
             ActiveFault::OldCopy(agent, saved_dir) => {
                 self.fleet.agents[agent].kill().await?;
