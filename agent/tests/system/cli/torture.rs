@@ -162,7 +162,7 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
 /// Runs `torture` with `args` and no other faults than `faults`, and returns the report of its success.
 fn run_with_only(faults: &[&str], args: &[&str]) -> serde_json::Value {
     let others = "kill,kill_all,crash_loop,pause,pause_all,restart,transfer,partition,weather,bad_cable,leave,wipe,clone,\
-                  rollback,damage,helical,disk_full,trim,away,lose_states,lose_replica";
+                  rollback,damage,helical,disk_full,trim,away,lose_states,lose_replica,outage";
     let without = Vec::from_iter(others.split(',').filter(|name| !faults.contains(name))).join(",");
     let output = torture(args).args(["--without", &without, "--format", "json"]).output().unwrap();
     let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());

@@ -30,7 +30,7 @@ bandwidth, leadership transfers, agents that leave and join again, wiped and cop
 data directories, damaged bytes in the files of stopped agents, lost and overwritten checkpoints, a log that keeps only \
 its newest records and is trimmed besides, agents that are away until what they need is trimmed, and a full disk if a \
 small file system can be mounted (root on Linux). Several faults can happen at once, but the run never destroys a second copy of the log before the \
-first is complete again.
+first is complete again. A run of at least 90 s ends with three short outages of one agent, or of several in turn.
 
 Meanwhile clients append and read through all agents, and record every answer. At the end all faults are removed, and \
 the logs of all agents are read and compared with the recorded answers: no acknowledged record may be lost, doubled, \

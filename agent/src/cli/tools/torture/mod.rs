@@ -172,9 +172,11 @@ async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline
             watch.line(&names)
         ));
     };
-    nemesis.run(began, span, progress).await?;
+    let before_outages = plan.span_before_outages(span);
+    nemesis.run(began, before_outages, progress).await?;
     narrator.step("removing all faults");
     nemesis.heal().await?;
+    nemesis.run_outages(&plan.outages, before_outages).await?;
     narrator.wait("waiting for the agents to catch up");
     let convergence_time = verdict::wait_for_convergence(&mut nemesis, &watch).await?;
     narrator.done(&format!(
@@ -214,11 +216,11 @@ async fn check_topic(
 /// Prints the fault schedule and writes it to a file before the run starts.
 fn announce(plan: &Plan, seed: u64, args: &TortureArgs, home: &Path, narrator: &Timeline<'_>) -> Result<(), CliError> {
     let (nodes, minutes) = (args.nodes(), args.minutes);
-    narrator.step(&format!("seed {seed}: {} faults in {minutes} min for {nodes} agents", plan.faults.len()));
+    let schedule: Vec<_> = plan.faults.iter().chain(&plan.outages).map(|fault| format!("{fault}")).collect();
+    narrator.step(&format!("seed {seed}: {} faults in {minutes} min for {nodes} agents", schedule.len()));
     let retained =
         plan.retained_records.map_or_else(|| "all".to_owned(), |keep| format!("the newest {}", thousands(keep)));
     narrator.step(&format!("the log keeps {retained} records"));
-    let schedule: Vec<_> = plan.faults.iter().map(|fault| format!("{fault}")).collect();
     for line in &schedule {
         narrator.step(line);
     }

@@ -26,6 +26,12 @@ const OFFLINE_MIN: Duration = Duration::from_secs(15);
 /// The range from which the log's retention limit is drawn, in records. The load needs from a few seconds to a minute
 /// to append that many records.
 const RETAINED_RECORDS: (u64, u64) = (500, 4_000);
+/// The number of outages at the end of a run that is long enough for slow faults. It equals the default of `flaps_max`.
+const OUTAGES: u32 = 3;
+/// An outage lasts until gossip has declared the agent failed.
+const OUTAGE_DURATION: Duration = Duration::from_secs(7);
+/// The time from one outage to the next. It lets the agent return in between.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// The range of a clone's restarts. Two give it a higher count of starts than its original in any case.
 const CLONE_RESTARTS: (u64, u64) = (2, 12);
 
@@ -127,10 +133,12 @@ pub(super) enum FaultKind {
     LoseCheckpoints(FaultTarget, CheckpointLoss),
     /// Removes the folder of one shard from a stopped agent.
     LoseReplica(FaultTarget),
+    /// Isolates the agent with this index, as one of the outages with which the run ends.
+    Outage(usize),
 }
 
 /// The names of the fault kinds, as used in the report and by `--without`.
-pub(super) const NAMES: [&str; 21] = [
+pub(super) const NAMES: [&str; 22] = [
     "kill",
     "kill_all",
     "crash_loop",
@@ -152,6 +160,7 @@ pub(super) const NAMES: [&str; 21] = [
     "away",
     "lose_states",
     "lose_replica",
+    "outage",
 ];
 
 impl FaultKind {
@@ -179,6 +188,7 @@ impl FaultKind {
             Self::OfflineDuringTrim(_) => "away",
             Self::LoseCheckpoints(..) => "lose_states",
             Self::LoseReplica(_) => "lose_replica",
+            Self::Outage(_) => "outage",
         }
     }
 
@@ -250,6 +260,8 @@ pub(super) struct ScheduledFault {
 pub(super) struct Plan {
     /// The faults, sorted by start time.
     pub(super) faults: Vec<ScheduledFault>,
+    /// The outages that follow all other faults. A restart would make an agent forget the failures that it has counted.
+    pub(super) outages: Vec<ScheduledFault>,
     /// Retention limit in records, or `None` if the log is never trimmed.
     pub(super) retained_records: Option<u64>,
 }
@@ -266,13 +278,16 @@ impl Plan {
         let severe = if has_topic && nodes > 3 { severe_faults_with_topic } else { severe_faults };
         let (mut mild, mut severe) = (Deck::new(mild_faults), Deck::new(severe));
         let longest = (span / FAULT_DURATION_DIVISOR).as_millis() as u64;
+        let has_slow_faults = span >= SLOW_FAULT_RUN_MIN;
+        let outage_count = if has_slow_faults && !is_without("outage") { OUTAGES } else { 0 };
+        let span = span - OUTAGE_INTERVAL * outage_count;
         let mut faults = Vec::new();
         let mut at = INITIAL_DELAY;
         for round in 0.. {
             let mut kinds = Vec::new();
             // Every other round includes a severe fault.
             if round % 2 == 0 {
-                let fits = |kind: &FaultKind| allowed(kind) && (span >= SLOW_FAULT_RUN_MIN || !kind.is_slow());
+                let fits = |kind: &FaultKind| allowed(kind) && (has_slow_faults || !kind.is_slow());
                 kinds.extend(severe.deal(&mut rng, nodes, fits));
             }
             let more = rng.below(3);
@@ -307,7 +322,20 @@ impl Plan {
                 is_stopped = !is_stopped;
             }
         }
-        Self { faults, retained_records }
+        // The outages hit one agent repeatedly, or several in turn.
+        let first = rng.below(nodes as u64) as usize;
+        let step = usize::from(rng.chance(500));
+        let outage = |nth: u32| ScheduledFault {
+            at: span + OUTAGE_INTERVAL * (nth + 1) - OUTAGE_DURATION,
+            duration: OUTAGE_DURATION,
+            kind: FaultKind::Outage((first + step * nth as usize) % nodes),
+        };
+        Self { faults, outages: (0..outage_count).map(outage).collect(), retained_records }
+    }
+
+    /// Returns the part of a run of length `span` that precedes the outages.
+    pub(super) fn span_before_outages(&self, span: Duration) -> Duration {
+        span - OUTAGE_INTERVAL * self.outages.len() as u32
     }
 }
 
@@ -520,6 +548,7 @@ impl fmt::Display for FaultKind {
             Self::OfflineDuringTrim(target) => write!(f, "{target} is offline while the log is trimmed"),
             Self::LoseCheckpoints(target, loss) => write!(f, "checkpoints of {target}: {loss}"),
             Self::LoseReplica(target) => write!(f, "remove the folder of a shard from {target}"),
+            Self::Outage(nth) => write!(f, "outage: n{} loses its network", nth + 1),
         }
     }
 }
@@ -541,7 +570,7 @@ mod tests {
     }
 
     fn names(plan: &Plan) -> BTreeSet<&'static str> {
-        plan.faults.iter().map(|fault| fault.kind.name()).collect()
+        plan.faults.iter().chain(&plan.outages).map(|fault| fault.kind.name()).collect()
     }
 
     #[test]
@@ -577,6 +606,14 @@ mod tests {
                 && !names(&untrimmed).contains("away")
                 && plan(1, 600, &[]).retained_records.is_some()
         );
+    }
+
+    #[test]
+    fn long_run_ends_with_outages_unless_they_are_excluded() {
+        let long = plan(7, 90, &[]);
+        assert_eq!(Vec::from_iter(long.outages.iter().map(|it| (it.at + it.duration).as_secs())), [70, 80, 90]);
+        assert!(long.faults.iter().all(|fault| fault.at < long.span_before_outages(Duration::from_secs(90))));
+        assert!(plan(7, 89, &[]).outages.is_empty() && plan(7, 90, &["outage"]).outages.is_empty());
     }
 
     /// Destructive faults never overlap, because three replicas cannot tolerate two simultaneous losses.

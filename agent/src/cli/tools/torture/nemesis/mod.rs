@@ -219,6 +219,33 @@ impl<'a> Nemesis<'a> {
         self.supervise().await
     }
 
+    /// Injects `outages` one after the other, once all other faults are healed. They keep their distances even if they
+    /// begin late. `since` is the scheduled time of this call.
+    pub(super) async fn run_outages(
+        &mut self,
+        outages: &[ScheduledFault],
+        mut since: Duration,
+    ) -> Result<(), CliError> {
+        for outage in outages {
+            self.supervise_for(outage.at - since).await?;
+            self.faults.push(*outage);
+            self.begin(self.faults.len() - 1, *outage, outage.at).await?;
+            self.supervise_for(outage.duration).await?;
+            self.heal().await?;
+            since = outage.at + outage.duration;
+        }
+        Ok(())
+    }
+
+    async fn supervise_for(&mut self, time: Duration) -> Result<(), CliError> {
+        let began = Instant::now();
+        while began.elapsed() < time {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.supervise().await?;
+        }
+        Ok(())
+    }
+
     /// Returns whether every damaged replica has recovered.
     pub(super) fn all_replicas_recovered(&self) -> bool {
         self.damaged.is_empty()
@@ -300,6 +327,10 @@ impl<'a> Nemesis<'a> {
                 None
             }
             FaultKind::Partition(cut) => self.overlay(number, partition::cut(cut, victim, self.fleet.len())),
+            FaultKind::Outage(nth) => {
+                let cut = PartitionKind::Isolate(FaultTarget::Nth(nth));
+                self.overlay(number, partition::cut(cut, nth, self.fleet.len()))
+            }
             FaultKind::DegradeNetwork(policy) => {
                 self.overlay(number, partition::degrade(policy, None, self.fleet.len()))
             }
