@@ -88,3 +88,24 @@ fn moved_disk_is_admitted_whatever_became_of_its_record_of_starts() {
         assert!(!cluster.log(&name).contains("is a copy"), "{name}");
     }
 }
+
+/// The files get other inodes and another path, and the agent another IP address, which only Linux has on loopback.
+#[test]
+#[cfg(target_os = "linux")]
+fn disk_that_moves_to_another_host_is_admitted_with_its_shards() {
+    let mut cluster = Cluster::of(3);
+    cluster.run_via("n1", &["topic", "create", "t", "--shards", "1", "--timeout", "60s"]).ok();
+    cluster.kill("n3");
+    let moved = cluster.path("other-host");
+    copy_dir(&cluster.data("n3"), &moved);
+    fs::remove_dir_all(cluster.data("n3")).unwrap();
+    cluster.start_as("n3", "n3", &moved, "127.0.0.2:0", &[]);
+    wait_connected(&cluster);
+
+    // Both logs need the moved agent for their majorities.
+    cluster.kill("n1");
+    for log in [&[][..], &["--topic", "t"]] {
+        cluster.run_via("n2", &[&["append", "x", "--id", "1", "--timeout", "60s"], log].concat()).ok();
+    }
+    assert!(!cluster.log("n2").contains("is a copy"));
+}

@@ -2,6 +2,7 @@
 
 pub(crate) mod bootstrap_expect;
 mod clones;
+mod crashed_starts;
 mod discovery;
 mod forget;
 mod formation;

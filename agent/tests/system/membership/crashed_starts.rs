@@ -1,0 +1,98 @@
+//! An agent that crashes between any two writes of its start is not mistaken for a copy afterwards.
+#![cfg(target_os = "linux")]
+
+use crate::harness::cluster::{Cluster, wait_until};
+use crate::support::shim;
+use std::fs;
+use std::path::Path;
+
+/// Kills the process before its sync or rename number `$CRASH_AT`, and names that call in the file `$CRASH_NOTE`.
+const SHIM: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+static void count(const char *what) {
+    static int calls;
+    if (__sync_add_and_fetch(&calls, 1) != atoi(getenv("CRASH_AT"))) return;
+    FILE *note = fopen(getenv("CRASH_NOTE"), "a");
+    fprintf(note, "%s\n", what);
+    fclose(note);
+    raise(SIGKILL);
+}
+int fsync(int fd) { count("sync"); return ((int (*)(int))dlsym(RTLD_NEXT, "fsync"))(fd); }
+int fdatasync(int fd) { count("sync"); return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd); }
+int rename(const char *from, const char *to) {
+    count(to);
+    return ((int (*)(const char *, const char *))dlsym(RTLD_NEXT, "rename"))(from, to);
+}
+"#;
+
+fn registrations(cluster: &Cluster) -> usize {
+    ["n1", "n2"].iter().map(|name| cluster.log(name).matches("n3 has started again").count()).sum()
+}
+
+fn crashes(cluster: &Cluster) -> String {
+    fs::read_to_string(cluster.path("crashes")).unwrap_or_default()
+}
+
+/// Starts `n3` until it crashes at its write number `write`, or is registered. Returns whether it has crashed.
+fn crash_at(cluster: &mut Cluster, shim: &Path, write: u32) -> bool {
+    let (earlier_crashes, earlier_registrations) = (crashes(cluster), registrations(cluster));
+    let mut command = cluster.agent_command("n3", "127.0.0.1:0", &[]);
+    command.env("LD_PRELOAD", shim).env("CRASH_AT", write.to_string()).env("CRASH_NOTE", cluster.path("crashes"));
+    cluster.spawn_without_waiting("n3", command);
+    wait_until("n3 crashes or is registered", || {
+        (crashes(cluster) != earlier_crashes || registrations(cluster) > earlier_registrations).then_some(())
+    });
+    cluster.kill("n3");
+    crashes(cluster) != earlier_crashes
+}
+
+/// Starts `n3`, waits until both peers have admitted it and the leader has registered it, and kills it.
+fn assert_admitted(cluster: &mut Cluster) {
+    let earlier = registrations(cluster);
+    cluster.start("n3", &[]);
+    wait_until(&format!("n3 is admitted after crashes at:\n{}", crashes(cluster)), || {
+        let members = cluster.members("n3").ok()?;
+        let peers = members.iter().filter(|it| it.name != "n3" && it.rtt_ms.is_some()).count();
+        (peers == 2 && registrations(cluster) > earlier).then_some(())
+    });
+    cluster.kill("n3");
+}
+
+/// Crashes `n3` at each write of a start in turn, and calls `recover` after each crash.
+fn crash_at_each_write(recover: impl Fn(&mut Cluster)) {
+    let mut cluster = Cluster::of(3);
+    let Some(shim) = shim::compile(&cluster, SHIM) else { return };
+    cluster.stop("n3");
+    for write in 1.. {
+        if !crash_at(&mut cluster, &shim, write) {
+            break;
+        }
+        recover(&mut cluster);
+    }
+    assert!(crashes(&cluster).contains("/starts\n"), "{}", crashes(&cluster));
+    for name in ["n1", "n2", "n3"] {
+        assert!(!cluster.log(name).contains("is a copy"), "{name}");
+    }
+}
+
+#[test]
+fn agent_is_admitted_after_a_crash_at_each_write_of_its_start() {
+    crash_at_each_write(assert_admitted);
+}
+
+/// Version 0.1.4 neither reads nor writes `starts`. It must not use an epoch that the crashed start has recorded there.
+#[test]
+fn agent_is_admitted_after_such_a_crash_and_a_start_that_ignores_the_record() {
+    crash_at_each_write(|cluster| {
+        let (file, hidden) = (cluster.data("n3").join("starts"), cluster.path("starts"));
+        fs::rename(&file, &hidden).unwrap();
+        assert_admitted(cluster);
+        fs::rename(&hidden, &file).unwrap();
+        assert_admitted(cluster);
+    });
+}
