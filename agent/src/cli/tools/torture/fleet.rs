@@ -218,9 +218,12 @@ impl Fleet {
         Ok(())
     }
 
-    pub(super) fn start_newcomer(&mut self) -> Result<(), CliError> {
-        self.newcomer.process = Some(self.newcomer.launch(&self.directory.public).spawn()?);
-        Ok(())
+    /// Starts the new agent, and returns its address. It advertises that, because the proxy hides its source address.
+    pub(super) fn start_newcomer(&mut self) -> Result<String, CliError> {
+        let addr = free_port()?.to_string();
+        let launch = Launch { bind: &addr, advertise: Some(&addr), ..self.newcomer.launch(&self.directory.public) };
+        self.newcomer.process = Some(launch.spawn()?);
+        Ok(addr)
     }
 
     /// Starts a second process of this agent, with another data directory and address. Returns that address too.

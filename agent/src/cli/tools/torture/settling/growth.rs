@@ -1,7 +1,6 @@
 //! Checks that the cluster can grow: by a topic, and by an agent that copies its logs.
 
-use super::{REQUEST_TIMEOUT, eventually, failed};
-use crate::cli::tools::torture::fleet::Fleet;
+use super::{eventually, failed};
 use quorate_client::client::Client;
 use quorate_protocol::api::RetentionRequest;
 use quorate_protocol::record::Record;
@@ -24,22 +23,25 @@ pub(super) async fn fill_topic(client: &Client) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until the new agent has the main log and each shard that it is given, and returns the number of these logs.
+/// Waits until the new agent `name` has the main log and each shard that it is given, and returns the number of these logs.
 /// If the cluster `has_topic`, the agent must be given a shard.
-pub(super) async fn wait_for_copies(fleet: &Fleet, member: &Client, has_topic: bool) -> Result<usize, String> {
-    let name = &fleet.newcomer.name;
-    let newcomer = eventually(async || connect(fleet, member).await).await?;
-    eventually(async || check_copy(&newcomer, &format!("{name} has no copy of the main log")).await).await?;
+pub(super) async fn wait_for_copies(
+    name: &str,
+    newcomer: &Client,
+    member: &Client,
+    has_topic: bool,
+) -> Result<usize, String> {
+    eventually(async || check_copy(newcomer, &format!("{name} has no copy of the main log")).await).await?;
     eventually(async || {
         let topics = member.topics().await.map_err(failed("the topics are not listed"))?;
         let shards = topics.iter().flat_map(|topic| &topic.shards);
-        let given: Vec<_> = shards.filter(|shard| shard.target.contains(name)).collect();
+        let given: Vec<_> = shards.filter(|shard| shard.target.iter().any(|holder| holder == name)).collect();
         if given.is_empty() && has_topic {
             return Err(format!("{name} is given no shard"));
         }
         for shard in &given {
             let what = format!("{name} has no copy of shard {}", shard.shard);
-            if !shard.voters.contains(name) {
+            if !shard.voters.iter().any(|voter| voter == name) {
                 return Err(format!("{what}, whose voters are {:?}", shard.voters));
             }
             check_copy(&newcomer.shard(shard.shard).await.map_err(failed(&what))?, &what).await?;
@@ -47,14 +49,6 @@ pub(super) async fn wait_for_copies(fleet: &Fleet, member: &Client, has_topic: b
         Ok(1 + given.len())
     })
     .await
-}
-
-/// Returns a client of the new agent, at the address that `member` lists.
-async fn connect(fleet: &Fleet, member: &Client) -> Result<Client, String> {
-    let name = &fleet.newcomer.name;
-    let members = member.members().await.map_err(failed("the members are not listed"))?;
-    let listed = members.iter().find(|member| member.name == *name).ok_or_else(|| format!("{name} cannot join"))?;
-    fleet.directory.operator_at(&listed.addr, REQUEST_TIMEOUT).map_err(|error| error.message)
 }
 
 /// Checks that the agent of `log` stores that log, up to its last acknowledged record. `what` begins the problem.

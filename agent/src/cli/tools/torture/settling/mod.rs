@@ -61,20 +61,21 @@ pub(super) async fn check(
     let clients = (0..fleet.len()).map(|agent| directory.operator(agent, REQUEST_TIMEOUT));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
 
+    // The topic comes first, so that its shards must be stable too, and so that the new agent cannot stand in for one that
+    // is wrongly considered unusable.
+    narrator.wait("creating a topic");
+    let topic = eventually(async || growth::fill_topic(&clients[0]).await).await;
     narrator.wait("checking that leaders and voters stay");
     let stable = stability::wait(watch, &clients[0], span).await;
     narrator.wait("checking the addresses");
     let addresses = eventually(async || check_addresses(fleet, &clients).await).await;
-    // The topic comes first, because the new agent could stand in for one that is wrongly considered unusable.
-    narrator.wait("creating a topic");
-    let topic = eventually(async || growth::fill_topic(&clients[0]).await).await;
     narrator.wait("adding an agent");
     directory.configure(&[("stabilization", "0s")]).await?;
-    fleet.start_newcomer()?;
-    let copied = growth::wait_for_copies(fleet, &clients[0], topic.is_ok()).await;
+    let newcomer = directory.operator_at(&fleet.start_newcomer()?, REQUEST_TIMEOUT)?;
+    let copied = growth::wait_for_copies(&fleet.newcomer.name, &newcomer, &clients[0], topic.is_ok()).await;
     fleet.newcomer.kill().await?;
 
-    let problems = [stable.as_ref().err(), addresses.as_ref().err(), topic.as_ref().err(), copied.as_ref().err()];
+    let problems = [topic.as_ref().err(), stable.as_ref().err(), addresses.as_ref().err(), copied.as_ref().err()];
     findings.extend(problems.iter().flatten().map(|problem| format!("the cluster has not settled: {problem}")));
     Ok(Settling {
         good: problems.iter().all(Option::is_none),
