@@ -174,7 +174,7 @@ fn run_with_only(faults: &[&str], args: &[&str]) -> serde_json::Value {
 #[test]
 fn torture_restarts_both_kinds_of_clone_without_their_originals() {
     // On a loaded machine, a short run ends before its second clone.
-    let has_both = ["0.3", "1", "3"].into_iter().any(|minutes| {
+    let has_both = ["0.5", "2"].into_iter().any(|minutes| {
         let report = run_with_only(&["clone", "transfer"], &["--seed", "1", "--minutes", minutes]);
         let count = |pointer| report.pointer(pointer).and_then(serde_json::Value::as_u64).unwrap_or(0);
         let clones = count("/blows/clone");

@@ -151,6 +151,7 @@ impl<'a> Nemesis<'a> {
     ) -> Result<(), CliError> {
         let mut next = 0;
         let mut waited = Duration::ZERO;
+        let mut cloning = Duration::ZERO;
         let mut last_poll = began;
         loop {
             // Pause the schedule while no fault is active and a replica is slow to recover. An agent whose disk was
@@ -163,10 +164,14 @@ impl<'a> Nemesis<'a> {
                 waited += last_poll.elapsed();
             }
             last_poll = Instant::now();
-            let now = began.elapsed().saturating_sub(waited);
+            let now = began.elapsed().saturating_sub(waited + cloning);
             let upcoming = self.faults.get(next).copied().filter(|fault| !self.must_wait(fault, now));
             if let Some(fault) = upcoming.filter(|fault| fault.at <= now) {
                 self.begin(next, fault, now).await?;
+                // The steps of a clone take seconds. The faults that were due meanwhile must not all begin at once.
+                if matches!(fault.kind, FaultKind::Clone(..)) {
+                    cloning += last_poll.elapsed();
+                }
                 next += 1;
                 continue;
             }
