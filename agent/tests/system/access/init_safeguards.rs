@@ -71,6 +71,28 @@ fn same_init_command_on_several_machines_creates_no_cluster() {
 }
 
 #[test]
+fn search_that_was_paused_finds_the_cluster_that_was_created_meanwhile() {
+    let mut cluster = OwnCluster(Cluster::new());
+    let sockets = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let addrs = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
+    for ((name, addr), socket) in ["n1", "n2"].into_iter().zip(&addrs).zip(sockets) {
+        let mut agent = cluster.command(&["agent", "--init", "--name", name, "--bind", addr]);
+        agent.args(["--join", &addrs.join(",")]).arg("--data").arg(cluster.data(name));
+        drop(socket);
+        cluster.spawn_without_waiting(name, agent);
+        cluster.wait_log(name, &[SEARCHING]);
+        if name == "n1" {
+            cluster.pause(name);
+        }
+    }
+    cluster.wait_log("n2", &["listens on"]);
+    cluster.signal("n1", "CONT");
+    let outcome = cluster.wait_log("n1", &["second cluster"]);
+    assert_eq!(cluster.wait_exit("n1"), 78, "{outcome}");
+    assert!(!cluster.data("n1").exists());
+}
+
+#[test]
 fn sole_member_is_unhealthy_while_its_join_address_is_another_cluster() {
     let other = OwnCluster::of(1);
     let mut cluster = OwnCluster::of(1);

@@ -14,16 +14,19 @@ use quorate_protocol::log;
 use quorate_transport::{BindError, DialError, join};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long the join addresses must be silent. It outlasts the restart of an agent, and lost packets.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
 /// The shortest interval between two attempts to resolve and dial one join address.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A timer that is later than this shows that the process or its machine was paused.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The maximum number of addresses of one name that are dialled. Each needs two sockets.
 const ADDRESSES_MAX: usize = 64;
 
@@ -61,9 +64,15 @@ pub(super) async fn refuse(config: &Config, slot: &ResponderSlot) -> Result<(), 
     let search = Arc::new(Search { id, own, joiner, found });
     let _tasks: JoinSet<()> = config.join.iter().map(|host| Arc::clone(&search).follow(host.clone())).collect();
     drop(search);
-    let deadline = Instant::now() + SEARCH_TIME;
+    let mut period = pin!(uninterrupted_search_time());
     let mut searcher = None;
-    while let Ok(Some(answer)) = timeout_at(deadline, answers.recv()).await {
+    loop {
+        let answer = tokio::select! {
+            biased;
+            answer = answers.recv() => answer,
+            () = &mut period => None,
+        };
+        let Some(answer) = answer else { break };
         match answer {
             Found::Agent(addr) => return Err(cluster_exists(addr).into()),
             // The search continues, so that the others find this agent too, and an existing cluster is still reported.
@@ -81,6 +90,19 @@ pub(super) async fn refuse(config: &Config, slot: &ResponderSlot) -> Result<(), 
     }
     slot.keep(responder);
     Ok(())
+}
+
+/// Waits until this process has run for [`SEARCH_TIME`] without a pause. During one, it neither sends nor answers probes, so
+/// another agent may create a cluster.
+async fn uninterrupted_search_time() {
+    let mut began = Instant::now();
+    while began.elapsed() < SEARCH_TIME {
+        let due = Instant::now() + RETRY_INTERVAL;
+        sleep_until(due).await;
+        if due.elapsed() > PAUSE_MIN {
+            began = Instant::now();
+        }
+    }
 }
 
 fn respond(addr: SocketAddr, id: SearchId) -> Result<Responder, Error> {
