@@ -57,6 +57,21 @@ fn snapshot_of_running_voter_stays_refused() {
     assert_clone_cannot_replace_original(cluster);
 }
 
+/// The clone is a majority by itself, so no refusal can keep it from leading.
+#[test]
+fn refused_clone_of_the_only_voter_is_unhealthy() {
+    let mut cluster = Cluster::of(2);
+    cluster.pause("n1");
+    copy_dir(&cluster.data("n1"), &cluster.path("image"));
+    cluster.signal("n1", "CONT");
+    cluster.wait_member("n2", "a connection to n1", |all| all.iter().any(|it| it.name == "n1" && it.rtt_ms.is_some()));
+    let (data, seed) = (cluster.path("image"), cluster.addr("n2").to_string());
+    cluster.start_as("clone", "n1", &data, "127.0.0.1:0", &["--join", &seed]);
+    wait_problem(&cluster, "clone", &["is the only voter", &seed, "as a copy"]);
+    assert_eq!(cluster.run_via("clone", &["status", "--check"]).code, 9);
+    assert!(!cluster.status("n1").unwrap().problems.concat().contains("is the only voter"));
+}
+
 /// A start writes the epoch, writes `starts.new`, and renames it. A registration repeats the last two steps.
 #[test]
 fn moved_disk_is_admitted_whatever_became_of_its_record_of_starts() {

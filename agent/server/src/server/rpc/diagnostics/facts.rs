@@ -178,6 +178,23 @@ impl DiagnosticsRecorder {
         Some(Problem { code, text })
     }
 
+    /// Returns a problem if this agent is the only voter, and a member refuses it as a copy. Such a copy elects itself, so
+    /// it does not lack a leader as other refused agents do.
+    fn refused_copy_problem(&self, status: &Status) -> Option<Problem> {
+        if status.raft != "leader" || status.voters.len() != 1 {
+            return None;
+        }
+        let state = self.state();
+        let mut recent = state.dials.iter().filter(|(_, dial)| dial.at.elapsed() < REFUSAL_RETENTION);
+        let (addr, _) =
+            recent.find(|(_, dial)| Cause::of_refusal(&dial.trouble.detail) == Some(Cause::DirectoryCopied))?;
+        let text = format!(
+            "{} is the only voter, and {addr} refuses its data directory as a copy; the original may acknowledge other records",
+            status.name
+        );
+        Some(Problem { code: Some(Cause::DirectoryCopied.code()), text })
+    }
+
     /// Returns whether the certificate expires soon, or `None` if the agent does not renew it by itself.
     pub(in crate::server) fn is_renewal_overdue(&self) -> Option<bool> {
         let identity = Arc::clone(&self.state().identity.as_ref()?.0);
@@ -190,8 +207,8 @@ impl DiagnosticsRecorder {
     }
 
     /// Adds a problem to `status` if the certificate has expired or expires soon, if the agent has no access `table`, and
-    /// if its token or its join addresses are of another cluster. Corrects the cause of a failed join, which only
-    /// the I/O layer knows.
+    /// if its token or its join addresses are of another cluster, or it leads as a refused copy. Corrects the cause of
+    /// a failed join, which only the I/O layer knows.
     pub(in crate::server) fn fill_status(&self, status: &mut Status, data: &Path, table: Option<&AccessTable>) {
         if let Some(code) = status.codes.iter_mut().flatten().find(|code| **code == Cause::NoJoinAddress.code())
             && let Some(cause) = self.state().dials.values().filter_map(|it| cause_of_answered_join(&it.trouble)).min()
@@ -201,7 +218,7 @@ impl DiagnosticsRecorder {
         let is_leaderless = status.log_id.is_some() && status.leader.is_none();
         let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
         let foreign = self.token_problem(table, status.leader.is_some());
-        let second = self.second_cluster_problem(status);
+        let second = self.second_cluster_problem(status).or_else(|| self.refused_copy_problem(status));
         for Problem { code, text } in self.certificate_problem().into_iter().chain(missing).chain(foreign).chain(second)
         {
             status.codes.resize(status.problems.len(), None);
