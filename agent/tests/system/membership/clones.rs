@@ -2,6 +2,7 @@
 
 use super::identity::wait_problem;
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::own::OwnCluster;
 use crate::support::data::copy_dir;
 use crate::support::history;
 use std::fs;
@@ -70,6 +71,25 @@ fn refused_clone_of_the_only_voter_is_unhealthy() {
     wait_problem(&cluster, "clone", &["is the only voter", &seed, "as a copy"]);
     assert_eq!(cluster.run_via("clone", &["status", "--check"]).code, 9);
     assert!(!cluster.status("n1").unwrap().problems.concat().contains("is the only voter"));
+}
+
+#[test]
+fn refused_clone_does_not_renew_the_key_of_its_stopped_original() {
+    let mut cluster = OwnCluster::with(3, &["--cert-ttl", "40s"]);
+    cluster.pause("n3");
+    copy_dir(&cluster.data("n3"), &cluster.path("image"));
+    cluster.signal("n3", "CONT");
+    wait_connected(&cluster);
+    let mut clone = cluster.command(&["agent", "--bind", "127.0.0.1:0", "--data"]);
+    clone.arg(cluster.path("image"));
+    cluster.spawn("clone", clone).unwrap();
+    for peer in ["n1", "n2"] {
+        cluster.wait_log("clone", &[&format!("{} refused", cluster.addr(peer)), "is a copy"]);
+    }
+    cluster.kill("n3");
+    let log =
+        wait_until("the clone tries to renew", || Some(cluster.log("clone")).filter(|log| log.contains(" renewed")));
+    assert!(!log.contains("was renewed until"), "{log}");
 }
 
 /// A start writes the epoch, writes `starts.new`, and renames it. A registration repeats the last two steps.

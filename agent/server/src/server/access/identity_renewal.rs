@@ -57,6 +57,8 @@ pub(in crate::server) struct Renewal {
     /// Notified whenever a caller does not trust the authority of the agent's certificate.
     pub(in crate::server) authority_rejections: watch::Receiver<()>,
     pub(in crate::server) identity: Arc<Identity>,
+    /// Returns whether a peer refuses this agent's data directory as a copy.
+    pub(in crate::server) is_refused_as_copy: Box<dyn Fn() -> bool + Send + Sync>,
     /// Whether this task has signed the certificate of `identity`.
     pub(in crate::server) is_self_signed: bool,
     /// Receives each new identity.
@@ -156,7 +158,8 @@ impl Renewal {
         let until_margin = time_until(self.identity.not_after()).checked_sub(margin);
         let timeout = until_margin.map_or(ATTEMPT_TIMEOUT, |left| (left + margin / 4).min(ATTEMPT_TIMEOUT));
         let mut addrs = vec![self.addr.to_string()];
-        if asks_others {
+        // A key is renewed only once. If a clone did that, its original would be left without a valid key.
+        if asks_others && !(self.is_refused_as_copy)() {
             addrs = known_addrs(&self.data, addrs.into_iter().chain(self.seeds.iter().cloned()));
         }
         let request = renewal_request(dir, &self.identity, table, &addrs).map_err(|error| error.to_string())?;

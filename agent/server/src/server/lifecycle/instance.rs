@@ -414,6 +414,7 @@ fn record_follower(event_loop: &EventLoop, extras: &Extras) -> RecordFollower {
 }
 
 fn renewal(boot: &Boot, event_loop: &EventLoop, across_boots: &AcrossBoots) -> Renewal {
+    let diagnostics = event_loop.diagnostics.clone();
     Renewal {
         data: event_loop.data.clone(),
         certs: boot.options.certs.clone(),
@@ -422,6 +423,7 @@ fn renewal(boot: &Boot, event_loop: &EventLoop, across_boots: &AcrossBoots) -> R
         table: event_loop.context.access.clone(),
         authority_rejections: event_loop.endpoint.authority_rejections(),
         identity: Arc::clone(&boot.identity),
+        is_refused_as_copy: Box::new(move || diagnostics.refuser_of_copy().is_some()),
         is_self_signed: false,
         renewed: across_boots.identity.clone(),
     }

@@ -178,16 +178,22 @@ impl DiagnosticsRecorder {
         Some(Problem { code, text })
     }
 
+    /// Returns an address that has recently refused this agent's data directory as a copy.
+    pub(in crate::server) fn refuser_of_copy(&self) -> Option<String> {
+        let is_refusal = |dial: &FailureRecord| {
+            dial.at.elapsed() < REFUSAL_RETENTION
+                && Cause::of_refusal(&dial.trouble.detail) == Some(Cause::DirectoryCopied)
+        };
+        self.state().dials.iter().find(|(_, dial)| is_refusal(dial)).map(|(addr, _)| addr.clone())
+    }
+
     /// Returns a problem if this agent is the only voter, and a member refuses it as a copy. Such a copy elects itself, so
     /// it does not lack a leader as other refused agents do.
     fn refused_copy_problem(&self, status: &Status) -> Option<Problem> {
         if status.raft != "leader" || status.voters.len() != 1 {
             return None;
         }
-        let state = self.state();
-        let mut recent = state.dials.iter().filter(|(_, dial)| dial.at.elapsed() < REFUSAL_RETENTION);
-        let (addr, _) =
-            recent.find(|(_, dial)| Cause::of_refusal(&dial.trouble.detail) == Some(Cause::DirectoryCopied))?;
+        let addr = self.refuser_of_copy()?;
         let text = format!(
             "{} is the only voter, and {addr} refuses its data directory as a copy; the original may acknowledge other records",
             status.name
