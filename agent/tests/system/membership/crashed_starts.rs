@@ -6,27 +6,38 @@ use crate::support::shim;
 use std::fs;
 use std::path::Path;
 
-/// Kills the process before its sync or rename number `$CRASH_AT`, and names that call in the file `$CRASH_NOTE`.
+/// Counts the syncs and renames of the paths that contain `$CRASH_PATH`. Kills the process after number `$CRASH_AT`, and
+/// names that call in the file `$CRASH_NOTE`.
 const SHIM: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
 
-static void count(const char *what) {
+static void count(const char *call, const char *path) {
     static int calls;
-    if (__sync_add_and_fetch(&calls, 1) != atoi(getenv("CRASH_AT"))) return;
+    if (!strstr(path, getenv("CRASH_PATH")) || __sync_add_and_fetch(&calls, 1) != atoi(getenv("CRASH_AT"))) return;
     FILE *note = fopen(getenv("CRASH_NOTE"), "a");
-    fprintf(note, "%s\n", what);
+    fprintf(note, "%s %s\n", call, path);
     fclose(note);
     raise(SIGKILL);
 }
-int fsync(int fd) { count("sync"); return ((int (*)(int))dlsym(RTLD_NEXT, "fsync"))(fd); }
-int fdatasync(int fd) { count("sync"); return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd); }
+static int sync_and_count(const char *call, int fd) {
+    char link[64], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    int result = ((int (*)(int))dlsym(RTLD_NEXT, call))(fd);
+    if (result == 0 && readlink(link, path, sizeof path - 1) > 0) count(call, path);
+    return result;
+}
+int fsync(int fd) { return sync_and_count("fsync", fd); }
+int fdatasync(int fd) { return sync_and_count("fdatasync", fd); }
 int rename(const char *from, const char *to) {
-    count(to);
-    return ((int (*)(const char *, const char *))dlsym(RTLD_NEXT, "rename"))(from, to);
+    int result = ((int (*)(const char *, const char *))dlsym(RTLD_NEXT, "rename"))(from, to);
+    if (result == 0) count("rename", to);
+    return result;
 }
 "#;
 
@@ -38,11 +49,12 @@ fn crashes(cluster: &Cluster) -> String {
     fs::read_to_string(cluster.path("crashes")).unwrap_or_default()
 }
 
-/// Starts `n3` until it crashes at its write number `write`, or is registered. Returns whether it has crashed.
-fn crash_at(cluster: &mut Cluster, shim: &Path, write: u32) -> bool {
+/// Starts `n3` until it crashes after its write number `write` to `path`, or is registered. Returns whether it has crashed.
+fn crash_at(cluster: &mut Cluster, shim: &Path, path: &str, write: u32) -> bool {
     let (earlier_crashes, earlier_registrations) = (crashes(cluster), registrations(cluster));
     let mut command = cluster.agent_command("n3", "127.0.0.1:0", &[]);
     command.env("LD_PRELOAD", shim).env("CRASH_AT", write.to_string()).env("CRASH_NOTE", cluster.path("crashes"));
+    command.env("CRASH_PATH", path);
     cluster.spawn_without_waiting("n3", command);
     wait_until("n3 crashes or is registered", || {
         (crashes(cluster) != earlier_crashes || registrations(cluster) > earlier_registrations).then_some(())
@@ -68,11 +80,14 @@ fn crash_at_each_write(recover: impl Fn(&mut Cluster)) {
     let mut cluster = Cluster::of(3);
     let Some(shim) = shim::compile(&cluster, SHIM) else { return };
     cluster.stop("n3");
-    for write in 1.. {
-        if !crash_at(&mut cluster, &shim, write) {
-            break;
+    // The number of writes varies between starts, so the count of all may skip one of the files that record a start.
+    for path in ["/starts", "/log/meta", "/"] {
+        let mut write = 1;
+        while crash_at(&mut cluster, &shim, path, write) {
+            recover(&mut cluster);
+            write += 1;
         }
-        recover(&mut cluster);
+        assert!(write > 1, "no write to {path}");
     }
     assert!(crashes(&cluster).contains("/starts\n"), "{}", crashes(&cluster));
     for name in ["n1", "n2", "n3"] {
