@@ -12,6 +12,12 @@ use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The maximum number of pairs that one warning names.
+const PAIRS_NAMED_MAX: usize = 16;
+
+/// Pairs of agents, each in alphabetical order.
+type Pairs<'a> = BTreeSet<[&'a str; 2]>;
+
 /// Arguments of `quorate reachability`.
 #[derive(Debug, Args)]
 pub(crate) struct ReachabilityArgs {
@@ -68,6 +74,14 @@ pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Re
     }
     let mut paths = if is_large { connected_paths(&seen) } else { paths(&names, &seen) };
     paths.retain(|path| args.name.as_deref().is_none_or(|name| path.from == name || path.to == name));
+    let has_failed = |name: &&str| members.iter().all(|member| member.name != *name || member.state == "failed");
+    let running: BTreeSet<&str> = names.iter().copied().filter(|name| !has_failed(name)).collect();
+    let mut broken = if is_large { Pairs::new() } else { unconnected_pairs(&running, &seen) };
+    broken.retain(|pair| args.name.as_deref().is_none_or(|name| pair.contains(&name)));
+    let lossy = paths.iter().filter(|path| path.label() != "ok").map(|path| pair(path.from, path.to));
+    let lossy = lossy.filter(|pair| !broken.contains(pair)).collect();
+    warn_of_pairs(ui, "there is no connection", &broken);
+    warn_of_pairs(ui, "datagrams or large packets are lost", &lossy);
     if ui.is_json() {
         return ui.json(&PathsObject { v: 1, paths: &paths, silent: &silent });
     }
@@ -89,6 +103,34 @@ pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Re
         ui.note(&format!("did not answer: {}", printable(&silent.join(", "))));
     }
     Ok(())
+}
+
+fn pair<'a>(one: &'a str, other: &'a str) -> [&'a str; 2] {
+    [one.min(other), one.max(other)]
+}
+
+/// Returns the pairs of running agents that have no connection. One end's report suffices, because the broken link may
+/// keep the other from responding. An agent that neither responds nor has any connection may be down, and is left out.
+fn unconnected_pairs<'a>(names: &BTreeSet<&'a str>, seen: &'a BTreeMap<String, PathsSeen>) -> Pairs<'a> {
+    let reaches = |report: &PathsSeen, name: &str| report.to.iter().any(|link| link.name == name);
+    let runs = |name: &&str| seen.contains_key(*name) || seen.values().any(|report| reaches(report, name));
+    let mut pairs = Pairs::new();
+    for to in names.iter().copied().filter(runs) {
+        let lacking = seen.iter().filter(|(from, report)| *from != to && !reaches(report, to));
+        pairs.extend(lacking.map(|(from, _)| pair(from, to)));
+    }
+    pairs
+}
+
+fn warn_of_pairs(ui: &Ui, what: &str, pairs: &Pairs<'_>) {
+    if pairs.is_empty() {
+        return;
+    }
+    let mut named: Vec<String> = pairs.iter().take(PAIRS_NAMED_MAX).map(|pair| pair.join(" and ")).collect();
+    if pairs.len() > named.len() {
+        named.push(format!("{} more pairs", pairs.len() - named.len()));
+    }
+    ui.warn("unreachable", &format!("{what} between {}: check the network between them", named.join("; ")));
 }
 
 /// Combines both ends' reports for each path: datagram delivery from the receiver, connection state and RTT from the
@@ -174,6 +216,22 @@ mod tests {
         let output = table(&names, &paths);
         let lines: Vec<String> = output.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines, ["FROM \\ TO a b", "a - streams", "b ok -"]);
+    }
+
+    /// The query starts at a, which does not reach b. No agent reaches d.
+    #[test]
+    fn broken_pair_is_found_if_one_end_is_silent() {
+        let report = |(name, peers): (&str, &[&str])| {
+            let mut seen = PathsSeen::default();
+            for peer in peers {
+                let mut to = SeenTo::default();
+                to.name = (*peer).into();
+                seen.to.push(to);
+            }
+            (name.to_owned(), seen)
+        };
+        let seen = BTreeMap::from([report(("a", &["c"])), report(("c", &["a", "b"]))]);
+        assert_eq!(unconnected_pairs(&["a", "b", "c", "d"].into(), &seen), Pairs::from([["a", "b"]]));
     }
 
     #[test]
