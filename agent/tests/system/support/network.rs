@@ -199,6 +199,16 @@ impl Network {
         }
     }
 
+    /// Sets whether the packets from machine `from` to machine `to` are dropped silently.
+    pub(crate) fn set_cut(&self, from: u32, to: u32, is_cut: bool) {
+        let next_hop = format!("10.74.{}{}.{} dev v{from}{to}", from.min(to), from.max(to), 1 + u32::from(to > from));
+        let script = match is_cut {
+            true => format!("ip -n m{from} neigh replace {next_hop} lladdr 02:00:00:00:00:01 nud permanent"),
+            false => format!("ip -n m{from} neigh del {next_hop}"),
+        };
+        assert!(self.inside().args(["sh", "-c", &script]).status().unwrap().success(), "{script}");
+    }
+
     /// Restores the default MTU of the link between machines `a` and `b`.
     pub(crate) fn reset_mtu(&self, a: u32, b: u32) {
         self.set_mtu(a, b, DEFAULT_MTU);

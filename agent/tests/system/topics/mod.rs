@@ -13,6 +13,8 @@ mod absent_agent;
 #[cfg(unix)]
 mod autoscaler;
 mod binding;
+#[cfg(target_os = "linux")]
+mod broken_links;
 mod commands;
 #[cfg(unix)]
 mod compaction;
