@@ -31,8 +31,8 @@
 //! 45 SIGNING_KEY      a message about the signing key, as MessagePack with field names; only with an own authority
 //! 46 LINEAGE          a message about the registration of a start, as MessagePack with field names; only if both
 //!                     greetings have offered `lineage`
-//! 47 STABILITY        the sender's count of its own failures, and whether it is stopping, as MessagePack with field
-//!                     names; requires feature level 13
+//! 47 STABILITY        the failures of the sender and the recipient, and whether the sender is stopping, as
+//!                     MessagePack with field names; requires feature level 13
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 
@@ -338,7 +338,11 @@ mod tests {
         let options = AppendOptions::new(Some(Idempotency::Producer { name: "p".into(), token: 7, at: 9 }), Vec::new());
         round_trip(&PeerMessage::ForwardOnTerms { id: 1, append: append.clone(), terms: Box::new(options) });
         round_trip(&PeerMessage::Forward { id: 1, append });
-        round_trip(&PeerMessage::Stability(crate::node::StabilityReport { flaps: 3, is_stopping: true }));
+        round_trip(&PeerMessage::Stability(crate::node::StabilityReport {
+            flaps: 3,
+            observed_flaps: 1,
+            is_stopping: true,
+        }));
         let appended = Appended { first: 1, last: 2, term: 3, time: -4, lamport: 5, deduped: false };
         round_trip(&PeerMessage::Forwarded { id: 2, result: Ok(appended) });
         let failure = Failure { code: Code::Busy, effect: Effect::NotApplied, what: "w".into(), hint: "h".into() };

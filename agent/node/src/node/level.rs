@@ -17,7 +17,7 @@
 //! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after`; consumers' leases of other durations |
 //! | 11 | producers' epochs and recent batches; conditional commits; each stream's last deleted offset; topics' Kafka names; DNS names in API certificates |
 //! | 12 | the time of each event; absences in the registry; the completeness of member and service lists; idle times of consumers; compact renewals; appending to the files `access` and `facts.json`; resting shards, and higher limits on shards; the Kafka ports' settings, deleted names, producers' timestamps and the metadata of commits; compaction; ids, labels and several checks of services |
-//! | 13 | agents' reports of their own failures and graceful stops |
+//! | 13 | agents' reports of failures and graceful stops |
 //!
 //! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9; version 0.1.2 at level 10;
 //! version 0.1.3 at level 11; version 0.1.4 at level 12. A format that version 0.1.4 cannot read needs level 13.
@@ -70,7 +70,7 @@ pub(super) const LEVEL_DATED_EVENTS: u32 = 12;
 /// The lowest feature level at which agents append changes to the file of the facts.
 pub(super) const LEVEL_APPENDED_FACTS: u32 = 12;
 
-/// The lowest feature level at which agents understand a peer's report of its own failures.
+/// The lowest feature level at which agents understand a peer's counts of failures.
 pub(super) const LEVEL_STABILITY_REPORTS: u32 = 13;
 
 pub(super) use crate::machine::dedup::LEVEL_DEDUP;

@@ -146,17 +146,19 @@ pub enum PeerMessage {
     /// A message about the registration of a start.
     #[doc(hidden)]
     Lineage(LineageMessage),
-    /// The sender's own failures. Sent only to agents that support feature level 13.
+    /// The sender's counts of failures. Sent only to agents that support feature level 13.
     #[doc(hidden)]
     Stability(StabilityReport),
 }
 
-/// What an agent reports about its own failures, whenever that changes.
+/// What an agent reports to a peer about their failures, whenever that changes.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StabilityReport {
-    /// The number of outages from which the process has recovered within `flap_window`.
+    /// The number of the sender's failures within `flap_window`.
     pub(crate) flaps: u32,
+    /// The number of the recipient's failures that the sender has observed in that time.
+    pub(crate) observed_flaps: u32,
     /// Whether the process is stopping gracefully, so that its disappearance is no failure.
     pub(crate) is_stopping: bool,
 }

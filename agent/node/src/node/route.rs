@@ -98,7 +98,7 @@ impl Node {
         self.links.peer_up(host, cx, now, peer);
         self.broadcast.peer_up(host, cx, now, node);
         self.operations.peer_up(cx, now, node);
-        self.autopilot.connection_changed(host, cx, node);
+        self.autopilot.connection_changed(node);
         self.access.connection_changed(node);
         cx.request_tick_for(host, now, node);
         self.replica.handle_peer_up(host, now, node);
@@ -120,7 +120,7 @@ impl Node {
     /// Handles the loss of one of several connections to `node`.
     pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
         self.links.frames_lost(node);
-        self.autopilot.connection_changed(&self.host, &mut self.replica.cx, node);
+        self.autopilot.connection_changed(node);
         self.access.connection_changed(node);
         self.replica.handle_frames_lost(&self.host, now, node);
         self.shards.frames_lost(&self.host, now, node);

@@ -125,7 +125,8 @@ fn doctor_reports_repeated_elections() {
     }
 }
 
-/// `doctor` does not count leadership transfers by an operator, as in a rolling restart, as repeated elections.
+/// `doctor` does not count leadership transfers by an operator, as in a rolling restart, as repeated elections. It
+/// reports them as frequent handovers, and so does `status`.
 #[test]
 fn doctor_does_not_count_leadership_transfers_as_elections() {
     let cluster = Cluster::of(3);
@@ -140,6 +141,13 @@ fn doctor_does_not_count_leadership_transfers_as_elections() {
         let (_, report) = run_doctor(&cluster, name);
         assert!(finding(&report, "E0133").is_none(), "{report}");
     }
+    // On a busy machine, the handovers so far may have taken over a minute.
+    wait_until("the handovers are reported", || {
+        cluster.run_via("n1", &["transfer"]);
+        let status = cluster.run_via("n1", &["status", "--check"]);
+        let is_reported = status.code == 9 && status.out.contains("E0153");
+        (is_reported && finding(&run_doctor(&cluster, "n1").1, "E0153").is_some()).then_some(())
+    });
 }
 
 /// `doctor --data` runs continuously while the agent is restarted repeatedly. No start fails, and no run modifies the

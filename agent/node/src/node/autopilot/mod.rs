@@ -83,9 +83,9 @@ impl Autopilot {
         }
     }
 
-    /// Repeats this agent's report of its own failures to `node`, which may have missed it.
-    pub(crate) fn connection_changed(&self, host: &Host, cx: &mut Context, node: u64) {
-        self.reporter.send(host, cx, node);
+    /// Repeats this agent's counts of failures to `node`, which may have missed them.
+    pub(crate) fn connection_changed(&mut self, node: u64) {
+        self.reporter.repeat_to(node);
     }
 
     /// Records that group member `by` reports `nodes` as unreachable.

@@ -39,6 +39,7 @@ impl Observer {
         let has_contact = has_contact(host, cx);
         host.liveness.tick(now.mono);
         host.liveness.observe_self(now.mono, has_contact, host.members.renewals());
+        host.liveness.count_own_flaps(cx.settings(host).flap_window(), &host.peers);
         unresponsive.into_iter().for_each(|node| host.liveness.mark_unresponsive(node));
         host.liveness.down(&gone_agents);
         self.report_to_leader(host, cx, now, &gone);

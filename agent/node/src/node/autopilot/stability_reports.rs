@@ -1,32 +1,42 @@
-//! Sends this agent's count of its own failures to its peers, and announces a graceful stop.
+//! Sends each peer this agent's counts of their failures, and announces a graceful stop.
 //!
-//! An agent that has never failed sends nothing until it stops.
+//! Nothing is sent while neither of the two has failed.
 
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::level::LEVEL_STABILITY_REPORTS;
 use crate::node::message::{PeerMessage, StabilityReport};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct StabilityReporter {
-    /// The current report, if there has ever been something to report.
-    sent: Option<StabilityReport>,
+    /// The last report to each member that has had one. It is `None` if the member may have missed it.
+    sent: BTreeMap<u64, Option<StabilityReport>>,
 }
 
 impl StabilityReporter {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context) {
-        let flaps = host.liveness.own_flaps(cx.settings(host).flap_window());
-        let report = StabilityReport { flaps, is_stopping: host.lifecycle.is_stopping };
-        if report != self.sent.unwrap_or_default() {
-            self.sent = Some(report);
-            host.peers.up().for_each(|peer| self.send(host, cx, peer.node));
+        self.sent.retain(|node, _| host.peers.is_up(*node) || host.members.state_of(*node).is_some());
+        let window = cx.settings(host).flap_window();
+        for peer in host.peers.up().filter(|peer| peer.supports >= LEVEL_STABILITY_REPORTS) {
+            let report = StabilityReport {
+                flaps: host.liveness.own_flaps(),
+                observed_flaps: host.liveness.flaps(peer.node, window),
+                is_stopping: host.lifecycle.is_stopping,
+            };
+            let is_known = match self.sent.get(&peer.node) {
+                Some(sent) => *sent == Some(report),
+                None => report == StabilityReport::default(),
+            };
+            if !is_known {
+                self.sent.insert(peer.node, Some(report));
+                cx.send(peer.node, Class::Peer, PeerMessage::Stability(report));
+            }
         }
     }
 
-    pub(super) fn send(&self, host: &Host, cx: &mut Context, node: u64) {
-        if let Some(report) = self.sent.filter(|_| host.supports(node) >= Some(LEVEL_STABILITY_REPORTS)) {
-            cx.send(node, Class::Peer, PeerMessage::Stability(report));
-        }
+    pub(super) fn repeat_to(&mut self, node: u64) {
+        self.sent.entry(node).and_modify(|sent| *sent = None);
     }
 }

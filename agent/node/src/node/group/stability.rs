@@ -15,7 +15,7 @@ impl Group<'_> {
         let window = self.settings(self.host).flap_window();
         let liveness = &self.host.liveness;
         if node == self.host.me.get() {
-            return liveness.own_flaps(window);
+            return liveness.own_flaps();
         }
         let peer = self.host.peers.get(node).filter(|_| !mutant!(UnstableLeadersTakeTurns));
         liveness.flaps(node, window).max(peer.map_or(0, |peer| liveness.report_of(peer).flaps.min(FLAPS_MAX)))

@@ -4,9 +4,12 @@
 //! failed. An outage therefore counts only against the side that had lost contact with the cluster. A graceful stop does
 //! not count at all.
 //!
-//! An agent cannot count the failures that others have during its own outages, and forgets its own when it restarts. Each
-//! therefore reports its own count, and the others use the higher of that and what they have observed.
+//! No agent sees everything. It misses the failures of others during its own outages, forgets its own when it restarts,
+//! and may not notice that only its outgoing packets are lost. The agents therefore exchange their counts, so that an
+//! agent and its peers arrive at the same one.
 
+use super::peers::Peers;
+use crate::machine::settings::FLAPS_MAX;
 use crate::node::message::StabilityReport;
 use quorate_membership::Member;
 use quorate_raft::{Mono, mutant};
@@ -14,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The number of failures tracked per agent. The `flaps_max` setting cannot exceed it.
-const FLAPS_KEPT: usize = crate::machine::settings::FLAPS_MAX as usize;
+const FLAPS_KEPT: usize = FLAPS_MAX as usize;
 /// An agent is cut off once it has had no contact with the cluster for this long. That is longer than an election, and
 /// shorter than gossip takes to declare a failure.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
@@ -67,7 +70,12 @@ struct Outage {
 #[derive(Debug, Default)]
 pub(crate) struct FlapCounter {
     others: BTreeMap<u64, Record>,
+    /// The outages of this agent for which it was declared failed.
     own: Recoveries,
+    /// The number of this agent's recent failures, including those that only its peers have counted.
+    own_count: u32,
+    /// When `own_count` last rose.
+    own_rose_at: Option<Duration>,
     /// The last tick in which this agent had contact with the cluster.
     contact_at: Option<Mono>,
     last_outage: Option<Outage>,
@@ -96,6 +104,18 @@ impl FlapCounter {
         let is_new_failure = outage.is_some_and(|outage| !std::mem::replace(&mut outage.is_counted, true));
         if is_new_failure || mutant!(CutOffAccusationCounts) {
             self.own.push(clock);
+        }
+    }
+
+    /// Counts this agent's failures within `window`. A count from its peers needs two of them, because one may be faulty.
+    pub(super) fn count_own(&mut self, clock: Duration, window: Duration, peers: &Peers) {
+        let seen_by = |(node, record): (&u64, &Record)| Some(record.report_of(peers.get(*node)?.boot).observed_flaps);
+        let mut seen: Vec<u32> = self.others.iter().filter_map(seen_by).collect();
+        seen.sort_unstable();
+        let confirmed = seen.iter().nth_back(1).map_or(0, |count| FLAPS_MAX.min(*count));
+        let count = self.own.count(clock, window).max(confirmed);
+        if count > std::mem::replace(&mut self.own_count, count) {
+            self.own_rose_at = Some(clock);
         }
     }
 
@@ -133,11 +153,11 @@ impl FlapCounter {
         self.others.get(&node).map_or(0, |record| record.recoveries.count(clock, within))
     }
 
-    pub(super) fn own(&self, clock: Duration, within: Duration) -> u32 {
-        self.own.count(clock, within)
+    pub(super) fn own(&self) -> u32 {
+        self.own_count
     }
 
     pub(super) fn last_own(&self) -> Option<Duration> {
-        self.own.0.back().copied()
+        self.own_rose_at
     }
 }

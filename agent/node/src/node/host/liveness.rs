@@ -4,6 +4,7 @@
 //! its own clock. That clock stops while the process is paused, because nothing is observed then.
 
 use super::flaps::FlapCounter;
+use super::peers::Peers;
 use crate::node::io::Peer;
 use crate::node::message::StabilityReport;
 use quorate_membership::{Event, Member};
@@ -86,7 +87,12 @@ impl LivenessTracker {
         self.flaps.observe_renewals(self.clock, renewals);
     }
 
-    /// Records what a connected agent reports about itself.
+    /// Updates the count that `own_flaps` returns.
+    pub(crate) fn count_own_flaps(&mut self, window: Duration, peers: &Peers) {
+        self.flaps.count_own(self.clock, window, peers);
+    }
+
+    /// Records what a connected agent reports.
     pub(crate) fn record_report(&mut self, peer: &Peer, report: StabilityReport) {
         if self.seen.len() < WATCHED_MAX || self.seen.contains_key(&peer.node) {
             self.seen.entry(peer.node).or_default();
@@ -94,7 +100,7 @@ impl LivenessTracker {
         }
     }
 
-    /// Returns what a connected agent has last reported about itself.
+    /// Returns what a connected agent has last reported.
     pub(crate) fn report_of(&self, peer: &Peer) -> StabilityReport {
         self.flaps.report_of(peer.node, peer.boot)
     }
@@ -152,9 +158,9 @@ impl LivenessTracker {
         self.flaps.observed(self.clock, node, within)
     }
 
-    /// Returns how often this agent itself failed and recovered within the window `within`.
-    pub(crate) fn own_flaps(&self, within: Duration) -> u32 {
-        self.flaps.own(self.clock, within)
+    /// Returns how often this agent itself failed and recovered within `flap_window`.
+    pub(crate) fn own_flaps(&self) -> u32 {
+        self.flaps.own()
     }
 
     /// Returns the time since this agent itself last recovered from a failure.

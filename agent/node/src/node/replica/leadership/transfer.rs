@@ -159,7 +159,9 @@ impl Transfers {
             return;
         }
         let group = Group::new(host, cx, now);
-        let successor = group.successor_with_space().filter(|successor| !group.is_flapping(successor.get()));
+        // A successor with a broken link would hand a shard back.
+        let is_better = |node: &NodeId| !group.is_flapping(node.get()) && group.link_down_for(node.get()).is_none();
+        let successor = group.successor_with_space().filter(is_better);
         if let Some(successor) = successor
             && cx.leading.transfer_turn.claim()
         {
