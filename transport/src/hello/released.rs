@@ -56,7 +56,7 @@ fn handshake_frames() -> [(&'static str, Vec<u8>); 4] {
 /// Asserts that a handshake frame decodes to the expected field values, whichever version encoded it.
 fn check(kind: &str, frame: &[u8]) {
     let check_signed = |kind| {
-        let VerifiedHello { hello, observed } =
+        let VerifiedHello { hello, observed, .. } =
             decode_verified(kind, frame, CLUSTER, &name(), false, &exporter).unwrap();
         assert_eq!((hello.boot_epoch, hello.boot_id, hello.port, hello.features), (3, 77, 7373, 0x201));
         assert_eq!((hello.log_id, hello.advertised), (Some([9; 16]), Some("10.0.0.1:7373".parse().unwrap())));
