@@ -58,6 +58,8 @@ impl FullLog {
 
     /// Returns the state as it is served for a backup, which adds the sections with the feature level.
     pub(super) fn backup_state(mut self) -> State {
+        // Only the registry gets the newest level, because the golden file has that of the catalog.
+        self.state.registry.command(Command::RaiseLevel { level: crate::node::level::FEATURE_LEVEL });
         self.state.registry.list_level_at_most(9);
         // Their commands would also change the released sections, which the golden file has.
         let note = CommitNote { leader_epoch: 1, metadata: "note".into() };
