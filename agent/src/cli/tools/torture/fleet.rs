@@ -48,6 +48,14 @@ pub(super) struct AgentState {
     pub(super) may_leave: bool,
 }
 
+/// A process on a copy of an agent's data directory.
+pub(super) struct RunningClone {
+    pub(super) original: usize,
+    pub(super) data: PathBuf,
+    pub(super) addr: String,
+    pub(super) process: Process,
+}
+
 /// Each agent's addresses and the number of times that it has been started. Shared with the tasks that act as clients.
 pub(super) struct AgentDirectory {
     /// The proxy address of each agent.
@@ -226,11 +234,12 @@ impl Fleet {
         Ok(addr)
     }
 
-    /// Starts a second process of this agent, with another data directory and address. Returns that address too.
-    pub(super) fn start_on(&self, agent: usize, data: &Path) -> Result<(Process, String), CliError> {
-        let bind = free_port()?.to_string();
-        let process = Launch { data, bind: &bind, ..self.agents[agent].launch(&self.others(agent)) }.spawn()?;
-        Ok((process, bind))
+    /// Starts a second process of the agent `original`, with another data directory and address.
+    pub(super) fn start_clone(&self, original: usize, data: PathBuf) -> Result<RunningClone, CliError> {
+        let addr = free_port()?.to_string();
+        let others = self.others(original);
+        let process = Launch { data: &data, bind: &addr, ..self.agents[original].launch(&others) }.spawn()?;
+        Ok(RunningClone { original, data, addr, process })
     }
 
     /// Returns the proxy addresses of all agents except `agent`.

@@ -5,7 +5,7 @@
 
 use super::{ActiveFault, Nemesis, REQUEST_TIMEOUT};
 use crate::cli::output::{CliError, Exit};
-use crate::cli::tools::process::Process;
+use crate::cli::tools::torture::fleet::RunningClone;
 use crate::cli::tools::torture::plan::Cloning;
 use quorate_client::client::Member;
 use quorate_protocol::diagnostics::FailedJoin;
@@ -15,14 +15,6 @@ use std::time::{Duration, Instant};
 /// How long the fault waits for the original's connections, and for the refusals of one start of the clone.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A process on a copy of an agent's data directory.
-pub(super) struct RunningClone {
-    pub(super) original: usize,
-    data: PathBuf,
-    addr: String,
-    process: Process,
-}
 
 impl Nemesis<'_> {
     /// Copies `original`, starts the clone, stops the original, and restarts the clone and one other agent.
@@ -80,9 +72,8 @@ impl Nemesis<'_> {
     }
 
     fn spawn_clone(&mut self, original: usize, data: PathBuf) -> Result<RunningClone, CliError> {
-        let (process, addr) = self.fleet.start_on(original, &data)?;
         self.tally.add("clone_starts", 1);
-        Ok(RunningClone { original, data, addr, process })
+        self.fleet.start_clone(original, data)
     }
 
     /// Restarts an agent that has refused the clone, and must then remember that.

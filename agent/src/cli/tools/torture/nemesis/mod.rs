@@ -8,7 +8,7 @@ mod faults;
 mod supervision;
 
 use super::damage::LogPart;
-use super::fleet::{Fleet, copy_dir};
+use super::fleet::{Fleet, RunningClone, copy_dir};
 use super::partition::{self, Overlay};
 use super::plan::{FaultKind, FaultTarget, PartitionKind, Plan, ScheduledFault};
 use super::proxy::Proxy;
@@ -20,7 +20,6 @@ use super::trims::Trims;
 use super::watch::StatusMonitor;
 use crate::cli::output::CliError;
 use crate::cli::tools::timeline::Timeline;
-use clones::RunningClone;
 use quorate_client::client::ClientError;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};

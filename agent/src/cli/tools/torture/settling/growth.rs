@@ -1,6 +1,6 @@
 //! Checks that the cluster can grow: by a topic, and by an agent that copies its logs.
 
-use super::{eventually, failed};
+use super::steps::{eventually, failed};
 use quorate_client::client::Client;
 use quorate_protocol::api::RetentionRequest;
 use quorate_protocol::record::Record;

@@ -5,6 +5,7 @@
 
 mod growth;
 mod stability;
+mod steps;
 
 pub(super) use growth::NEW_SHARDS;
 
@@ -12,15 +13,12 @@ use super::fleet::Fleet;
 use super::watch::StatusMonitor;
 use crate::cli::output::CliError;
 use crate::cli::tools::timeline::Timeline;
-use quorate_client::client::{Client, ClientError};
+use quorate_client::client::Client;
 use serde::Serialize;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use steps::{eventually, failed};
 
-/// How long each step may take. It is a small part of `flap_window`, so that no step succeeds merely because the agents
-/// have forgotten the faults.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The default of `flap_window`. A run with a topic shortens it while faults are injected.
 const FLAP_WINDOW: &str = "10m";
 
@@ -82,22 +80,6 @@ pub(super) async fn check(
         stable_ms: stable.map_or(0, |time| time.as_millis() as u64),
         logs_copied: copied.unwrap_or(0),
     })
-}
-
-/// Repeats `step` until it succeeds. Returns its last problem after [`STEP_TIMEOUT`].
-async fn eventually<T>(mut step: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
-    let began = Instant::now();
-    loop {
-        match step().await {
-            Err(_) if began.elapsed() < STEP_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
-            result => return result,
-        }
-    }
-}
-
-/// Returns a function that describes a failed request.
-fn failed(what: &str) -> impl Fn(ClientError) -> String {
-    move |error| format!("{what}: {error}")
 }
 
 /// Checks that each agent lists each agent as alive, at its advertised address and no other.

@@ -1,6 +1,6 @@
 //! Checks that the leaders and voters of all logs stop changing.
 
-use super::POLL_INTERVAL;
+use super::steps::POLL_INTERVAL;
 use crate::cli::tools::torture::watch::StatusMonitor;
 use quorate_client::client::Client;
 use std::collections::{BTreeMap, BTreeSet};
