@@ -193,7 +193,7 @@ pub(crate) async fn ensure_single_instance(
         };
         if link::probe(inner, &old).await {
             if let Some((gate, answer)) = inner.gate.lineage().zip(answer) {
-                gate.duplicate(&old.info, answer);
+                gate.duplicate(old.info.node, old.info.boot_epoch, old.info.boot_id, answer);
             }
             return Err(stale_instance());
         }

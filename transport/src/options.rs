@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_certs::{AgentName, Identity};
 
-use crate::{NodeKey, PeerInfo, Refused};
+use crate::{NodeKey, Refused};
 
 /// The id of a replicated log. Opaque to the transport.
 pub type LogId = [u8; 16];
@@ -136,9 +136,9 @@ pub trait LineageGate: Send + Sync {
     /// Admits or refuses a peer that has given `answer`.
     fn admit_answer(&self, peer: &PeerHello, answer: &[u8]) -> Result<(), Refused>;
 
-    /// Called when the peer that has given `answer` is refused, because the process `running` has the same node id, and
-    /// has responded to a probe that was sent after that answer.
-    fn duplicate(&self, running: &PeerInfo, answer: &[u8]);
+    /// Called when the peer that has given `answer` is refused, because another process of `node` has responded to a
+    /// probe that was sent after that answer. `boot_epoch` and `boot_id` identify that other process.
+    fn duplicate(&self, node: u64, boot_epoch: u64, boot_id: u64, answer: &[u8]);
 }
 
 /// A [`Gate`] that admits every agent of the cluster.

@@ -1,7 +1,7 @@
 //! The questions and answers in the handshake.
 
 use crate::common::{Agent, TestPki};
-use quorate_transport::{Code, DialError, Event, Gate, LineageGate, PeerHello, PeerInfo, Refused};
+use quorate_transport::{Code, DialError, Event, Gate, LineageGate, PeerHello, Refused};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl LineageGate for Answering {
         if answer.ends_with(b"yes") { Ok(()) } else { Err(Code::StaleInstance.into()) }
     }
 
-    fn duplicate(&self, _: &PeerInfo, _: &[u8]) {}
+    fn duplicate(&self, _: u64, _: u64, _: u64, _: &[u8]) {}
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use std::net::UdpSocket;
 use nix::sys::socket::setsockopt;
 use nix::{libc, setsockopt_impl, sockopt_impl};
 
+// nix has no type for this option, and exports the macro with which it defines its own.
 sockopt_impl!(AddressPreferences, SetOnly, libc::IPPROTO_IPV6, libc::IPV6_ADDR_PREFERENCES, libc::c_int);
 
 /// Prefers stable source addresses. An IPv4 socket refuses the option, and needs none.

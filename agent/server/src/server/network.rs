@@ -103,10 +103,10 @@ impl LineageGate for SharedGate {
         self.rules().admit_answer(&caller(peer), &answer).map_err(refused)
     }
 
-    fn duplicate(&self, peer: &PeerInfo, answer: &[u8]) {
+    fn duplicate(&self, node: u64, epoch: u64, boot: u64, answer: &[u8]) {
         if let Ok(answer) = decode_answer(answer) {
-            let running = Start { epoch: peer.boot_epoch, boot: peer.boot_id };
-            let _ = self.inputs.send(Input::Lineage(LineageInput::Duplicate { node: peer.node, running, answer }));
+            let running = Start { epoch, boot };
+            let _ = self.inputs.send(Input::Lineage(LineageInput::Duplicate { node, running, answer }));
         }
     }
 }
