@@ -3,9 +3,9 @@
 use super::admin::{BROKER, create, describe, look_up, partitions};
 use super::batch::Batch;
 use super::connection::{Connection, outcome};
-use super::fixture::{KAFKA, OWN, append, cluster_of, connect, dev_agent, dev_agent_with, log_in, token};
+use super::fixture::{KAFKA, OWN, append, connect, dev_agent, dev_agent_with, log_in, token, wait_for_features};
 use super::requests::{self, create_topic, retry, values};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, wait_until};
 use kafka_protocol::ResponseError::{
     LeaderNotAvailable, PolicyViolation, RequestTimedOut, TopicAlreadyExists, UnknownTopicOrPartition,
 };
@@ -95,10 +95,15 @@ fn validation_counts_the_room_for_all_topics_of_the_request() {
 
 #[test]
 fn creation_waits_for_an_agent_that_restarts_and_hides_no_stream_that_began_meanwhile() {
-    let mut cluster = cluster_of(3);
+    let mut cluster = Cluster::of_with(3, &["--kafka", "0", "--shard-replicas-max", "0"]);
+    wait_for_features(&cluster);
     let leader = cluster.leader();
     let mut kafka = log_in(&cluster, &leader, &token(&cluster, "app", "admin"));
+    // A majority of a topic's holders suffices to create it, so the agent that restarts is made the only holder.
     let away = cluster.other_than(&leader);
+    cluster.stop(&away);
+    cluster.restart(&away, &KAFKA);
+    wait_until("the agent takes shards", || create(&mut kafka, "first", 2, &[]).ok());
     cluster.stop(&away);
     let late = kafka.call(&create_topic("orders", 2, 1).with_timeout_ms(1)).topics.remove(0);
     assert_eq!(outcome(late.error_code), Err(RequestTimedOut), "{late:?}");
