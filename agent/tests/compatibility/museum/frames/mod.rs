@@ -138,8 +138,9 @@ const LEVEL_12: [&str; 20] = [
     "ServiceListing",
     "Versions",
 ];
-/// Enum variants that no release knows. They need feature level 13.
-const LEVEL_13: [&str; 0] = [];
+/// Enum variants that no release knows. They need feature level 13. `Join` is sent only to a leader that offers
+/// `lineage` in its greeting, which no release does.
+const LEVEL_13: [&str; 1] = ["Join"];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
