@@ -27,7 +27,7 @@ const TERM: Term = Term(1);
 struct History {
     node: NodeId,
     time: Wall,
-    /// The first entry stands for everything that was trimmed, and is not stored.
+    /// The first entry is a placeholder for the trimmed entries, and is not stored.
     entries: Vec<Entry>,
     state: State,
 }

@@ -30,7 +30,7 @@ impl World {
 
     /// Changes the machine's address, which its host name follows at once. Its connections deliver nothing any more.
     pub(super) fn renumber(&mut self, agent: usize) -> bool {
-        // Like a partition, this would hide an original from the peers that must tell it from its copy.
+        // Like a partition, this would hide an original from the peers that must distinguish it from its copy.
         let runs_copy = self.machines.iter().any(|m| m.retired && m.is_up());
         let Some(run_id) = self.machines[agent].process.as_ref().map(|p| p.run_id).filter(|_| !runs_copy) else {
             return false;

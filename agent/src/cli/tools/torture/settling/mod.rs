@@ -59,8 +59,8 @@ pub(super) async fn check(
     let clients = (0..fleet.len()).map(|agent| directory.operator(agent, REQUEST_TIMEOUT));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
 
-    // The topic comes first, so that its shards must be stable too, and so that the new agent cannot stand in for one that
-    // is wrongly considered unusable.
+    // The topic is created first, so that the stability check covers its shards. The new agent could otherwise also
+    // replace an agent that is wrongly considered unusable.
     narrator.wait("creating a topic");
     let topic = eventually(async || growth::fill_topic(&clients[0]).await).await;
     narrator.wait("checking that leaders and voters stay");
