@@ -27,8 +27,14 @@ pub struct KnownStarts(BTreeMap<u64, KnownNode>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct KnownNode {
     references: References,
-    /// The start that the registry lists. The registry ignores a registration with a lower epoch.
+    /// The start that the registry lists, or has listed last. The registry ignores a registration with a lower epoch.
     listed: Option<Start>,
+}
+
+impl KnownNode {
+    fn list(&mut self, start: Start) {
+        self.listed = self.listed.filter(|listed| listed.epoch > start.epoch).or(Some(start));
+    }
 }
 
 impl KnownStarts {
@@ -129,7 +135,7 @@ impl Boots {
             let Some(rank) = rank_of(&registration, log_id, entry.header().position()) else { continue };
             self.update_unbounded(registration.node, |known| {
                 known.references.register(rank);
-                known.listed = known.listed.filter(|listed| listed.epoch > rank.start.epoch).or(Some(rank.start));
+                known.list(rank.start);
             });
         }
     }
@@ -145,13 +151,16 @@ impl Boots {
                 if registered.is_none_or(|it| it.start != rank.start && known.listed != Some(rank.start)) {
                     known.references.register(rank);
                 }
-                known.listed = known.listed.filter(|listed| listed.epoch > rank.start.epoch).or(Some(rank.start));
+                known.list(rank.start);
             });
         }
         for &(node, epoch, boot) in &checkpoint.boots {
             // These are the observations of the checkpoint's writer, which a rank may have overruled.
             if !self.known.references(node).is_some_and(References::has_rank) {
                 self.update_unbounded(node, |known| known.references.observe(Start { epoch, boot }));
+            } else if checkpoint.state.registry.node(node).is_none() {
+                // Nothing else records the last registration of a node that has left the registry.
+                self.update_unbounded(node, |known| known.list(Start { epoch, boot }));
             }
         }
     }

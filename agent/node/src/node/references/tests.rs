@@ -97,6 +97,17 @@ fn checkpoint_ranks_only_changed_registrations_and_revives_nothing() {
 }
 
 #[test]
+fn checkpoint_passes_on_the_count_of_a_node_that_has_left_the_registry() {
+    let mut boots = Boots::default();
+    boots.load_checkpoint(&checkpoint_with(10, (3, 30)));
+    let mut later = checkpoint_with(20, (9, 90));
+    later.state.registry.command(Command::Forget { node: NODE, name: "n".into() });
+    boots.load_checkpoint(&later);
+    assert!(boots.all().any(|boot| boot == (NODE, 9, 90)));
+    assert_eq!(boots.of(NODE), Some((3, 30)));
+}
+
+#[test]
 fn registration_with_epoch_zero_is_no_reference() {
     let mut boots = Boots::default();
     boots.load_checkpoint(&checkpoint_with(10, (0, 0)));
