@@ -25,6 +25,12 @@ fn lifetime(host: &Host, cx: &Context) -> Duration {
     if cx.shard.is_some() && host.shards.has_many_shards_level() { RESTING_REPORT_LIFETIME } else { REPORT_LIFETIME }
 }
 
+/// Returns whether `node` is the leader, a voter or a learner.
+fn may_report(host: &Host, cx: &Context, node: u64) -> bool {
+    let (voters, learners) = cx.group(host);
+    cx.followed_leader(host) == Some(node) || voters.contains(&node) || learners.contains(&node)
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct UnreachableVoters {
     /// The latest report of each member of the group, including this agent, unless it was empty.
@@ -49,7 +55,10 @@ impl UnreachableVoters {
         // A disconnected member cannot retract its report.
         let lifetime_of =
             |node| if node == host.me.get() || host.peers.is_up(node) { lifetime } else { REPORT_LIFETIME };
-        self.reports.retain(|node, report| now.mono.since(report.at) < lifetime_of(*node));
+        // Neither can a former member, which may have deleted its replica.
+        self.reports.retain(|node, report| {
+            now.mono.since(report.at) < lifetime_of(*node) && (*node == host.me.get() || may_report(host, cx, *node))
+        });
         self.send(host, cx, now);
         cx.links_down_since = self.links_down_since(&Group::new(host, cx, now));
     }
@@ -83,8 +92,8 @@ impl UnreachableVoters {
 
     /// Stores a report from `node`, if that is a member of the group.
     pub(crate) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, voters: BTreeSet<NodeId>) {
-        let (group, is_from_leader) = (cx.group(host), cx.followed_leader(host) == Some(node));
-        if (is_from_leader || group.0.contains(&node) || group.1.contains(&node)) && voters.len() <= MISSED_MAX {
+        if may_report(host, cx, node) && voters.len() <= MISSED_MAX {
+            let is_from_leader = cx.followed_leader(host) == Some(node);
             if self.reports.get(&node).map_or(!voters.is_empty(), |last| last.voters != voters) {
                 cx.timers.wake_soon(now.mono);
             }

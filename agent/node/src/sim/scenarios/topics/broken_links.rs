@@ -1,4 +1,4 @@
-//! The leader of a shard moves away from a broken link, and returns only after the link has healed.
+//! Leaders move away from a broken link, and that of a shard returns only after the link has healed.
 
 use super::{cluster_with_topic, growing_cluster, topic_plan};
 use crate::node::ShardKey;
@@ -87,6 +87,28 @@ fn link_that_heals_only_briefly_does_not_get_the_leader_back() {
     w.run_to(w.at + 45 * SECOND);
     assert_eq!(w.shard_leaders(), moved);
     w.wait_for("the preferred agent leads", 60 * SECOND, |w| w.unsettled_shard().is_none());
+}
+
+/// A replica that has moved away cannot retract its report of a broken link to the preferred leader.
+#[test]
+fn report_of_a_former_member_does_not_keep_the_preferred_leader_away() {
+    let (mut w, shards) = growing_cluster(topic_plan(6), 3, (12, 3));
+    w.wait_for("the preferred agents lead", 20 * SECOND, |w| w.unsettled_shard().is_none());
+    let main = w.leader().expect("one leads");
+    let ends = [(main + 1) % 3, (main + 2) % 3];
+    w.cut_link(ends[0], ends[1]);
+    w.run_to(w.at + MOVE_WITHIN_US);
+    (3..6).for_each(|agent| w.join(agent));
+    w.wait_for("a shard keeps only the end of the link that it prefers", 60 * SECOND, |w| {
+        shards.iter().any(|shard| {
+            let kept: Vec<usize> = w.voters_of(*shard).into_iter().filter(|voter| ends.contains(voter)).collect();
+            kept == w.holders_of(*shard)[..1]
+        })
+    });
+    w.act(&Action::Heal);
+    w.wait_for("the preferred agents lead", 60 * SECOND, |w| {
+        w.unsettled_placement().is_none() && w.unsettled_shard().is_none()
+    });
 }
 
 #[test]
