@@ -10,6 +10,7 @@
 //! | `replica` | one log: Raft, entries, state machines, appends, commands, reads, leadership |
 //! | `group` | rules about the Raft group: which members are healthy, may vote or lead, or can be spared |
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
+//! | `broken_links` | moving a leader that cannot reach a running voter |
 //! | `lineage`, `namesakes` | recognizing copies of data directories, and two machines with one name |
 //! | `broadcast` | broadcast of events, queries, key-value facts and services |
 //! | `completeness` | whether the lists of members and services are complete, incomplete or stale |
@@ -30,6 +31,7 @@ mod autopilot;
 mod boots;
 mod broadcast;
 mod broadcast_message;
+mod broken_links;
 mod completeness;
 mod context;
 mod denied;
@@ -109,6 +111,7 @@ use crate::checkpoint::Written;
 use access::Access;
 use autopilot::{Autopilot, Step};
 use broadcast::Broadcaster;
+use broken_links::LinkWatch;
 use completeness::ContactWatch;
 use host::Host;
 use lineage::Lineage;
@@ -129,6 +132,7 @@ pub struct Node {
     host: Host,
     replica: Replica,
     links: Links,
+    link_watch: LinkWatch,
     lineage: Lineage,
     formation: formation::Formation,
     operations: Operations,
@@ -185,6 +189,7 @@ impl Node {
         }
         let mut node = Self {
             links: Links::new(formation.is_local()),
+            link_watch: LinkWatch::default(),
             lineage: Lineage::new(&host, lineage.starts, lineage.is_namesake),
             operations: Operations::new(own_tags),
             autopilot: Autopilot::default(),
@@ -474,6 +479,10 @@ impl Node {
         self.replica.tick_log(&self.host, now);
         self.autopilot.tick(&mut self.host, &mut self.replica.cx, now);
         self.replica.tick_leadership(&self.host, now);
+        // A voter that is cut off from the main log's leader would not learn of changes to the topics.
+        if !self.host.shards.content().topics.is_empty() {
+            self.link_watch.tick(&self.host, &mut self.replica, now);
+        }
         self.process_pending(now);
         self.shards.tick(&mut self.host, &mut self.replica, now);
         let is_ending = self.host.lifecycle.is_stopping || self.host.lifecycle.is_drained;

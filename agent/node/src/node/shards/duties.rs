@@ -1,9 +1,9 @@
 //! What the leader of a shard does in place of the main log's autopilot: it raises the feature level, moves
 //! replicas, and hands leadership to the preferred agent or, before it stops or moves away, to any other.
 
-use super::broken_links::LinkWatch;
 use super::moves::{self, ProgressMeter, Step};
 use crate::machine::registry::Command;
+use crate::node::broken_links::LinkWatch;
 use crate::node::context::{Signal, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;

@@ -14,7 +14,6 @@
 //! | `window` | the send window that the replicas share |
 //! | `reporting` | reports on the replicas, for other agents |
 
-mod broken_links;
 mod budget;
 mod distribution;
 mod duties;

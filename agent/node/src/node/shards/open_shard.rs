@@ -1,11 +1,11 @@
 //! Runs the replica of one shard, as `Node` runs that of the main log.
 
-use super::broken_links::LinkWatch;
 use super::duties::Duties;
 use super::moves;
 use super::pulses::Pulses;
 use super::rest::{Pace, Rest};
 use super::schedule::{Deadlines, NEVER};
+use crate::node::broken_links::LinkWatch;
 use crate::node::context::{Requester, ShardIdentity, SharedTurn, Signal};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;

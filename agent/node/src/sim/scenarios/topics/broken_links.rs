@@ -51,6 +51,23 @@ fn shards_serve_beside_a_broken_link_and_return_after_it_heals() {
     }
 }
 
+#[test]
+fn agent_that_is_cut_off_from_the_main_leader_serves_a_new_topic() {
+    let (mut w, _) = cluster_with_topic(3, 1);
+    let main = w.leader().expect("one leads");
+    let (cut_off, third) = ((main + 1) % 3, (main + 2) % 3);
+    w.cut_link(main, cut_off);
+    w.run_to(w.at + MOVE_WITHIN_US);
+    let shards = w.create_topic_ok(1, 3);
+    w.run_to(w.at + MOVE_WITHIN_US);
+    w.assert_all_holders_serve(&shards);
+    assert_eq!(w.leader(), Some(third));
+
+    w.act(&Action::Heal);
+    w.run_to(w.at + 60 * SECOND);
+    assert_eq!(w.leader(), Some(third));
+}
+
 /// Only one of five voters has all its links. When it loses one too, no other would be better.
 #[test]
 fn leader_moves_only_to_a_voter_that_reaches_more() {

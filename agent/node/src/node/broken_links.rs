@@ -1,4 +1,4 @@
-//! Moves the leadership of a shard away from a broken link, and keeps it from returning there.
+//! Moves the leadership of a log away from a broken link, and keeps a shard's from returning there.
 //!
 //! A voter without a connection to the leader receives no entries and can forward no requests, although it may reach
 //! a majority. The leader therefore hands over to a voter that reaches all that it does, and more. Each such transfer
@@ -13,7 +13,7 @@ use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What one replica has observed about the links of its shard.
+/// What one replica has observed about the links of its log.
 #[derive(Debug, Default)]
 pub(super) struct LinkWatch {
     /// On the leader, the time since which another voter has been better connected, or of the last attempt to hand over.
@@ -89,8 +89,15 @@ fn better_connected(group: &Group<'_>, replica: &Replica, cut_off: &BTreeSet<Nod
 /// Returns whether `voter` can lead, and has no reason of its own to hand leadership back.
 fn would_stay_leader(group: &Group<'_>, voter: NodeId) -> bool {
     let (host, node) = (group.host, voter.get());
-    let shard = group.shard.as_ref().and_then(|shard| host.shards.content().shards.get(&shard.number));
-    shard.is_some_and(|shard| shard.target.contains(&node))
+    let suits_log = match &group.shard {
+        Some(shard) => host.shards.content().shards.get(&shard.number).is_some_and(|it| it.target.contains(&node)),
+        None => {
+            let key_holders = &group.leading.signing_key.stored;
+            let has_signing_key = key_holders.is_empty() || key_holders.contains(&node);
+            has_signing_key && group.parsed_version(voter) >= group.parsed_version(host.me)
+        }
+    };
+    suits_log
         && host.supports(node) >= Some(LEVEL_BROKEN_LINKS)
         && group.leadership_blocker(voter).is_none()
         && !group.is_full(voter)
