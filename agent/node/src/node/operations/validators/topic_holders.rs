@@ -68,13 +68,14 @@ pub(super) fn choose(
         .ok_or_else(|| await_suspects(group).unwrap_or_else(|| refusal(group, agents, options.shards, replicas, away)))
 }
 
-/// Gives each shard all present agents, and fills it up with absent ones if those are a minority.
+/// Gives each shard as many present agents as fit, and fills it up with absent ones if those are a minority.
 fn place_with_absent(agents: &Agents, shards: u32, replicas: u32) -> Option<Vec<Vec<u64>>> {
-    let present = u32::try_from(agents.present.len()).ok().filter(|present| 2 * present > replicas)?;
-    let mut holders = placement::place(&agents.present, shards, present.min(replicas))?;
-    let absent = placement::place(&agents.absent, shards, replicas.saturating_sub(present))?;
-    holders.iter_mut().zip(absent).for_each(|(holders, absent)| holders.extend(absent));
-    Some(holders)
+    (replicas / 2 + 1..replicas).rev().find_map(|present| {
+        let mut holders = placement::place(&agents.present, shards, present)?;
+        let absent = placement::place(&agents.absent, shards, replicas - present)?;
+        holders.iter_mut().zip(absent).for_each(|(holders, absent)| holders.extend(absent));
+        Some(holders)
+    })
 }
 
 fn refusal(group: &Group<'_>, agents: Agents, shards: u32, replicas: u32, away: Away) -> Verdict {
@@ -142,9 +143,7 @@ fn survey(group: &Group<'_>) -> Agents {
         agents.count += 1;
         let obstacle = match (why_absent(group, node), known) {
             (Some(why), _) => {
-                agents
-                    .absent
-                    .extend(known.or_else(|| assumed_capacity(group)).and_then(|it| candidate(group, node, it).ok()));
+                agents.absent.extend(absent_capacity(group, node).and_then(|it| candidate(group, node, it).ok()));
                 why
             }
             (None, Some(capacity)) if has_reported(group, node) => match candidate(group, node, capacity) {
@@ -171,10 +170,16 @@ fn why_absent(group: &Group<'_>, node: u64) -> Option<String> {
     group.state.registry.is_draining(node).then(|| "is drained".into())
 }
 
-/// Returns the capacity of an agent that has never reported to this one: that of the present agent with the lowest limit.
-fn assumed_capacity(group: &Group<'_>) -> Option<Capacity> {
-    let reported = group.host.shards.reports.values().map(Capacity::of);
-    reported.filter(|it| it.replicas_max > 0 && it.disk_slots > 0).min_by_key(|it| it.replicas_max)
+/// Returns the capacity of the absent agent `node`. What is not known is assumed to be as on the present agent with the
+/// lowest limit. That includes the free space of an agent that is down, whose disk may be under repair.
+fn absent_capacity(group: &Group<'_>, node: u64) -> Option<Capacity> {
+    let shards = &group.host.shards;
+    if let Some(report) = shards.reports.get(&node).filter(|_| group.is_present(node)) {
+        return Some(Capacity::of(report));
+    }
+    let usable = shards.reports.values().map(Capacity::of).filter(|it| it.replicas_max > 0 && it.disk_slots > 0);
+    let assumed = usable.min_by_key(|it| it.replicas_max)?;
+    Some(shards.capacity_of(node).map_or(assumed, |known| Capacity { replicas_max: known.replicas_max, ..assumed }))
 }
 
 /// Describes a registered agent for placement, or returns why it takes no replica. The reason follows the agent's name.
@@ -205,4 +210,18 @@ fn limit_holders(candidates: &mut Vec<Candidate>) {
     let mut ranked: Vec<_> = candidates.drain(..).map(|it| ((it.held == 0, rank(it.zone.clone())), it)).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     candidates.extend(ranked.into_iter().take(HOLDERS_MAX).map(|(_, candidate)| candidate));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn present_agent_with_little_capacity_does_not_keep_an_absent_one_from_being_used() {
+        let agent = |node, slots| Candidate { node, slots, ..Candidate::default() };
+        let present = vec![agent(1, 100), agent(2, 100), agent(4, 2)];
+        let agents = Agents { present, absent: vec![agent(3, 100)], ..Agents::default() };
+        let holders = place_with_absent(&agents, 6, 3).unwrap();
+        assert!(holders.len() == 6 && holders.iter().all(|it| it.len() == 3 && it[2] == 3), "{holders:?}");
+    }
 }

@@ -195,6 +195,19 @@ fn absent_agents_get_only_the_replicas_for_which_too_few_are_present() {
 }
 
 #[test]
+fn agent_that_went_down_with_a_full_disk_blocks_no_topic() {
+    let (mut w, _) = cluster_with_topic(3, 1);
+    let full = (0..3).rfind(|agent| Some(*agent) != w.leader()).unwrap();
+    w.act(&Action::FullDisk { agent: full, free: 0, for_us: 3_600 * SECOND });
+    w.run_to(w.at + 15 * SECOND);
+    let creation = w.creation_of(1, 1);
+    assert!(w.ask_main_leader(creation).unwrap_err().what.contains("has too little disk space"));
+    assert_eq!(w.fail_agents(1), [full]);
+    let shards = w.create_topic_ok(1, 1);
+    assert_eq!(w.holders_of(shards[0]).last(), Some(&full));
+}
+
+#[test]
 fn topic_that_was_created_without_an_agent_can_be_deleted_before_that_returns() {
     let mut w = cluster(topic_plan(3));
     let absent = w.fail_agents(1)[0];
