@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Maximum lag behind the commit index, in entries, at which a learner counts as caught up.
 const CAUGHT_UP_ENTRIES: u64 = 64;
+/// Maximum size of those entries, unless they were committed just now. It is the most that may be in flight to a member.
+const CAUGHT_UP_BYTES: u64 = 1 << 20;
 /// A member that has not responded to the leader for this long counts as unresponsive rather than slow. This is twenty
 /// times the minimum election timeout.
 const UNRESPONSIVE_MIN: Duration = Duration::from_secs(5);
@@ -146,7 +148,10 @@ impl Group<'_> {
         let Some(peer) = self.status().peers.get(&node).filter(|_| self.has_state(node)) else {
             return node == self.host.me;
         };
-        let is_near = peer.matched.0 + CAUGHT_UP_ENTRIES >= self.status().committed.0;
+        let committed = self.status().committed;
+        let missing_bytes = self.raft.bytes_after(peer.matched).saturating_sub(self.raft.bytes_after(committed));
+        let keeps_up = self.recent_commit.is_some_and(|index| peer.matched >= index);
+        let is_near = self.lag(node) <= CAUGHT_UP_ENTRIES && (missing_bytes <= CAUGHT_UP_BYTES || keeps_up);
         peer.replicating && is_near && self.has_responded_recently(node)
     }
 

@@ -105,6 +105,7 @@ impl Replica {
             leases: Default::default(),
             awaiting_snapshot: Default::default(),
             links_down_since: Default::default(),
+            recent_commit: None,
             leading: LeaderState::default(),
             effects: Effects::new(seed.unwrap_or(options.boot.0)),
             timers: Timers::new(now.mono),

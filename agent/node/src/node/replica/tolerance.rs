@@ -51,8 +51,11 @@ impl Tolerance {
     }
 
     /// Samples the commit index and, on the leader, updates the set of lagging voters.
-    pub(crate) fn tick(&mut self, cx: &Context, now: Now) {
+    pub(crate) fn tick(&mut self, cx: &mut Context, now: Now) {
         self.sample(now.mono, cx.raft.committed());
+        // A log that has rested has no recent sample but the newest.
+        let previous = self.commits.iter().nth_back(1).filter(|(at, _)| now.mono.since(*at) < BEHIND_BY);
+        cx.recent_commit = previous.map(|(_, index)| *index);
         if !cx.raft.is_leader() {
             return self.behind.clear();
         }

@@ -1,8 +1,9 @@
-//! Bandwidth-limited links: saturation causes no election, and replication makes full use of fast or high-latency
-//! links.
+//! Bandwidth-limited links: saturation causes no election, replication makes full use of fast or high-latency links,
+//! and the copy to a new member is completed.
 
 use super::plan;
 use crate::sim::plan::{MS, SECOND};
+use crate::sim::store_request::{put, txn};
 use crate::sim::world::World;
 
 /// Runs three voters on links with the given bandwidth and one-way delay, keeping `in_flight` appends of `bytes` each
@@ -55,4 +56,50 @@ fn record_larger_than_send_window_causes_no_election() {
 fn send_window_grows_to_saturate_high_latency_link() {
     let used = saturate(1, 1_000_000, 80 * MS, 100, 8_000);
     assert!(used >= 70, "{used} % of the link");
+}
+
+/// The log has fewer entries than a learner may lack, but copying them takes 25 s. New voters that still lacked them
+/// would block the appends meanwhile.
+#[test]
+fn learner_becomes_a_voter_only_when_it_has_nearly_all_bytes() {
+    let mut plan = plan(3);
+    plan.knobs.segment_bytes = 1 << 20;
+    plan.knobs.checkpoint_entries = 10_000;
+    let mut w = World::new(plan);
+    w.machines[1..].iter_mut().for_each(|machine| machine.retired = true);
+    w.wait_for("one agent leads", 15 * SECOND, |w| w.leader().is_some());
+    let append = |w: &mut World, bytes| {
+        let operation = w.begin_sized_append(0, 15 * SECOND, bytes);
+        w.wait_for("an append ends", 16 * SECOND, |w| w.is_finished(operation));
+        assert_eq!(w.outcome(operation).label(), "ok");
+    };
+    (0..42).for_each(|_| append(&mut w, 60_000));
+    w.run_to(w.at + 5 * SECOND);
+    w.network.bytes_per_second = Some(100_000);
+    for agent in 1..3 {
+        w.machines[agent].retired = false;
+        w.start_at(agent, w.at);
+    }
+    for _ in 0..10 {
+        w.run_to(w.at + 3 * SECOND);
+        append(&mut w, 0);
+    }
+    assert_eq!(w.voters(), 3);
+}
+
+/// The snapshot takes twice as long as a member waits for it at first.
+#[test]
+fn snapshot_arrives_over_a_slow_link() {
+    let mut w = World::new(plan(3));
+    w.wait_converged(15 * SECOND);
+    w.run_to(w.at + SECOND);
+    let leader = w.leader().unwrap();
+    for key in 0..50 {
+        w.write_ok(leader, txn(Vec::new(), vec![put(&format!("key{key}"), vec![b'x'; 4_000], None)]));
+    }
+    let member = (leader + 1) % 3;
+    w.fall_behind_trim(member);
+    w.network.bytes_per_second = Some(10_000);
+    w.wait_for("the member has a snapshot", 240 * SECOND, |w| w.counters.get("states taken from others") > 0);
+    w.wait_for("it has a state", 10 * SECOND, |w| w.machines[member].has_state());
 }

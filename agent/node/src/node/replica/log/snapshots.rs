@@ -52,6 +52,8 @@ pub(crate) struct Snapshots {
     /// peer that has left the Raft group.
     notified_peers: BTreeSet<u64>,
     download: Option<SnapshotDownload>,
+    /// The number of consecutive downloads that have timed out although their sources were connected.
+    timeouts: u32,
     /// The snapshot downloads that failed because the snapshot was invalid or unavailable at the source. Each is a pair
     /// of the source's node id and the snapshot index.
     failed_sources: BTreeSet<(u64, LogIndex)>,
@@ -110,6 +112,7 @@ impl Snapshots {
         cx.awaiting_snapshot.retain(|node| NodeId::new(*node).is_some_and(|node| members.contains(&node)));
         if !cx.applied.lacks_state {
             self.offered_since = None;
+            self.timeouts = 0;
             return;
         }
         if is_report_due {
@@ -120,7 +123,8 @@ impl Snapshots {
                 self.announce_missing_state(host, cx, node);
             }
         }
-        if self.download.as_ref().is_some_and(|download| now.mono >= download.deadline) {
+        if let Some(download) = self.download.as_ref().filter(|download| now.mono >= download.deadline) {
+            self.timeouts += u32::from(host.peers.is_up(download.source));
             self.skip_source();
         }
         if self.download.is_none() {
@@ -131,7 +135,7 @@ impl Snapshots {
             }
             let waited = self.offered_since.map_or(Duration::ZERO, |since| now.mono.since(since));
             if let Some((index, Report { hash, is_confirmed }, source)) = self.choose(host, cx, fitting, waited) {
-                let (id, deadline) = (cx.token(), now.mono.after(RESPONSE_TIMEOUT));
+                let (id, deadline) = (cx.token(), now.mono.after(self.first_chunk_timeout()));
                 self.download =
                     Some(SnapshotDownload { index, hash, source, is_confirmed, id, deadline, bytes: Vec::new() });
                 send_state_message(host, cx, source, Class::Peer, StateMessage::Ask { id, index, at: 0 });
@@ -140,6 +144,11 @@ impl Snapshots {
                 self.failed_sources.clear();
             }
         }
+    }
+
+    /// Returns the time to wait for the first chunk. It doubles with each timeout, because the link may be slow.
+    fn first_chunk_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT.saturating_mul(2u32.saturating_pow(self.timeouts)).min(LARGE_SNAPSHOT_TIMEOUT)
     }
 
     fn announce_missing_state(&mut self, host: &Host, cx: &mut Context, node: u64) {
