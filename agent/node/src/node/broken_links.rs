@@ -13,11 +13,44 @@ use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The outages of a link add up unless it has worked for this long between them.
+const HEALED_AFTER: Duration = Duration::from_secs(30);
+
+/// The total length of the recent outages of a link. One that works only for moments thus counts as broken.
+#[derive(Debug, Default)]
+struct Downtime {
+    total: Duration,
+    /// The last time at which the link was seen down, and whether it has been seen up since.
+    last: Option<(Mono, bool)>,
+}
+
+impl Downtime {
+    /// Records the state of the link, and returns whether it is broken.
+    fn observe(&mut self, now: Mono, is_down: bool) -> bool {
+        if !is_down {
+            self.last = self.last.map(|(at, _)| (at, true));
+            return false;
+        }
+        match self.last.replace((now, false)) {
+            Some((at, false)) => self.total += now.since(at),
+            Some((at, true)) if now.since(at) < HEALED_AFTER => {}
+            _ => self.total = Duration::ZERO,
+        }
+        self.total >= BROKEN_AFTER
+    }
+}
+
 /// What one replica has observed about the links of its log.
 #[derive(Debug, Default)]
 pub(super) struct LinkWatch {
-    /// On the leader, the time since which another voter has been better connected, or of the last attempt to hand over.
-    outmatched_since: Option<Mono>,
+    /// On the leader, whether another voter is better connected.
+    is_outmatched: bool,
+    /// For how long that has been so since the last attempt to hand over.
+    own: Downtime,
+    /// The boot ids of the processes to which `own` refers.
+    cut_off_boots: BTreeSet<u64>,
+    /// For how long the preferred leader has lacked a link.
+    preferred: Downtime,
     /// The last time at which the preferred leader had a broken link.
     preferred_broken_at: Option<Mono>,
 }
@@ -27,30 +60,35 @@ impl LinkWatch {
     pub(super) fn tick(&mut self, host: &Host, replica: &mut Replica, now: Now) {
         let group = Group::new(host, &replica.cx, now);
         let preferred_down_for = group.preferred_leader(host).and_then(|node| group.link_down_for(node));
-        if preferred_down_for.is_some_and(|time| time >= BROKEN_AFTER) {
+        if self.preferred.observe(now.mono, preferred_down_for.is_some()) || preferred_down_for >= Some(BROKEN_AFTER) {
             self.preferred_broken_at = Some(now.mono);
         }
         let cut_off = cut_off_voters(&group);
         let mut successors = better_connected(&group, replica, &cut_off);
-        if successors.is_empty() {
-            return self.outmatched_since = None;
+        self.is_outmatched = !successors.is_empty();
+        if self.is_outmatched {
+            // The time in which a process was dying says nothing about the link to its successor.
+            let boots = cut_off.iter().filter_map(|voter| Some(host.members.member(voter.get())?.boot)).collect();
+            if std::mem::replace(&mut self.cut_off_boots, boots).is_disjoint(&self.cut_off_boots) {
+                self.own = Downtime::default();
+            }
         }
-        let since = *self.outmatched_since.get_or_insert(now.mono);
+        let is_broken = self.own.observe(now.mono, self.is_outmatched);
         // The idle connection of a follower can outlive an agent that has died, but gossip then suspects that agent.
-        if now.mono.since(since) < BROKEN_AFTER || !cut_off.iter().any(|voter| group.is_alive(voter.get())) {
+        if !is_broken || !cut_off.iter().any(|voter| group.is_alive(voter.get())) {
             return;
         }
         successors.retain(|voter| would_stay_leader(&group, *voter));
         let cx = &mut replica.cx;
         if !successors.is_empty() && !cx.leading.is_transferring && cx.leading.transfer_turn.claim() {
-            self.outmatched_since = Some(now.mono);
+            self.own = Downtime::default();
             cx.signal(Signal::TransferToOneOf(successors, Transfer::BrokenLink));
         }
     }
 
     /// Returns whether a transfer may become due without a further input.
     pub(super) fn needs_ticks(&self) -> bool {
-        self.outmatched_since.is_some()
+        self.is_outmatched
     }
 
     /// Returns whether the `preferred` leader has all its links, and has had no broken one for `time`.

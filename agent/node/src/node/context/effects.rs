@@ -56,7 +56,7 @@ pub(crate) enum Transfer {
     Preferred,
     /// The leader's replica of a shard moves to another agent.
     Moving,
-    /// The leader of a shard has no connection to a voter that the successor reaches.
+    /// The leader has no connection to a voter that the successor reaches.
     BrokenLink,
     /// The leader cannot obtain the signing key, which another voter has.
     SigningKey,

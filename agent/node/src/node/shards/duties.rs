@@ -124,8 +124,9 @@ impl Duties {
     }
 }
 
-/// Returns how long a leader leads before it transfers to the preferred agent, and the first delay between attempts: a minute with
-/// the default settings. It bounds how often balancing interrupts appends, and how soon it undoes an operator's transfer.
+/// Returns how long a leader leads before it transfers to the preferred agent, and the first delay between
+/// attempts: a minute with the default settings. It bounds how often balancing interrupts appends, and how soon it undoes
+/// an operator's transfer.
 fn preferred_interval(group: &Group<'_>) -> Duration {
     let stabilization = group.settings(group.host).stabilization(0);
     stabilization.saturating_mul(6).clamp(PREFERRED_INTERVAL_MIN, PREFERRED_INTERVAL_MAX)

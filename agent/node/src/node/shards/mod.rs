@@ -9,7 +9,6 @@
 //! | `schedule`, `budget` | which replica runs next, and the memory that it may use |
 //! | `pulses`, `rest`, `holders` | the contact between agents while replicas rest, and the changes that wake them |
 //! | `moves` | the membership changes with which a leader follows the catalog |
-//! | `broken_links` | moving leadership to a voter that the others reach |
 //! | `offers` | offering recovered logs to the catalog |
 //! | `window` | the send window that the replicas share |
 //! | `reporting` | reports on the replicas, for other agents |

@@ -106,6 +106,28 @@ fn link_that_heals_only_briefly_does_not_get_the_leader_back() {
     w.wait_for("the preferred agent leads", 60 * SECOND, |w| w.unsettled_shard().is_none());
 }
 
+#[test]
+fn leader_moves_away_from_a_link_that_keeps_breaking_and_does_not_return() {
+    let mut plan = topic_plan(3);
+    plan.knobs.stabilization_us = 5 * SECOND;
+    let (mut w, shards) = growing_cluster(plan, 3, (1, 3));
+    w.wait_for("the preferred agent leads", 60 * SECOND, |w| w.unsettled_shard().is_none());
+    let holders = w.holders_of(shards[0]);
+    let flap = |w: &mut World, times| {
+        for _ in 0..times {
+            w.cut_link(holders[0], holders[1]);
+            w.run_to(w.at + 11 * SECOND);
+            w.act(&Action::Heal);
+            w.run_to(w.at + 4 * SECOND);
+        }
+        w.shard_leaders()
+    };
+    let moved = flap(&mut w, 4);
+    assert_eq!(moved[0].map(|(leader, _)| leader), Some(holders[2]));
+    assert_eq!(flap(&mut w, 8), moved);
+    w.assert_no_violation();
+}
+
 /// A replica that has moved away cannot retract its report of a broken link to the preferred leader.
 #[test]
 fn report_of_a_former_member_does_not_keep_the_preferred_leader_away() {
