@@ -178,8 +178,10 @@ fn absent_capacity(group: &Group<'_>, node: u64) -> Option<Capacity> {
         return Some(Capacity::of(report));
     }
     let usable = shards.reports.values().map(Capacity::of).filter(|it| it.replicas_max > 0 && it.disk_slots > 0);
-    let assumed = usable.min_by_key(|it| it.replicas_max)?;
-    Some(shards.capacity_of(node).map_or(assumed, |known| Capacity { replicas_max: known.replicas_max, ..assumed }))
+    match (shards.capacity_of(node), usable.min_by_key(|it| it.replicas_max)) {
+        (Some(known), Some(assumed)) => Some(Capacity { replicas_max: known.replicas_max, ..assumed }),
+        (known, assumed) => known.or(assumed),
+    }
 }
 
 /// Describes a registered agent for placement, or returns why it takes no replica. The reason follows the agent's name.
