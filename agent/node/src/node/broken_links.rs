@@ -67,7 +67,7 @@ impl LinkWatch {
         let mut successors = better_connected(&group, replica, &cut_off);
         self.is_outmatched = !successors.is_empty();
         if self.is_outmatched {
-            // The time in which a process was dying says nothing about the link to its successor.
+            // Downtime that was measured to another process, as before a restart, does not count.
             let boots = cut_off.iter().filter_map(|voter| Some(host.members.member(voter.get())?.boot)).collect();
             if std::mem::replace(&mut self.cut_off_boots, boots).is_disjoint(&self.cut_off_boots) {
                 self.own = Downtime::default();

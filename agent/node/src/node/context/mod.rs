@@ -96,7 +96,7 @@ pub(crate) struct Context {
     pub(crate) awaiting_snapshot: BTreeSet<u64>,
     /// The links between running members that are down, each with the lower node id first. Written by `unreachable`.
     pub(crate) links_down_since: BTreeMap<[u64; 2], Mono>,
-    /// The commit index of a second or two ago. Written by `tolerance`.
+    /// The commit index of one to five seconds ago, if it was sampled. Written by `tolerance`.
     pub(crate) recent_commit: Option<LogIndex>,
     /// The leader-only state. Written by `autopilot` and `leadership`.
     pub(crate) leading: LeaderState,

@@ -55,7 +55,7 @@ impl UnreachableVoters {
         // A disconnected member cannot retract its report.
         let lifetime_of =
             |node| if node == host.me.get() || host.peers.is_up(node) { lifetime } else { REPORT_LIFETIME };
-        // Neither can a former member, which may have deleted its replica.
+        // A former member may have deleted its replica, and then never retracts its report.
         self.reports.retain(|node, report| {
             now.mono.since(report.at) < lifetime_of(*node) && (*node == host.me.get() || may_report(host, cx, *node))
         });
