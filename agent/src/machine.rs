@@ -97,7 +97,8 @@ pub mod registry {
     //! behind the log.
 
     pub use crate::machine::bootstrap::Registration;
-    pub use quorate_node::machine::registry::{Command, LEVEL_BASE, PinnedRole, Registry, RegistryItem};
+    pub use quorate_node::machine::registry::{Command, PinnedRole, Registry, RegistryItem};
+    pub use quorate_protocol::levels::LEVEL_BASE;
 
     // The names of earlier releases.
     #[doc(hidden)]

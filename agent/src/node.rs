@@ -32,7 +32,7 @@ pub mod level {
     //! Feature levels. The level of a log identifies the features that all its members support. It is replicated, is raised
     //! once all members support a higher one, and is never lowered.
     //!
-    //! [`quorate_node::node::level`] has the details.
+    //! [`quorate_protocol::levels`] has the details.
 
     pub use quorate_node::node::level::{
         EXPECTS, FEATURE_LEVEL, HEARS_NEWS, expects, features, hears_news, is_founder, supported,

@@ -4,11 +4,8 @@ use crate::api::progress::Progress;
 use crate::api::{Code, Effect, Failure};
 use crate::consumers::Commit;
 use crate::has_fields::with_fields;
+use crate::levels::{LEVEL_DEDUP, LEVEL_KEYS, LEVEL_PINS};
 use serde::{Deserialize, Serialize};
-
-/// The feature level of the agents that count each append of a merged request.
-#[doc(hidden)]
-pub const LEVEL_MERGED_APPENDS: u32 = 10;
 
 /// Returns whether a request of this many `appends` was refused for a reason that may concern only some of them. The client
 /// then resends each alone, and the agent counts only those requests.
@@ -63,11 +60,11 @@ impl AppendOptions {
     #[doc(hidden)]
     pub fn level(&self) -> u32 {
         let level = |expect: &Expect| match expect {
-            Expect::Next(_) | Expect::NextIn { .. } | Expect::Untouched { .. } => 4,
-            Expect::Held { .. } => 6,
-            Expect::Machine { .. } => 7,
+            Expect::Next(_) | Expect::NextIn { .. } | Expect::Untouched { .. } => LEVEL_DEDUP,
+            Expect::Held { .. } => LEVEL_KEYS,
+            Expect::Machine { .. } => LEVEL_PINS,
         };
-        self.expect.iter().map(level).max().unwrap_or(4)
+        self.expect.iter().map(level).max().unwrap_or(LEVEL_DEDUP)
     }
 
     /// Adds a consumer position to commit atomically with the append.

@@ -4,7 +4,7 @@
 //! owners.
 
 use crate::has_fields::with_fields;
-use crate::kafka_settings::LEVEL_KAFKA_TOPICS;
+use crate::levels::{LEVEL_CONSUMERS, LEVEL_FENCING, LEVEL_KAFKA_TOPICS, LEVEL_LEASES, LEVEL_SHORT_PAGES};
 use crate::limits::Illegal;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -17,13 +17,6 @@ pub const LEASE_DEFAULT: Duration = Duration::from_secs(10);
 /// clients rely on no more than that, and never wait longer, so they could not commit at all on slow disks otherwise.
 #[doc(hidden)]
 pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The feature level that introduced [`ConsumerRequest::OpenWithLease`].
-#[doc(hidden)]
-pub const LEVEL_LEASES: u32 = 10;
-/// The feature level that introduced [`FencedCommit`].
-const LEVEL_FENCED_COMMITS: u32 = 11;
-/// The feature level of the agents that serve [`ConsumerRequest::ListUpTo`].
-const LEVEL_SHORT_PAGES: u32 = 12;
 
 /// Validates the duration of a lease.
 #[doc(hidden)]
@@ -212,10 +205,10 @@ impl ConsumerRequest {
     pub fn level(&self) -> u32 {
         match self {
             Self::FencedCommit(FencedCommit { note: Some(_), .. }) => LEVEL_KAFKA_TOPICS,
-            Self::Fence { .. } | Self::FencedCommit(_) => LEVEL_FENCED_COMMITS,
+            Self::Fence { .. } | Self::FencedCommit(_) => LEVEL_FENCING,
             Self::OpenWithLease { .. } => LEVEL_LEASES,
             Self::ListUpTo { .. } => LEVEL_SHORT_PAGES,
-            _ => 4,
+            _ => LEVEL_CONSUMERS,
         }
     }
 

@@ -9,9 +9,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The feature level that introduced these settings, deleted names, producers' timestamps and the metadata of commits.
-pub const LEVEL_KAFKA_TOPICS: u32 = 12;
-
 /// What an unknown name, and a new topic with one partition, is to Kafka clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

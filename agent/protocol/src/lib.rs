@@ -24,6 +24,7 @@ pub mod history;
 pub mod kafka_names;
 pub mod kafka_settings;
 pub mod kv;
+pub mod levels;
 pub mod limits;
 pub mod listing;
 pub mod log;

@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The lowest feature level at which agents report the [`Completeness`] of their lists.
-pub const LEVEL_COMPLETENESS: u64 = 12;
-
 /// Whether an agent's lists of members and services describe the whole cluster as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

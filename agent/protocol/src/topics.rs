@@ -4,15 +4,14 @@
 
 use crate::api::failure::{Code, Effect, Failure};
 use crate::capacity::TableUsage;
-use crate::compaction::{Compaction, CompactionStatus, LEVEL_COMPACTION};
+use crate::compaction::{Compaction, CompactionStatus};
 use crate::has_fields::with_fields;
+use crate::levels::{LEVEL_COMPACTION, LEVEL_MANY_SHARDS, LEVEL_TOPICS};
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The feature level (cluster-wide format version) that topics require.
-pub const LEVEL_TOPICS: u32 = 8;
 /// The maximum number of shards in one topic.
 pub const TOPIC_SHARDS_MAX: u32 = 128;
 /// The maximum number of shards in a cluster below feature level 12. From that level on, it is 8,192.
@@ -27,9 +26,6 @@ pub const HOLDERS_MAX: usize = 64;
 pub const SHARD_REPLICAS_MAX_DEFAULT: u32 = 64;
 /// The most replicas that one agent holds below feature level 12. From that level on, it is 4,096.
 pub const SHARD_REPLICAS_MAX_CEILING: u32 = 128;
-/// The feature level from which idle shards rest, and the limits are [`ShardLimits::MANY`].
-#[doc(hidden)]
-pub const LEVEL_MANY_SHARDS: u32 = 12;
 
 /// The limits on shards at one feature level.
 #[doc(hidden)]

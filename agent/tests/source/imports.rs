@@ -30,7 +30,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
     (
         "agent/protocol",
         &[
-            "capacity codec duration has_fields hints history limits listing log producer_epoch quorum spelling units api/failure api/log_id api/measures api/progress api/tail",
+            "capacity codec duration has_fields hints history levels limits listing log producer_epoch quorum spelling units api/failure api/log_id api/measures api/progress api/tail",
             "consumers",
             "append_options retention services shared_facts api/machine api/reason",
             "compaction",

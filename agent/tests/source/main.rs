@@ -7,7 +7,9 @@ mod skip;
 
 mod cancel_safety;
 mod ci_index;
+mod files;
 mod imports;
+mod levels;
 mod profiles;
 mod reference_tables;
 mod skipped_tests;

@@ -1,21 +1,14 @@
 //! Checks that a test which lacks a prerequisite cannot pass unnoticed if `QUORATE_NO_SKIPS=1`.
 
+use crate::files::{rust_files, workspace};
 use crate::skip::{ALLOWED, listed, may_skip};
 use std::fs;
-use std::path::{Path, PathBuf};
 
 const LIST: &str = "# root: a comment\nIPv6: some kernels disable it\nhaproxy\n";
 
 /// The folders that contain tests, relative to the workspace.
 const TEST_FOLDERS: [&str; 6] =
     ["agent/tests", "certs/tests", "membership/tests", "raft/src/wal/tests", "raft/tests", "transport/tests"];
-
-fn rust_files(path: PathBuf) -> Vec<PathBuf> {
-    if path.is_dir() && !path.ends_with("node_modules") {
-        return fs::read_dir(path).unwrap().flat_map(|entry| rust_files(entry.unwrap().path())).collect();
-    }
-    if path.extension().is_some_and(|extension| extension == "rs") { vec![path] } else { Vec::new() }
-}
 
 #[test]
 fn any_prerequisite_may_be_missing_unless_skips_are_forbidden() {
@@ -39,7 +32,7 @@ fn every_allowed_skip_has_a_reason() {
 
 #[test]
 fn no_test_prints_its_own_skip_message() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = workspace();
     let files = TEST_FOLDERS.into_iter().flat_map(|folder| rust_files(root.join(folder)));
     for file in files.filter(|file| !file.ends_with("harness/skip.rs")) {
         for line in fs::read_to_string(&file).unwrap().to_lowercase().lines() {

@@ -6,7 +6,7 @@ use crate::harness::own::OwnCluster;
 use quorate::Identity;
 use quorate::client::JoinTokenOptions;
 use quorate_protocol::access::{Owner, OwnerRole};
-use quorate_protocol::api::LEVEL_FENCING;
+use quorate_protocol::levels::LEVEL_FENCING;
 
 /// Starts the development agent `n1`, whose Kafka port needs no token.
 pub(super) fn start_with_kafka() -> Cluster {

@@ -153,7 +153,7 @@ impl Client {
         let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
         let kind = |timeout_ms| RequestKind::Access { call: call.clone(), timeout_ms };
         let what = if matches!(request, AccessRequest::DnsNames(_)) { "manage DNS names" } else { "manage access" };
-        let level = RequiredLevel { level: request.level().into(), what };
+        let level = RequiredLevel { level: request.level(), what };
         let retries = Retries::repeatable(request.is_query(), deadline).at_level(level);
         match self.request(retries.expecting(Expectation::Delayed), kind).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("access")),

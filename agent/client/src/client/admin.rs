@@ -17,7 +17,7 @@ impl Client {
     /// handshake, or `None` if the client is not connected.
     #[doc(hidden)]
     pub async fn supported_level(&self) -> Option<u64> {
-        self.shared.session.lock().await.as_ref().map(|session| session.level())
+        self.shared.session.lock().await.as_ref().map(|session| session.level().into())
     }
 
     /// Makes the connected agent leave the cluster permanently. Use a [pinned](super::ConnectOptions::pinned) client to

@@ -12,6 +12,7 @@ use futures_core::Stream;
 use quorate_protocol::api::{Code, Overview, RequestKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply};
 use quorate_protocol::fields;
+use quorate_protocol::levels::{LEVEL_FACT_EVENTS, LEVEL_PARTIAL_REPLIES};
 
 use quorate_protocol::record::Record;
 
@@ -27,9 +28,6 @@ use tokio::time::{Instant, timeout_at};
 /// The number of events that the client buffers for a slow reader. When this buffer is full, the agent buffers further
 /// events, and eventually drops some.
 const EVENT_BUFFER_MAX: usize = 1024;
-/// The minimum feature level (cluster-wide format version) at which agents report two things: query handlers that
-/// failed, and changes to the cluster's gossiped key-value pairs (facts).
-const LEVEL_FAILURES_AND_FACTS: u64 = 5;
 
 /// A query to send to cluster members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,7 +99,7 @@ impl Client {
         let Query { name, payload, members } = query;
         let timeout_ms = agent_timeout_ms(self.timeout);
         let request = |level| match level {
-            LEVEL_FAILURES_AND_FACTS.. => Ok(RequestKind::QueryWithFailures { name, payload, members, timeout_ms }),
+            LEVEL_PARTIAL_REPLIES.. => Ok(RequestKind::QueryWithFailures { name, payload, members, timeout_ms }),
             _ => Ok(RequestKind::Query { name, payload, members, timeout_ms }),
         };
         let (recv, send) = self.open_stream_for_level(request, deadline).await?;
@@ -210,7 +208,7 @@ impl Client {
     async fn open_stream(&self, request: RequestKind, deadline: Instant) -> Result<(RecvHalf, SendHalf), ClientError> {
         let checked = |level| {
             if matches!(&request, RequestKind::Watch { kinds } if kinds.iter().any(|kind| kind == FACT)) {
-                RequiredLevel { level: LEVEL_FAILURES_AND_FACTS, what: "report changes of facts" }.check(level)?;
+                RequiredLevel { level: LEVEL_FACT_EVENTS, what: "report changes of facts" }.check(level)?;
             }
             Ok(request)
         };
@@ -221,7 +219,7 @@ impl Client {
     /// feature level (cluster-wide format version) that the agent supports.
     pub(super) async fn open_stream_for_level(
         &self,
-        request: impl FnOnce(u64) -> Result<RequestKind, ClientError>,
+        request: impl FnOnce(u32) -> Result<RequestKind, ClientError>,
         deadline: Instant,
     ) -> Result<(RecvHalf, SendHalf), ClientError> {
         let session = self.main_log().shared.session(deadline).await?;

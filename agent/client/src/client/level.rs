@@ -3,23 +3,19 @@
 use super::connection::Connection;
 use super::error::ClientError;
 use quorate_protocol::api::{Code, not_applied};
+use quorate_protocol::levels;
 use tokio::time::Instant;
 
-/// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
-/// the handshake, as a bit shift.
-pub(super) const LEVEL_SHIFT: u32 = 8;
-const LEVEL_MASK: u64 = 0xff;
-
 /// Returns the highest feature level (cluster-wide format version) that the connected agent supports.
-pub(super) fn level_of(connection: &Connection) -> u64 {
-    (connection.welcome().features >> LEVEL_SHIFT) & LEVEL_MASK
+pub(super) fn level_of(connection: &Connection) -> u32 {
+    levels::from_features(connection.welcome().features)
 }
 
 /// The feature level (cluster-wide format version) that an agent must support to handle a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequiredLevel {
     /// The minimum feature level (cluster-wide format version).
-    pub(super) level: u64,
+    pub(super) level: u32,
     /// The operation, phrased to follow "cannot" in the error message.
     pub(super) what: &'static str,
 }
@@ -29,7 +25,7 @@ impl RequiredLevel {
     pub(super) const NONE: Self = Self { level: 0, what: "" };
 
     /// Fails if an agent that supports `level` cannot handle the request.
-    pub(super) fn check(self, level: u64) -> Result<(), ClientError> {
+    pub(super) fn check(self, level: u32) -> Result<(), ClientError> {
         let Self { level: needed, what } = self;
         if level >= needed {
             return Ok(());

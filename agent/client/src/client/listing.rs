@@ -5,7 +5,8 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::{Client, unexpected};
 use quorate_protocol::api::{Code, Member, RequestKind};
-use quorate_protocol::listing::{Completeness, LEVEL_COMPLETENESS, Listing};
+use quorate_protocol::levels::LEVEL_COMPLETENESS;
+use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::wire::rpc::Response;
 use tokio::time::Instant;
 

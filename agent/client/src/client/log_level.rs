@@ -4,7 +4,8 @@ use super::Client;
 use super::error::ClientError;
 use super::level::KnownLevel;
 use crate::mutex::lock;
-use quorate_protocol::api::{Code, Failure, LEVEL_FENCING, LevelProtocol};
+use quorate_protocol::api::{Code, Failure, LevelProtocol};
+use quorate_protocol::levels::LEVEL_FENCING;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -99,7 +99,7 @@ impl Client {
         level: u32,
         retries: &mut Retries,
     ) -> Result<bytes::Bytes, ClientError> {
-        *retries = retries.at_level(RequiredLevel { level: level.into(), what: "serve this request" });
+        *retries = retries.at_level(RequiredLevel { level, what: "serve this request" });
         let frame =
             |id, timeout_ms, _| Request::Ask(RequestKind::Machine { request: request.clone(), timeout_ms }).encode(id);
         match self.retry(retries, frame).await? {

@@ -9,6 +9,7 @@ use super::error::ClientError;
 use super::level::level_of;
 use super::probe_budget::ProbeBudget;
 use crate::mutex::lock;
+use quorate_protocol::levels::LEVEL_SHARED_RELAYS;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,8 +23,6 @@ const STREAMS_MAX: usize = 48;
 /// The maximum number of independent readers on one connection to an agent below `LEVEL_SHARED_RELAYS`. If that agent
 /// relays them, an unread stream occupies up to a quarter of the window that they share.
 const READERS_MAX: usize = 3;
-/// The feature level from which a relay ends an unread tail before it blocks others.
-const LEVEL_SHARED_RELAYS: u64 = 12;
 /// The delay after which the next agent is tried while earlier attempts are still pending.
 const STAGGER: Duration = Duration::from_millis(200);
 /// The delay after which a connected agent gets another attempt while one is pending. An agent that relays may be

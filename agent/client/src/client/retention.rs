@@ -21,7 +21,7 @@ impl Client {
     /// If the future is dropped, the request may still be carried out.
     pub async fn keep(&self, request: RetentionRequest) -> Result<RetentionStatus, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let needed = RequiredLevel { level: request.level().into(), what: "handle this retention request" };
+        let needed = RequiredLevel { level: request.level(), what: "handle this retention request" };
         let kind = |timeout_ms| RequestKind::Keep { ask: request.clone(), timeout_ms };
         let retries = Retries::repeatable(request == RetentionRequest::Show, deadline).at_level(needed);
         match self.request(retries, kind).await {

@@ -6,10 +6,8 @@ use super::error::ClientError;
 use super::level::RequiredLevel;
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec::encode_named;
-use quorate_protocol::services::{
-    CheckDefinition, CheckState, Instances, LEVEL_SERVICE_DETAILS, LEVEL_SERVICE_REQUESTS, Service, ServiceDefinition,
-    ServiceRequest,
-};
+use quorate_protocol::levels::{LEVEL_SERVICE_DETAILS, LEVEL_SERVICE_REQUESTS};
+use quorate_protocol::services::{CheckDefinition, CheckState, Instances, Service, ServiceDefinition, ServiceRequest};
 use std::path::PathBuf;
 use tokio::time::Instant;
 
@@ -129,14 +127,12 @@ impl Client {
         }
         let needed = match request.is_basic() {
             true => RequiredLevel { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" },
-            false => {
-                RequiredLevel { level: LEVEL_SERVICE_DETAILS.into(), what: "use such names, ids, labels or checks" }
-            }
+            false => RequiredLevel { level: LEVEL_SERVICE_DETAILS, what: "use such names, ids, labels or checks" },
         };
         let ask = |level| {
             needed.check(level)?;
             let request = encode_named(request);
-            Ok(match level >= LEVEL_SERVICE_DETAILS.into() {
+            Ok(match level >= LEVEL_SERVICE_DETAILS {
                 true => RequestKind::ChangeInstances { request },
                 false => RequestKind::ChangeServices { request },
             })

@@ -261,7 +261,7 @@ impl Session {
     }
 
     /// Returns the highest feature level (cluster-wide format version) that the agent supports.
-    pub(super) fn level(&self) -> u64 {
+    pub(super) fn level(&self) -> u32 {
         level_of(&self.connection)
     }
 

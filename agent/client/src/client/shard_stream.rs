@@ -7,12 +7,13 @@ use super::level::{RequiredLevel, level_of};
 use super::pool::{Dialler, Lane, Link, StreamSlot};
 use super::routes::Routes;
 use quorate_protocol::api::RequestKind;
-use quorate_protocol::topics::{Bind, LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse};
+use quorate_protocol::levels::LEVEL_TOPICS;
+use quorate_protocol::topics::{Bind, TopicFilter, TopicRequest, TopicResponse};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_TOPICS as u64, what: "serve topics" };
+pub(super) const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_TOPICS, what: "serve topics" };
 
 /// One shard at one agent.
 #[derive(Clone)]

@@ -8,18 +8,13 @@ use super::pool::Lane;
 use super::session::Session;
 use super::tail_connections::TailConnection;
 use quorate_protocol::api::{RecordFilter, TailFrom};
+use quorate_protocol::levels::{LEVEL_RECORD_TAILS, LEVEL_TAIL_PROGRESS};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The minimum feature level (cluster-wide format version) at which agents can send individual records instead of whole
-/// log entries.
-const LEVEL_RECORDS: u64 = 4;
-/// The minimum feature level (cluster-wide format version) at which agents send progress reports to a tail that reads
-/// whole entries and filters by stream or key. A report says how far the agent has searched the log.
-const LEVEL_PROGRESS: u64 = 5;
 /// The timeout for opening a stream to a shard at one agent.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a stalled agent may be silent before that is reported. It can still send the records that it has.
@@ -77,8 +72,8 @@ impl TailSource {
         let (recv, mut send) = stream.split();
         let is_filtered = from.stream.is_some() || from.key.is_some();
         let request = match filter {
-            Some(filter) if session.level() >= LEVEL_RECORDS => Request::Records(from, Box::new(filter.clone())),
-            _ if is_filtered && session.level() >= LEVEL_PROGRESS => Request::TailWithProgress(from),
+            Some(filter) if session.level() >= LEVEL_RECORD_TAILS => Request::Records(from, Box::new(filter.clone())),
+            _ if is_filtered && session.level() >= LEVEL_TAIL_PROGRESS => Request::TailWithProgress(from),
             _ => Request::Tail(from),
         };
         send.send(request.encode(0)).await.map_err(|error| ClientError::of_stream(&error))?;

@@ -9,6 +9,7 @@ use super::{Client, unexpected};
 use quorate_protocol::api::{ReadLevel, RequestKind, Start, StreamInfo, StreamsRequest, TailFrom};
 use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::kafka_names::of_team;
+use quorate_protocol::levels::LEVEL_STREAMS;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The feature level (cluster-wide format version) that agents need to list streams.
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: 4, what: "report on streams" };
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STREAMS, what: "report on streams" };
 /// The timeout for fetching the number of records in the stream that a tail reads. It is short because the tail can
 /// continue without that number.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);

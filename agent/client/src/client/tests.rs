@@ -4,6 +4,7 @@
 
 use super::*;
 use quorate_certs::{AgentName, Authority, ClusterId, Role, Subject, Validity};
+use quorate_protocol::levels;
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{LogIndex, Term, Wall};
@@ -279,7 +280,7 @@ async fn plain_append_retries_only_temporary_not_applied_failures() {
 #[tokio::test]
 async fn conditional_append_is_sent_without_key_if_dedup_table_is_full() {
     use quorate_protocol::api::Idempotency;
-    let cluster = MockCluster { features: 4 << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let cluster = MockCluster { features: levels::to_features(4), ..MockCluster::new() };
     for (answer, effect) in [(acked(5, 1), None), (failed(Code::Unknown, Effect::Unknown), Some(Effect::Unknown))] {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = count.clone();
@@ -387,7 +388,7 @@ async fn unpluggable(agent: &MockAgent) -> (MockAgent, Arc<std::sync::atomic::At
 /// The requests have less time than the connection's idle timeout.
 #[tokio::test]
 async fn only_idempotent_append_is_repeated_when_agent_becomes_unreachable() {
-    let cluster = MockCluster { features: 4 << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let cluster = MockCluster { features: levels::to_features(4), ..MockCluster::new() };
     let (first, is_unplugged) = unpluggable(&cluster.mock_agent("a", |_| Reaction::Respond(acked(1, 1)))).await;
     let other = cluster.mock_agent("b", |_| Reaction::Respond(acked(2, 1)));
     let (client, records) = (cluster.client([&first]), [Record::of("x")]);

@@ -8,7 +8,7 @@ use super::format::{ITEM_BYTES_MAX, Invalid, OPTIONAL_FROM, SECTION_BYTES, Secti
 use crate::machine::{State, keys::Keys, log::LogMachine, retention::RetentionState};
 use bytes::Buf;
 use quorate_protocol::codec;
-use quorate_protocol::kv::LEVEL_KEYS;
+use quorate_protocol::levels::LEVEL_KEYS;
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_protocol::record::kv::STORE_STREAM;
 use quorate_raft::{Configuration, LogIndex, Run, Term};

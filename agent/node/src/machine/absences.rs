@@ -6,9 +6,6 @@ use quorate_raft::Wall;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The lowest feature level at which the log records absences.
-pub(crate) const LEVEL_ABSENCES: u32 = 12;
-
 /// A registered agent that is not running, or that the leader cannot reach.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence {

@@ -3,12 +3,9 @@
 
 use super::internal_command::{self, InternalCommand};
 use super::traits::ApplyContext;
+use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::record::{self, dedup_header::DedupHeader};
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
-
-/// The feature level (cluster-wide format version) from which leaders write deduplication headers into records. At
-/// lower levels, the header bytes are ignored.
-pub(crate) const LEVEL_DEDUP: u32 = 4;
 
 /// The parts of an entry that the deduplication and consumer state machines apply.
 pub(super) enum EntryContent {

@@ -8,8 +8,9 @@ use super::group_use::GroupUse;
 use super::keys::Keys;
 use super::teams::team_of;
 use super::traits::Machine;
-use quorate_protocol::api::idle::{Candidate, DropIdle, IdleQuery, LEVEL_IDLE, Usage};
+use quorate_protocol::api::idle::{Candidate, DropIdle, IdleQuery, Usage};
 use quorate_protocol::kafka_names;
+use quorate_protocol::levels::LEVEL_IDLE;
 use quorate_protocol::limits::STREAM_BYTES_MAX;
 use quorate_raft::mutant;
 

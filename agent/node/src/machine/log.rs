@@ -4,10 +4,10 @@
 
 use super::checkpoint_marker::CheckpointMarker;
 use super::cow_map::CowMap;
-use super::entry_content::LEVEL_DEDUP;
 use super::teams::Prefixes;
 use super::traits::{ApplyContext, Machine};
 use bytes::{Buf, BufMut, BytesMut};
+use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAMS_MAX};
 use quorate_protocol::record::{self, Malformed};
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};

@@ -11,17 +11,14 @@ use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
 use super::catalog_command::{CatalogCommand, Placement};
 use super::kafka_command::KafkaCommand;
-use super::settings::{AllSettings, LEVEL_URGENT, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
+use super::settings::{AllSettings, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
+use quorate_protocol::levels::{LEVEL_BASE, LEVEL_URGENT};
 use quorate_raft::mutant;
 use quorate_raft::wal::{Entry, EntryKind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The lowest feature level (cluster-wide format version). Every release that reads this log format supports this
-/// level.
-pub const LEVEL_BASE: u32 = 1;
 
 /// A change to the replicated registry of members, as stored in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -66,8 +66,6 @@ const VOTERS_MAX: u32 = 7;
 /// The maximum number of failures tracked per agent.
 pub const FLAPS_MAX: u32 = 16;
 
-/// The lowest feature level that has the setting [`URGENT_KEY`].
-pub(crate) const LEVEL_URGENT: u32 = 10;
 /// The key of the setting that [`AllSettings`] adds to [`KEYS`].
 pub const URGENT_KEY: &str = "replace_urgent_after";
 /// The default of [`URGENT_KEY`], in milliseconds.
@@ -153,7 +151,7 @@ impl Settings {
 #[doc(hidden)]
 pub struct AllSettings {
     pub base: Settings,
-    /// `None` below [`LEVEL_URGENT`].
+    /// `None` below the feature level `LEVEL_URGENT`.
     pub replace_urgent_after_ms: Option<u64>,
 }
 

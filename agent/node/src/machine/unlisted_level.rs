@@ -7,11 +7,11 @@ use super::registry::{Command, Registry};
 use super::sections::ExtraSection;
 
 /// The highest level that version 0.1.2 may find in the sections that it reads.
-pub(super) const LEVEL_MAX_0_1_2: u32 = 10;
+pub(super) const LISTED_LEVEL_MAX_0_1_2: u32 = 10;
 /// The highest level that version 0.1.3 may find in the sections that it reads.
-const LEVEL_MAX_0_1_3: u32 = 11;
+const LISTED_LEVEL_MAX_0_1_3: u32 = 11;
 /// The highest level that version 0.1.4 may find in the sections that it reads.
-const LEVEL_MAX_0_1_4: u32 = 12;
+const LISTED_LEVEL_MAX_0_1_4: u32 = 12;
 
 /// Defines a section with the unlisted level, capped at `$cap`. It is empty unless the level exceeds `$earlier_cap`.
 macro_rules! level_section {
@@ -33,10 +33,10 @@ macro_rules! level_section {
     };
 }
 
-level_section!(0x80FF, LEVEL_MAX_0_1_2, LEVEL_MAX_0_1_3);
-level_section!(0x8100, LEVEL_MAX_0_1_3, LEVEL_MAX_0_1_4);
+level_section!(0x80FF, LISTED_LEVEL_MAX_0_1_2, LISTED_LEVEL_MAX_0_1_3);
+level_section!(0x8100, LISTED_LEVEL_MAX_0_1_3, LISTED_LEVEL_MAX_0_1_4);
 // The true level, which no release reads.
-level_section!(0x8101, LEVEL_MAX_0_1_4, u32::MAX);
+level_section!(0x8101, LISTED_LEVEL_MAX_0_1_4, u32::MAX);
 
 impl Registry {
     fn capped_level(&self, earlier_cap: u32, cap: u32) -> Option<u32> {

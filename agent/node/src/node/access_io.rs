@@ -4,9 +4,6 @@ use super::signing_io::SigningKey;
 use crate::machine::access::AccessTable;
 use serde::{Deserialize, Serialize};
 
-/// The feature level from which agents append changes to the file of the access table.
-pub(super) const LEVEL_APPENDED_CHANGES: u32 = 12;
-
 /// A copy of the access table, with the id of the log that it comes from.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,8 +7,8 @@
 use crate::node::context::{Signal, Transfer};
 use crate::node::group::{BROKEN_AFTER, Group};
 use crate::node::host::Host;
-use crate::node::level::LEVEL_BROKEN_LINKS;
 use crate::node::replica::Replica;
+use quorate_protocol::levels::LEVEL_BROKEN_LINKS;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;

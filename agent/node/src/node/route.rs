@@ -9,8 +9,9 @@ use super::signing_io::SigningInput;
 use super::{Node, lineage, namesakes, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use quorate_protocol::fields;
+use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_protocol::listing::Listing;
-use quorate_protocol::topics::{LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse, TopicState};
+use quorate_protocol::topics::{TopicFilter, TopicRequest, TopicResponse, TopicState};
 use quorate_raft::{Mono, Now};
 
 impl Node {

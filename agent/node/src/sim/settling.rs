@@ -11,7 +11,7 @@ use super::machine::Machine;
 use super::plan::{AgentPlan, Knobs, MS, SECOND, letter};
 use super::random::Random;
 use super::world::World;
-use quorate_protocol::topics::LEVEL_TOPICS;
+use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_raft::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 

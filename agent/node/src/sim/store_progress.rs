@@ -7,9 +7,10 @@ use super::lock_client::TTL_US_MAX;
 use super::plan::{MS, SECOND, letter};
 use super::store_request::{StoreRequest, acquire, decode, first_write, get, keys_request, lock_name, put, txn};
 use super::world::World;
+use quorate_protocol::kv::TOTAL_BYTES_DEFAULT;
 use quorate_protocol::kv::locks::LockCommand;
 use quorate_protocol::kv::request::{Action, Body, KeysRequest, KeysResponse, Mutation};
-use quorate_protocol::kv::{LEVEL_KEYS, TOTAL_BYTES_DEFAULT};
+use quorate_protocol::levels::LEVEL_KEYS;
 
 /// The time limit for an agent to serve a request. It may first have to fetch a snapshot.
 const SERVE_WITHIN_US: u64 = 30 * SECOND;

@@ -12,13 +12,10 @@ pub use grant::{Grant, Resource, Right, SERVICE_GRANTS};
 #[doc(hidden)]
 pub use request::AccessCall;
 pub use request::JoinTerms;
-pub use request::{AccessRequest, AccessResponse, LEVEL_ACCESS, NewToken};
+pub use request::{AccessRequest, AccessResponse, NewToken};
 pub use request::{ApiCertificateRequest, ListPage, RowKey};
 pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 
-/// The feature level from which the table keeps expired credentials, and the revocation of a key covers its renewals.
-#[doc(hidden)]
-pub const LEVEL_RENEWAL_CHAINS: u32 = 10;
 /// The number of trusted authorities: the open one and the four before it, to which its links lead.
 #[doc(hidden)]
 pub const AUTHORITIES_MAX: usize = 5;

@@ -5,13 +5,10 @@ use super::dns_names::DnsNameChange;
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
 use crate::has_fields::with_fields;
+use crate::levels::{LEVEL_ACCESS, LEVEL_DNS_NAMES};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-
-/// The feature level that introduces the access table.
-pub const LEVEL_ACCESS: u32 = 9;
-const LEVEL_DNS_NAMES: u32 = 11;
 
 /// An encoded request, with the name of its sender. Any client may ask for the authority; all else
 /// needs an admin.

@@ -1,7 +1,8 @@
 //! The command with which agents get their Kafka broker ids.
 
-use super::{CommandProtocol, LEVEL_FENCING, NoError, Protocol};
+use super::{CommandProtocol, NoError, Protocol};
 use crate::codec::{self, Malformed};
+use crate::levels::LEVEL_FENCING;
 
 /// Broker ids are below this. librdkafka's `describe_cluster` reads the cluster id up to a zero byte, which must be
 /// the first byte of the controller's id.

@@ -1,6 +1,7 @@
 //! The query for the last record that trims have deleted from a stream.
 
-use super::{LEVEL_FENCING, Protocol, QueryProtocol};
+use super::{Protocol, QueryProtocol};
+use crate::levels::LEVEL_FENCING;
 use serde::{Deserialize, Serialize};
 
 /// The protocol of the query.

@@ -1,11 +1,10 @@
 //! The requests that measure how long consumers have been idle, and that drop the idle ones.
 
 use super::{CommandProtocol, NoError, Protocol, QueryProtocol};
+use crate::levels::LEVEL_IDLE;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The feature level from which a log records when its consumers are used.
-pub const LEVEL_IDLE: u32 = 12;
 /// How long a report that a Kafka group has members is valid. It bounds the idle time that is lost if the coordinator
 /// dies together with the members.
 pub const MEMBERS_LEASE: Duration = Duration::from_secs(1800);

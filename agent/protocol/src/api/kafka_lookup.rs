@@ -1,7 +1,8 @@
 //! The queries for what names mean to Kafka clients.
 
 use super::{Protocol, QueryProtocol};
-use crate::kafka_settings::{KafkaSettings, LEVEL_KAFKA_TOPICS};
+use crate::kafka_settings::KafkaSettings;
+use crate::levels::LEVEL_KAFKA_TOPICS;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

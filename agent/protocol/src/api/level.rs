@@ -1,10 +1,7 @@
 //! The query for the feature level of a log.
 
 use super::{Protocol, QueryProtocol};
-
-/// The lowest feature level at which a log fences producers by epoch and commits by token, and records each stream's
-/// last deleted offset.
-pub const LEVEL_FENCING: u32 = 11;
+use crate::levels::LEVEL_FENCING;
 
 /// The protocol of the query. Every client may send it, and a leader that supports it answers at any level.
 #[derive(Debug)]

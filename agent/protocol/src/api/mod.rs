@@ -41,7 +41,7 @@ pub use autopilot::{
 };
 pub use conflict::Conflict;
 pub use failure::{Code, Effect, Failure, PARTIAL_TRIM, WriteEffect, not_applied, read_failed};
-pub use level::{LEVEL_FENCING, LevelProtocol};
+pub use level::LevelProtocol;
 pub use machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, MachineRequest, NoError, Protocol, QueryProtocol};
 pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};
 pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};

@@ -2,13 +2,10 @@
 
 use super::machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
 use crate::has_fields::with_fields;
+use crate::levels::{LEVEL_PINS, LEVEL_STOP_REPORTS};
 use crate::limits::{Illegal, STREAM_BYTES_MAX, check_stream, shown};
 use serde::{Deserialize, Serialize};
 
-/// The feature level (cluster-wide format version) that introduced state machines and pins.
-pub const LEVEL_PINS: u32 = 7;
-/// The feature level that introduced the reports of stopped replicas.
-pub const LEVEL_STOP_REPORTS: u32 = 10;
 /// The maximum number of state machines in a log.
 pub const MACHINES_MAX: usize = 1024;
 /// The maximum number of named pins in a log.

@@ -6,9 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The minimum feature level (cluster-wide format version) at which leaders store how far a producer has read its
-/// input.
-pub const LEVEL_PROGRESS: u32 = 5;
 /// The maximum number of producer names in one lookup. With names of 256 bytes, the request stays below 70 KiB.
 pub const LOOKUP_NAMES_MAX: usize = 256;
 

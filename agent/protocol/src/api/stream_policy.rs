@@ -1,6 +1,7 @@
 //! The query for the retention policy of a stream.
 
-use super::{LEVEL_FENCING, Protocol, QueryProtocol};
+use super::{Protocol, QueryProtocol};
+use crate::levels::LEVEL_FENCING;
 use crate::retention::Policy;
 
 /// Returns the policy of a stream, even if it has no record.

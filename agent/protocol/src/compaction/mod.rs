@@ -9,11 +9,10 @@ pub use guard::{BaseInfo, BaseVerdict, ReadGuard};
 use crate::api::failure::{Code, Failure, not_applied};
 use crate::api::machine::{CommandProtocol, NoError, Protocol, QueryProtocol};
 use crate::has_fields::with_fields;
+use crate::levels::LEVEL_COMPACTION;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The feature level that compacted topics need.
-pub const LEVEL_COMPACTION: u32 = 12;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The settings of a compacted topic, which keeps at least the last record of each key. They never change.

@@ -32,15 +32,6 @@ pub const LOCK_WAITERS_MAX: usize = 1_024;
 /// The maximum number of holders and waiters of all locks together.
 pub const LOCK_LEASES_MAX: u64 = 16_384;
 
-/// The feature level that introduced keys and locks.
-pub const LEVEL_KEYS: u32 = 6;
-/// The feature level of agents that can decode a strict idempotency key.
-#[doc(hidden)]
-pub const LEVEL_STRICT_IDS: u32 = 10;
-/// The feature level of agents through which an admin can end the lock of another client.
-#[doc(hidden)]
-pub const LEVEL_UNLOCK: u32 = 10;
-
 /// Validates the name of a store: 1 to 64 characters from `A-Z a-z 0-9 . _ : / -`.
 pub fn check_store(store: &str) -> Result<(), Illegal> {
     if store.len() <= STORE_BYTES_MAX && check_stream(store).is_ok() {

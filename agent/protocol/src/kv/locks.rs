@@ -1,9 +1,10 @@
 //! The commands and queries of the state machine for locks. Commands are stored in the log.
 
 use super::binary;
-use super::limits::{LEVEL_KEYS, LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX, check_store, out_of_range};
+use super::limits::{LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX, check_store, out_of_range};
 use super::types::LockInfo;
 use crate::api::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
+use crate::levels::LEVEL_KEYS;
 use crate::limits::{Illegal, check_id};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

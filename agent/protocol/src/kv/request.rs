@@ -70,7 +70,7 @@ pub struct IdempotencyKey {
     pub client: String,
     pub id: String,
     /// Whether a used id is answered with [`Body::Repeated`] or [`Body::IdReused`]. It is set only for an agent that
-    /// supports [`LEVEL_STRICT_IDS`](super::LEVEL_STRICT_IDS), because older ones cannot decode it.
+    /// supports [`LEVEL_STRICT_IDS`](crate::levels::LEVEL_STRICT_IDS), because older ones cannot decode it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_strict: bool,
 }
@@ -178,7 +178,7 @@ impl KeysRequest {
         if let Action::Write(write) = &self.action { &write.client } else { "" }
     }
 
-    /// Makes the request decodable for an agent below [`LEVEL_STRICT_IDS`](super::LEVEL_STRICT_IDS).
+    /// Makes the request decodable for an agent below [`LEVEL_STRICT_IDS`](crate::levels::LEVEL_STRICT_IDS).
     pub fn relax_id(&mut self) {
         if let Action::Write(Write { id: Some(id), .. }) = &mut self.action {
             id.is_strict = false;

@@ -12,4 +12,4 @@ mod request;
 pub use check::{CHECKS_MAX, CheckDefinition, CheckState, CheckStatus, OUTPUT_BYTES_MAX};
 pub use definition::ServiceDefinition;
 pub use instance::*;
-pub use request::{Instances, LEVEL_SERVICE_DETAILS, LEVEL_SERVICE_REQUESTS, ServiceRequest};
+pub use request::{Instances, ServiceRequest};

@@ -5,11 +5,6 @@ use super::definition::ServiceDefinition;
 use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
-/// The minimum feature level (cluster-wide format version) at which agents support service changes at run time.
-pub const LEVEL_SERVICE_REQUESTS: u64 = 5;
-/// The feature level that introduced ids, labels, metadata and several checks.
-pub const LEVEL_SERVICE_DETAILS: u32 = 12;
-
 with_fields!(
     /// Selects services of one agent.
     ///

@@ -6,7 +6,8 @@ use super::{
     SCRUB_MIB_PER_SECOND_MAX, SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port,
 };
 use quorate_protocol::duration::{DURATION_MAX, written};
-use quorate_protocol::kafka_settings::{KafkaTopics, LEVEL_KAFKA_TOPICS};
+use quorate_protocol::kafka_settings::KafkaTopics;
+use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_FIRST_RELEASE, LEVEL_KAFKA_TOPICS};
 use quorate_protocol::limits;
 use quorate_protocol::services::SERVICES_MAX;
 use quorate_protocol::topics::ShardLimits;
@@ -162,8 +163,8 @@ impl Config {
         if let Some((_, flag, next)) = conflicts.into_iter().find(|(is_set, ..)| self.init && *is_set) {
             return bad("init", format!("it cannot be used together with {flag}"), next);
         }
-        if let Some(level) = self.feature_level_max.filter(|level| self.init && *level < FEATURE_LEVEL_INIT) {
-            let why = format!("--init needs feature level {FEATURE_LEVEL_INIT}, not {level}");
+        if let Some(level) = self.feature_level_max.filter(|level| self.init && *level < LEVEL_ACCESS) {
+            let why = format!("--init needs feature level {LEVEL_ACCESS}, not {level}");
             return bad("feature_level_max", why, "omit --feature-level-max");
         }
         if self.token_file.is_some() && self.dev {
@@ -203,18 +204,14 @@ impl Config {
             let why = format!("it must be 0 to {ceiling}, not {}", self.shard_replicas_max);
             return bad("shard_replicas_max", why, "add agents to hold more shards");
         }
-        if let Some(level) = self.feature_level_max.filter(|level| *level < FEATURE_LEVEL_MIN) {
-            let why = format!("it must be at least {FEATURE_LEVEL_MIN}, not {level}");
+        if let Some(level) = self.feature_level_max.filter(|level| *level < LEVEL_FIRST_RELEASE) {
+            let why = format!("it must be at least {LEVEL_FIRST_RELEASE}, not {level}");
             return bad("feature_level_max", why, "the first release already supports that level");
         }
         Ok(())
     }
 }
 
-/// The feature level (cluster-wide format version) that every release supports.
-const FEATURE_LEVEL_MIN: u32 = 2;
-/// The feature level that a cluster with its own authority needs.
-const FEATURE_LEVEL_INIT: u32 = 9;
 /// The shortest lifetime of a certificate. Half of it must suffice to elect a leader and renew.
 const CERT_TTL_MIN: Duration = Duration::from_secs(10);
 const OUT_OF_RANGE_HINT: &str = "choose a value within these bounds";

@@ -5,11 +5,11 @@
 use super::pins::{self, Pin};
 use super::shard_health::{self, ShardCounts};
 use quorate_client::client::{Client, ClientError, Status};
-use quorate_protocol::api::pins::LEVEL_PINS;
 use quorate_protocol::api::{DiskHealth, Holder, Latency, QueueLoad, ReadLevel, RetentionRequest, ScrubState};
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::diagnosis::{Cause, Finding};
-use quorate_protocol::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
+use quorate_protocol::kv::{STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
+use quorate_protocol::levels::{LEVEL_KEYS, LEVEL_PINS};
 use serde::Serialize;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Prints the result of a restore, and warns about what it does not include.
 
 use crate::cli::output::{self, CliError, Ui, thousands};
-use quorate_protocol::access::LEVEL_ACCESS;
+use quorate_protocol::levels::LEVEL_ACCESS;
 use quorate_protocol::limits::printable;
 use quorate_protocol::retention::Policy;
 use quorate_protocol::units::exact_size;

@@ -5,12 +5,10 @@ use quorate::api::{ReadLevel, Start, TailFrom};
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate::topics::{TopicInfo, TopicOptions, TopicState};
+use quorate_protocol::levels::LEVEL_TOPICS;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-
-/// The feature level that topics require.
-const LEVEL_TOPICS: u32 = 8;
 
 /// Starts the agents `n1` to `nN`, and waits until the main log accepts topics.
 #[track_caller]

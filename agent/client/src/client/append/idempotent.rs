@@ -8,9 +8,9 @@ use crate::client::retries::Retries;
 use crate::client::session::Expectation;
 use crate::client::{Client, bounded, unexpected};
 use bytes::Bytes;
-use quorate_protocol::api::pins::LEVEL_PINS;
 use quorate_protocol::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure, Idempotency, WriteEffect};
 use quorate_protocol::fields;
+use quorate_protocol::levels::{LEVEL_DEDUP, LEVEL_KEYS, LEVEL_PINS};
 use quorate_protocol::limits::HEADERS_MAX;
 use quorate_protocol::record::{Record, outlines};
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// The feature level (cluster-wide format version) that agents need for append options: idempotency keys, producers and
 /// preconditions.
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: 4, what: "use append options" };
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_DEDUP, what: "use append options" };
 /// How long an append is retried under one idempotency key that the client generated. This is half of the ten minutes
 /// for which the log remembers such a key.
 const GENERATED_KEY_RETRY_WINDOW: Duration = Duration::from_secs(300);
@@ -211,8 +211,8 @@ impl Client {
             Request::OnTerms(append, Box::new(options.clone())).encode(id)
         };
         let needed = match options.level() {
-            level @ quorate_protocol::kv::LEVEL_KEYS => RequiredLevel { level: level.into(), what: "check a lock" },
-            level @ LEVEL_PINS => RequiredLevel { level: level.into(), what: "serve a state machine" },
+            level @ LEVEL_KEYS => RequiredLevel { level, what: "check a lock" },
+            level @ LEVEL_PINS => RequiredLevel { level, what: "serve a state machine" },
             _ => REQUIRED_LEVEL,
         };
         let mut retries = match options.once {

@@ -9,7 +9,8 @@ use crate::client::session::{Attempt, CallError, Session, SharedCall};
 use crate::mutex::lock;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::api::{Append, AppendOptions, Appended};
-use quorate_protocol::append_options::{LEVEL_MERGED_APPENDS, is_resent_singly};
+use quorate_protocol::append_options::is_resent_singly;
+use quorate_protocol::levels::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record::{self, Record};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::{Arc, Mutex, Weak};
@@ -61,7 +62,7 @@ impl Merger {
         deadline: Instant,
     ) -> Result<Appended, Option<Box<Attempt>>> {
         // Older agents would count a merged request as one append. A relaying agent may be newer than the holder.
-        if session.level() < LEVEL_MERGED_APPENDS.into() || session.is_relayed() {
+        if session.level() < LEVEL_MERGED_APPENDS || session.is_relayed() {
             return Err(None);
         }
         let (merged, before) = self.join_or_start(&session, records, deadline).ok_or(None)?;

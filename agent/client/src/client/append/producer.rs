@@ -13,6 +13,7 @@ use quorate_protocol::api::{
     OpenProducerResponse, RequestKind, WriteEffect,
 };
 use quorate_protocol::fields;
+use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
 /// The feature level (cluster-wide format version) that agents need for producers.
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: 4, what: "have producers" };
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_DEDUP, what: "have producers" };
 
 /// A named writer that appends records exactly once and in order, however often they must be resent.
 ///

@@ -10,16 +10,17 @@ use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::{Client, ClientError, unexpected};
 use crate::mutex::lock;
-use quorate_protocol::api::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
+use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
 use quorate_protocol::api::{AppendOptions, Code, Failure, Idempotency, RequestKind, WriteEffect};
 use quorate_protocol::fields;
+use quorate_protocol::levels::LEVEL_PRODUCER_PROGRESS;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_PROGRESS as u64, what: "look up producers" };
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_PRODUCER_PROGRESS, what: "look up producers" };
 
 /// A producer that this client has opened, with the state that earlier runs of the command left in the log.
 #[derive(Debug)]

@@ -6,8 +6,9 @@ use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
 use crate::client::{Client, unexpected};
-use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, LEVEL_FENCING, RequestKind};
-use quorate_protocol::consumers::{LEVEL_LEASES, RaisedFence, SHORT_RENEWAL_TIMEOUT};
+use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, RequestKind};
+use quorate_protocol::consumers::{RaisedFence, SHORT_RENEWAL_TIMEOUT};
+use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_LEASES};
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
@@ -57,7 +58,7 @@ impl Client {
             LEVEL_LEASES => "set the lease of a consumer",
             _ => "have consumers",
         };
-        *retries = retries.at_level(RequiredLevel { level: request.level().into(), what });
+        *retries = retries.at_level(RequiredLevel { level: request.level(), what });
         match self.retry(retries, frame).await? {
             Response::Consumers(consumers) => Ok(consumers),
             _ => Err(unexpected("consumers")),

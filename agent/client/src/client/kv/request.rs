@@ -8,17 +8,18 @@ use crate::client::session::Expectation;
 use crate::client::{Client, backoff, unexpected};
 use quorate_protocol::api::{Conflict, ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
 use quorate_protocol::codec;
+use quorate_protocol::kv::VALUE_BYTES_MAX;
 use quorate_protocol::kv::request::{
     Action, Body, IdempotencyKey, KeysRequest, KeysResponse, Mutation, Outcome, Query, Write,
 };
-use quorate_protocol::kv::{LEVEL_KEYS, LEVEL_STRICT_IDS, VALUE_BYTES_MAX};
+use quorate_protocol::levels::{LEVEL_KEYS, LEVEL_STRICT_IDS};
 use quorate_protocol::record::kv::RESULT_STREAM;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_KEYS as u64, what: "serve keys" };
-const STRICT_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STRICT_IDS as u64, what: "check idempotency keys" };
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_KEYS, what: "serve keys" };
+const STRICT_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STRICT_IDS, what: "check idempotency keys" };
 /// The memory to reserve for a page of keys.
 const PAGE_BYTES: u32 = 1 << 20;
 /// A write that the log has refused as too old starts again only if this much time remains for its response.

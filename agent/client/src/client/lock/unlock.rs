@@ -5,8 +5,8 @@ use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::client::retries::Retries;
 use quorate_protocol::api::MachineRequest;
-use quorate_protocol::kv::LEVEL_UNLOCK;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockError, LockName, LockProtocol};
+use quorate_protocol::levels::LEVEL_UNLOCK;
 use tokio::time::Instant;
 
 /// Returns whether this call has ended the lease, or may have done so in an attempt without a response.

@@ -57,9 +57,9 @@ async fn put_with_an_id_continues_at_an_agent_without_strict_ids() {
         let body = Body::Outcome(Outcome::Written { revision: 7, deleted: 0 });
         Reaction::Respond(Response::Machine(codec::encode(&KeysResponse { applied: 1, body }).into()))
     };
-    let mut cluster = MockCluster { features: 10 << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let mut cluster = MockCluster { features: levels::to_features(10), ..MockCluster::new() };
     let new = cluster.mock_agent("new", script);
-    cluster.features = 9 << level::LEVEL_SHIFT;
+    cluster.features = levels::to_features(9);
     let (old, client) = (cluster.mock_agent("old", script), cluster.client([&new]));
     client.shared.session(Instant::now() + TEST_TIMEOUT).await.unwrap();
     client.shared.addrs().push(old.addr.clone());

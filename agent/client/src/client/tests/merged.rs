@@ -3,7 +3,7 @@
 use super::*;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use quorate_protocol::append_options::LEVEL_MERGED_APPENDS;
+use quorate_protocol::levels::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record::decode_batch;
 
 const APPENDS: usize = 200;
@@ -22,7 +22,7 @@ async fn connect(
     level: u32,
     react: impl Fn(&[String]) -> Option<Reaction> + Send + Sync + 'static,
 ) -> (Client, Arc<Mutex<Received>>) {
-    let cluster = MockCluster { features: u64::from(level) << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let cluster = MockCluster { features: levels::to_features(level), ..MockCluster::new() };
     let received = Arc::<Mutex<Received>>::default();
     let shared = Arc::clone(&received);
     let agent = cluster.mock_agent("a", move |request| {

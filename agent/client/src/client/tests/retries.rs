@@ -35,7 +35,7 @@ fn writes() -> impl Iterator<Item = (&'static str, Call)> {
 }
 
 fn cluster() -> MockCluster {
-    MockCluster { features: 9 << level::LEVEL_SHIFT, ..MockCluster::new() }
+    MockCluster { features: levels::to_features(9), ..MockCluster::new() }
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::client::session::Expectation;
 use crate::client::shard_stream::{REQUIRED_LEVEL, list};
 use crate::client::{Client, new_long_nonce, unexpected};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::topics::{
     KafkaRequest, TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name,
 };
@@ -211,9 +211,9 @@ impl Client {
     async fn topic_request(&self, request: &TopicRequest, retries: Retries) -> Result<TopicResponse, ClientError> {
         let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
         let level = match request {
-            TopicRequest::Kafka(_) => RequiredLevel { level: LEVEL_KAFKA_TOPICS.into(), what: "serve this request" },
+            TopicRequest::Kafka(_) => RequiredLevel { level: LEVEL_KAFKA_TOPICS, what: "serve this request" },
             TopicRequest::Create { options, .. } if options.compaction.is_some() => {
-                RequiredLevel { level: options.level().into(), what: "compact topics" }
+                RequiredLevel { level: options.level(), what: "compact topics" }
             }
             _ => REQUIRED_LEVEL,
         };

@@ -7,10 +7,11 @@ use super::table::AccessTable;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::Command;
 use quorate_protocol::access::{
-    AUTHORITIES_MAX, CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, NewToken, Owner, OwnerRole, ROWS_MAX, RowKey,
+    AUTHORITIES_MAX, CredentialId, CredentialKind, NewToken, Owner, OwnerRole, ROWS_MAX, RowKey,
     TEAM_SHARE_PERCENT_DEFAULT,
 };
 use quorate_protocol::codec;
+use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -4,7 +4,8 @@ use super::index::Field;
 use super::rows::{Credential, Detail, Revocation, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::Rejection;
-use quorate_protocol::access::{CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, RevokeTarget, RowKey};
+use quorate_protocol::access::{CredentialId, CredentialKind, RevokeTarget, RowKey};
+use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 

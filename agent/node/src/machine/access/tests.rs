@@ -6,10 +6,11 @@ use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Iss
 use crate::machine::traits::Machine;
 use proptest::prelude::*;
 use quorate_protocol::access::{
-    AccessRequest, CredentialId, CredentialKind, DnsNameChange, Grant, JoinTerms, LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS,
-    NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
+    AccessRequest, CredentialId, CredentialKind, DnsNameChange, Grant, JoinTerms, NewToken, Owner, OwnerRole,
+    REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
 };
 use quorate_protocol::codec;
+use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS};
 use quorate_raft::Wall;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

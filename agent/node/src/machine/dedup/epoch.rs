@@ -1,7 +1,7 @@
 //! The epoch that a producer represents. Opening an epoch fences the older ones of its series.
 
 use super::ids::hash_of;
-use quorate_protocol::api::LEVEL_FENCING;
+use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_protocol::producer_epoch::ProducerEpoch;
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,6 @@ mod ids;
 mod last_used;
 mod producers;
 
-pub(crate) use super::entry_content::LEVEL_DEDUP;
 use super::entry_content::{self, EntryContent};
 use super::internal_command::InternalCommand;
 use super::traits::{ApplyContext, Machine};

@@ -1,6 +1,7 @@
 //! Tests of the rules that races and long lives decide. The system tests cover the others.
 
 use super::*;
+use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::producer_epoch::{claim_of, with_incarnation};
 use quorate_protocol::record::{Record, encode_batch};
 

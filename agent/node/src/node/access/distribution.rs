@@ -5,14 +5,14 @@
 //! chunks, one at a time. In a large cluster, the changes that joining agents cause are sent in batches.
 
 use crate::machine::access::{AccessTable, Delta};
-use crate::node::access_io::{AccessMessage, LEVEL_APPENDED_CHANGES};
+use crate::node::access_io::AccessMessage;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use bytes::Bytes;
-use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::codec;
+use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_APPENDED_ACCESS};
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl Distribution {
             // This probes all agents again.
             (self.has_teams, self.recipients) = (true, BTreeMap::new());
         }
-        if !self.may_append && cx.state.registry.level() >= LEVEL_APPENDED_CHANGES {
+        if !self.may_append && cx.state.registry.level() >= LEVEL_APPENDED_ACCESS {
             self.may_append = true;
             self.recipients.clear();
         }

@@ -1,13 +1,13 @@
 //! This agent's copy of the access table: the newest version from its file, its own log or the leader.
 
 use crate::machine::access::{AccessTable, Delta};
-use crate::node::access_io::{AccessCopy, AccessFile, AccessMessage, AccessOutput, LEVEL_APPENDED_CHANGES};
+use crate::node::access_io::{AccessCopy, AccessFile, AccessMessage, AccessOutput};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
-use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::codec;
+use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_APPENDED_ACCESS};
 use quorate_raft::{Mono, mutant};
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ impl LocalCopy {
     }
 
     pub(super) fn level_of_leader(&self) -> u32 {
-        if self.may_append { LEVEL_APPENDED_CHANGES } else { 0 }
+        if self.may_append { LEVEL_APPENDED_ACCESS } else { 0 }
     }
 
     fn set_caught_up(&mut self, cx: &mut Context) {
@@ -138,7 +138,7 @@ impl LocalCopy {
         let needs_file = copy.table.version() > 0 || self.has_file || host.shards.catalog().is_enabled();
         if needs_file && self.saving.is_none() && self.retry_at.is_none_or(|at| at <= now) {
             (self.saving, self.has_file) = (Some(stamp(copy)), true);
-            let may_append = self.may_append || cx.state.registry.level() >= LEVEL_APPENDED_CHANGES;
+            let may_append = self.may_append || cx.state.registry.level() >= LEVEL_APPENDED_ACCESS;
             let save = if may_append { AccessOutput::SaveChanges } else { AccessOutput::Save };
             cx.emit(Output::Access(save(copy.clone())));
         }

@@ -4,9 +4,10 @@
 //! its time, and no longer.
 
 use super::step::Step;
-use crate::machine::absences::{Absence, AbsenceChanges, LEVEL_ABSENCES};
+use crate::machine::absences::{Absence, AbsenceChanges};
 use crate::machine::registry::Command;
 use crate::node::group::Group;
+use quorate_protocol::levels::LEVEL_ABSENCES;
 use quorate_raft::{Mono, Wall};
 use std::time::Duration;
 

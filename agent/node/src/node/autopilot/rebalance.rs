@@ -6,9 +6,10 @@
 
 use super::step::Step;
 use crate::machine::kafka_command::KafkaCommand;
-use crate::machine::registry::{Command, LEVEL_BASE};
+use crate::machine::registry::Command;
 use crate::node::group::{Group, Vacancy};
-use quorate_protocol::kafka_settings::{KafkaSettings, KafkaTopics, LEVEL_KAFKA_TOPICS};
+use quorate_protocol::kafka_settings::{KafkaSettings, KafkaTopics};
+use quorate_protocol::levels::{LEVEL_BASE, LEVEL_KAFKA_TOPICS};
 use quorate_raft::{Configuration, NodeId, mutant};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

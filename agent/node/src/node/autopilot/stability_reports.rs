@@ -5,8 +5,8 @@
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::level::LEVEL_STABILITY_REPORTS;
 use crate::node::message::{PeerMessage, StabilityReport};
+use quorate_protocol::levels::LEVEL_STABILITY_REPORTS;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -21,9 +21,9 @@ use crate::node::broadcast_message::{
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Peer};
-use crate::node::level::LEVEL_DATED_EVENTS;
 use crate::node::message::PeerMessage;
 use quorate_membership::NAME_BYTES_MAX;
+use quorate_protocol::levels::LEVEL_DATED_EVENTS;
 use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, Now, mutant};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use crate::node::broadcast_message::BroadcastMessage;
 use crate::node::context::{Context, Signal, Timer};
 use crate::node::host::Host;
 use crate::node::io::QueryId;
-use crate::node::level::LEVEL_PARTIAL_REPLIES;
+use quorate_protocol::levels::LEVEL_PARTIAL_REPLIES;
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! The services of one agent, as a replicated map in which each entry has the sequence number of its last change.
 
 use crate::node::broadcast_message::{BroadcastMessage, ProcessRun, SyncMessage};
+use quorate_protocol::levels::LEVEL_SERVICE_DETAILS;
 use quorate_protocol::services::registration::Registration;
-use quorate_protocol::services::{LEVEL_SERVICE_DETAILS, Offer, SERVICES_MAX};
+use quorate_protocol::services::{Offer, SERVICES_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use super::Context;
 use super::clocks::{TrueTime, micros};
 use crate::machine::internal_command::ClockReport;
 use crate::node::host::Host;
-use crate::node::level::LEVEL_CLOCK_REPORTS;
+use quorate_protocol::levels::LEVEL_CLOCK_REPORTS;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{Mono, Now, Wall, mutant};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::Context;
 use super::clocks::{Clocks, TrueTime, format_skew, is_skewed};
 use crate::node::host::Host;
-use crate::node::level::LEVEL_CLOCK_REPORTS;
+use quorate_protocol::levels::LEVEL_CLOCK_REPORTS;
 use quorate_raft::{Configuration, NodeId, Now, Wall};
 use std::collections::BTreeSet;
 

@@ -3,7 +3,8 @@
 use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
 use quorate_protocol::capacity::TableUsage;
-use quorate_protocol::topics::{LEVEL_MANY_SHARDS, LogProblem};
+use quorate_protocol::levels::LEVEL_MANY_SHARDS;
+use quorate_protocol::topics::LogProblem;
 use std::collections::BTreeMap;
 
 /// The number of replicas that an agent may hold, and the number of further ones that fit on its disk.

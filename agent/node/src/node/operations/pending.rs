@@ -15,15 +15,14 @@ use crate::node::failures::{
 };
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::level;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
-use quorate_protocol::api::{Code, Effect, Failure, LEVEL_FENCING, Operated, Verb};
+use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
 use quorate_protocol::kafka_names;
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_KAFKA_TOPICS, LEVEL_OPERATE, LEVEL_SETTINGS, LEVEL_TOPICS};
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{KafkaCreation, KafkaRequest, LEVEL_TOPICS, TopicRequest};
+use quorate_protocol::topics::{KafkaCreation, KafkaRequest, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 
@@ -72,8 +71,7 @@ impl PendingOperations {
         (name, node): (String, Option<u64>),
         verb: Verb,
     ) {
-        let checked =
-            cx.needs_level(host, level::LEVEL_OPERATE).and_then(|()| resolve_target(host, cx, &name, node, &verb));
+        let checked = cx.needs_level(host, LEVEL_OPERATE).and_then(|()| resolve_target(host, cx, &name, node, &verb));
         if let (Ok(node), Verb::Undrain) = (&checked, &verb)
             && cx.state.catalog.content().retiring.contains_key(node)
         {
@@ -123,7 +121,7 @@ impl PendingOperations {
             let answer = settings::answer(host, cx);
             return cx.respond(from.0, Ok(answer));
         }
-        let checked = match cx.needs_level(host, level::LEVEL_SETTINGS) {
+        let checked = match cx.needs_level(host, LEVEL_SETTINGS) {
             Ok(()) if set.len() > SET_MAX => {
                 Err(not_applied(Code::Busy, "too many settings are being changed", "retry later"))
             }

@@ -3,7 +3,8 @@
 use super::layout::{Agent, Availability, BATCH_MIB, BATCH_REPLICAS, Layout, Shard};
 use crate::machine::catalog;
 use crate::node::group::Group;
-use quorate_protocol::topics::{HOLDERS_MAX, LEVEL_MANY_SHARDS, ReplicaProblemKind};
+use quorate_protocol::levels::LEVEL_MANY_SHARDS;
+use quorate_protocol::topics::{HOLDERS_MAX, ReplicaProblemKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

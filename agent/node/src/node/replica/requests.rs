@@ -11,15 +11,13 @@ use crate::node::context::Requester;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::host::Host;
 use crate::node::io::{Reply, RequestBody};
-use crate::node::level::LEVEL_DEDUP;
 use crate::node::message::{LeaderRequest, LeaderResponse};
-use quorate_protocol::access::LEVEL_ACCESS;
-use quorate_protocol::api::progress::LEVEL_PROGRESS;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::kv::request::KeysRequest;
-use quorate_protocol::kv::{LEVEL_KEYS, LEVEL_STRICT_IDS};
-use quorate_protocol::topics::{LEVEL_TOPICS, TopicRequest};
+use quorate_protocol::levels::{
+    LEVEL_ACCESS, LEVEL_DEDUP, LEVEL_KAFKA_TOPICS, LEVEL_KEYS, LEVEL_PRODUCER_PROGRESS, LEVEL_STRICT_IDS, LEVEL_TOPICS,
+};
+use quorate_protocol::topics::TopicRequest;
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
 
@@ -210,7 +208,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),
         LeaderRequest::Enrol(_) | LeaderRequest::Join(..) => Some(LEVEL_ACCESS),
-        LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PROGRESS)),
+        LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PRODUCER_PROGRESS)),
         LeaderRequest::Machine(request) if request.is_query => Some(queries::leader_level(request).unwrap_or(u32::MAX)),
         LeaderRequest::Machine(request) => {
             Some(State::command_handler(request.machine).map_or(u32::MAX, |handler| handler.level))

@@ -2,11 +2,11 @@
 
 use super::parts::ReportSources;
 use super::problems::is_permanently_removed;
-use crate::machine::absences::LEVEL_ABSENCES;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_membership::State;
 use quorate_protocol::api::Member;
+use quorate_protocol::levels::LEVEL_ABSENCES;
 use quorate_raft::{NodeId, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@ use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use crate::node::shard_message::{CatalogDigest, ShardsMessage};
 use crate::node::stored_catalog::StoredCatalog;
-use quorate_protocol::topics::LEVEL_TOPICS;
+use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_raft::Mono;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};

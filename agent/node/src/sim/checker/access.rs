@@ -13,8 +13,9 @@ use crate::sim::counters::Counters;
 use crate::sim::fake_signer::Certificate;
 use crate::sim::invariant::Invariant;
 use crate::sim::machine::Machine;
-use quorate_protocol::access::{CredentialId, LEVEL_RENEWAL_CHAINS};
+use quorate_protocol::access::CredentialId;
 use quorate_protocol::codec;
+use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::NodeId;
 use quorate_raft::wal::{Entry, EntryKind};
 

@@ -4,7 +4,7 @@ use super::InvariantChecker;
 use crate::checkpoint::Checkpoint;
 use crate::machine::internal_command;
 use crate::sim::invariant::Invariant;
-use quorate_protocol::api::LEVEL_FENCING;
+use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_raft::wal::{Entry, EntryKind};
 
 impl InvariantChecker {

@@ -7,8 +7,9 @@ use crate::sim::fence_request::{Batch, FenceRequest};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::store_request::decode;
 use crate::sim::world::World;
+use quorate_protocol::api::Code;
 use quorate_protocol::api::deletions::DeletedEnd;
-use quorate_protocol::api::{Code, LEVEL_FENCING};
+use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_protocol::limits::STREAM_DEFAULT;
 
 fn send(w: &mut World, request: FenceRequest) -> Result<Reply, Code> {

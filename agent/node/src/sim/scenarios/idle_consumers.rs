@@ -5,10 +5,11 @@ use crate::node::{Reply, RequestBody};
 use crate::sim::client::OperationKind;
 use crate::sim::plan::{Action, SECOND};
 use crate::sim::world::World;
-use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, LEVEL_IDLE, Usage};
+use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdleProtocol, IdleQuery, Usage};
 use quorate_protocol::api::{CommandProtocol, Commit, ConsumerRequest, MachineRequest, RequestKind};
 use quorate_protocol::codec;
 use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::levels::LEVEL_IDLE;
 
 fn cluster(agents: usize, level: u32) -> World {
     let mut w = World::new(plan(agents));

@@ -10,7 +10,8 @@ use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::kv::request::{
     Action as KeyAction, Body, KeysRequest, KeysResponse, Mutation, Operation, Outcome,
 };
-use quorate_protocol::kv::{Compare, KeyValue, LEVEL_KEYS};
+use quorate_protocol::kv::{Compare, KeyValue};
+use quorate_protocol::levels::LEVEL_KEYS;
 use serde::de::DeserializeOwned;
 
 pub(super) fn set(key: &str, ttl_ms: Option<u64>) -> Mutation {

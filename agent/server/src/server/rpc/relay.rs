@@ -9,7 +9,7 @@ use super::shard_table::unavailable;
 use super::sink::{ResponseSink, finish_stream, refuse};
 use super::source::RequestSource;
 use quorate_protocol::api::{Code, Failure, RequestKind};
-use quorate_protocol::kv::LEVEL_STRICT_IDS;
+use quorate_protocol::levels::LEVEL_STRICT_IDS;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};

@@ -1,7 +1,7 @@
 //! Validates an operator's change to the cluster-wide autopilot settings.
 
 use crate::machine::registry::Command;
-use crate::machine::settings::{AllSettings, LEVEL_URGENT, URGENT_KEY};
+use crate::machine::settings::{AllSettings, URGENT_KEY};
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
@@ -9,6 +9,7 @@ use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Verdict;
 use quorate_protocol::api::{AutopilotResponse, Code, Failure};
+use quorate_protocol::levels::LEVEL_URGENT;
 
 /// Builds the response that lists all current settings.
 pub(in super::super) fn answer(host: &Host, cx: &Context) -> LeaderResponse {

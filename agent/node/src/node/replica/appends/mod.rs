@@ -25,7 +25,7 @@ use batcher::{Batch, Batcher};
 use bytes::{Bytes, BytesMut};
 use pending::{Origin, Part, Pending, PendingOptions, check_options};
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
-use quorate_protocol::append_options::LEVEL_MERGED_APPENDS;
+use quorate_protocol::levels::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, SendLimits, mutant};

@@ -5,8 +5,8 @@ use crate::machine::dedup::{Epoch, hash_of};
 use crate::machine::kafka_names::KafkaNames;
 use crate::machine::pins::reserved_for;
 use crate::node::failures::{not_applied, unlisted_variant};
-use quorate_protocol::api::progress::LEVEL_PROGRESS;
 use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure, Idempotency};
+use quorate_protocol::levels::LEVEL_PRODUCER_PROGRESS;
 use quorate_protocol::limits;
 use quorate_protocol::record;
 use quorate_protocol::record::dedup_header::{ConsumerCommit, DedupHeader, DedupSource, can_add_header};
@@ -132,9 +132,9 @@ impl Pending {
             ConsumerCommit { id: id_of(consumer), token: *token, position: *position, number: *number }
         });
         // Include the producer's progress (how far it has read its input) only if the feature level, the cluster-wide
-        // format version, is at least `LEVEL_PROGRESS`. Older members would not recognize a header with progress, and
+        // format version, is at least `LEVEL_PRODUCER_PROGRESS`. Older members would not recognize a header with progress, and
         // would lose count of the producer's records.
-        let progress = on.options.progress.filter(|_| level >= LEVEL_PROGRESS);
+        let progress = on.options.progress.filter(|_| level >= LEVEL_PRODUCER_PROGRESS);
         on.dedup_header = Some(DedupHeader {
             key: by,
             commit: consumer_commit,

@@ -7,8 +7,9 @@ use crate::machine::dedup::{Epoch, hash_of};
 use crate::machine::internal_command::{InternalCommand, REQUESTS_MAX};
 use crate::node::failures::{not_applied, not_leading, older_epoch};
 use crate::node::replica::verdict::Verdict;
-use quorate_protocol::api::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, ProducerLookup, ProducerState};
+use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState};
 use quorate_protocol::api::{Code, Failure, OpenProducerRequest, OpenProducerResponse};
+use quorate_protocol::levels::LEVEL_PRODUCER_PROGRESS;
 use quorate_protocol::limits::check_id;
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -66,7 +67,7 @@ pub(super) fn look_up(
     if producers.newest_token() < lookup.min_token {
         return Err(not_leading());
     }
-    validator.cx.needs_level(validator.host, LEVEL_PROGRESS)?;
+    validator.cx.needs_level(validator.host, LEVEL_PRODUCER_PROGRESS)?;
     if lookup.names.len() > LOOKUP_NAMES_MAX {
         let what = format!("a lookup names {} producers", lookup.names.len());
         return Err(not_applied(Code::Invalid, what, format!("name at most {LOOKUP_NAMES_MAX}")));

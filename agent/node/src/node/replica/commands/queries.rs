@@ -5,7 +5,6 @@ use super::machines::{check_size, respond, undecodable, unknown_machine};
 use super::validator::Validator;
 use crate::machine::command::StateView;
 use crate::machine::consumers::id_of;
-use crate::machine::registry::LEVEL_BASE;
 use crate::machine::{State, idle};
 use crate::node::context::Context;
 use crate::node::host::Host;
@@ -23,8 +22,8 @@ use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
 use quorate_protocol::codec::{self, Malformed};
 use quorate_protocol::compaction::RoundProtocol;
-use quorate_protocol::kv::LEVEL_KEYS;
 use quorate_protocol::kv::locks::LockProtocol;
+use quorate_protocol::levels::{LEVEL_BASE, LEVEL_KEYS};
 use quorate_raft::{LogIndex, Wall};
 
 /// All queries. A function returns `None` to make its query wait: it is evaluated again later, until its timeout.

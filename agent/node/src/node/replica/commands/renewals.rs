@@ -10,11 +10,10 @@ use crate::node::context::Context;
 use quorate_protocol::api::{ConsumerRequest, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
+use quorate_protocol::levels::LEVEL_COMPACT_RENEWALS;
 use quorate_raft::Mono;
 use std::time::Duration;
 
-/// The feature level from which renewals are gathered and shortened.
-const LEVEL_RENEWALS: u32 = 12;
 /// How long the first renewal waits for others. It covers the usual differences between clients' clocks and latencies.
 const WINDOW: Duration = Duration::from_millis(40);
 /// The number of renewals that wait. More would save little, and occupy the queue.
@@ -42,7 +41,7 @@ impl Gathering {
         commit_time: Duration,
     ) -> Mono {
         let has_time = deadline.since(now) >= TIME_LEFT_MIN && commit_time <= COMMIT_TIME_MAX;
-        if cx.state.registry.level() < LEVEL_RENEWALS || !has_time || !is_routine(cx, request, now) {
+        if cx.state.registry.level() < LEVEL_COMPACT_RENEWALS || !has_time || !is_routine(cx, request, now) {
             return now;
         }
         if self.until <= now {
@@ -81,7 +80,7 @@ fn lock_command(machine: u16, body: &[u8]) -> Option<LockCommand> {
 
 /// Replaces the commands of a batch that was validated against `state` with shorter ones that have the same effect.
 pub(in crate::node::replica) fn shorten(state: &State, commands: Vec<InternalCommand>) -> Vec<InternalCommand> {
-    if state.registry.level() < LEVEL_RENEWALS {
+    if state.registry.level() < LEVEL_COMPACT_RENEWALS {
         return commands;
     }
     let mut shortened = Vec::with_capacity(commands.len() + 1);

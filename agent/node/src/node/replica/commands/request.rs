@@ -7,7 +7,6 @@ use super::{consumers, machines, producers, queries, retention};
 use crate::node::context::Context;
 use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_committed, unknown_outcome};
 use crate::node::host::Host;
-use crate::node::level::LEVEL_DEDUP;
 use crate::node::message::{LeaderRequest, LeaderResponse};
 use crate::node::replica::shares::{Share, level_for};
 use crate::node::replica::verdict::Verdict;
@@ -16,6 +15,7 @@ use quorate_protocol::api::{
     Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, RetentionRequest,
 };
 use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::levels::{LEVEL_CONSUMERS, LEVEL_DEDUP};
 
 /// A command or a query for the replicated state.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Request {
             Self::Consumer(request) => {
                 // A list writes nothing, so it does not wait for the log to reach the level of the agents.
                 let is_list = matches!(request, ConsumerRequest::ListUpTo { .. });
-                require_level(if is_list { LEVEL_DEDUP } else { request.level() })?;
+                require_level(if is_list { LEVEL_CONSUMERS } else { request.level() })?;
                 Ok(consumers::precheck(validator, request)?.map(LeaderResponse::Consumers))
             }
             Self::OpenProducer(opening) => {

@@ -11,9 +11,9 @@
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::PeerMessage;
 use crate::node::state_message::StateMessage;
+use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::{LogIndex, Mono, Now};
 use std::ops::Range;
 use std::time::Duration;

@@ -13,11 +13,11 @@ use crate::machine::registry::{Command, Registration};
 use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, FetchFor, Level, Offence, Output};
-use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::{PeerMessage, RaftMessage};
 use crate::node::options::configuration_of;
 use bytes::Bytes;
 use quorate_protocol::codec;
+use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::wal::{Batch, CHAIN_GENESIS, Entry, EntryFields, EntryHeader, EntryKind};
 use quorate_raft::{
     Configuration, EntryKind as CoreKind, EntryShape, Input, LogIndex, Message, NodeId, Now, Output as RaftOutput,

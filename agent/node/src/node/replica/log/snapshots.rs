@@ -11,9 +11,9 @@ use crate::checkpoint::{Checkpoint, FILE_BYTES_MAX};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Garbage, Level, Output};
-use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::PeerMessage;
 use crate::node::state_message::{SNAPSHOT_CHUNK_BYTES_MAX, StateHash, StateMessage};
+use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_UNCONFIRMED_SNAPSHOTS};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -33,8 +33,6 @@ pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the state hash of a leader that has the replicated state. If the leader reports none in this
 /// time, a snapshot from any other member is accepted, provided that no members disagree about the state.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The feature level (format version) from which agents understand [`StateMessage::SavedUnconfirmed`].
-const LEVEL_UNCONFIRMED: u32 = 5;
 
 /// The state hash comparison and the snapshot transfers of this node.
 #[derive(Debug, Default)]
@@ -214,7 +212,7 @@ impl Snapshots {
     fn report(&self, host: &Host, cx: &mut Context, node: u64, index: LogIndex, hash: StateHash) {
         let message = if !self.is_unconfirmed {
             StateMessage::Saved { index, hash }
-        } else if host.supports(node) >= Some(LEVEL_UNCONFIRMED) {
+        } else if host.supports(node) >= Some(LEVEL_UNCONFIRMED_SNAPSHOTS) {
             StateMessage::SavedUnconfirmed { index, hash }
         } else if cx.awaiting_snapshot.contains(&node) {
             // This agent's state is not confirmed by a majority, but the peer runs an older release that has no message

@@ -4,9 +4,10 @@ use crate::machine::teams::{Prefixes, share_of, team_of};
 use crate::machine::{State, access::AccessTable, keys::Keys};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
-use quorate_protocol::access::{LEVEL_ACCESS, Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
+use quorate_protocol::access::{Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
 use quorate_protocol::api::{Code, Failure, allowances::Allowance};
 use quorate_protocol::kafka_names::{self, members_key};
+use quorate_protocol::levels::LEVEL_ACCESS;
 use quorate_protocol::limits::STREAMS_MAX;
 
 /// Raises the feature level that a request needs if `client` is a team's member. Lower levels hash its ids and

@@ -8,7 +8,7 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::change_failed;
 use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitions};
 use quorate_client::client::Client;
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::retention::RetentionRequest;
 
 /// Deletes the records before each offset, and returns the partitions' first offsets.

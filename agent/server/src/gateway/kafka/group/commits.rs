@@ -9,7 +9,7 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::look_up;
 use crate::gateway::kafka::partition::{map_partitions, serve_partitions};
 use quorate_protocol::consumers::CommitNote;
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::BTreeMap;

@@ -35,7 +35,7 @@ use coordinator::Coordinator;
 use member::{Awaited, Memory};
 use membership::{ID_BYTES, Membership};
 use quorate_client::client::{ClientError, new_nonce};
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
 use shares::Priority;
 use std::sync::Arc;

@@ -12,9 +12,9 @@ use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT, check_name, conf
 use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitions};
 use quorate_client::client::{Class, Client, ClientError, Code, Start, new_nonce};
 use quorate_protocol::api::group_offsets::CommitNoteProtocol;
-use quorate_protocol::api::{Commit, ConsumerRequest, LEVEL_FENCING, TailFrom};
+use quorate_protocol::api::{Commit, ConsumerRequest, TailFrom};
 use quorate_protocol::consumers::FencedCommit;
-use quorate_protocol::kafka_settings::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_KAFKA_TOPICS};
 use quorate_protocol::topics::{TopicInfo, TopicState::Deleting};
 use std::collections::BTreeMap;
 

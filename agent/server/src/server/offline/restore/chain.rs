@@ -8,14 +8,12 @@ use quorate_node::checkpoint;
 use quorate_node::machine::{ApplyContext, Machine, State};
 use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::codec;
+use quorate_protocol::levels::LEVEL_FIRST_RELEASE;
 use quorate_protocol::shared_facts::{self, Fact, Facts};
 use quorate_raft::wal::Entry;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// The feature level (cluster-wide format version) assumed for a backup without a checkpoint. Every release supports
-/// this level.
-pub(super) const LEVEL_MIN: u32 = 2;
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// The reason why a backup file cannot be restored.
@@ -128,13 +126,13 @@ impl<'a> BackupFile<'a> {
         let (reader, bytes) = Reader::open(buffered).map_err(invalid(path))?;
         let header = reader.header();
         if bytes.is_empty() && header.first == 0 {
-            return Ok(Self { path, reader, state: None, level: LEVEL_MIN });
+            return Ok(Self { path, reader, state: None, level: LEVEL_FIRST_RELEASE });
         }
         if bytes.is_empty() {
             return Err(damaged(path, "it lacks the state that belongs to its records"));
         }
         let saved = checkpoint::from_bytes(&bytes).map_err(|why| damaged(path, why))?;
-        let level = saved.state.registry.level().max(LEVEL_MIN);
+        let level = saved.state.registry.level().max(LEVEL_FIRST_RELEASE);
         if level > FEATURE_LEVEL {
             let why = format!("it has feature level {level}, and this program supports only {FEATURE_LEVEL}");
             return Err(damaged(path, why));
@@ -201,10 +199,10 @@ impl<'a> BackupChain<'a> {
 
     /// Returns the feature level (cluster-wide format version) at which the new log starts.
     ///
-    /// A log at [`LEVEL_MIN`] has a different layout from a log at a higher level. So if the first file has that level,
+    /// A log at [`LEVEL_FIRST_RELEASE`] has a different layout from a log at a higher level. So if the first file has that level,
     /// the last file is opened early, and the last file's level is used instead.
     pub(super) fn initial_level(&mut self) -> Result<u32, UnusableBackup> {
-        match self.remaining.last().filter(|_| self.contents.level == LEVEL_MIN) {
+        match self.remaining.last().filter(|_| self.contents.level == LEVEL_FIRST_RELEASE) {
             Some(path) => Ok(self.last.insert(BackupFile::open(path, self.progress)?).level),
             None => Ok(self.contents.level),
         }

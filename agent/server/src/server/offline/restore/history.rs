@@ -8,7 +8,7 @@
 //! checkpoint. Agents at level 2 support neither, so a log at that level starts with a bootstrap entry and is replayed
 //! from there.
 
-use super::chain::{BackupContents, LEVEL_MIN};
+use super::chain::BackupContents;
 use crate::server::data_dir::archive::RECOVERING;
 use crate::server::error::Error;
 use crate::server::offline::backup_format::Header;
@@ -25,6 +25,7 @@ use quorate_node::machine::retention::RetentionState;
 use quorate_node::machine::round_step::{Carry, RoundPlan, RoundStep, TombstoneGroup};
 use quorate_node::machine::{ApplyContext, Machine, State};
 use quorate_protocol::codec;
+use quorate_protocol::levels::LEVEL_FIRST_RELEASE;
 use quorate_raft::wal::{Entry, EntryFields, EntryHeader, EntryKind, Meta, Start};
 use quorate_raft::{Configuration, HardState, LogIndex, NodeId, Run, Term, Wall};
 use std::path::Path;
@@ -78,7 +79,7 @@ impl<'a> RestoredLogWriter<'a> {
     ) -> Result<Self, Error> {
         let fields = first_entry.map_or_else(|| placeholder(header), |entry| fields_of(entry.header()));
         let before = placeholder_header(&ids.log_id, EntryFields { shard: ids.shard, ..fields });
-        let has_markers = level > LEVEL_MIN || header.first > 0;
+        let has_markers = level > LEVEL_FIRST_RELEASE || header.first > 0;
         let trimmed = Start { position: before.position(), chain: before.chain, next_offset: before.next_offset() };
         let meta = Meta {
             log_id: Some(ids.log_id),

@@ -23,7 +23,7 @@ use chain::BackupChain;
 use history::{RestoredIds, RestoredLogWriter};
 use quorate_certs::ClusterId;
 use quorate_node::machine::catalog::{Catalog, Phase};
-use quorate_protocol::access::LEVEL_ACCESS;
+use quorate_protocol::levels::LEVEL_ACCESS;
 use quorate_protocol::retention::Policy;
 use quorate_raft::{NodeId, Wall};
 use std::collections::BTreeMap;

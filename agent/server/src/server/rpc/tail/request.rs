@@ -2,15 +2,9 @@
 
 use crate::server::access::rights::Rights;
 use quorate_protocol::api::{RecordFilter, TailFrom};
+use quorate_protocol::levels::{LEVEL_RECORD_TAILS, LEVEL_TAIL_PROGRESS};
 use quorate_protocol::wire::rpc::Request;
 use tokio::sync::watch;
-
-/// The lowest feature level (cluster-wide format version) at which agents can send individual records instead of whole
-/// entries.
-const LEVEL_RECORDS: u32 = 4;
-/// The lowest feature level (cluster-wide format version) at which agents send progress frames to clients that read
-/// whole entries. A progress frame has no records, and only reports how far the log was scanned.
-const LEVEL_PROGRESS: u32 = 5;
 
 /// A client's tail request, normalized across protocol versions.
 #[derive(Debug)]
@@ -45,8 +39,8 @@ impl TailRequest {
     /// entries, which every client accepts.
     pub(super) fn to_request(&self, level: u32) -> Request {
         match &self.only {
-            Some(only) if level >= LEVEL_RECORDS => Request::Records(self.from.clone(), only.clone()),
-            _ if self.accepts_progress && level >= LEVEL_PROGRESS => Request::TailWithProgress(self.from.clone()),
+            Some(only) if level >= LEVEL_RECORD_TAILS => Request::Records(self.from.clone(), only.clone()),
+            _ if self.accepts_progress && level >= LEVEL_TAIL_PROGRESS => Request::TailWithProgress(self.from.clone()),
             _ => Request::Tail(self.from.clone()),
         }
     }

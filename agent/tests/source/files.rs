@@ -1,0 +1,17 @@
+//! Finds the source files that the checks read.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Returns the root of the workspace.
+pub(crate) fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Returns the Rust files at or below `path`.
+pub(crate) fn rust_files(path: PathBuf) -> Vec<PathBuf> {
+    if path.is_dir() && !path.ends_with("node_modules") {
+        return fs::read_dir(path).unwrap().flat_map(|entry| rust_files(entry.unwrap().path())).collect();
+    }
+    if path.extension().is_some_and(|extension| extension == "rs") { vec![path] } else { Vec::new() }
+}
