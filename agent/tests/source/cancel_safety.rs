@@ -1,6 +1,7 @@
 //! Every public async method documents what happens when its future is dropped. `system/library/cancelling.rs` tests the behaviour.
 
-use std::path::{Path, PathBuf};
+use crate::files::rust_files;
+use std::path::Path;
 use syn::visit::Visit;
 
 const HEADING: &str = "# Cancel safety";
@@ -50,19 +51,12 @@ fn doc_line(attribute: &syn::Attribute) -> Option<String> {
     Some(text.value().trim().to_owned())
 }
 
-fn rust_files(path: &Path) -> Vec<PathBuf> {
-    if path.is_dir() {
-        return path.read_dir().unwrap().flat_map(|entry| rust_files(&entry.unwrap().path())).collect();
-    }
-    path.extension().filter(|extension| *extension == "rs").map(|_| path.to_owned()).into_iter().collect()
-}
-
 #[test]
 fn public_async_methods_document_cancel_safety() {
     let mut missing = Vec::new();
     for source in SOURCES {
         let mut count = 0;
-        for file in rust_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(source)) {
+        for file in rust_files(Path::new(env!("CARGO_MANIFEST_DIR")).join(source)) {
             for (name, is_documented) in Functions::of(&std::fs::read_to_string(&file).unwrap()) {
                 count += 1;
                 missing.extend((!is_documented).then(|| format!("{}: {name}", file.display())));
