@@ -8,7 +8,7 @@ use super::output::{CliError, Exit, Outcome, Ui};
 use super::{Global, renewal, starting};
 use quorate_certs::{CertsError, Identity};
 use quorate_client::client::{Class, Client, ClientError, ConnectOptions, Repeat};
-use quorate_node::machine::teams::team_of;
+use quorate_protocol::access::team_of;
 use quorate_protocol::api::{Code, Effect, Reason};
 use quorate_protocol::limits::printable;
 use quorate_server::config::addresses;

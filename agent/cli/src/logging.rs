@@ -11,7 +11,8 @@ use super::output::{CliError, Ui, json_for_terminals};
 use filter::parse;
 use monitored::{MonitorFilter, MonitorLayer};
 use quorate_protocol::limits::printable;
-use quorate_server::config::{LogFormat, paths};
+use quorate_protocol::quotes;
+use quorate_server::config::LogFormat;
 use serde_json::{Map, Value};
 use std::io::{self, Write};
 use tracing::level_filters::LevelFilter;
@@ -95,7 +96,7 @@ fn start<W: Write>(
 /// Returns whether `filter` is non-empty. An empty filter typically comes from an unset shell variable, as in
 /// `--log "$LEVEL"`. Applying such a filter would hide warnings.
 pub fn is_given(filter: &&str) -> bool {
-    !paths::unquoted(filter).trim().is_empty()
+    !quotes::unquoted(filter).trim().is_empty()
 }
 
 /// Sets the agent name that is included in every JSON log line.

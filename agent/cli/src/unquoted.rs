@@ -2,7 +2,7 @@
 //! literally.
 
 use clap::builder::{PossibleValue, TypedValueParser};
-use quorate_server::config::paths;
+use quorate_protocol::quotes;
 use std::ffi::OsStr;
 
 /// A value parser that strips quotes and surrounding whitespace, then delegates to `P`.
@@ -22,7 +22,7 @@ impl<P: TypedValueParser> TypedValueParser for Unquoted<P> {
         arg: Option<&clap::Arg>,
         value: &OsStr,
     ) -> Result<Self::Value, clap::Error> {
-        let stripped = value.to_str().map_or(value, |text| OsStr::new(paths::unquoted(text.trim()).trim()));
+        let stripped = value.to_str().map_or(value, |text| OsStr::new(quotes::unquoted(text.trim()).trim()));
         self.0.parse_ref(command, arg, stripped)
     }
 

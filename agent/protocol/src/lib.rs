@@ -6,6 +6,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod access;
+pub mod address;
 pub mod api;
 pub mod append_options;
 pub mod capacity;
@@ -31,12 +32,15 @@ pub mod log;
 pub mod offsets;
 pub mod producer_epoch;
 pub mod quorum;
+pub mod quotes;
 pub mod record;
+pub mod redaction;
 pub mod retention;
 pub mod services;
 pub mod shared_facts;
 pub mod spelling;
 pub mod streams;
+pub mod tag_list;
 pub mod topics;
 pub mod units;
 pub mod wire;

@@ -15,16 +15,15 @@ mod options;
 pub mod paths;
 mod services;
 mod syntax_hints;
-pub mod tags;
 mod text;
 pub mod token;
 
-pub use addresses::host_and_port;
 pub use checks::Check;
 pub use handlers::{Handler, HandlerFormat};
 pub use options::host_name;
 pub use options::reject_wrong_certs_path;
 pub use options::{AgentHooks, AgentOptions, is_loopback};
+pub use quorate_protocol::address::{PORT_DEFAULT, host_and_port};
 pub use services::CheckedService;
 pub use services::split_service;
 
@@ -39,8 +38,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The default UDP port of an agent.
-pub const PORT_DEFAULT: u16 = 7373;
 /// The default lifetime of agents' certificates in a cluster with its own authority.
 pub(crate) const CERT_TTL_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum size of a configuration file, in bytes.

@@ -11,11 +11,12 @@ use super::{Global, address, dev, logging, next_machine, switch};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
 use quorate_protocol::kafka_settings::KafkaTopics;
+use quorate_protocol::quotes;
+use quorate_protocol::tag_list;
 use quorate_server::config::addresses::{self, Addresses};
 use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
 use quorate_server::config::{
     AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, keys, paths,
-    tags,
 };
 use quorate_server::server::{self, Error, Extras};
 use std::ffi::OsString;
@@ -68,8 +69,8 @@ pub(crate) struct AgentArgs {
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// A tag visible to all members, or several separated by commas; may be repeated. Write a comma in a value as \,
-    #[arg(long, env = "QUORATE_TAG", value_name = "KEY=VALUE", value_parser = tags::parse)]
-    tag: Vec<tags::TagList>,
+    #[arg(long, env = "QUORATE_TAG", value_name = "KEY=VALUE", value_parser = tag_list::parse)]
+    tag: Vec<tag_list::TagList>,
     /// A command to run for each event, optionally filtered by event type; may be repeated
     #[arg(long, env = "QUORATE_EVENT_HANDLER", value_name = "[FILTER=]COMMAND", value_parser = str::parse::<Handler>)]
     event_handler: Vec<Handler>,
@@ -372,7 +373,7 @@ pub(super) fn logs_json(args: &[OsString], commands: &clap::Command) -> bool {
         let separate = args.windows(2).find(|pair| pair[0] == flag).map(|pair| pair[1].clone());
         let joined = || args.iter().find_map(|arg| Some(arg.to_str()?.strip_prefix(flag)?.strip_prefix('=')?.into()));
         let value = separate.or_else(joined).or_else(|| std::env::var_os(variable))?;
-        Some(paths::unquoted(value.to_str()?).trim().to_owned()).filter(|value| !value.is_empty())
+        Some(quotes::unquoted(value.to_str()?).trim().to_owned()).filter(|value| !value.is_empty())
     };
     command.is_some_and(|command| command.get_name() == "agent")
         && match setting("--log-format", "QUORATE_LOG_FORMAT") {

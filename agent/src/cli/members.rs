@@ -11,7 +11,7 @@ use quorate_client::client::{Client, Member};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::limits::{check_name, printable, shown};
 use quorate_protocol::listing::{Completeness, Listing};
-use quorate_server::config::tags;
+use quorate_protocol::tag_list;
 use quorate_server::json::matching::{self, Pattern};
 use quorate_server::json::member::{MembersObject, STATES, has_tags, select};
 use std::time::Duration;
@@ -45,8 +45,8 @@ pub(crate) struct MembersArgs {
     #[arg(long, env = "QUORATE_STATE", value_name = "STATE", value_parser = STATES)]
     state: Option<String>,
     /// Only members with this tag, or with all of several separated by commas; may be repeated. Write a comma in a value as \,
-    #[arg(long, env = TAG_VARIABLE, value_name = "KEY=VALUE", value_parser = tags::parse)]
-    tag: Vec<tags::TagList>,
+    #[arg(long, env = TAG_VARIABLE, value_name = "KEY=VALUE", value_parser = tag_list::parse)]
+    tag: Vec<tag_list::TagList>,
     /// Only members with a tag whose entire value matches this regular expression; may be repeated
     #[arg(long = "match", env = "QUORATE_MATCH", value_name = "KEY=REGEX", value_parser = matching::parse)]
     matching: Vec<Pattern>,
@@ -184,7 +184,7 @@ async fn warn_of_broken_links(client: &Client, ui: &Ui) {
 /// Keeps the members that have all `tags`. If the filter came from `QUORATE_TAG`, prints a note. An agent uses the same
 /// variable to set its own tags, so the filter is not applied if this command inherited the variable from a local
 /// agent's environment.
-fn filter_tags(members: &mut Vec<Member>, tags: &[tags::TagList], ui: &Ui) {
+fn filter_tags(members: &mut Vec<Member>, tags: &[tag_list::TagList], ui: &Ui) {
     let has = |member: &Member| has_tags(member, tags);
     if members.iter().all(has) {
         return;

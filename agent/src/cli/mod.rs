@@ -84,8 +84,9 @@ use quorate_cli::{
     record, renewal, shards, spread, starting, table, tail, target, unquoted,
 };
 use quorate_protocol::limits::printable;
+use quorate_protocol::quotes;
+use quorate_protocol::redaction::{resembles_token, without_tokens};
 use quorate_server::config::paths;
-use quorate_server::config::token::{resembles_token, without_tokens};
 use std::ffi::OsString;
 use std::process::ExitCode;
 #[cfg(unix)]
@@ -297,7 +298,7 @@ fn command() -> clap::Command {
         let is_agent_command = ["quorate", "agent", "doctor"].contains(&command.get_name());
         let is_empty = move |value: OsString| {
             value.is_empty()
-                || (is_agent_command && value.to_str().is_some_and(|text| paths::unquoted(text).trim().is_empty()))
+                || (is_agent_command && value.to_str().is_some_and(|text| quotes::unquoted(text).trim().is_empty()))
         };
         let empty = move |arg: &clap::Arg| arg.get_env().and_then(std::env::var_os).is_some_and(is_empty);
         command

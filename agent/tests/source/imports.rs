@@ -30,8 +30,8 @@ const LAYERS: [(&str, &[&str]); 4] = [
     (
         "agent/protocol",
         &[
-            "capacity codec duration has_fields hints history levels limits listing log producer_epoch quorum spelling units api/failure api/log_id api/measures api/progress api/tail",
-            "consumers",
+            "capacity codec duration has_fields hints history levels limits listing log producer_epoch quorum quotes redaction spelling units api/failure api/log_id api/measures api/progress api/tail",
+            "address consumers tag_list",
             "append_options retention services shared_facts api/machine api/reason",
             "compaction",
             "diagnostics events kv record streams topics api/ages api/pins",

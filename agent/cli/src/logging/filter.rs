@@ -5,7 +5,7 @@
 
 use crate::output::{CliError, Exit};
 use quorate_protocol::limits::shown;
-use quorate_server::config::paths::unquoted;
+use quorate_protocol::quotes::unquoted;
 use tracing_subscriber::EnvFilter;
 
 /// Log levels and their aliases. An alias that lies between two levels maps to the more verbose one.

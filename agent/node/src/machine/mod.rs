@@ -40,7 +40,7 @@ pub mod round_step;
 mod sections;
 pub mod settings;
 pub mod streams;
-pub mod teams;
+pub(crate) mod teams;
 mod traits;
 mod unlisted_level;
 

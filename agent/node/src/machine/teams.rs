@@ -1,20 +1,10 @@
 //! Attributes the rows of shared tables to teams: by the client that wrote them, or by the prefixes of their names.
 
+use quorate_protocol::access::team_of;
 use quorate_protocol::kafka_names;
 use quorate_protocol::kv::locks::LockName;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Returns the team of a client. Only the name of a team's member, `TEAM/NAME`, contains a slash.
-#[inline]
-pub fn team_of(client: &str) -> Option<&str> {
-    client.split_once('/').map(|(team, _)| team)
-}
-
-/// Returns how much of a table of this capacity a team with a share of `percent` may fill. It can always have one row.
-pub fn share_of(capacity: u64, percent: u8) -> u64 {
-    (capacity.saturating_mul(percent.into()) / 100).max(1)
-}
 
 /// Returns the name whose team a lease of `client` counts for. An agent holds the lock of a Kafka group for its team.
 pub(super) fn lease_owner<'a>(lock: &'a LockName, client: &'a str) -> &'a str {

@@ -4,6 +4,7 @@ mod credential;
 mod dns_names;
 mod grant;
 mod request;
+mod teams;
 
 pub use credential::check_team;
 pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole};
@@ -15,6 +16,7 @@ pub use request::JoinTerms;
 pub use request::{AccessRequest, AccessResponse, NewToken};
 pub use request::{ApiCertificateRequest, ListPage, RowKey};
 pub use request::{AuthorityInfo, RevokeTarget, Revoked};
+pub use teams::{share_of, team_of};
 
 /// The number of trusted authorities: the open one and the four before it, to which its links lead.
 #[doc(hidden)]

@@ -3,6 +3,7 @@
 //! Each agent announces only its own services and learns those of all other agents. No quorum is required.
 
 mod check;
+pub mod consul_names;
 mod definition;
 pub mod directory;
 mod instance;

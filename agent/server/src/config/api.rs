@@ -1,6 +1,7 @@
 //! Parsing of the settings of the gateway: its addresses, and the origins that may call the HTTP API.
 
-use super::addresses::{host_and_port, socket};
+use super::addresses::socket;
+use quorate_protocol::address::host_and_port;
 use quorate_protocol::limits::shown;
 use serde::{Deserialize, Deserializer, de};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -89,9 +90,6 @@ pub(super) fn deserialize_origins<'de, D: Deserializer<'de>>(from: D) -> Result<
     let origins = texts.iter().flat_map(|text| text.split(',')).filter(|text| !text.trim().is_empty());
     origins.map(|text| origin(text).map_err(de::Error::custom)).collect()
 }
-
-/// The name of the only datacenter, for Consul's clients.
-pub(crate) const DATACENTER: &str = "dc1";
 
 /// Validates a DNS domain, and returns it in lower case, without dots at its ends.
 pub(crate) fn dns_domain(text: &str) -> Result<String, String> {

@@ -4,6 +4,7 @@ use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_protocol::duration;
 use quorate_protocol::limits::shown;
+use quorate_protocol::services::consul_names::{GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::services::{ADDRESS_BYTES_MAX, CheckDefinition, tags_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,12 +24,6 @@ pub(super) const FAILURES_DEFAULT: u32 = 2;
 const HEADERS_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of a check's URL and of its body, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
-
-/// The id of the check with which the Consul port shows a member's state in gossip.
-pub(crate) const GOSSIP_CHECK: &str = "serfHealth";
-/// The ids of the checks with which the Consul port shows maintenance. The second is followed by the id of the instance.
-pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
-pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
 /// A kind of health check for a service.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! Configuration of event handlers, the commands that an agent runs when an event occurs. They are set with
 //! `[[handler]]` in the file or `--event-handler` on the command line.
 
-use super::paths::unquoted;
 use quorate_protocol::duration;
 use quorate_protocol::events::{FACT, Filter, KINDS};
 use quorate_protocol::limits::shown;
+use quorate_protocol::quotes::unquoted;
 use quorate_protocol::spelling::nearest;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;

@@ -4,6 +4,7 @@
 //! If a path exists under its literal name, it is always used as is. Earlier versions did not expand paths, so they
 //! created directories with literal names such as `~`.
 
+use quorate_protocol::quotes::unquoted;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
@@ -50,14 +51,6 @@ fn has_variable(path: &str) -> bool {
     let begins = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || "_{(".contains(c));
     let is_variable = |name: &OsStr| name.to_str().is_some_and(|name| name.split('$').skip(1).any(begins));
     Path::new(path).ancestors().any(|dir| dir.file_name().is_some_and(is_variable) && !dir.exists())
-}
-
-/// Strips a trailing line ending (as left by Windows editors) and the surrounding quotes that a shell would have
-/// removed.
-pub fn unquoted(text: &str) -> &str {
-    let text = text.trim_end_matches(['\r', '\n']);
-    let inner = |quote| text.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote));
-    inner('"').or_else(|| inner('\'')).unwrap_or(text)
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use super::checks::{
     Check, FAILURES_DEFAULT, HealthCheck, INTERVAL_DEFAULT, TIMEOUT_DEFAULT, check_address, check_id, is_path,
     with_default_port,
 };
-use super::paths::unquoted;
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_tags, shown};
+use quorate_protocol::quotes::unquoted;
 use quorate_protocol::services::registration::{
     DESCRIPTION_BYTES_MAX, Description, WHOLE_AGENT, check_service_name, default_check_id, default_id, join_address,
     split_address,

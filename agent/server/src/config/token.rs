@@ -1,8 +1,9 @@
 //! Reads a join token from a file, or from the value of its environment variable. No error quotes the token.
 
-use super::paths::unquoted;
 use super::{ConfigError, text};
 use quorate_certs::{JoinToken, TokenError};
+use quorate_protocol::quotes::unquoted;
+use quorate_protocol::redaction::resembles_token;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
@@ -13,10 +14,6 @@ use std::sync::{Arc, OnceLock};
 
 /// The environment variable that holds a token. Child processes do not inherit it.
 pub const TOKEN_VARIABLE: &str = "QUORATE_TOKEN";
-/// The beginnings of join tokens and API tokens.
-const PREFIXES: [&str; 2] = ["qj1_", "qa1_"];
-/// A prefix that is followed by fewer digits is not taken for a token.
-const SECRET_DIGITS_MIN: usize = 16;
 /// The number of bytes that are read from a token's file. A token in UTF-16 has fewer than 300.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 
@@ -82,27 +79,6 @@ impl TokenSource {
         })?;
         Ok(self.token.get_or_init(|| token))
     }
-}
-
-/// Returns whether `text` may contain a token, and must therefore not be printed.
-pub fn resembles_token(text: &str) -> bool {
-    let has_secret = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= SECRET_DIGITS_MIN;
-    PREFIXES.iter().any(|prefix| text.split(prefix).skip(1).any(has_secret))
-}
-
-/// Replaces each token in `text`, or part of one, by its prefix.
-pub fn without_tokens(mut text: String) -> String {
-    for prefix in PREFIXES {
-        let mut from = 0;
-        while let Some(found) = text[from..].find(prefix) {
-            from += found + prefix.len();
-            let length = text[from..].bytes().take_while(|byte| byte.is_ascii_hexdigit() || *byte == b'_').count();
-            if length >= SECRET_DIGITS_MIN {
-                text.replace_range(from..from + length, "...");
-            }
-        }
-    }
-    text
 }
 
 /// Reads the file with a token that `flag` names.

@@ -93,7 +93,7 @@ async fn refuse_unexpected_json(mut request: Request, next: Next) -> Result<Resp
 
 async fn unknown_route(uri: Uri) -> Problem {
     // A token in the path must not be repeated.
-    let path = crate::config::token::without_tokens(uri.path().to_owned());
+    let path = quorate_protocol::redaction::without_tokens(uri.path().to_owned());
     let hint = "names are query parameters, as in /v1/kv?key=NAME; /v1/openapi.json lists the routes";
     Problem::not_found(format!("there is no route {}", quorate_protocol::limits::shown(&path)), hint)
 }

@@ -1,13 +1,13 @@
 //! Errors as problem details (RFC 9457), with the status and the outcome that each cause gets.
 
 use super::response::Json;
-use crate::config::token::without_tokens;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::{Class, ClientError, Code, Effect, Repeat};
 use quorate_protocol::api::Reason;
 use quorate_protocol::kv::is_too_large;
 use quorate_protocol::limits::Illegal;
+use quorate_protocol::redaction::without_tokens;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 
 use super::matching::{self, Pattern};
 use super::warning::Warning;
-use crate::config::tags::TagList;
 use quorate_client::client::Member;
 use quorate_protocol::listing::Completeness;
+use quorate_protocol::tag_list::TagList;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

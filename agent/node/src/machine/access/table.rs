@@ -5,7 +5,7 @@ use super::items::{Ban, Expiries, SharedRow, TeamGrants};
 use super::rows::{Credential, Head, Revocation, Row};
 use crate::machine::access_command::Authority;
 use crate::machine::paged_map::PagedMap;
-use crate::machine::teams::team_of;
+use quorate_protocol::access::team_of;
 use quorate_protocol::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
 use std::sync::Arc;
 

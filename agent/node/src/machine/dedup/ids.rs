@@ -4,8 +4,8 @@
 //! within its deduplication window; see [`IdempotencyKeys::has_capacity`].
 
 use super::super::cow_map::CowMap;
-use super::super::teams::team_of;
 use super::append_position::AppendPosition;
+use quorate_protocol::access::team_of;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, VecDeque};

@@ -27,5 +27,5 @@ mod retention;
 mod server;
 
 pub(crate) use metrics::PortMetrics;
-pub(crate) use port::{Anonymous, Settings, read_default_token};
+pub(crate) use port::{Anonymous, Settings, UnreadableToken};
 pub(crate) use server::serve;

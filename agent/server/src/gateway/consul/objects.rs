@@ -1,9 +1,8 @@
 //! Members, instances and checks in Consul's JSON.
 
 use super::filter::ANY_KEY;
-use crate::config::api::DATACENTER;
-use crate::config::checks::{GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::fields;
+use quorate_protocol::services::consul_names::{DATACENTER, GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::services::directory::{AgentEntry, DirectoryMember};
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, split_address};
 use quorate_protocol::services::{CheckState, CheckStatus};

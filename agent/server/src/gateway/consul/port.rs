@@ -4,7 +4,6 @@ use super::catalog::Catalog;
 use super::key_index::KeyIndex;
 use super::metrics::PortMetrics;
 use super::reply::Error;
-use crate::config::{ConfigError, token};
 use crate::gateway::auth::{Gate, bearer_token};
 use crate::gateway::backend::{Backend, Refusal};
 use crate::gateway::caller::Caller;
@@ -12,7 +11,6 @@ use crate::gateway::problem::{Problem, ProblemCode};
 use axum::extract::Request;
 use axum::http::header::AUTHORIZATION;
 use quorate_client::client::Client;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -20,12 +18,14 @@ use tokio::sync::watch;
 pub(crate) enum Anonymous {
     Refused,
     Caller(Arc<Caller>),
-    /// The owner of the token in this file. It is read for each request, so that the token can be replaced.
-    TokenFile(PathBuf),
+    /// The owner of the token that this function reads. It is called for each request, so that the token can be replaced.
+    DefaultToken(Box<dyn Fn() -> Result<String, UnreadableToken> + Send + Sync>),
 }
 
-pub(crate) fn read_default_token(file: &Path) -> Result<String, ConfigError> {
-    token::read_file(file, "--consul-token-file")
+/// The default token cannot be read.
+pub(crate) struct UnreadableToken {
+    pub(crate) what: String,
+    pub(crate) hint: String,
 }
 
 pub(crate) struct Settings {
@@ -72,9 +72,9 @@ impl Port {
         let denied = |what: &str, hint: &str| Error::from(Problem::new(ProblemCode::NotAuthorised, what, hint));
         let caller = match &self.anonymous {
             Anonymous::Caller(caller) => Ok(Arc::clone(caller)),
-            Anonymous::TokenFile(file) => match read_default_token(file) {
+            Anonymous::DefaultToken(read) => match read() {
                 Ok(token) => self.owner_of(&token),
-                Err(error) => Err(denied(&error.message, &error.next)),
+                Err(UnreadableToken { what, hint }) => Err(denied(&what, &hint)),
             },
             Anonymous::Refused => {
                 let hint = "send one from `quorate token create api`, or start the agent with --consul-token-file";

@@ -3,10 +3,10 @@
 use super::call::Call;
 use super::definition::{self, Fields};
 use super::reply::{Error, Reply};
-use crate::config::checks::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use axum::http::StatusCode;
 use axum::response::Response;
 use quorate_client::client::ClientError;
+use quorate_protocol::services::consul_names::{NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::services::registration::WHOLE_AGENT;
 use quorate_protocol::services::{CheckState, Instances, ServiceRequest};
 

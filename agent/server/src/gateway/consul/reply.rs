@@ -1,11 +1,11 @@
 //! Responses and errors in Consul's form. Clients match the beginnings of some errors, so those use Consul's words.
 
-use crate::config::token::without_tokens;
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::response::JSON;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::ClientError;
+use quorate_protocol::redaction::without_tokens;
 use serde_json::Value;
 use std::fmt::Display;
 

@@ -1,8 +1,8 @@
 //! Presents the agents that have a Kafka port as brokers.
 
 use super::codec::response::{Broker, Replicas};
-use crate::config::host_and_port;
 use quorate_client::client::{Member, new_nonce};
+use quorate_protocol::address::host_and_port;
 use quorate_protocol::api::brokers::preferred_id;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -2,7 +2,6 @@
 //!
 //! None of them needs a leader. An unhealthy cluster is the content of a report, not an error.
 
-use crate::config::tags;
 use crate::gateway::call::Call;
 use crate::gateway::logs::{Logs, TargetParams};
 use crate::gateway::problem::Problem;
@@ -10,6 +9,7 @@ use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
 use crate::json::doctor::{DoctorObject, Examination, diagnose};
 use crate::json::member::{self, MembersObject, STATES};
+use quorate_protocol::tag_list;
 
 use crate::json::status::{Gathered, Report};
 use crate::json::topic::{TopicObject, TopicsObject, with_current_figures};
@@ -71,7 +71,7 @@ async fn members(call: Call<MembersParams>) -> Result<Response, Problem> {
     if let Some(state) = state.as_deref().filter(|state| !STATES.contains(state)) {
         return Err(Problem::usage(format!("{} is not a state", shown(state)), format!("use {}", STATES.join(", "))));
     }
-    let tags = tag.as_deref().map(tags::parse).transpose();
+    let tags = tag.as_deref().map(tag_list::parse).transpose();
     let tags = tags.map_err(|why| Problem::usage(format!("tag: {why}"), "write it as tag=KEY=VALUE"))?;
     let pattern = pattern.as_deref().map(|text| matching::parse_within(text, PATTERN_BYTES_MAX)).transpose();
     let pattern = pattern.map_err(|why| Problem::usage(format!("match: {why}"), "write it as match=KEY=REGEX"))?;

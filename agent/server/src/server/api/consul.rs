@@ -1,13 +1,18 @@
 //! Connects the Consul port to the agent.
 
 use super::backend::{AgentBackend, DEV_NAME};
+use crate::config::{ConfigError, token};
 use crate::gateway::caller::Caller;
-use crate::gateway::consul::{Anonymous, Settings, read_default_token};
+use crate::gateway::consul::{Anonymous, Settings, UnreadableToken};
 use quorate_certs::{Identity, Principal, Role};
 use quorate_protocol::log;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+fn read_default_token(file: &Path) -> Result<String, ConfigError> {
+    token::read_file(file, "--consul-token-file")
+}
 
 /// Warns if the file is unusable. That does not stop the agent, because a new cluster has no token yet.
 pub(super) fn check_token_file(file: &Path) {
@@ -23,7 +28,9 @@ pub(super) fn settings(
     token_file: Option<PathBuf>,
 ) -> io::Result<Settings> {
     let anonymous = match token_file {
-        Some(file) => Anonymous::TokenFile(file),
+        Some(file) => Anonymous::DefaultToken(Box::new(move || {
+            read_default_token(&file).map_err(|error| UnreadableToken { what: error.message, hint: error.next })
+        })),
         None if backend.is_dev => {
             let admin = Principal::client(backend.cluster, Role::Admin, DEV_NAME).map_err(io::Error::other)?;
             let client = backend.client(admin, None).map_err(io::Error::other)?;

@@ -83,11 +83,11 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
     }));
     #[cfg(feature = "kafka")]
     if let Some(port) = context.kafka.get().and_then(std::sync::Weak::upgrade) {
-        registry.register_collector(Box::new(port.metrics()));
+        registry.register_collector(Box::new(KafkaMetrics(port.metrics())));
     }
     #[cfg(feature = "gateway")]
     if let Some(port) = context.consul.get() {
-        registry.register_collector(Box::new(Arc::clone(port)));
+        registry.register_collector(Box::new(ConsulMetrics(Arc::clone(port))));
     }
     let mut page = String::new();
     // Writing to a string cannot fail.
@@ -305,14 +305,19 @@ fn encode_keys(page: &mut Page<'_>, keys: &KeyMetrics) -> fmt::Result {
 }
 
 #[cfg(feature = "kafka")]
-impl Collector for crate::gateway::kafka::PortMetrics {
+#[derive(Debug)]
+struct KafkaMetrics(crate::gateway::kafka::PortMetrics);
+
+#[cfg(feature = "kafka")]
+impl Collector for KafkaMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Self(port) = self;
         let mut page = Page(encoder);
-        page.gauge("quorate_kafka_connections", "Open connections to the Kafka port", self.connections as f64)?;
+        page.gauge("quorate_kafka_connections", "Open connections to the Kafka port", port.connections as f64)?;
         let help = "Kafka connections that this agent closed because of an error";
-        page.counter("quorate_kafka_connection_errors", help, self.connection_errors)?;
-        page.gauge("quorate_kafka_groups", "Kafka groups that this agent coordinates", self.groups as f64)?;
-        let requests = self.requests.iter().map(|(&(request, error), count)| {
+        page.counter("quorate_kafka_connection_errors", help, port.connection_errors)?;
+        page.gauge("quorate_kafka_groups", "Kafka groups that this agent coordinates", port.groups as f64)?;
+        let requests = port.requests.iter().map(|(&(request, error), count)| {
             let error = error.map_or("none".into(), |code| format!("{code:?}"));
             (*count, vec![("request", request.to_owned()), ("error", error)])
         });
@@ -321,12 +326,17 @@ impl Collector for crate::gateway::kafka::PortMetrics {
 }
 
 #[cfg(feature = "gateway")]
-impl Collector for crate::gateway::consul::PortMetrics {
+#[derive(Debug)]
+struct ConsulMetrics(Arc<crate::gateway::consul::PortMetrics>);
+
+#[cfg(feature = "gateway")]
+impl Collector for ConsulMetrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Self(port) = self;
         let mut page = Page(encoder);
-        page.gauge("quorate_consul_connections", "Open connections to the Consul port", self.connections.get())?;
-        page.gauge("quorate_consul_blocked_queries", "Consul queries that wait for a change", self.blocked.get())?;
-        let requests = self
+        page.gauge("quorate_consul_connections", "Open connections to the Consul port", port.connections.get())?;
+        page.gauge("quorate_consul_blocked_queries", "Consul queries that wait for a change", port.blocked.get())?;
+        let requests = port
             .requests()
             .into_iter()
             .map(|((route, status), count)| (count, vec![("route", route.to_owned()), ("status", status.to_string())]));

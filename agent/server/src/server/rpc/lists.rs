@@ -6,7 +6,7 @@
 use super::context::Context;
 use crate::server::access::rights::{Namespace, Rights};
 use bytes::Bytes;
-use quorate_node::machine::teams::team_of;
+use quorate_protocol::access::team_of;
 use quorate_protocol::api::pins::{PinProtocol, PinQuery, PinResponse};
 use quorate_protocol::api::{
     CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, MachineRequest, QueryProtocol, ReadLevel,

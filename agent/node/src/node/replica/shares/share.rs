@@ -1,10 +1,11 @@
 //! A team's share of the bounded tables: its size, the names that count towards it, and the error when it is used up.
 
-use crate::machine::teams::{Prefixes, share_of, team_of};
+use crate::machine::teams::Prefixes;
 use crate::machine::{State, access::AccessTable, keys::Keys};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use quorate_protocol::access::{Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
+use quorate_protocol::access::{share_of, team_of};
 use quorate_protocol::api::{Code, Failure, allowances::Allowance};
 use quorate_protocol::kafka_names::{self, members_key};
 use quorate_protocol::levels::LEVEL_ACCESS;

@@ -16,7 +16,7 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::gateway::quota::TOTAL_BYTES_MAX;
 use quorate_client::client::{Class, Client, ClientError, Code, Kv, Lock, Member, new_nonce};
-use quorate_node::machine::teams::team_of;
+use quorate_protocol::access::team_of;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::capacity::{Table, TableUsage};
 use quorate_protocol::limits::shown;

@@ -1,6 +1,6 @@
 //! Limits each team to its share of a coordinator's groups and of their memory.
 
-use quorate_node::machine::teams::{share_of, team_of};
+use quorate_protocol::access::{share_of, team_of};
 use quorate_protocol::capacity::{Table, TableUsage};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -14,10 +14,10 @@
 //! A name with other names below it exists even without records: resolvers take NXDOMAIN to deny the whole subtree (RFC 8020).
 
 use super::directory::{Directory, usable};
-use crate::config::api::DATACENTER;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use quorate_protocol::services::consul_names::DATACENTER;
 use quorate_protocol::services::registration::split_address;
 use quorate_protocol::services::{Service, ServiceState};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,8 +2,8 @@
 //!
 //! Keys and values are validated by `limits`, not here.
 
-use super::paths::unquoted;
-use quorate_protocol::limits::shown;
+use crate::limits::shown;
+use crate::quotes::unquoted;
 
 /// The tags from one flag or environment variable, in their original order.
 #[derive(Clone, Debug, PartialEq, Eq)]
