@@ -4,13 +4,13 @@
 //! Text from remote machines never reaches a terminal unescaped.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+pub use quorate_gateway::json::counts::{records, thousands};
+pub use quorate_gateway::json::time::{now, time};
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::hints;
 use quorate_protocol::limits::{is_printable, printable};
 use quorate_protocol::redaction::without_tokens;
 pub use quorate_protocol::units::bytes;
-pub use quorate_server::json::counts::{records, thousands};
-pub use quorate_server::json::time::{now, time};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::io::{self, BufWriter, IsTerminal, Write};

@@ -2,8 +2,8 @@
 
 use super::output;
 use quorate_client::client::Item;
+pub(crate) use quorate_gateway::json::record::RecordObject;
 use quorate_protocol::limits::{printable, push_printable};
-pub(crate) use quorate_server::json::record::RecordObject;
 
 /// Formats a record as one human-readable line: offset, time, stream, key and value.
 pub fn line(item: &Item) -> String {

@@ -6,12 +6,12 @@ use super::output::{CliError, Exit, Ui};
 use clap::Args;
 use quorate_certs::{ApiToken, KeyHash, Role};
 use quorate_client::client::Client;
+use quorate_gateway::gateway::backend::{Backend, Probe, Refusal};
+use quorate_gateway::gateway::caller::Caller;
+use quorate_gateway::gateway::listener::{self, Listener};
+use quorate_gateway::gateway::quota::Quotas;
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
-use quorate_server::gateway::backend::{Backend, Probe, Refusal};
-use quorate_server::gateway::caller::Caller;
-use quorate_server::gateway::listener::{self, Listener};
-use quorate_server::gateway::quota::Quotas;
 use quorate_transport::Limits;
 use quorate_transport::rpc::RpcClient;
 use serde::Serialize;
@@ -107,7 +107,7 @@ pub(crate) async fn run(global: &Global, args: &ConsoleArgs, ui: &Ui) -> Result<
     ui.flush()?;
     ui.note("open this URL in a browser on this machine; end with Ctrl-C");
     let (_running, stop) = watch::channel(false);
-    let router = quorate_server::gateway::router(
+    let router = quorate_gateway::gateway::router(
         Arc::new(SingleCaller { token: token.hash(), caller, client }),
         &[],
         stop.clone(),

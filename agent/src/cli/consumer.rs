@@ -10,12 +10,12 @@ use super::target::{Logs, Target};
 use super::{Global, confirm, idle_consumers, left_out, worker_groups};
 use clap::{Args, Subcommand};
 use quorate_client::client::{Client, ClientError, Code, ConsumerInfo};
+use quorate_gateway::json::consumer::{
+    ConsumerObject, ConsumersObject, ShardConsumerObject, add_idle_times, describe, describe_in_shard,
+};
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::limits::{check_id, printable};
 use quorate_protocol::offsets::LogPosition;
-use quorate_server::json::consumer::{
-    ConsumerObject, ConsumersObject, ShardConsumerObject, add_idle_times, describe, describe_in_shard,
-};
 use std::time::Duration;
 
 const HEADER: [&str; 8] = ["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS", "IDLE"];

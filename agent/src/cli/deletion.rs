@@ -8,8 +8,8 @@ use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::ages::{AgeProtocol, AgeQuery};
 use quorate_protocol::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
 
+use quorate_gateway::json::pins::{self, Pin};
 use quorate_raft::wal::EntryHeader;
-use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
 use std::fmt;
 use tokio::time::timeout;

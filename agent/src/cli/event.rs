@@ -5,8 +5,8 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
 use quorate_client::client::Repeat;
+use quorate_gateway::json::event::{DurableObject, SentObject};
 use quorate_protocol::events;
-use quorate_server::json::event::{DurableObject, SentObject};
 use std::ffi::OsString;
 use std::io::Read;
 

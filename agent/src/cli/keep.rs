@@ -11,10 +11,10 @@ use super::{Global, confirm, left_out};
 use bytesize::ByteSize;
 use clap::Args;
 use quorate_client::client::{Client, ClientError};
+use quorate_gateway::json::pins::{self, Pin};
 use quorate_protocol::api::{Policy, RetentionRequest, RetentionStatus};
 use quorate_protocol::compaction;
 use quorate_protocol::hints;
-use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
 use std::time::Duration;
 

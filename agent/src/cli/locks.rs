@@ -8,9 +8,9 @@ use super::record::printable_value;
 use super::table::table;
 use super::target::OneLog;
 use clap::Args;
+use quorate_gateway::json::locks::LocksObject;
+use quorate_gateway::json::record::Values;
 use quorate_protocol::limits::printable;
-use quorate_server::json::locks::LocksObject;
-use quorate_server::json::record::Values;
 
 /// Arguments of `quorate locks`.
 #[derive(Debug, Args)]

@@ -8,12 +8,12 @@ use super::{inherited, listing};
 use clap::Args;
 use comfy_table::{CellAlignment, Table};
 use quorate_client::client::{Client, Member};
+use quorate_gateway::json::matching::{self, Pattern};
+use quorate_gateway::json::member::{MembersObject, STATES, has_tags, select};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::limits::{check_name, printable, shown};
 use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::tag_list;
-use quorate_server::json::matching::{self, Pattern};
-use quorate_server::json::member::{MembersObject, STATES, has_tags, select};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -313,7 +313,7 @@ fn role_cell(member: &Member) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_server::json::member::object;
+    use quorate_gateway::json::member::object;
 
     fn member(name: &str, state: &str, raft: &str) -> Member {
         Member {

@@ -8,10 +8,10 @@ use super::target::{Logs, Target};
 use super::{Global, confirm};
 use clap::Args;
 use quorate_client::client::Client;
+use quorate_gateway::json::pins::{Pin, PinKind, read, summary};
 use quorate_protocol::api::pins::check_pin_name;
 use quorate_protocol::limits::{Illegal, printable};
 use quorate_protocol::spelling;
-use quorate_server::json::pins::{Pin, PinKind, read, summary};
 use serde::Serialize;
 
 /// Arguments of `quorate log unpin`.

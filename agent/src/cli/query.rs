@@ -8,11 +8,11 @@ use super::measuring::query_timeout;
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
 use quorate_client::client::{ClientError, Query, Repeat};
+use quorate_gateway::json::matching::{self, Pattern};
 use quorate_protocol::api::Member;
 use quorate_protocol::cluster_size;
 use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
 use quorate_protocol::limits::{printable, push_printable};
-use quorate_server::json::matching::{self, Pattern};
 use serde::Serialize;
 use std::ffi::OsString;
 

@@ -5,11 +5,11 @@ use super::find::{self, AgentTarget};
 use super::listing;
 use super::output::{self, CliError, Exit, Ui};
 use clap::Args;
+use quorate_gateway::json::service::{ServicesObject, why_unavailable};
 use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::listing::Listing;
 use quorate_protocol::services::registration::check_service_name;
 use quorate_protocol::services::{Service, ServiceState};
-use quorate_server::json::service::{ServicesObject, why_unavailable};
 
 /// Arguments of `quorate services`.
 #[derive(Debug, Args)]

@@ -12,9 +12,9 @@ use super::target::OneLog;
 use super::{pins, shard_moves, switch};
 use clap::Args;
 use quorate_client::client::Status;
+use quorate_gateway::json::status::{Gathered, Notice};
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::limits::printable;
-use quorate_server::json::status::{Gathered, Notice};
 use screen::{Scope, screen};
 
 /// Arguments of `quorate status`.
@@ -125,8 +125,8 @@ fn is_voter_or_standby(Status { raft, name, voters, .. }: &Status) -> bool {
 mod tests {
     use super::screen::describe_records;
     use super::*;
+    use quorate_gateway::json::status::{ClusterState, object};
     use quorate_protocol::api::{AppendStages, DiskHealth, DiskSpace, Latency, QueueLoad};
-    use quorate_server::json::status::{ClusterState, object};
 
     fn screen(status: &Status) -> Vec<String> {
         super::screen(status, Some(4), None, Scope::Cluster(None))

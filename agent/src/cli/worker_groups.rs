@@ -5,9 +5,9 @@ use super::output::{CliError, Ui};
 use super::shards::number_list;
 use super::table::{cell, table};
 use quorate_client::client::{Client, ClientError, ConsumerInfo};
+use quorate_gateway::json::consumer::idle_seconds;
+use quorate_gateway::json::shard_health;
 use quorate_protocol::limits::printable;
-use quorate_server::json::consumer::idle_seconds;
-use quorate_server::json::shard_health;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, timeout_at};
 

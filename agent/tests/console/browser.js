@@ -9,7 +9,7 @@ import { TIMEOUT_MS } from "./agents.js";
 
 /** @import { Browser } from "playwright-core" */
 
-const ASSETS = fileURLToPath(new URL("../../server/src/gateway/console/assets", import.meta.url));
+const ASSETS = fileURLToPath(new URL("../../gateway/src/gateway/console/assets", import.meta.url));
 
 export function launch() {
   const executablePath = (process.env.PATH ?? "").split(delimiter).map((dir) => join(dir, "chromium")).find(existsSync);

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use syn::visit::{self, Visit};
 
-const CRATES: [&str; 13] = [
+const CRATES: [&str; 14] = [
     "agent",
     "agent/cli",
     "agent/client",
+    "agent/gateway",
     "agent/node",
     "agent/primitives",
     "agent/protocol",
@@ -26,7 +27,7 @@ const CRATES: [&str; 13] = [
 
 /// The top-level modules of a crate by layer, lowest first. A module may depend only on modules in lower layers. The
 /// compiler enforces the layers between crates.
-const LAYERS: [(&str, &[&str]); 4] = [
+const LAYERS: [(&str, &[&str]); 5] = [
     (
         "agent/protocol",
         &[
@@ -43,7 +44,8 @@ const LAYERS: [(&str, &[&str]); 4] = [
     ),
     ("agent/node", &["bootstrap", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
     ("agent/client", &["id_map mutex named_file", "trust", "client", "state"]),
-    ("agent/server", &["accept config", "descriptor", "json", "gateway", "server", "backup"]),
+    ("agent/gateway", &["accept", "json", "gateway"]),
+    ("agent/server", &["config", "descriptor", "server", "backup"]),
 ];
 
 /// A module's path from the crate root.
@@ -397,7 +399,7 @@ fn node_components_do_not_take_whole_node_mutably() {
 /// Operators filter logs by targets such as `quorate::server`, which only the macros of `quorate_protocol::log` set.
 #[test]
 fn internal_crates_do_not_call_the_macros_of_tracing() {
-    for name in ["agent/cli", "agent/client", "agent/server", "agent/view"] {
+    for name in ["agent/cli", "agent/client", "agent/gateway", "agent/server", "agent/view"] {
         let index = &INDEXES[name];
         let imported = index.imports.iter().flat_map(|(module, names)| names.values().map(move |path| (module, path)));
         for (module, path) in imported.chain(index.paths.iter().map(|(module, path)| (module, path))) {

@@ -34,7 +34,7 @@ fn assert_lists(page: &str, header: &str, names: impl IntoIterator<Item = String
 
 #[test]
 fn manual_lists_every_route() {
-    let code = code("server/src/gateway/routes");
+    let code = code("gateway/src/gateway/routes");
     let routes = code.split("utoipa::path(").skip(1).map(|rest| {
         let method = rest.split(',').next().unwrap().to_uppercase();
         format!("{method} {}", between(rest, "path=\"", '"')[0])

@@ -1,9 +1,9 @@
 //! Reads the input of an import line by line, and selects the records to import.
 
 use crate::output::{CliError, Exit, Outcome};
+use quorate_gateway::json::record_input::{self, Decoded};
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::limits::{RECORD_BYTES_MAX_CEILING, is_reserved_stream};
-use quorate_server::json::record_input::{self, Decoded};
 use std::io::{BufRead, BufReader, Read};
 
 const BUFFER_BYTES: usize = 1 << 20;

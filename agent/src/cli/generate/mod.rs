@@ -50,6 +50,6 @@ pub(crate) fn run(command: &GenerateCommand, mut tree: clap::Command, ui: &Ui) -
         }
         GenerateCommand::Grafana => ui.data(include_bytes!("grafana.json")),
         GenerateCommand::Alerts => ui.data(include_bytes!("alerts.yaml")),
-        GenerateCommand::Openapi => ui.data(quorate_server::gateway::openapi::DOCUMENT.as_bytes()),
+        GenerateCommand::Openapi => ui.data(quorate_gateway::gateway::openapi::DOCUMENT.as_bytes()),
     }
 }

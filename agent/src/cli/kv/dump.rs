@@ -11,11 +11,11 @@
 use super::report::{input_error, keys};
 use crate::cli::import::source::{BYTE_ORDER_MARK, WRONG_FILE_TYPES};
 use crate::cli::output::{CliError, bytes};
+use quorate_gateway::json::key_input::{self, Object};
 use quorate_protocol::codec::from_base64;
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::kv::{KEY_OVERHEAD_BYTES, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, check_key};
 use quorate_protocol::limits::shown;
-use quorate_server::json::key_input::{self, Object};
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;

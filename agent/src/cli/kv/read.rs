@@ -7,10 +7,10 @@ use crate::cli::record::printable_value;
 use crate::cli::tail::read_level;
 use clap::Args;
 use quorate_client::client::{ClientError, Kv, ListBuilder, ReadLevel};
+use quorate_gateway::json::keys::KeyObject;
+use quorate_gateway::json::record::{ValueField, Values};
 use quorate_protocol::kv::{KeyValue, PAGE_KEYS_MAX, Page};
 use quorate_protocol::limits::{printable, shown};
-use quorate_server::json::keys::KeyObject;
-use quorate_server::json::record::{ValueField, Values};
 use std::io::{self, IsTerminal};
 
 /// The width beyond which a long key does not widen the column for all others.

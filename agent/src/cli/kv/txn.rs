@@ -6,11 +6,11 @@ use super::report::{input_error, report_committed, write_error};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::record::printable_value;
 use crate::cli::table::{cell, table};
+use quorate_gateway::json::record::Values;
+use quorate_gateway::json::txn::{TxnObject, subject, why_failed};
+use quorate_gateway::json::txn_input::{Transaction, parse};
 use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
 use quorate_protocol::limits::printable;
-use quorate_server::json::record::Values;
-use quorate_server::json::txn::{TxnObject, subject, why_failed};
-use quorate_server::json::txn_input::{Transaction, parse};
 
 /// The maximum size of the input. JSON escaping can expand one byte to six.
 const INPUT_BYTES_MAX: usize = 8 * TXN_BYTES_MAX;
@@ -85,7 +85,7 @@ fn compared_table(compares: &[Compare], compared: &[Compared]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_server::json::txn_input::Action;
+    use quorate_gateway::json::txn_input::Action;
     use std::time::Duration;
 
     #[test]

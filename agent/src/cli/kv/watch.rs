@@ -8,13 +8,13 @@ use crate::cli::record::printable_value;
 use clap::Args;
 use quorate_client::client::last;
 use quorate_client::client::{Client, ClientError, KeyWatch, ReadLevel, Start, TailFrom};
+use quorate_gateway::json::keys::ChangeObject;
+use quorate_gateway::json::record::Values;
 use quorate_protocol::fields;
 use quorate_protocol::kv::{Change, ChangeKind};
 use quorate_protocol::limits::printable;
 use quorate_protocol::offsets::LogPosition;
 use quorate_protocol::record::kv::STORE_STREAM;
-use quorate_server::json::keys::ChangeObject;
-use quorate_server::json::record::Values;
 use std::time::Duration;
 
 /// The interval at which a waiting watch checks whether it can receive changes.

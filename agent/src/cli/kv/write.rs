@@ -7,10 +7,10 @@ use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{confirm, find};
 use clap::Args;
 use quorate_client::client::{Kv, PutBuilder};
+use quorate_gateway::json::key_input::parse_ttl;
+use quorate_gateway::json::keys::{DeletedObject, WrittenObject};
 use quorate_protocol::kv::{Deleted, VALUE_BYTES_MAX};
 use quorate_protocol::limits::{Illegal, check_id, shown};
-use quorate_server::json::key_input::parse_ttl;
-use quorate_server::json::keys::{DeletedObject, WrittenObject};
 use std::ffi::OsString;
 use std::time::Duration;
 

@@ -4,11 +4,11 @@
 
 use crate::cli::output::{self, thousands};
 use quorate_client::client::Status;
+use quorate_gateway::json::shard_health::ShardCounts;
+use quorate_gateway::json::status::{ClusterState, codes, unconfirmed};
 use quorate_protocol::api::{AppendStages, DiskHealth, DiskSpace, QueueLoad};
 use quorate_protocol::kv::Usage;
 use quorate_protocol::limits::printable;
-use quorate_server::json::shard_health::ShardCounts;
-use quorate_server::json::status::{ClusterState, codes, unconfirmed};
 
 /// What a status describes.
 #[derive(Clone, Copy)]

@@ -1,11 +1,11 @@
 //! The data shown by `quorate top`: the latest agent overviews, rates computed between refreshes, and recent events.
 
 use crate::cli::shard_moves;
+use quorate_gateway::json::shard_health::ShardCounts;
 use quorate_protocol::api::{Member, Overview};
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::events::Event;
 use quorate_protocol::listing::Completeness;
-use quorate_server::json::shard_health::ShardCounts;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 

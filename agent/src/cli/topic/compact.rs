@@ -5,7 +5,7 @@ use crate::cli::output::{self, CliError, Exit, Outcome, Ui};
 use crate::cli::target::{lookup_error, parse_topic};
 use clap::Args;
 use quorate_client::client::{Client, ClientError, CompactionRound};
-use quorate_server::json::topic::RoundsObject;
+use quorate_gateway::json::topic::RoundsObject;
 
 /// Arguments of `quorate topic compact`.
 #[derive(Debug, Args)]

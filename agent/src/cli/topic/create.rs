@@ -6,13 +6,13 @@ use crate::cli::shards::number_range;
 use crate::cli::target::parse_topic;
 use clap::Args;
 use quorate_client::client::Client;
+use quorate_gateway::json::topic::CreatedObject;
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol, Meaning};
 use quorate_protocol::compaction::Compaction;
 use quorate_protocol::duration;
 use quorate_protocol::kafka_names::{STORE, created_key};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::TopicOptions;
-use quorate_server::json::topic::CreatedObject;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -6,11 +6,11 @@ use crate::cli::shard_moves::describe_move;
 use crate::cli::table::{cell, table};
 use crate::cli::target::lookup_error;
 use quorate_client::client::{Client, ClientError};
-use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicResponse, TopicState};
-use quorate_server::json::topic::{
+use quorate_gateway::json::topic::{
     CompactionObject, ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures,
 };
+use quorate_protocol::limits::printable;
+use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicResponse, TopicState};
 
 fn shard_cells(shard: &ShardObject<'_>) -> [String; 12] {
     let compaction = shard.compaction.as_ref();

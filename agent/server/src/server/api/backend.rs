@@ -1,9 +1,6 @@
 //! Authenticates the callers of the HTTP API and the Kafka port against the access table, and gives each a client in this process.
 
 use super::token::{self, TokenRefusal};
-use crate::gateway::backend::{Backend, Probe, Refusal};
-use crate::gateway::caller::Caller;
-use crate::gateway::quota::Quotas;
 use crate::server::endpoints::health::{self, Health};
 use crate::server::rpc::caller::Caller as RpcCaller;
 use crate::server::rpc::context::Context;
@@ -11,6 +8,9 @@ use crate::server::rpc::local::LocalConnection;
 use futures_util::future::BoxFuture;
 use quorate_certs::{ApiToken, ClusterId, Date, Principal, Role};
 use quorate_client::client::{Client, ClientError};
+use quorate_gateway::gateway::backend::{Backend, Probe, Refusal};
+use quorate_gateway::gateway::caller::Caller;
+use quorate_gateway::gateway::quota::Quotas;
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;

@@ -1,7 +1,7 @@
 //! The certificate in the directory of `--api-certs`: loading it, reloading it, and warning before it expires.
 
-use crate::gateway::listener::Tls;
 use quorate_certs::{ApiCertificate, CertsError, Date, Validity, warns_from};
+use quorate_gateway::gateway::listener::Tls;
 use quorate_protocol::log;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

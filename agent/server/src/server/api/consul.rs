@@ -2,9 +2,9 @@
 
 use super::backend::{AgentBackend, DEV_NAME};
 use crate::config::{ConfigError, token};
-use crate::gateway::caller::Caller;
-use crate::gateway::consul::{Anonymous, Settings, UnreadableToken};
 use quorate_certs::{Identity, Principal, Role};
+use quorate_gateway::gateway::caller::Caller;
+use quorate_gateway::gateway::consul::{Anonymous, Settings, UnreadableToken};
 use quorate_protocol::log;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,14 +1,14 @@
 //! Connects the Kafka port to the agent.
 
 use super::backend::{AgentBackend, DEV_NAME};
-use crate::gateway::caller::Caller;
-use crate::gateway::kafka::{self, KafkaBackend, Port, Privilege};
-use crate::gateway::listener::{Listener, Tls};
 use crate::server::lifecycle::shutdown::stopped;
 use crate::server::rpc::caller::Caller as RpcCaller;
 use crate::server::rpc::local;
 use quorate_certs::{Identity, Principal, Role};
 use quorate_client::client::Client;
+use quorate_gateway::gateway::caller::Caller;
+use quorate_gateway::gateway::kafka::{self, KafkaBackend, Port, Privilege};
+use quorate_gateway::gateway::listener::{Listener, Tls};
 use quorate_node::machine::access::AccessTable;
 use quorate_protocol::access::TEAM_SHARE_PERCENT_DEFAULT;
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol};

@@ -15,11 +15,11 @@ use super::open_files::reserve_connections;
 use super::port_kind::{GatewayPort, PortAddrs, PortKind};
 use super::rpc::context::Context;
 use crate::config::{self, AgentOptions, ConfigError};
-use crate::gateway::listener::{self, CONNECTIONS_MAX, Listener, Tls};
 use backend::AgentBackend;
 pub(super) use certificate_files::CertificateFiles;
 use issued_certificate::{Advertised, IssuedCertificate};
 use quorate_certs::Identity;
+use quorate_gateway::gateway::listener::{self, CONNECTIONS_MAX, Listener, Tls};
 use quorate_protocol::log;
 use quorate_transport::Endpoint;
 use std::net::{IpAddr, SocketAddr};
@@ -161,7 +161,7 @@ impl ApiPorts {
         #[cfg(feature = "kafka")]
         if let Some(port) = self.port(PortKind::Kafka) {
             let addr = self.kafka_advertise.clone().unwrap_or_else(|| port.listener.local_addr().to_string());
-            return vec![(crate::gateway::kafka::TAG.into(), addr)];
+            return vec![(quorate_gateway::gateway::kafka::TAG.into(), addr)];
         }
         Vec::new()
     }
@@ -231,12 +231,12 @@ impl ApiPorts {
                 log::info!(%addr, "the Consul port is served at {scheme}://{addr}");
                 let token_file = self.consul_token_file.clone().filter(|_| addr.ip().to_canonical().is_loopback());
                 let settings = consul::settings(backend, agent.identity, &self.origins, token_file)?;
-                Ok(tokio::spawn(crate::gateway::consul::serve(port.listener, tls, settings)))
+                Ok(tokio::spawn(quorate_gateway::gateway::consul::serve(port.listener, tls, settings)))
             }
             PortKind::Api => {
                 log::info!(%addr, "the HTTP API is served at {scheme}://{addr}");
                 let stop = agent.context.stop.clone();
-                let router = crate::gateway::router(backend, &self.origins, stop.clone());
+                let router = quorate_gateway::gateway::router(backend, &self.origins, stop.clone());
                 Ok(tokio::spawn(listener::serve(port.listener, tls, router, stop)))
             }
             #[cfg(feature = "kafka")]

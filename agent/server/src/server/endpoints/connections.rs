@@ -1,7 +1,7 @@
 //! The limits on the TCP connections of the endpoints.
 
-use crate::accept::Eviction;
 use crate::server::open_files::open_files_max;
+use quorate_gateway::accept::Eviction;
 
 /// Evicts the connection that has been idle longest.
 pub(super) const EVICTION: Eviction =

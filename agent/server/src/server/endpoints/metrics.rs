@@ -306,7 +306,7 @@ fn encode_keys(page: &mut Page<'_>, keys: &KeyMetrics) -> fmt::Result {
 
 #[cfg(feature = "kafka")]
 #[derive(Debug)]
-struct KafkaMetrics(crate::gateway::kafka::PortMetrics);
+struct KafkaMetrics(quorate_gateway::gateway::kafka::PortMetrics);
 
 #[cfg(feature = "kafka")]
 impl Collector for KafkaMetrics {
@@ -317,9 +317,9 @@ impl Collector for KafkaMetrics {
         let help = "Kafka connections that this agent closed because of an error";
         page.counter("quorate_kafka_connection_errors", help, port.connection_errors)?;
         page.gauge("quorate_kafka_groups", "Kafka groups that this agent coordinates", port.groups as f64)?;
-        let requests = port.requests.iter().map(|(&(request, error), count)| {
-            let error = error.map_or("none".into(), |code| format!("{code:?}"));
-            (*count, vec![("request", request.to_owned()), ("error", error)])
+        let requests = port.requests().map(|((request, error), count)| {
+            let error = error.unwrap_or_else(|| "none".into());
+            (count, vec![("request", request.to_owned()), ("error", error)])
         });
         page.counters("quorate_kafka_requests", "Kafka requests, by their kind and their first error", requests)
     }
@@ -327,7 +327,7 @@ impl Collector for KafkaMetrics {
 
 #[cfg(feature = "gateway")]
 #[derive(Debug)]
-struct ConsulMetrics(Arc<crate::gateway::consul::PortMetrics>);
+struct ConsulMetrics(Arc<quorate_gateway::gateway::consul::PortMetrics>);
 
 #[cfg(feature = "gateway")]
 impl Collector for ConsulMetrics {

@@ -8,11 +8,11 @@ use super::lists::{KeyList, List};
 use super::permissions::{Permissions, Team};
 use super::source::malformed;
 use super::tail::team::Selection;
-#[cfg(feature = "kafka")]
-use crate::gateway::kafka::Privilege;
 use crate::server::access::rights::{Namespace, Rights};
 use crate::server::checks::request::NameGuard;
 use quorate_certs::Role;
+#[cfg(feature = "kafka")]
+use quorate_gateway::gateway::kafka::Privilege;
 use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::allowances::AllowanceProtocol;
 use quorate_protocol::api::brokers::BrokerIdProtocol;

@@ -61,10 +61,10 @@ pub(in crate::server) struct Context {
     pub(in crate::server) watchers_changed: Arc<Notify>,
     /// The Kafka port, for its metrics.
     #[cfg(feature = "kafka")]
-    pub(in crate::server) kafka: Arc<std::sync::OnceLock<std::sync::Weak<crate::gateway::kafka::Port>>>,
+    pub(in crate::server) kafka: Arc<std::sync::OnceLock<std::sync::Weak<quorate_gateway::gateway::kafka::Port>>>,
     /// The counters of the Consul port, if it is enabled.
     #[cfg(feature = "gateway")]
-    pub(in crate::server) consul: Arc<std::sync::OnceLock<Arc<crate::gateway::consul::PortMetrics>>>,
+    pub(in crate::server) consul: Arc<std::sync::OnceLock<Arc<quorate_gateway::gateway::consul::PortMetrics>>>,
 }
 
 impl Context {

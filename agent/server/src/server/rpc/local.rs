@@ -24,7 +24,7 @@ pub(in crate::server) struct LocalConnection {
 pub(in crate::server) fn authorize(
     caller: &Caller,
     context: &Context,
-    privilege: crate::gateway::kafka::Privilege<'_>,
+    privilege: quorate_gateway::gateway::kafka::Privilege<'_>,
 ) -> Result<(), Failure> {
     use super::authorize::{Verdict, authorize_privilege};
     use quorate_protocol::api::{Code, not_applied};

@@ -9,7 +9,7 @@ pub(in crate::server) fn measure(context: &Context) -> Vec<TableUsage> {
     #[cfg(feature = "kafka")]
     let tables = {
         let port = context.kafka.get().and_then(std::sync::Weak::upgrade);
-        tables.chain(port.into_iter().flat_map(|port| port.coordinator.tables()))
+        tables.chain(port.into_iter().flat_map(|port| port.tables()))
     };
     tables.collect()
 }

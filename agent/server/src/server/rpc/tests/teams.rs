@@ -383,7 +383,7 @@ async fn team_is_refused_below_the_feature_level() {
 #[cfg(feature = "kafka")]
 #[tokio::test]
 async fn privilege_is_granted_exactly_if_its_requests_are() {
-    use crate::gateway::kafka::Privilege;
+    use quorate_gateway::gateway::kafka::Privilege;
     use quorate_protocol::topics::{TopicOptions, TopicRequest};
 
     with_agent(async |mut context| {

@@ -8,6 +8,7 @@ use super::group::coordinator::Coordinator;
 use super::pauses::Pauses;
 use super::time_index::TimeIndexes;
 use quorate_client::client::Client;
+use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
 use std::collections::{BTreeMap, HashMap};
@@ -27,19 +28,32 @@ enum Kind {
     Response(ErrorCode),
 }
 
+/// The counters of the Kafka port.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PortMetrics {
-    pub(crate) connections: usize,
-    pub(crate) connection_errors: u64,
-    pub(crate) groups: usize,
-    /// The number of requests by their name and their first error.
-    pub(crate) requests: BTreeMap<(&'static str, Option<ErrorCode>), u64>,
+pub struct PortMetrics {
+    /// The number of open connections.
+    pub connections: usize,
+    /// The number of connections that were closed because of an error.
+    pub connection_errors: u64,
+    /// The number of groups that this agent coordinates.
+    pub groups: usize,
+    requests: BTreeMap<(&'static str, Option<ErrorCode>), u64>,
 }
 
-pub(crate) struct Port {
+impl PortMetrics {
+    /// Returns the number of requests by their name and the name of their first error.
+    pub fn requests(&self) -> impl Iterator<Item = ((&'static str, Option<String>), u64)> {
+        self.requests
+            .iter()
+            .map(|(&(request, error), count)| ((request, error.map(|code| format!("{code:?}"))), *count))
+    }
+}
+
+/// The state that all connections of the Kafka port share.
+pub struct Port {
     pub(super) backend: Arc<dyn KafkaBackend>,
     pub(super) cluster: String,
-    pub(crate) coordinator: Arc<Coordinator>,
+    pub(super) coordinator: Arc<Coordinator>,
     pub(super) pauses: Pauses,
     pub(super) time_indexes: TimeIndexes,
     /// Each open connection holds a clone.
@@ -50,7 +64,7 @@ pub(crate) struct Port {
 
 impl Port {
     /// Creates the state of the port of the agent `name`. `own_client` has the agent's identity.
-    pub(crate) fn new(backend: Arc<dyn KafkaBackend>, cluster: String, name: String, own_client: &Client) -> Self {
+    pub fn new(backend: Arc<dyn KafkaBackend>, cluster: String, name: String, own_client: &Client) -> Self {
         let coordinator = Arc::new(Coordinator::new(name, own_client, backend.clone()));
         let (connections, counters, warned_at) = Default::default();
         Self {
@@ -66,11 +80,17 @@ impl Port {
     }
 
     /// Hands the agent's groups over to other agents.
-    pub(crate) async fn resign(&self) {
+    pub async fn resign(&self) {
         self.coordinator.resign().await;
     }
 
-    pub(crate) fn metrics(&self) -> PortMetrics {
+    /// Returns how full the bounded tables of the port are.
+    pub fn tables(&self) -> Vec<TableUsage> {
+        self.coordinator.tables()
+    }
+
+    /// Returns the current values of the counters.
+    pub fn metrics(&self) -> PortMetrics {
         let (connections, groups) = (Arc::strong_count(&self.connections) - 1, self.coordinator.group_count());
         PortMetrics { connections, groups, ..self.counters().clone() }
     }

@@ -23,7 +23,7 @@ pub(super) use accepted::Accepted;
 #[cfg(feature = "kafka")]
 pub(super) use accepted::Handshake;
 use accepted::Shared;
-pub(crate) use accepted::Tls;
+pub use accepted::Tls;
 use quorate_protocol::limits::READERS_MAX;
 use quorate_protocol::log;
 pub(super) use socket::Socket;
@@ -35,7 +35,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 /// The maximum number of open connections: one for each reader, and further ones for other requests.
-pub(crate) const CONNECTIONS_MAX: usize = READERS_MAX + 4096;
+pub const CONNECTIONS_MAX: usize = READERS_MAX + 4096;
 /// How long a stopping listener waits for the responses in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -43,16 +43,16 @@ mod stream_list;
 mod time_index;
 mod watermark;
 
-pub(crate) use backend::{KafkaBackend, Privilege};
-pub(crate) use brokers::TAG;
-pub(crate) use port::{Port, PortMetrics};
+pub use backend::{KafkaBackend, Privilege};
+pub use brokers::TAG;
+pub use port::{Port, PortMetrics};
 
 use super::listener::{Listener, Tls};
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Serves Kafka's protocol on `listener` until `stop` is true.
-pub(crate) async fn serve(listener: Listener, tls: Option<Tls>, port: Arc<Port>, stop: watch::Receiver<bool>) {
+pub async fn serve(listener: Listener, tls: Option<Tls>, port: Arc<Port>, stop: watch::Receiver<bool>) {
     let serving =
         listener.run("Kafka", tls, stop, |socket, accepted| connection::serve(Arc::clone(&port), socket, accepted));
     tokio::select! {

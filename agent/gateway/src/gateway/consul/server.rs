@@ -70,7 +70,7 @@ const ROUTES: &[(&str, Handler)] = &[
 ];
 
 /// Serves the port until the agent stops.
-pub(crate) async fn serve(listener: Listener, tls: Option<Tls>, settings: Settings) {
+pub async fn serve(listener: Listener, tls: Option<Tls>, settings: Settings) {
     let own_client = settings.own_client.clone();
     let port = Arc::new(Port::new(settings));
     let serving = listener.run("Consul", tls, port.gate.stop.clone(), |socket, accepted| {

@@ -15,27 +15,37 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Who sends the requests that have no token.
-pub(crate) enum Anonymous {
+pub enum Anonymous {
+    /// Nobody: they are refused.
     Refused,
+    /// This caller.
     Caller(Arc<Caller>),
     /// The owner of the token that this function reads. It is called for each request, so that the token can be replaced.
     DefaultToken(Box<dyn Fn() -> Result<String, UnreadableToken> + Send + Sync>),
 }
 
 /// The default token cannot be read.
-pub(crate) struct UnreadableToken {
-    pub(crate) what: String,
-    pub(crate) hint: String,
+pub struct UnreadableToken {
+    /// What failed, and why.
+    pub what: String,
+    /// The next step.
+    pub hint: String,
 }
 
-pub(crate) struct Settings {
-    pub(crate) backend: Arc<dyn Backend>,
+/// What the Consul port needs from the agent.
+pub struct Settings {
+    /// Identifies the callers.
+    pub backend: Arc<dyn Backend>,
     /// The agent's own client, for the watches that all callers share.
-    pub(crate) own_client: Client,
-    pub(crate) anonymous: Anonymous,
-    pub(crate) origins: Vec<String>,
-    pub(crate) metrics: Arc<PortMetrics>,
-    pub(crate) stop: watch::Receiver<bool>,
+    pub own_client: Client,
+    /// Who sends the requests that have no token.
+    pub anonymous: Anonymous,
+    /// The origins of the web pages that may call the port.
+    pub origins: Vec<String>,
+    /// The counters that the port updates.
+    pub metrics: Arc<PortMetrics>,
+    /// Becomes true when the agent stops.
+    pub stop: watch::Receiver<bool>,
 }
 
 pub(super) struct Port {

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Counts the values that [`enter`](Self::enter) has returned and that still exist.
+/// Counts the values that `enter` has returned and that still exist.
 #[derive(Debug, Default)]
-pub(crate) struct Gauge(Arc<()>);
+pub struct Gauge(Arc<()>);
 
 impl Gauge {
     pub(super) fn enter(&self) -> Arc<()> {
         Arc::clone(&self.0)
     }
 
-    pub(crate) fn get(&self) -> f64 {
+    /// Returns the count.
+    pub fn get(&self) -> f64 {
         (Arc::strong_count(&self.0) - 1) as f64
     }
 }
@@ -20,10 +21,13 @@ impl Gauge {
 /// The number of responses, by route and status.
 type Requests = BTreeMap<(&'static str, u16), u64>;
 
+/// The counters of the Consul port.
 #[derive(Debug, Default)]
-pub(crate) struct PortMetrics {
-    pub(crate) connections: Gauge,
-    pub(crate) blocked: Gauge,
+pub struct PortMetrics {
+    /// The open connections.
+    pub connections: Gauge,
+    /// The queries that wait for a change.
+    pub blocked: Gauge,
     requests: Mutex<Requests>,
 }
 
@@ -32,7 +36,8 @@ impl PortMetrics {
         *self.requests.lock().unwrap_or_else(PoisonError::into_inner).entry((route, status)).or_default() += 1;
     }
 
-    pub(crate) fn requests(&self) -> Requests {
+    /// Returns the number of responses, by route and status.
+    pub fn requests(&self) -> Requests {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

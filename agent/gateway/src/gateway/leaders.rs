@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
 /// The time since which each log has had no leader, by shard number. The main log is shard 0.
-pub(super) type Leaderless = watch::Sender<BTreeMap<u32, Instant>>;
+pub(crate) type Leaderless = watch::Sender<BTreeMap<u32, Instant>>;
 
 #[derive(Default)]
 pub(super) struct Leaders(pub(super) Leaderless);

@@ -15,8 +15,9 @@ use tokio::sync::watch;
 /// The state that all requests with one token share.
 pub struct Caller {
     /// `NAME`, or `TEAM/NAME`.
-    pub(crate) name: String,
-    pub(crate) role: Role,
+    pub name: String,
+    /// What the caller may do.
+    pub role: Role,
     pub(super) client: Client,
     pub(super) quota: Arc<Quota>,
     pub(super) topics: TopicCache,
@@ -55,12 +56,12 @@ impl Caller {
 
     /// Makes the caller's Kafka requests fail for the logs in `leaderless`, and its fetches notice new topics.
     #[cfg(feature = "kafka")]
-    pub(crate) fn following(self, leaderless: super::leaders::Leaderless, last_shard: watch::Sender<u32>) -> Self {
+    pub fn following(self, leaderless: super::leaders::Leaderless, last_shard: watch::Sender<u32>) -> Self {
         Self { leaders: Leaders(leaderless), last_shard, ..self }
     }
 
     /// Ends the caller's streams and waiting requests, because its token is no longer valid.
-    pub(crate) fn end(&self, why: String) {
+    pub fn end(&self, why: String) {
         self.end.send_replace(Some(why));
     }
 

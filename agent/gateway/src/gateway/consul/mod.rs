@@ -26,6 +26,6 @@ mod reply;
 mod retention;
 mod server;
 
-pub(crate) use metrics::PortMetrics;
-pub(crate) use port::{Anonymous, Settings, UnreadableToken};
-pub(crate) use server::serve;
+pub use metrics::PortMetrics;
+pub use port::{Anonymous, Settings, UnreadableToken};
+pub use server::serve;

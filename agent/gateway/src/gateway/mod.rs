@@ -20,11 +20,11 @@ mod body;
 mod call;
 pub mod caller;
 mod console;
-pub(crate) mod consul;
+pub mod consul;
 mod cursor;
 mod headers;
 #[cfg(feature = "kafka")]
-pub(crate) mod kafka;
+pub mod kafka;
 mod lags;
 #[cfg(feature = "kafka")]
 mod leaders;

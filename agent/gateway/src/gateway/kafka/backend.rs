@@ -6,18 +6,19 @@ use quorate_client::client::{Client, Failure};
 
 /// Something that a caller may be allowed to do.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Privilege<'a> {
+pub enum Privilege<'a> {
     /// To create, change and delete topics.
     ManageTopics,
     /// To make a deleted name a stream again.
     ReviveStreams,
+    /// To list all consumers.
     ListConsumers,
     /// To change the position of the consumer with this name.
     MoveConsumer(&'a str),
 }
 
 /// What the Kafka port needs from the agent, in addition to what the HTTP API needs.
-pub(crate) trait KafkaBackend: Backend {
+pub trait KafkaBackend: Backend {
     /// Fails unless `caller` has `privilege`.
     fn authorize(&self, caller: &Caller, privilege: Privilege<'_>) -> Result<(), Failure>;
 

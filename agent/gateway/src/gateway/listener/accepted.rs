@@ -20,7 +20,7 @@ const IDLE_TIME_TO_CLOSE: Duration = Duration::from_secs(2);
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The TLS configuration for new connections. Handshakes wait while it is `None`.
-pub(crate) type Tls = watch::Receiver<Option<Arc<ServerConfig>>>;
+pub type Tls = watch::Receiver<Option<Arc<ServerConfig>>>;
 
 /// What the connections of one listener share.
 pub(super) struct Shared {

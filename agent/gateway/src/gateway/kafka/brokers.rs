@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The tag in which an agent publishes the address of its Kafka port.
-pub(crate) const TAG: &str = "quorate.kafka";
+pub const TAG: &str = "quorate.kafka";
 /// The maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 const REQUEST_GRACE: Duration = Duration::from_millis(400);
 /// Minimum time for which an accepted connection is safe from eviction. So even if idle connections fill the accept
 /// queue, the server can replace all its open connections once in each such interval.
-pub(crate) const GRACE: Duration = Duration::from_millis(50);
+pub const GRACE: Duration = Duration::from_millis(50);
 /// Length of the kernel's accept queue. Queued connections use no file descriptor, and a client that finds the queue
 /// full retries only after a second.
 const BACKLOG: i32 = 1024;
@@ -33,32 +33,32 @@ const CLOSE_IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time until which a connection is safe from eviction.
 #[derive(Clone, Debug)]
-pub(crate) struct EvictionGuard(Arc<Mutex<Option<Instant>>>);
+pub struct EvictionGuard(Arc<Mutex<Option<Instant>>>);
 
 impl EvictionGuard {
     /// Makes the protection end `duration` from now. `Duration::MAX` protects forever.
-    pub(crate) fn set(&self, duration: Duration) {
+    pub fn set(&self, duration: Duration) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now().checked_add(duration);
     }
 
     /// Returns when the protection ends, or `None` if it never does.
-    pub(crate) fn end(&self) -> Option<Instant> {
+    pub fn end(&self) -> Option<Instant> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// How a port makes room at its limit.
-pub(crate) struct Eviction {
+pub struct Eviction {
     /// The number of oldest connections that are compared. Of these, the one whose protection ended first is evicted.
-    pub(crate) compared: usize,
+    pub compared: usize,
     /// Describes the evicted connections in warnings.
-    pub(crate) victims: &'static str,
+    pub victims: &'static str,
     /// Asks idle connections to close when all are protected forever. New clients wait in the accept queue meanwhile.
-    pub(crate) close_idle: Option<Arc<Notify>>,
+    pub close_idle: Option<Arc<Notify>>,
 }
 
 /// A listener and its open connections. It uses at most two more file descriptors than its connection limit.
-pub(crate) struct Acceptor {
+pub struct Acceptor {
     queue: AcceptQueue,
     limit: usize,
     eviction: Eviction,
@@ -73,7 +73,7 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     /// Takes over `listener`. `protocol` names the port in warnings.
-    pub(crate) fn new(
+    pub fn new(
         protocol: &'static str,
         listener: std::net::TcpListener,
         limit: usize,
@@ -93,7 +93,7 @@ impl Acceptor {
 
     /// Runs `serve` in a task for each connection, and aborts that task to evict it. When `stop` completes, closes the
     /// port and returns the tasks. Dropping them closes their connections.
-    pub(crate) async fn run<F>(
+    pub async fn run<F>(
         mut self,
         stop: impl Future<Output = ()>,
         serve: impl Fn(TcpStream, EvictionGuard) -> F,
