@@ -181,7 +181,7 @@ fn reads_continue_when_all_disks_are_full() {
     for agent in 0..3 {
         let status = w.status(agent).expect("it is up");
         // The only free space is what recovery truncated from the end of the log.
-        assert!(status.space.full && status.space.free < Some(8 << 10), "{:?}", status.space);
+        assert!(status.space.full && status.space.free.is_some_and(|free| free < 8 << 10), "{:?}", status.space);
     }
     for agent in 0..3 {
         w.free_disk(agent);

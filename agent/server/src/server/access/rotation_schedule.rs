@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn no_agent_waits_for_100_seconds() {
-        assert!(delay_ms(&rotated(1_500), id(1_499, 1)) < Some(100_000));
+        assert!(delay_ms(&rotated(1_500), id(1_499, 1)).unwrap() < 100_000);
     }
 
     #[test]
