@@ -12,5 +12,6 @@ pub mod machine;
 pub mod node;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
+mod sizes;
 pub mod start;
 pub mod wire;

@@ -42,7 +42,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "diagnosis fields offsets wire",
         ],
     ),
-    ("agent/node", &["bootstrap", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
+    ("agent/node", &["bootstrap sizes", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
     ("agent/client", &["id_map mutex named_file", "trust", "client", "state"]),
     ("agent/gateway", &["accept", "json", "gateway"]),
     ("agent/server", &["config", "descriptor", "server", "backup"]),

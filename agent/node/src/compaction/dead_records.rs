@@ -4,13 +4,11 @@
 //! first record that was not admitted.
 
 use crate::machine::round_step::Size;
+use crate::sizes;
 use quorate_raft::mutant;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
-
-/// The maximum number of keys in one pass. Their table then takes 58 MiB.
-const KEYS_MAX: usize = if cfg!(test) { 7 } else { 7 << 18 };
 
 /// The first 128 bits of a cryptographic hash, so that no writer can choose a key that replaces another.
 type KeyHash = [u8; 16];
@@ -42,7 +40,7 @@ impl DeadRecords {
         if let Some(known) = self.keys.get_mut(&hash) {
             let replaced = std::mem::replace(known, newest);
             self.mark(replaced);
-        } else if self.keys.len() < KEYS_MAX {
+        } else if self.keys.len() < sizes::current().pass_keys_max {
             self.keys.insert(hash, newest);
         } else {
             return false;

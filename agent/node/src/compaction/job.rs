@@ -8,6 +8,7 @@ use crate::machine::State;
 use crate::machine::log::LogMachine;
 use crate::machine::retention::Base;
 use crate::machine::round_step::{Carry, RoundPlan, Size, Trigger};
+use crate::sizes;
 use bytes::Bytes;
 use quorate_protocol::record::{dead_letter, outlines};
 use quorate_protocol::wire::found::Found;
@@ -16,9 +17,7 @@ use quorate_raft::{LogIndex, mutant};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// The size from which an entry of a base is complete.
-pub const CARRY_BYTES: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
-/// The number of reads, of about that size, after which a step ends.
+/// The number of reads, each of about the size of a base's entry, after which a step ends.
 const READS_PER_STEP: usize = 16;
 
 /// The result of one step.
@@ -173,7 +172,7 @@ impl Job {
             if is_tombstone && source.may_purge(record) {
                 return pending.carry.purged.add(record.outline.stream, record.position.offset + 1);
             }
-            if pending.records.len() >= CARRY_BYTES {
+            if pending.records.len() >= sizes::current().carry_bytes {
                 entries.push(pending.finish(record.position.offset));
             }
             pending.add(record, is_tombstone);
@@ -206,7 +205,7 @@ impl Source {
             Some(index) => index,
             None => reader.seek_offset(*offset)?.ok_or(Error::Missing)?,
         };
-        let entries = reader.read(from, self.plan.marker, CARRY_BYTES)?;
+        let entries = reader.read(from, self.plan.marker, sizes::current().carry_bytes)?;
         let last = entries.last().ok_or(Error::Missing)?.header();
         for entry in &entries {
             let (header, batch) = (entry.header(), entry.payload());

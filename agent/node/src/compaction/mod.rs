@@ -6,5 +6,6 @@ mod dead_records;
 mod job;
 mod records;
 
-pub use job::{CARRY_BYTES, Job, JobResult};
+pub use crate::sizes::CARRY_BYTES;
+pub use job::{Job, JobResult};
 pub use records::{BaseReader, RecordRef, offset_at, position_in};

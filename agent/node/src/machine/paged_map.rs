@@ -6,11 +6,9 @@
 
 mod summaries;
 
+use crate::sizes;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// The maximum number of items in a page. Copying a full page takes a few microseconds.
-const PAGE_ITEMS_MAX: usize = if cfg!(test) { 8 } else { 128 };
 
 /// The deadline of an item that has none.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -134,19 +132,20 @@ impl<T: Item> PagedMap<T> {
             Err(at) => at,
         };
         (self.len, self.weight) = (self.len + 1, self.weight + item.weight());
+        let items_max = sizes::current().page_items_max;
         let pages = Arc::make_mut(&mut self.pages);
         // Ascending inserts, as when a checkpoint is loaded, leave full pages behind.
-        if pages.is_empty() || at == (Position { page: pages.len() - 1, item: PAGE_ITEMS_MAX }) {
+        if pages.is_empty() || at == (Position { page: pages.len() - 1, item: items_max }) {
             return pages.push(Page::new(vec![item]));
         }
         let (page, added) = (&mut pages[at.page], summary(&item));
         let items = Arc::make_mut(&mut page.items);
-        if items.len() < PAGE_ITEMS_MAX {
+        if items.len() < items_max {
             items.insert(at.item, item);
             return page.replace_in_summary(ABSENT, added);
         }
-        let mut upper = items.split_off(PAGE_ITEMS_MAX / 2);
-        match at.item.checked_sub(PAGE_ITEMS_MAX / 2) {
+        let mut upper = items.split_off(items_max / 2);
+        match at.item.checked_sub(items_max / 2) {
             Some(index) => upper.insert(index, item),
             None => items.insert(at.item, item),
         }
@@ -189,7 +188,7 @@ impl<T: Item> PagedMap<T> {
         }
         for left in [index, index.saturating_sub(1)] {
             if let Some([a, b]) = pages.get(left..left + 2)
-                && a.items.len() + b.items.len() <= PAGE_ITEMS_MAX / 2
+                && a.items.len() + b.items.len() <= sizes::current().page_items_max / 2
             {
                 let right = pages.remove(left + 1);
                 Arc::make_mut(&mut pages[left].items).extend(right.items.iter().cloned());
@@ -308,6 +307,7 @@ mod tests {
         fn map_and_its_clones_behave_like_a_btree_map(
             steps in prop::collection::vec((0..40u8, prop::collection::vec(0..4u8, 0..5), 0..40u64), 0..500)
         ) {
+            let _small = sizes::reduced::Guard::new();
             let (mut map, mut model) = (PagedMap::<Pair>::default(), BTreeMap::new());
             let mut clone = (map.clone(), Vec::new());
             for (step, key, value) in steps {
@@ -336,7 +336,8 @@ mod tests {
                 prop_assert_eq!((map.len(), map.weight()), (all.len(), model.values().sum()));
                 prop_assert_eq!(map.deadline(), all.iter().map(Item::deadline).min().unwrap_or(NEVER));
                 prop_assert!(map.due(5).eq(all.iter().filter(|pair| pair.1 <= 5)));
-                prop_assert!(map.pages.iter().all(|page| (1..=PAGE_ITEMS_MAX).contains(&page.items.len())));
+                let items_max = sizes::current().page_items_max;
+                prop_assert!(map.pages.iter().all(|page| (1..=items_max).contains(&page.items.len())));
             }
             prop_assert!(clone.0.iter().eq(&clone.1));
         }
@@ -344,11 +345,12 @@ mod tests {
 
     #[test]
     fn write_after_a_clone_copies_one_page() {
+        let _small = sizes::reduced::Guard::new();
         let mut map = PagedMap::<Pair>::default();
         (0..1000_u32).for_each(|n| map.insert((n.to_be_bytes().into(), 1)));
         let clone = map.clone();
         map.insert((500_u32.to_be_bytes().into(), 2));
         let copied = map.pages.iter().zip(clone.pages.iter()).filter(|(a, b)| !Arc::ptr_eq(&a.items, &b.items));
-        assert_eq!((copied.count(), map.pages.len()), (1, 1000 / PAGE_ITEMS_MAX));
+        assert_eq!((copied.count(), map.pages.len()), (1, 1000 / sizes::current().page_items_max));
     }
 }

@@ -25,6 +25,7 @@ use super::store_request::{SentRequest, StoreRequest};
 use super::topic_client::TopicClient;
 use super::trace::Trace;
 use crate::node::{Input, ShardKey};
+use crate::sizes;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
@@ -104,11 +105,14 @@ pub(super) struct World {
     /// The current simulated second and the number of events in it.
     busy: (u64, u64),
     pub(super) inbox: VecDeque<(usize, Input)>,
+    /// Makes all agents use small pages and small steps of compaction.
+    _small_sizes: sizes::reduced::Guard,
 }
 
 impl World {
     /// Creates a simulation at the start of `plan`.
     pub(super) fn new(plan: Plan) -> Self {
+        let small_sizes = sizes::reduced::Guard::new();
         let mut streams = RandomStreams::new(plan.seed, plan.agents.len());
         let machines: Vec<Machine> =
             plan.agents.iter().enumerate().map(|(at, agent)| Machine::new(at, agent, &mut streams.ids[at])).collect();
@@ -156,6 +160,7 @@ impl World {
             events: 0,
             busy: (0, 0),
             inbox: VecDeque::new(),
+            _small_sizes: small_sizes,
             machines,
             plan,
         };

@@ -4,6 +4,7 @@ use super::apply::new_key;
 use super::{AccessTable, Credential, Delta, Detail, Field, IssuedKey, Revocation, Row};
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::traits::Machine;
+use crate::sizes;
 use proptest::prelude::*;
 use quorate_protocol::access::{
     AccessRequest, CredentialId, CredentialKind, DnsNameChange, Grant, JoinTerms, NewToken, Owner, OwnerRole,
@@ -323,6 +324,7 @@ proptest! {
         now in -4..5i64,
         kept_max in 0..12usize,
     ) {
+        let _small = sizes::reduced::Guard::new();
         let mut table = AccessTable::default();
         table.raise_version(Wall(1));
         let mut earlier = table.clone();
@@ -417,6 +419,7 @@ proptest! {
         ),
         removed in prop::collection::vec(0..24u8, 0..6),
     ) {
+        let _small = sizes::reduced::Guard::new();
         let mut table = AccessTable::default();
         rows.into_iter().for_each(|row| table.insert(linked_row(row)));
         for number in removed {
@@ -452,6 +455,7 @@ proptest! {
         grants in prop::collection::vec(("[ab]{0,4}", any::<bool>(), any::<bool>()), 0..12),
         name in "[ab]{0,5}",
     ) {
+        let _small = sizes::reduced::Guard::new();
         let mut table = AccessTable::default();
         for (prefix, is_write, is_lock) in &grants {
             let right = if *is_write { Right::Write } else { Right::Read };
@@ -470,6 +474,7 @@ proptest! {
 
 #[test]
 fn fuzzed_requests_commands_and_tables_are_applied_or_rejected() {
+    let _small = sizes::reduced::Guard::new();
     let seconds = std::env::var("QUORATE_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok());
     let time = seconds.map_or(Duration::from_millis(500), Duration::from_secs);
     let table = example();

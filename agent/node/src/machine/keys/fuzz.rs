@@ -5,6 +5,7 @@ use super::tests::entry;
 use crate::machine::command::{CommandContext, StateView, execute};
 use crate::machine::locks::Locks;
 use crate::machine::{ApplyContext, Machine};
+use crate::sizes;
 use bytes::BytesMut;
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName};
@@ -84,6 +85,7 @@ fn stored_formats_do_not_change() {
 
 #[test]
 fn fuzzed_keys_and_locks_are_decoded_or_rejected() {
+    let _small = sizes::reduced::Guard::new();
     let seconds = std::env::var("QUORATE_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok());
     let time = seconds.map_or(Duration::from_millis(800), Duration::from_secs);
     let (examples, state) = ([stored_examples(), vec![request()]].concat(), state());

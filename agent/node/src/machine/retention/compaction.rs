@@ -3,16 +3,13 @@
 use super::trim_points::TrimPoint;
 use crate::machine::round_step::{Carry, Purged, RoundPlan, Size, TombstoneGroup};
 use crate::machine::sections::ExtraSection;
+use crate::sizes;
 use quorate_protocol::compaction::{BaseInfo, CompactionStatus};
 use quorate_protocol::{codec, fields};
 use quorate_raft::LogIndex;
 use quorate_raft::wal::EntryHeader;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-
-/// The maximum number of seek points in a base. Up to 256 MiB, each entry has one. A base must fit into one item of a
-/// checkpoint.
-const SEEK_POINTS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// The live records before an offset, and where they are in the log. Without compaction it is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +73,7 @@ impl Base {
             self.seek_points.push(SeekPoint { from: carry.from, time: carry.time, index });
         }
         self.entries += 1;
-        if self.seek_points.len() > SEEK_POINTS_MAX {
+        if self.seek_points.len() > sizes::current().seek_points_max {
             self.seek_points = self.seek_points.iter().step_by(2).copied().collect();
             self.seek_shift += 1;
         }
