@@ -8,6 +8,7 @@ use super::disk::{self, File};
 use super::entry::EntryHeader;
 use super::error::{Context, Error};
 use super::options::Options;
+use super::segment::SEGMENT_BYTES_MAX;
 use super::sidecar::{SegmentSummary, SidecarKey};
 
 /// The first preallocation of a segment. Later ones double its size, so that an idle log takes little space.
@@ -50,8 +51,20 @@ impl ActiveSegment {
         SidecarKey { uid: self.uid, seq: self.seq, base: self.summary.base, len }
     }
 
+    /// Asserts the order of the file offsets. Recovery relies on it to tell a torn write from damage.
+    pub(super) fn assert_invariants(&self) {
+        assert!(self.sidecar_end <= self.durable, "the sidecar describes frames that a crash can lose");
+        assert!(self.durable <= self.end, "more is durable than was written");
+        assert!(self.end <= self.prepared, "frames lie beyond the preallocated zeros");
+        assert!(self.end <= self.capacity, "frames lie beyond the segment's capacity");
+        // Each frame stores the durable offset in 32 bits.
+        assert!(self.capacity <= SEGMENT_BYTES_MAX, "the segment is too large");
+        assert_eq!(self.summary.end, self.end, "the summary does not describe all frames");
+    }
+
     /// Records that all frames are synced.
     pub(super) fn mark_durable(&mut self) {
+        self.assert_invariants();
         // One huge batch among small ones must not turn preallocation off.
         let synced = (self.end - self.durable).min(4 * LARGE_SYNC_BYTES);
         self.mean_sync_bytes = (self.mean_sync_bytes * (SYNC_SAMPLES - 1) + synced) / SYNC_SAMPLES;

@@ -86,6 +86,8 @@ impl Writer {
     fn install_copies(&mut self, staged: &StagedRepair) -> Result<(), Error> {
         for part in &staged.parts {
             let name = &part.segment.name;
+            // The writer would go on appending to the replaced file, and those entries would be lost.
+            assert_ne!(Some(part.segment.seq), self.active_seq(), "a repair would replace the active segment");
             let old = self.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
             let new = part.file.len().context("measure", &part.tmp)?;
             self.disk.rename(&part.tmp, name).context("rename", &part.tmp)?;

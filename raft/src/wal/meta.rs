@@ -301,6 +301,8 @@ pub(super) struct MetaFiles {
     files: [Arc<dyn File>; 2],
     generation: u64,
     incompatible: u32,
+    /// The metadata that is durable.
+    stored: Meta,
     /// Index of the metadata copy to write first, which is the older or torn copy. The newer, valid copy is thus not
     /// overwritten until the first write is durable.
     first: usize,
@@ -368,6 +370,7 @@ impl MetaFiles {
                 files: [a, b],
                 generation,
                 incompatible,
+                stored: meta,
                 first,
                 damaged_copy,
             },
@@ -428,6 +431,7 @@ impl MetaFiles {
     /// retries. After an error, either the old or the new metadata may be on disk, so the caller must send no response
     /// that depends on either.
     pub(super) fn write(&mut self, meta: &Meta) -> Result<(), Error> {
+        self.assert_may_become(meta);
         self.generation += 1;
         let bytes = meta.encode(self.generation, self.incompatible);
         for at in [self.first, 1 - self.first] {
@@ -437,7 +441,25 @@ impl MetaFiles {
             // A retry rewrites the whole copy, so it does not depend on what a failed sync left behind.
             self.reserved_space.retry_releasing(|| self.write_copy(at, &bytes))?;
         }
+        self.stored = *meta;
         Ok(())
+    }
+
+    /// Asserts that `new` takes back nothing that peers may have been told. The writer refuses such a batch, so a
+    /// failure here is a bug in the writer.
+    fn assert_may_become(&self, new: &Meta) {
+        let old = &self.stored;
+        assert!(new.cluster == old.cluster && new.node == old.node, "the log's owner would change");
+        assert!(old.log_id.is_none() || new.log_id == old.log_id, "the log id would change");
+        assert!(new.boot_epoch >= old.boot_epoch, "the boot epoch would decrease");
+        assert!(new.hard_state.term >= old.hard_state.term, "the term would decrease");
+        if new.hard_state.term == old.hard_state.term && old.hard_state.vote.is_some() {
+            assert_eq!(new.hard_state.vote, old.hard_state.vote, "the vote of a term would change");
+        }
+        assert!(new.start.position.index >= old.start.position.index, "the log would start at a deleted entry");
+        if new.start != old.start {
+            assert!(self.incompatible & FEATURE_TRIMMED != 0, "older versions would misread the trimmed log");
+        }
     }
 
     fn write_copy(&self, at: usize, bytes: &[u8]) -> Result<(), Error> {

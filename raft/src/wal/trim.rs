@@ -48,6 +48,9 @@ impl Outdated {
     /// Any I/O error. The next startup then deletes the file.
     pub fn remove_next_slowly(&mut self, step: u64, mut should_continue: impl FnMut() -> bool) -> Result<bool, Error> {
         let Some(name) = self.names.pop_front() else { return Ok(false) };
+        if let Some((seq, _, _)) = segment::parse(&name) {
+            assert!(self.shared.view().is_trimmed(seq), "{name} would be deleted although the log needs it");
+        }
         let file = self.disk.open(&name).ok();
         let mut len = file.as_ref().and_then(|file| file.len().ok()).unwrap_or(0);
         disk::remove_if_exists(self.disk.as_ref(), &name).context("remove", &name)?;

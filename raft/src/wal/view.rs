@@ -105,11 +105,14 @@ impl View {
     /// Moves the log start forward, and returns the sequence number of the first segment that is still needed. That
     /// segment may also contain trimmed entries, which are never returned.
     pub(super) fn trim(&mut self, start: Start) -> Option<u64> {
+        let next = self.next();
+        assert!((self.first()..next).contains(&start.position.index.0), "the new start is outside the log");
         self.start = start;
         let first = self.first();
         let first_needed = self.extents.iter().position(|extent| extent.next > first);
         let first_needed = first_needed.unwrap_or(self.extents.len().saturating_sub(1));
         self.extents.drain(..first_needed);
+        assert_eq!(self.next(), next, "a trim has moved the end of the log");
         let seq = self.extents.first()?.segment.seq;
         self.holes.retain(|hole| hole.segment.seq >= seq);
         Some(seq)
@@ -122,6 +125,10 @@ impl View {
 
     /// Makes `segment` the active segment. It supersedes the entries from `base` on in older segments.
     pub(super) fn begin_segment(&mut self, segment: Arc<Segment>, base: u64, end: u64) {
+        assert!(base >= self.first(), "a segment would supersede trimmed entries");
+        assert!(base <= self.next(), "a segment would leave a gap in the log");
+        // Lookups search the extents by their sequence numbers.
+        assert!(self.extents.last().is_none_or(|last| last.segment.seq < segment.seq), "the segment is not the newest");
         self.active = Some(segment.seq);
         while self.extents.last().is_some_and(|e| e.first >= base) {
             self.extents.pop();
@@ -195,8 +202,10 @@ impl View {
     /// Records that an entry was appended to the newest segment at the offsets `at..end`.
     pub(super) fn push(&mut self, header: &EntryHeader, at: u64, end: u64) {
         let every = self.index_every;
-        let Some(extent) = self.extents.last_mut() else { return };
-        debug_assert_eq!(extent.next, header.index.0);
+        let extent = self.extents.last_mut().expect("an entry is appended to a segment");
+        assert_eq!(Some(extent.segment.seq), self.active, "an entry was appended to a sealed segment");
+        assert_eq!(header.index.0, extent.next, "the entry does not follow the last one");
+        assert_eq!(at, extent.end, "the frame does not follow the last one");
         // Scans cannot cross a damaged range, so the first entry after such a range needs a point in the sparse index.
         let follows_hole = self.holes.last().is_some_and(|hole| hole.last + 1 == extent.next);
         if follows_hole || extent.points.last().is_none_or(|p| at - p.at >= every) {

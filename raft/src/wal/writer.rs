@@ -219,6 +219,7 @@ impl Writer {
             return;
         }
         active.sidecar_end = active.end;
+        active.assert_invariants();
         sidecar::write(self.disk.as_ref(), &active.name, active.sidecar_key(0), &active.summary);
     }
 
@@ -452,10 +453,14 @@ impl Writer {
 
     /// Seals the active segment and durably installs the prepared one as its successor.
     fn switch_segment(&mut self, prepared: PreparedSegment) -> Result<(), Error> {
+        let PreparedSegment { header, tmp, active } = prepared;
+        // Recovery takes a gap in the sequence numbers for a lost segment.
+        assert_eq!(header.seq, self.newest_seq + 1, "the prepared segment is not the next one");
+        assert_eq!(active.end, SEGMENT_HEADER_BYTES as u64, "the prepared segment already counts frames");
         if let Some(old) = self.active.take() {
+            assert_eq!(header.previous.len, old.end, "the active segment has grown since its successor was prepared");
             self.seal(&old)?;
         }
-        let PreparedSegment { header, tmp, active } = prepared;
         if let Err(error) = self.disk.rename(&tmp, &active.name) {
             // The directory itself may need space for the rename. This is retriable: the log ends with the segment just
             // sealed, as after a restart.
@@ -486,6 +491,7 @@ impl Writer {
     /// Truncates the segment `old` to the end of its frames, syncs it and writes its sidecar index file. The segment
     /// must be durable before the next segment or the metadata declares it complete.
     fn seal(&mut self, old: &ActiveSegment) -> Result<(), Error> {
+        old.assert_invariants();
         old.file.set_len(old.end).context("cut", &old.name)?;
         if !mutant!(SealWithoutSync) {
             old.file.sync_all().context("sync", &old.name)?;
@@ -537,13 +543,15 @@ impl Writer {
     /// Appends the batch's entries to the active segment. `bytes` is the total size of their frames.
     fn append(&mut self, batch: &Batch, bytes: u64) -> Result<(), Error> {
         let entries = &batch.append;
-        let (Some(active), Some(last)) = (&mut self.active, entries.last()) else { return Ok(()) };
+        let Some(last) = entries.last() else { return Ok(()) };
+        let active = self.active.as_mut().expect("a segment is prepared for every batch that has entries");
         let mut frames = Vec::with_capacity(bytes as usize);
         for entry in entries {
             let at = active.end + frames.len() as u64;
             frame::encode(&mut frames, active.uid, at, active.durable as u32, entry);
         }
-        assert!(active.end + frames.len() as u64 <= active.prepared, "frames beyond the prepared zeros");
+        assert_eq!(frames.len() as u64, bytes, "the frames differ from the plan");
+        assert!(active.end + bytes <= active.prepared, "frames would lie beyond the preallocated zeros");
         // Preallocated zeros do not guarantee space on copy-on-write file systems.
         let write = || match active.file.write_at(&frames, active.end) {
             Err(error) if disk::is_full(&error) => Err(error).preparing(&active.name),
@@ -565,6 +573,7 @@ impl Writer {
             active.summary.push(entry.header(), Some(entry), active.end, end, self.options.index_every_bytes);
             active.end = end;
         }
+        active.assert_invariants();
         self.last = Some(*last.header());
         Ok(())
     }
