@@ -39,6 +39,7 @@ impl DeadRecords {
         let newest = Newest { number: number.to_le_bytes(), bytes: bytes as u32 };
         if let Some(known) = self.keys.get_mut(&hash) {
             let replaced = std::mem::replace(known, newest);
+            assert!(u64::from_le_bytes(replaced.number) < number, "a record would replace a newer one");
             self.mark(replaced);
         } else if self.keys.len() < sizes::current().pass_keys_max {
             self.keys.insert(hash, newest);
@@ -50,6 +51,7 @@ impl DeadRecords {
 
     fn mark(&mut self, record: Newest) {
         let number = u64::from_le_bytes(record.number);
+        assert!(!self.contains(number), "a dead record would be counted twice");
         let word = (number / 64) as usize;
         self.bits.resize(self.bits.len().max(word + 1), 0);
         self.bits[word] |= 1 << (number % 64);

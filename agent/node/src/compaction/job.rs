@@ -108,6 +108,7 @@ impl Job {
 
     /// Reads a few megabytes of the log.
     pub fn step(&mut self, reader: &Reader) -> JobResult {
+        assert!(!self.has_ended(), "the job would read beyond the round's boundary");
         for _ in 0..READS_PER_STEP {
             let result = match self.scan.take() {
                 Some(scan) => self.scan_more(reader, scan),
@@ -148,11 +149,13 @@ impl Job {
 
     fn evaluate(&self, scan: &Scan) -> JobResult {
         let (base, dead) = (&self.source.base, self.dead.size);
+        assert!(dead.records == 0 || dead.records < scan.size.records, "the newest record counts as dead");
         let live = Size { records: scan.size.records - dead.records, bytes: scan.size.bytes - dead.bytes };
         let has_base = self.start.offset < base.boundary;
         let frees_a_quarter = live.bytes <= self.stored_bytes.max(scan.size.bytes) / 4 * 3;
         let has_expired = has_base && self.start.offset > base.first;
         let is_worthwhile = match self.source.plan.trigger {
+            // An earlier leader has carried some records, and the scan has measured only the others.
             _ if self.pending.carry.from > 0 => true,
             Trigger::Required => true,
             Trigger::Overdue => frees_a_quarter || dead.records > 0 || scan.has_due_tombstone || has_expired,

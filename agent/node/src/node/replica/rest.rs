@@ -20,38 +20,58 @@ impl Replica {
     /// Returns whether work is in progress that needs ticks at their regular interval.
     pub(crate) fn has_work(&self) -> bool {
         let (cx, last) = (&self.cx, self.cx.raft.last().index);
+        // Ticks retry, batch and expire requests. One that only waits for an offset is ended by an input or its deadline.
         let has_requests = !self.is_idle() || !self.commands.is_empty() || !self.leader_requests.only_await_offsets();
         // The clock of locks and keys is written to the log several times a second at first.
         let has_leases = || cx.state.locks.held() > 0 || cx.state.keys.has_deadlines();
+        // Pulses never commit an entry, so the leader must notice a lost message by itself.
         let has_leader_work = || cx.raft.committed() < last || has_leases();
         has_requests
+            // A transfer of leadership blocks appends until it ends or times out.
             || cx.leading.is_transferring
+            // Only ticks reveal a disk that hangs.
             || cx.raft.durable() < last
             || cx.raft.is_leader() && has_leader_work()
+            // The disk is full, and stays so until this log has written the entries that free space.
             || cx.needs_reserve()
             || self.log.has_work()
     }
 
     /// Returns whether the replica waits for something that no input announces, and so must tick every second.
     pub(crate) fn needs_watching(&self, host: &Host, now: Now) -> bool {
-        let (cx, retention) = (&self.cx, &self.cx.state.keep);
-        let leader_waits = || {
-            cx.raft.poll_timeout().is_some()
-                || self.leadership.fitness.is_in_doubt()
-                || cx.preferred_leader(host).is_some_and(|node| host.peers.is_up(node))
-                || !cx.awaiting_snapshot.is_empty()
-                || !cx.leading.damaged.is_empty()
-                || !retention.timeline.is_accurate()
-                || retention.deletions.unreported.is_some()
-                || retention.holds().any(|hold| hold.until_us > cx.lease_clock.us())
-                || self.tolerance.has_lagging_voter(host)
-                || Group::new(host, cx, now).has_link_about_to_break()
-        };
+        let cx = &self.cx;
+        // Committed entries are read from the disk in steps, and a failed read is retried by a tick.
         !cx.is_applied()
+            // The request for a snapshot is repeated, and moves on to another member after a timeout.
             || cx.applied.lacks_state
-            || retention.has_stream_age()
+            // The records of a stream expire by a clock that advances with each tick.
+            || cx.state.keep.has_stream_age()
             || self.log.needs_watching()
-            || cx.raft.is_leader() && leader_waits()
+            || cx.raft.is_leader() && self.leader_needs_watching(host, now)
+    }
+
+    fn leader_needs_watching(&self, host: &Host, now: Now) -> bool {
+        let (cx, retention) = (&self.cx, &self.cx.state.keep);
+        // A follower does not rest, and needs heartbeats.
+        cx.raft.poll_timeout().is_some()
+            // A wrong clock or a bad disk must last for a while before the leader hands over, and may also recover.
+            || self.leadership.fitness.is_in_doubt()
+            // The preferred leader is another agent. It takes over once it has caught up and is stable.
+            || cx.preferred_leader(host).is_some_and(|node| host.peers.is_up(node))
+            // A member can fetch a snapshot only after a checkpoint marker, which the leader writes at intervals.
+            || !cx.awaiting_snapshot.is_empty()
+            // A member counts as damaged until it has not asked for repairs for some time.
+            || !cx.leading.damaged.is_empty()
+            // Records with inaccurate timestamps cannot expire until the leader has recorded that its clock is right.
+            || !retention.timeline.is_accurate()
+            // No disk is trimmed until the leader has read the deleted records, and reported the last of each stream.
+            || retention.deletions.unreported.is_some()
+            // A backup's hold ends by the lease clock, and the trim that it has delayed is then due.
+            || retention.holds().any(|hold| hold.until_us > cx.lease_clock.us())
+            // A voter lowers the reported fault tolerance only after it has lagged for some time.
+            || self.tolerance.has_lagging_voter(host)
+            // A link counts as broken, and makes the leader hand over, only after it has been down for some time.
+            || Group::new(host, cx, now).has_link_about_to_break()
     }
 
     /// On the leader, returns the longest interval between ticks with which records expire in time.
@@ -86,6 +106,7 @@ impl Replica {
 
     /// Frees the memory that only a busy log needs.
     pub(crate) fn release_memory(&mut self) {
+        // The cache keeps the entries that the disk cannot return yet, and those that are still to be applied.
         self.log.replication.tail.release(self.cx.raft.durable().min(self.cx.applied.index));
         self.log.divergence.release_memory();
         self.log.replication.writes.latency.clear_windows();

@@ -19,6 +19,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const REST_INTERVAL: Duration = Duration::from_secs(60);
 /// A follower wakes after it has missed two of those heartbeats.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(150);
+const _: () = assert!(LEADER_SILENCE_MAX.as_secs() > 2 * REST_INTERVAL.as_secs());
 /// The time by which a leader's contact with a quorum may exceed that between its first and its last pulse.
 const PULSE_ALLOWANCE: Duration = Duration::from_millis(250);
 
@@ -143,7 +144,9 @@ impl Rest {
             Some(link) => Contact::Pulses(link.last.0),
             None => Contact::Heartbeats,
         };
+        let committed = replica.cx.raft.committed();
         replica.update_contacts(now.mono, contact);
+        assert_eq!(replica.cx.raft.committed(), committed, "a pulse has committed an entry");
 
         let cx = &mut replica.cx;
         let running_time = host.liveness.since(std::mem::replace(&mut self.own_time, host.liveness.clock()));
@@ -200,6 +203,7 @@ impl Rest {
 
     /// Updates the declarations and the pace after the replica has run. `has_work` is whether its owner needs ticks.
     pub(super) fn update(&mut self, host: &Host, pulses: &mut Pulses, replica: &mut Replica, now: Now, has_work: bool) {
+        assert!(replica.cx.shard.is_some(), "the main log never rests");
         let activity = replica.cx.raft.activity();
         if std::mem::replace(&mut self.activity, activity) != activity {
             self.active_at = now.mono;
@@ -219,6 +223,15 @@ impl Rest {
         } else {
             Pace::Resting
         };
+        if pace != Pace::Busy {
+            // Pulses neither repeat a lost entry nor reveal a disk that hangs.
+            let raft = &replica.cx.raft;
+            assert!(raft.durable() >= raft.last().index, "a replica rests with entries that are not durable");
+            assert!(
+                !raft.is_leader() || raft.committed() >= raft.last().index,
+                "a leader rests before it has committed"
+            );
+        }
         if std::mem::replace(&mut self.pace, pace) != pace && pace == Pace::Resting {
             replica.release_memory();
         }
@@ -260,6 +273,8 @@ impl Rest {
             return false;
         }
         let peers: Vec<u64> = peers.collect();
+        // A follower that declared itself to two agents would count for the quorums of two leaders.
+        assert!(cx.raft.is_leader() || peers.len() <= 1, "a follower declares itself to {peers:?}");
         self.withdraw(host, pulses, now);
         peers.iter().for_each(|peer| pulses.declare(host, now, *peer, self.seed, Some(term)));
         (self.declared, self.term) = (peers, term);

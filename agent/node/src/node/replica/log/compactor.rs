@@ -139,7 +139,10 @@ impl Compactor {
 
     fn start_job(&mut self, cx: &mut Context, now: Now) {
         let Some(round) = &cx.state.keep.compaction.round else { return };
+        // The job continues where the applied state ends. Entries in flight would be carried twice.
+        assert!(self.running.is_none() && self.in_flight.is_empty(), "another job's entries are not applied yet");
         let marker = round.plan.marker;
+        // The job reads the local disk up to the marker.
         let is_due = cx.raft.durable() >= marker && self.failure.as_ref().is_none_or(|(_, at)| *at <= now.mono);
         if is_due && cx.leading.compaction_turn.claim() {
             let job = Some(Box::new(Job::new(&cx.state, round)));
@@ -170,6 +173,7 @@ impl Compactor {
 
     /// Notes that the payload from [`next_entry`](Self::next_entry) is in the entry with this header.
     pub(super) fn proposed(&mut self, cx: &mut Context, header: &EntryHeader) {
+        assert!(self.in_flight.back().is_none_or(|(index, _)| *index < header.index), "the proposals are out of order");
         self.in_flight.push_back((header.index, header.encoded_len() as u64));
         self.failure = None;
         if let Some(running) = &mut self.running
@@ -183,12 +187,13 @@ impl Compactor {
     /// Takes the job back from the disk thread.
     pub(super) fn stepped(&mut self, cx: &mut Context, now: Now, token: u64, job: Box<Job>, result: JobResult) {
         let Some(running) = self.running.as_mut().filter(|running| running.token == token) else { return };
+        assert!(running.job.is_none(), "two copies of the job would carry the same records");
         running.job = Some(job);
         match result {
             JobResult::Scanned { live, is_worthwhile } => {
                 (running.remaining, running.is_skipped) = (live, !is_worthwhile)
             }
-            JobResult::Carried(entries) => running.entries.extend(entries),
+            JobResult::Carried(entries) => entries.into_iter().for_each(|entry| running.enqueue(entry)),
             JobResult::Failed(why) => return self.fail(cx, now, why),
         }
         running.read_ahead(cx);
@@ -205,6 +210,13 @@ impl Compactor {
 }
 
 impl Running {
+    fn enqueue(&mut self, (carry, records): (Carry, Bytes)) {
+        // Every member ignores an entry that does not continue the base, and the round would then never end.
+        assert_eq!(carry.marker, self.marker, "the entry belongs to another round");
+        assert!(self.entries.back().is_none_or(|(last, _)| last.next == carry.from), "the base would have a gap");
+        self.entries.push_back((carry, records));
+    }
+
     fn read_ahead(&mut self, cx: &mut Context) {
         let is_needed = !self.is_skipped && self.entries.len() < READ_AHEAD_ENTRIES;
         if let Some(job) = self.job.take_if(|job| is_needed && !job.has_ended()) {

@@ -153,6 +153,11 @@ impl LogResets {
     fn reset_if_confirmed(&mut self, host: &Host, cx: &mut Context, now: Now) {
         let Some(Candidate { log_start, leader, confirmed_by }) = &self.candidate else { return };
         let LogStart { log_id, place: trim_point, voters } = log_start;
+        // Otherwise the reset would wait for an answer that it already has.
+        assert!(
+            confirmed_by.iter().all(|node| !self.silent_since.contains_key(node)),
+            "a confirming member is awaited"
+        );
         // An agent with an empty log has nothing to lose, so it needs no confirmation before it resets.
         let is_empty = cx.raft.last().index == LogIndex::ZERO;
         // Cap the required number of confirmations at the number of other voters, because this agent may be one of only
@@ -174,6 +179,8 @@ impl LogResets {
         if !is_sure && !mutant!(BegunOnOneWord) {
             return;
         }
+        assert!(cx.raft.committed() < trim_point.before.index, "a reset would discard committed entries for good");
+        assert!(cx.log_id.is_none_or(|own| own == *log_id) || is_empty, "a reset would replace this log by another");
         let (reset, index) = (LogReset { log_id: *log_id, start: trim_point.start() }, trim_point.index());
         // A log that is long enough is reset only because it conflicts. The leader has trimmed the entries that show where.
         if cx.raft.last().index >= trim_point.before.index {

@@ -110,6 +110,7 @@ impl Trimming {
             _ if mutant!(TrimAheadOfCheckpoint) => cx.applied.index,
             _ => return,
         };
+        // A nearly full disk overrides the members that lag, because they can get a snapshot instead.
         let waits = !is_overridden(cx, now, HolderKind::Member);
         let member_trim_limit = if waits { self.member_trim_limit(host, cx, now) } else { LogIndex(u64::MAX) };
         self.waits_for_member = member_trim_limit < checkpoint_index;
@@ -139,9 +140,20 @@ impl Trimming {
                 );
             }
         }
-        self.last_trimmed = start.position.index;
-        self.waiting.retain(|(later, _)| later.position.index > start.position.index);
-        cx.raft.handle(now, Input::Begin { after: self.last_trimmed });
+        self.trim(cx, now, start, checkpoint_index);
+    }
+
+    /// Deletes the entries up to `start`. After a restart, the checkpoint at `checkpoint_index` replaces them.
+    fn trim(&mut self, cx: &mut Context, now: Now, start: Start, checkpoint_index: LogIndex) {
+        let last_trimmed = start.position.index;
+        assert!(last_trimmed > self.last_trimmed, "the log would start at a deleted entry");
+        assert!(last_trimmed < checkpoint_index, "no checkpoint covers the entries that would be deleted");
+        // Raft ignores a trim beyond these, and would then ask the disk for deleted entries.
+        assert!(last_trimmed <= cx.raft.committed(), "uncommitted entries would be deleted");
+        assert!(last_trimmed <= cx.raft.durable(), "the log would start after its durable end");
+        self.last_trimmed = last_trimmed;
+        self.waiting.retain(|(later, _)| later.position.index > last_trimmed);
+        cx.raft.handle(now, Input::Begin { after: last_trimmed });
         cx.emit(Output::Begin(start));
     }
 
