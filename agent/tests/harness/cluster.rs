@@ -9,6 +9,7 @@ pub(crate) mod launcher;
 use super::child::{kill_and_wait, listening_addr, send_signal};
 use super::output::CommandOutput;
 use super::program::{MAX_LIFETIME, spawn_in_own_group};
+use super::tested;
 use launcher::certificates::Issuer;
 use launcher::command::{ANY_PORT, add_agent_args, isolated, redirect_output, set_runtime_dir};
 use launcher::logs::last_lines;
@@ -177,8 +178,7 @@ impl Cluster {
 
     /// Builds a `quorate` command that inherits no `QUORATE_*` setting and shares no directory with other tests.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let program = std::env::var("QUORATE_TEST_BINARY");
-        let mut command = isolated(program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_quorate")));
+        let mut command = isolated(tested::program());
         // Pass on `QUORATE_MUTANT`, which selects a deliberately injected bug for mutation testing, so that the agents
         // have the bug too.
         command.envs(std::env::var_os("QUORATE_MUTANT").map(|mutant| ("QUORATE_MUTANT", mutant)));

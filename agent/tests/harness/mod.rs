@@ -18,3 +18,4 @@ pub(crate) mod skip;
 pub(crate) mod small_disk;
 pub(crate) mod team_member;
 pub(crate) mod terminal;
+pub(crate) mod tested;

@@ -4,6 +4,7 @@
 use super::cluster::{Cluster, wait_until};
 use super::program::Program;
 use super::skip::skip;
+use super::tested;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -39,7 +40,7 @@ impl Session {
         let shell = "stty rows 24 cols 80; tty > tty; ulimit -c 0; PS1='exit=$?;' exec env --default-signal dash -i";
         script.args(["-qfec", shell, "/dev/null"]).current_dir(&dir).env_clear();
         script.envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("TERM", "xterm");
-        script.env("PROGRAM", env!("CARGO_BIN_EXE_quorate")).env("QUORATE_RUNTIME_DIR", cluster.path("run"));
+        script.env("PROGRAM", tested::program()).env("QUORATE_RUNTIME_DIR", cluster.path("run"));
         script.stdin(Stdio::piped()).stdout(File::create(dir.join("screen")).unwrap());
         let mut session = Self { script: Program::start(&mut script), dir, seen: 0 };
         session.expect("exit=0;");

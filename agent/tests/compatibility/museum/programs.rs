@@ -3,6 +3,7 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use crate::harness::skip::skip;
+use crate::harness::tested;
 use quorate_certs::Role;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -30,7 +31,7 @@ pub(crate) fn released(cluster: &Cluster) -> Option<Program> {
 
 /// Returns the current build, set up for `cluster`.
 pub(crate) fn current_build(cluster: &Cluster) -> Program {
-    Program::new("new", Path::new(env!("CARGO_BIN_EXE_quorate")), cluster)
+    Program::new("new", Path::new(tested::program()), cluster)
 }
 
 impl Program {

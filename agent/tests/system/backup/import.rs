@@ -4,6 +4,7 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::Program;
+use crate::harness::tested;
 use quorate_certs::Role;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -191,7 +192,7 @@ fn export_selects_same_records_as_tail_and_escapes_control_characters_only_on_te
         assert_eq!(read(&["export", "-"]).ok().replace('\u{9b}', "\\u009b"), read(&["tail"]).ok(), "{offset}");
     }
     assert!(cluster.run_via("n1", &["export", "-"]).ok().contains('\u{9b}'));
-    let (program, certs) = (env!("CARGO_BIN_EXE_quorate"), cluster.client_certs("admin", Role::Admin));
+    let (program, certs) = (tested::program(), cluster.client_certs("admin", Role::Admin));
     let export = format!("'{program}' --addr {} --certs '{}' export -", cluster.addr("n1"), certs.display());
     let terminal_output = CommandOutput::run(Command::new("script").args(["-qec", &export, "/dev/null"]));
     assert!(

@@ -1,6 +1,7 @@
 //! Tests of `quorate bench` against real agents: the report format, record verification and cleanup. No test asserts on
 //! performance.
 
+use crate::harness::tested;
 use serde_json::Value;
 use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
@@ -19,7 +20,7 @@ impl User {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(tested::program());
         for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("QUORATE_")) {
             command.env_remove(key);
         }

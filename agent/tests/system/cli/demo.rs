@@ -1,9 +1,10 @@
 //! Runs `quorate demo` as part of the test suite, because it exercises the whole system end to end.
 
+use crate::harness::tested;
 use std::process::{Command, Stdio};
 
 fn demo(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = Command::new(tested::program());
     for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("QUORATE_")) {
         command.env_remove(key);
     }

@@ -1,5 +1,6 @@
 //! Tests of the command line without a running agent: rejected input, error messages and exit codes.
 
+use crate::harness::tested;
 use assert_cmd::Command;
 use std::fs;
 use std::path::Path;
@@ -32,7 +33,7 @@ impl TestEnv {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::cargo_bin("quorate").unwrap();
+        let mut command = Command::new(tested::program());
         for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("QUORATE_")) {
             command.env_remove(key);
         }

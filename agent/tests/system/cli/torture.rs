@@ -3,6 +3,7 @@
 
 #![cfg(unix)]
 
+use crate::harness::tested;
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 use serde::Deserialize;
 use std::process::{Command, Stdio};
@@ -12,7 +13,7 @@ use std::time::Duration;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn torture(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = Command::new(tested::program());
     for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("QUORATE_")) {
         command.env_remove(key);
     }

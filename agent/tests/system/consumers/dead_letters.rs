@@ -3,6 +3,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
+use crate::harness::tested;
 use crate::support::doctor_report::{finding, json};
 use crate::topics::fixture::{cluster_of, create_topic};
 use quorate::client::{Start, TailFrom};
@@ -68,7 +69,7 @@ fn poison_record_is_reported_skipped_or_dead_lettered() {
     assert_eq!((stopped.code, stopped.out.as_str()), (42, "0\n1\n2\n"));
     assert!(stopped.err.contains("error: the command failed for the record at offset 3"), "{}", stopped.err);
     // On a terminal, `consumer skip` asks for confirmation even with `--format json`.
-    let (program, addr) = (env!("CARGO_BIN_EXE_quorate"), cluster.addr("n1"));
+    let (program, addr) = (tested::program(), cluster.addr("n1"));
     let skip = format!("'{program}' --addr {addr} --certs '{}' consumer skip stops --format json", certs.display());
     let declined = CommandOutput::run_with_input(Command::new("script").args(["-qec", &skip, "/dev/null"]), b"n\n");
     assert!(declined.code == 10 && declined.out.contains("skips 1 record (offset 3)"), "{}", declined.out);

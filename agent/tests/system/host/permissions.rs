@@ -4,6 +4,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::{Program, copy_executable};
 use crate::harness::skip::skip;
+use crate::harness::tested;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -74,7 +75,7 @@ fn root_can_query_agent_running_as_another_user() {
     let cluster = Cluster::new();
     // Copy the binary, because other users may be unable to access the build directory.
     let program = cluster.path("quorate");
-    copy_executable(Path::new(env!("CARGO_BIN_EXE_quorate")), &program);
+    copy_executable(Path::new(tested::program()), &program);
     chmod(program.parent().unwrap(), 0o755);
     let (run, data) = (cluster.path("run"), cluster.path("service"));
     for dir in [&run, &data] {

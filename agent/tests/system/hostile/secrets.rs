@@ -2,6 +2,7 @@
 //! agent, and that key files are created with private permissions.
 
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::tested;
 use quorate_certs::Role;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -182,7 +183,7 @@ fn private_keys_never_appear_in_logs_files_or_output() {
 fn key_files_are_private_regardless_of_umask() {
     let cluster = Cluster::new();
     let (pki, data, run) = (cluster.path("pki0"), cluster.path("data0"), cluster.path("run"));
-    let quorate = env!("CARGO_BIN_EXE_quorate");
+    let quorate = tested::program();
     let script = format!(
         "umask 0; {quorate} certs init --out {pki} && {quorate} certs issue agent a1 --out {pki} && \
          exec {quorate} agent --bind 127.0.0.1:0 --bootstrap --certs {pki}/a1 --data {data}",

@@ -5,6 +5,7 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::{MAX_LIFETIME, spawn_in_own_group};
+use crate::harness::tested;
 use quorate::client::Kv;
 use quorate_certs::Role;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,7 +17,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// The number of workers for each counter. Each runs one command at a time.
 const WORKERS: u64 = 10;
 const INCREMENTS_PER_KILL: u64 = 8;
@@ -92,7 +92,7 @@ impl Workers {
     fn command(&self, args: &[&str]) -> Command {
         // At equal priority, twenty workers on a small machine can starve the agents until they keep no leader.
         let mut command = Command::new("nice");
-        command.args(["-n", "19", PROGRAM]);
+        command.args(["-n", "19", tested::program()]);
         for (key, value) in &self.environment {
             match value {
                 Some(value) => command.env(key, value),
@@ -154,7 +154,7 @@ impl Workers {
     /// Runs [`UNDER_LOCK`] once. Returns the exit code of its transaction, unless the script was ended before.
     fn hold(&self, marker: &str, pauses: bool) -> Option<String> {
         let mut command =
-            self.command(&["lock", "counter", "--ttl", "5s", "--", "sh", "-c", UNDER_LOCK, PROGRAM, marker]);
+            self.command(&["lock", "counter", "--ttl", "5s", "--", "sh", "-c", UNDER_LOCK, tested::program(), marker]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut holder = Holder(spawn_in_own_group(&mut command));
         let (pid, mut stdin) = (Pid::from_child(&holder.0), holder.0.stdin.take().unwrap());

@@ -8,6 +8,7 @@ use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::program::copy_executable;
 use crate::harness::skip::skip;
+use crate::harness::tested;
 use crate::manual::references::blocks;
 use crate::support::network::Network;
 use saphyr::{LoadableYamlNode, Scalar, Yaml};
@@ -27,7 +28,6 @@ const COMPOSE: &str = include_str!("../../../../examples/compose/compose.yaml");
 const COMPOSE_SETUP: &str = include_str!("../../../../examples/compose/setup.sh");
 const APP: &str = include_str!("../../../../examples/compose/app.py");
 const DEPLOY_DOC: &str = include_str!("../../../../docs/deploy.md");
-const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// The default `PATH` of container runtimes, used if the image sets none.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Prefix of the warning that an agent logs about file permissions in its data directory.
@@ -110,7 +110,7 @@ impl Host {
         File::create(root.join("etc/hosts")).unwrap();
         // Like DNS, the file must yield every address of a name. By default, glibc returns only the first.
         fs::write(root.join("etc/host.conf"), "multi on\n").unwrap();
-        host.copy_into_image(libraries(PROGRAM));
+        host.copy_into_image(libraries(tested::program()));
         let program = host.program();
         fs::create_dir_all(program.parent().unwrap()).unwrap();
         File::create(program).unwrap();
@@ -164,7 +164,8 @@ impl Host {
         let root_path = root.display();
         let mut script = format!(
             "set -e\nmount --bind {root_path} {root_path}\nmount -o remount,bind,ro {root_path}\n\
-             mount --bind {PROGRAM} {}\nmount --bind {} {root_path}/etc/hosts\n",
+             mount --bind {} {}\nmount --bind {} {root_path}/etc/hosts\n",
+            tested::program(),
             self.program().display(),
             file.display()
         );
@@ -286,7 +287,7 @@ fn libraries(program: &str) -> Vec<PathBuf> {
 
 #[test]
 fn binary_links_only_libraries_of_debian_slim() {
-    let libraries = libraries(PROGRAM);
+    let libraries = libraries(tested::program());
     assert!(libraries.len() > 1, "{libraries:?}");
     for library in libraries {
         let name = library.file_name().unwrap().to_str().unwrap();

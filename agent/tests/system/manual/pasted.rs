@@ -7,6 +7,7 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use crate::harness::skip::skip;
+use crate::harness::tested;
 use crate::manual::references::{blocks, pages, root};
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -228,7 +229,7 @@ fn paste(text: &str) -> Option<CommandOutput> {
     for name in ["program", "home", "tmp"] {
         std::fs::create_dir(cluster.path(name)).unwrap();
     }
-    symlink(env!("CARGO_BIN_EXE_quorate"), cluster.path("program/quorate")).unwrap();
+    symlink(tested::program(), cluster.path("program/quorate")).unwrap();
     // Redirect `/tmp`, so that the block's files are removed with the test.
     let text = text.replace("/tmp/", &format!("{}/", cluster.path("tmp").display()));
     // Ignore errors from `kill`, because the block may have stopped its agents already.

@@ -3,13 +3,12 @@
 //!
 //! `pasted.rs` runs the manual's shell blocks.
 
+use crate::harness::tested;
 use quorate_node::machine::settings::{REPLACE_URGENT_AFTER_MS_DEFAULT, Settings, URGENT_KEY};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
@@ -84,7 +83,7 @@ fn guarantees_name_existing_tests() {
 }
 
 fn quorate(args: &[String]) -> String {
-    let output = Command::new(QUORATE).args(args).output().unwrap();
+    let output = Command::new(tested::program()).args(args).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 

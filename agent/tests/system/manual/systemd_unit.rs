@@ -3,6 +3,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::skip::skip;
+use crate::harness::tested;
 use std::fs;
 use std::process::{Command, Stdio};
 
@@ -17,7 +18,7 @@ fn value<'a>(unit: &'a str, key: &str) -> &'a str {
 fn systemd_analyze_accepts_example_unit() {
     let cluster = Cluster::new();
     let file = cluster.path("quorate.service");
-    fs::write(&file, UNIT.replace(PROGRAM, env!("CARGO_BIN_EXE_quorate"))).unwrap();
+    fs::write(&file, UNIT.replace(PROGRAM, tested::program())).unwrap();
     let verify = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).stdin(Stdio::null()).output();
     let Ok(output) = verify else { return skip("systemd-analyze") };
     let complaints = String::from_utf8_lossy(&output.stderr);
@@ -58,7 +59,7 @@ fn systemd_unit_command_starts_working_agent() {
     let line =
         format!("QUORATE_BOOTSTRAP=true QUORATE_BIND=127.0.0.1:0 QUORATE_CERTS={}", cluster.certs("n1").display());
     fs::write(&settings, [include_str!("../../../../examples/quorate.default"), &line].concat()).unwrap();
-    let start = value(UNIT, "ExecStart").replace(PROGRAM, env!("CARGO_BIN_EXE_quorate"));
+    let start = value(UNIT, "ExecStart").replace(PROGRAM, tested::program());
     let mut command = Command::new("sh");
     command.args(["-c", &format!("exec {}", start.replace("/etc/default/quorate", settings.to_str().unwrap()))]);
     for (key, value) in cluster.command(&[]).get_envs() {

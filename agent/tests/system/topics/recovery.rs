@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::harness::output::CommandOutput;
+use crate::harness::tested;
 use crate::topics::fixture::{append, cluster_of, create_topic, shard_client, shard_folders, values, wait_for_level};
 use quorate::api::Code;
 use quorate::client::{Client, ClientError, Start};
@@ -77,7 +78,7 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
             None => shell.env_remove(key),
         };
     }
-    let programs = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap().display();
+    let programs = Path::new(tested::program()).parent().unwrap().display();
     shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap())).current_dir(cluster.path(""));
     shell.args(["-c", &format!("exec {line}")]).env("QUORATE_BIND", "127.0.0.1:0");
     shell
