@@ -18,7 +18,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-const USAGE: &str = "usage: mutants [--seeds A..B] [--seconds CPU-SECONDS] [--threads N] [NAME...]";
+const USAGE: &str =
+    "usage: mutants [--seeds A..B] [--seconds CPU-SECONDS] [--threads N] [--processes only|skip] [NAME...]";
 
 /// Default range of simulation seeds to try. A mutant (a deliberately injected bug) survives if none of these seeds
 /// catches it.
@@ -63,6 +64,7 @@ fn usage() -> ExitCode {
 fn parse(words: &[&str]) -> Option<Args> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let mut args = Args { seeds: SEEDS, seconds: SECONDS, threads, mutants: Vec::new() };
+    let mut has_processes = None;
     let mut words = words.iter();
     while let Some(word) = words.next() {
         match *word {
@@ -72,13 +74,26 @@ fn parse(words: &[&str]) -> Option<Args> {
             }
             "--seconds" => args.seconds = words.next()?.parse().ok()?,
             "--threads" => args.threads = words.next()?.parse().ok()?,
+            "--processes" => {
+                has_processes = match *words.next()? {
+                    "only" => Some(true),
+                    "skip" => Some(false),
+                    _ => return None,
+                }
+            }
             name => args.mutants.push(Mutant::named(name)?),
         }
     }
     if args.mutants.is_empty() {
         args.mutants = Mutant::ALL.to_vec();
     }
+    args.mutants.retain(|mutant| has_processes.is_none_or(|wanted| needs_processes(*mutant) == wanted));
     Some(args)
+}
+
+/// Returns whether the mutant's test starts real processes, and so fails if it gets too little processor time.
+fn needs_processes(mutant: Mutant) -> bool {
+    matches!(harness(mutant), Harness::Processes(_) | Harness::Ledger(_))
 }
 
 // ---- child process: runs the simulations and may abort ----

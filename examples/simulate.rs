@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const USAGE: &str = "\
 usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages] [--minutes M] [--jobs J] [--require N] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links|fences|fleet|rest|compaction|outages] [--minutes M] [--jobs J] [--require N [--until-required]] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
@@ -34,11 +34,15 @@ usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|ac
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)
   --require N           fail if any fault took effect fewer than N times
+  --until-required      after the last seed, continue with the next ones until --require is met or a run fails
   --trace               print the full trace
   --shrink              search for a shorter plan that violates the same invariant
   --write-plan FILE     save the plan (with --shrink, the shorter one)
   --check-determinism   run twice and compare (with --seeds, one run in a hundred)
 ";
+
+/// The least number of seeds by which `--until-required` extends a campaign at a time.
+const EXTRA_SEEDS: u64 = 10;
 
 #[derive(Default)]
 struct Options {
@@ -49,6 +53,7 @@ struct Options {
     minutes: Option<f64>,
     jobs: Option<usize>,
     require: Option<u64>,
+    until_required: bool,
     trace: bool,
     shrink: bool,
     write_plan: Option<String>,
@@ -84,6 +89,7 @@ fn options() -> Result<Options, String> {
             "--minutes" => options.minutes = Some(parse_number(&value()?)?),
             "--jobs" | "--threads" => options.jobs = Some(parse_number(&value()?)?),
             "--require" => options.require = Some(parse_number(&value()?)?),
+            "--until-required" => options.until_required = true,
             "--trace" => options.trace = true,
             "--shrink" => options.shrink = true,
             "--write-plan" => options.write_plan = Some(value()?),
@@ -184,19 +190,30 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
     let within = options.minutes.map(|minutes| Duration::from_secs_f64((minutes * 60.0).clamp(0.0, 1e9)));
     let check_determinism_every = if options.check_determinism { 100 } else { 0 };
     let cpu_before = cpu_seconds();
-    let totals = campaign(
-        &Campaign { seeds: from..to, faults: options.faults, jobs, within, check_determinism_every },
-        |seed, violation| {
+    let run_seeds = |seeds, within| {
+        let all = Campaign { seeds, faults: options.faults, jobs, within, check_determinism_every };
+        campaign(&all, |seed, violation| {
             let faults = format!("{:?}", options.faults).to_lowercase();
             println!(
                 "seed {seed}: {violation}\n  simulate --seed {seed} --faults {faults} --shrink --write-plan seed-{seed}.json"
             );
-        },
-    );
-    summary(&totals, jobs, cpu_seconds().zip(cpu_before).map(|(now, before)| now - before));
+        })
+    };
     let required = options.require.unwrap_or(1);
+    let rare = |totals: &Totals| totals.counters.rarer_than_for(options.faults, required);
+    let mut totals = run_seeds(from..to, within);
+    let planned = totals.worlds;
+    while options.until_required && totals.failed == 0 && !rare(&totals).is_empty() {
+        println!("after {} runs, too rare: {}", totals.worlds, rare(&totals).join(", "));
+        let next = from + totals.worlds;
+        totals.merge(run_seeds(next..next + EXTRA_SEEDS.max(totals.worlds / 10), None));
+    }
+    if totals.worlds > planned {
+        println!("overrun: --require {required} needed {} runs instead of {planned}", totals.worlds);
+    }
+    summary(&totals, jobs, cpu_seconds().zip(cpu_before).map(|(now, before)| now - before));
     println!("{}", totals.counters.table_for(options.faults, required));
-    let rare = totals.counters.rarer_than_for(options.faults, required);
+    let rare = rare(&totals);
     if options.require.is_some() && !rare.is_empty() {
         println!("took effect fewer than {required} times: {}", rare.join(", "));
         return ExitCode::FAILURE;

@@ -52,6 +52,19 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// Adds the results of a later campaign.
+    pub fn merge(&mut self, later: Self) {
+        self.worlds += later.worlds;
+        self.run_twice += later.run_twice;
+        self.simulated_us += later.simulated_us;
+        self.events += later.events;
+        self.counters.merge(&later.counters);
+        self.failed += later.failed;
+        self.failures.extend(later.failures);
+        self.failures.truncate(FAILURES_MAX);
+        self.took += later.took;
+    }
+
     fn add(&mut self, report: &Report) {
         self.worlds += 1;
         self.simulated_us += report.lasted_us;
