@@ -77,7 +77,7 @@ impl Inode {
 
     pub(super) fn set_len(&mut self, len: u64) {
         let (old, new) = (self.cached.len(), len as usize);
-        self.cached.resize(new, 0);
+        resize(&mut self.cached, new);
         if new < old {
             let is_persisted = new.div_ceil(SECTOR) as u64;
             self.dirty.split_off(&is_persisted);
@@ -89,7 +89,7 @@ impl Inode {
     }
 
     pub(super) fn sync(&mut self) {
-        self.durable.resize(self.cached.len(), 0);
+        resize(&mut self.durable, self.cached.len());
         for sector in std::mem::take(&mut self.dirty) {
             self.persist_sector(sector, SECTOR, false);
         }
@@ -134,7 +134,7 @@ impl Inode {
     }
 
     pub(super) fn persist_length(&mut self) {
-        self.durable.resize(self.cached.len(), 0);
+        resize(&mut self.durable, self.cached.len());
     }
 
     /// Discards the cache, so that reads return the durable contents.
@@ -195,4 +195,10 @@ impl Inode {
     pub(super) fn contents(&self) -> Vec<u8> {
         self.cached.clone()
     }
+}
+
+/// Like `Vec::resize` with zeros, which writes one byte at a time in the build of the tests.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.extend_from_slice(&vec![0; len - bytes.len()]);
 }
