@@ -1,0 +1,3 @@
+//! Does nothing. A package needs a target, and this one exists only for its manifest.
+
+fn main() {}
