@@ -23,4 +23,12 @@ jobs:
           # The released versions are built from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          workspaces: |
+            . -> target
+            . -> target/checks
+          # The released programs.
+          cache-directories: ~/.cache/quorate
+          cache-on-failure: true
       - run: .ci/run

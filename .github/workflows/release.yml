@@ -7,6 +7,8 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/ci.yml
+  check:
+    uses: ./.github/workflows/release-check.yml
   build:
     runs-on: ubuntu-latest
     timeout-minutes: 90
@@ -23,7 +25,7 @@ jobs:
           name: packages
           path: target/packages/
   publish:
-    needs: [test, build]
+    needs: [test, check, build]
     runs-on: ubuntu-latest
     permissions:
       contents: write

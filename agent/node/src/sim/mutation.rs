@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "`.ci/full-tests` runs it"]
+    #[ignore = "`.ci/release-check` runs it"]
     fn deliberate_bugs_in_events_and_members_are_caught() {
         for (mutant, invariant) in [
             (Mutant::EarlierEventDelivered, Invariant::EventNotEarlier),
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "`.ci/full-tests` runs it"]
+    #[ignore = "`.ci/release-check` runs it"]
     fn deliberate_bugs_in_rest_are_caught() {
         let expected = [
             (Mutant::SilenceIgnored, Some(Invariant::RestingShardElects)),
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "`.ci/full-tests` runs it"]
+    #[ignore = "`.ci/release-check` runs it"]
     fn deliberate_bugs_in_compaction_are_caught() {
         assert_caught([
             (Mutant::StreamsShareKeys, Some(Invariant::BaseTrue)),
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "`.ci/full-tests` runs it"]
+    #[ignore = "`.ci/release-check` runs it"]
     fn deliberate_bugs_that_keep_a_cluster_from_settling_are_caught() {
         assert_caught([
             (Mutant::UnstableLeadersTakeTurns, Some(Invariant::Settles)),

@@ -66,7 +66,7 @@ fn random_fault_simulations_violate_no_invariant() {
 #[test]
 #[ignore = "`.ci/full-tests` runs it"]
 fn many_simulations_inject_most_kinds_of_faults() {
-    // Rare faults need more runs. The nightly campaign requires each kind a hundred times.
+    // Rare faults need more runs. The release check requires each kind a hundred times.
     let missing = simulate_random_faults(Faults::All, MANY_SEEDS).rarer_than(1);
     assert!(5 * missing.len() <= super::FAULTS.concat().len(), "never happened: {missing:?}");
 }

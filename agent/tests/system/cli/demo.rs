@@ -35,7 +35,7 @@ fn demo_succeeds_and_removes_temporary_files() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the temporary directory is empty again");
 }
 
-/// The demo of topics keeps six agents busy, so `.ci/nightly` runs this test.
+/// The demo of topics keeps six agents busy, so `.ci/release-check` runs this test.
 #[test]
 #[ignore = "takes half a minute"]
 fn demo_of_topics_spreads_the_replicas_and_removes_temporary_files() {

@@ -175,7 +175,7 @@ fn lose_and_restore_cluster() -> (Cluster, Vec<String>) {
 }
 
 #[test]
-#[ignore = "slow; `.ci/nightly` runs it"]
+#[ignore = "slow; `.ci/release-check` runs it"]
 fn backup_is_restored_over_several_machines() {
     let (mut cluster, before) = lose_and_restore_cluster();
     lose_all_machines(&mut cluster);
@@ -352,7 +352,7 @@ fn holders_rejoin_a_recovered_main_log_while_their_shards_serve() {
 }
 
 #[test]
-#[ignore = "slow; `.ci/nightly` runs it"]
+#[ignore = "slow; `.ci/release-check` runs it"]
 fn holders_rejoin_a_restored_main_log_and_its_old_catalog_deletes_nothing() {
     let (mut cluster, _) = cluster_with_stale_first_agent();
     let early = shard_client(&cluster, "n2", 1);

@@ -148,7 +148,7 @@ fn model_checker_catches_injected_bugs() {
 }
 
 #[test]
-#[ignore = "searches a million states; `.ci/nightly` runs it"]
+#[ignore = "searches a million states; `.ci/release-check` runs it"]
 fn model_checker_catches_injected_bugs_with_long_traces() {
     let (visible, blind) = (fault_free(5, Visibility::True), fault_free(3, Visibility::Blind));
     assert_caught(Mutant::VoteNotTold, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });

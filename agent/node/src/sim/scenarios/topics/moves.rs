@@ -126,7 +126,7 @@ fn trimmed_shard_moves_and_no_other_log_of_the_new_holder_notices() {
 }
 
 #[test]
-#[ignore = "simulates ten minutes; `.ci/nightly` runs it"]
+#[ignore = "simulates ten minutes; `.ci/release-check` runs it"]
 fn move_without_progress_for_ten_minutes_gets_another_target() {
     let (mut w, shards) = growing_cluster(move_plan(5), 3, (1, 3));
     let shard = shards[0];
