@@ -25,11 +25,13 @@ impl Raft {
             RoleState::Follower(follower) => follower.following.as_mut(),
             RoleState::PreCandidate(_) | RoleState::Candidate(_) => None,
         };
+        let term = self.hard_state.term;
+        if self.last_leader.is_some_and(|(leader, its_term)| its_term == term && leader != from) {
+            self.alarm(from, "claims to be leader in a term that already has another leader; a node voted twice");
+            return false;
+        }
+        self.last_leader = Some((from, term));
         match current {
-            Some(following) if following.leader != from => {
-                self.alarm(from, "claims to be leader in a term that already has another leader; a node voted twice");
-                return false;
-            }
             Some(following) => {
                 following.leader_boot = fence.from_boot;
                 following.admitted = fence.admitted;

@@ -18,6 +18,7 @@ impl Raft {
     /// bootstrap. `vote_delay` is how long the votes took to arrive.
     pub(crate) fn become_leader(&mut self, first: EntryKind, vote_delay: Duration) {
         self.elections = ElectionHistory::default();
+        self.last_leader = Some((self.node, self.hard_state.term));
         self.role = RoleState::Leader(alloc::boxed::Box::new(Leader {
             peers: BTreeMap::new(),
             first_index_of_term: self.log.last().index.next(),

@@ -69,6 +69,9 @@ pub struct Raft {
     /// The leader whose log conflicted with a locally committed entry, and that leader's term. After one conflict, the
     /// leader may be the faulty node. If a second leader conflicts too, this node's own state cannot be trusted.
     pub(crate) conflicting_leader: Option<(NodeId, Term)>,
+    /// The latest leader that this node has followed or been, and its term. Unlike the role, this outlasts an election
+    /// timeout, so that no other member can pose as the leader of that term.
+    pub(crate) last_leader: Option<(NodeId, Term)>,
     /// The last time that this node heard from a leader, was the leader, or started.
     pub(crate) last_leader_activity: Mono,
     /// For each learner, the last time that it made this node adopt a newer term. At most one entry per member.

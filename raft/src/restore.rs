@@ -63,6 +63,7 @@ impl Raft {
             unreadable: alloc::vec![],
             irreparable: false,
             conflicting_leader: None,
+            last_leader: None,
             last_leader_activity: now.mono,
             learner_term_bumps: BTreeMap::new(),
             has_leader_commit: false,

@@ -352,6 +352,30 @@ fn second_leader_in_same_term_is_rejected() {
     }
 }
 
+/// A node remembers who leads its term, also once it has lost contact with the other nodes. Otherwise any member could
+/// take the leader's place during a short delay, and the node would then reject the true leader.
+#[test]
+fn second_leader_in_same_term_is_rejected_after_the_first_has_timed_out() {
+    for is_former_leader in [false, true] {
+        let mut c = Cluster::of(5);
+        let leader = c.elect();
+        c.settle();
+        let (follower, attacker) = (c.others(leader)[0], c.others(leader)[1]);
+        let victim = if is_former_leader { leader } else { follower };
+        let heartbeat = forge_each_message_kind(&mut c, attacker, follower).swap_remove(7);
+        c.isolate(victim);
+        c.until("the victim knows no leader", |c| c.raft(victim).status().leader.is_none());
+        c.heal();
+        let before = state(&c, victim);
+        let boot = c.machines[&victim].boot.0;
+        let message = forged(&heartbeat.message, |m| m["fence"]["to_boot"] = boot.into());
+        c.deliver(Packet { to: victim, message, ..heartbeat });
+        assert_eq!(state(&c, victim), before);
+        assert_eq!(c.machines[&victim].alarms.len(), 1);
+        c.settle();
+    }
+}
+
 /// A member cannot halt another by claiming a log that conflicts with committed entries. The claim is rejected in every
 /// term, and the group keeps committing.
 #[test]
