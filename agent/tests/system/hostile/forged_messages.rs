@@ -12,6 +12,7 @@ use quorate_raft::{LogIndex, Message, Term, Wall};
 use quorate_transport::Code;
 use serde_json::json;
 use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
 
 /// Maximum growth of each agent's resident memory during the attack, in KiB.
 const GROWTH_KIB_MAX: u64 = 24 << 10;
@@ -196,15 +197,21 @@ fn forged_messages_from_one_member_do_not_disrupt_cluster() {
             if appends.is_finished() {
                 break;
             }
+            let mut exchanges = Vec::new();
             for &to in &peers {
                 if !attacker.connected.contains_key(&to) {
                     continue;
                 }
                 send_forged_raft(&attacker, to, &before, round);
                 send_forged_node_messages(&attacker, to, &before);
-                send_forged_gossip(&attacker, to, &peers, round, &mut fake_members);
+                exchanges.push(send_forged_gossip(&attacker, to, &peers, round, &mut fake_members));
             }
             attacker.run_for(Duration::from_millis(30)).await;
+            // On a busy machine, a fixed rate would exceed what unoptimised agents can process, and the test would
+            // measure the machine. So the next round waits until they have answered this one.
+            while !exchanges.iter().all(JoinHandle::is_finished) {
+                attacker.run_for(Duration::from_millis(5)).await;
+            }
         }
         let acked = appends.await.unwrap();
         // The leader and term must be unchanged. A learner such as the attacker can make an agent adopt a newer term
@@ -301,8 +308,14 @@ fn send_forged_node_messages(attacker: &MaliciousPeer, to: u64, before: &quorate
 }
 
 /// Sends gossip that declares members down or gives them extreme incarnations, forged records of other members, and 100
-/// fake members per round, some at the attacker's own address.
-fn send_forged_gossip(attacker: &MaliciousPeer, to: u64, peers: &[u64], round: u64, fake_members: &mut u64) {
+/// fake members per round, some at the attacker's own address. Returns the task that waits for the agent's answer.
+fn send_forged_gossip(
+    attacker: &MaliciousPeer,
+    to: u64,
+    peers: &[u64],
+    round: u64,
+    fake_members: &mut u64,
+) -> JoinHandle<()> {
     let others: Vec<u64> = peers.iter().copied().filter(|n| attacker.connected.contains_key(n)).collect();
     let states = [(0, 2), (0, 1), (u16::MAX, 1), (u16::MAX, 0), (round as u16, 2)];
     let (incarnation, state) = states[round as usize % states.len()];
@@ -331,5 +344,5 @@ fn send_forged_gossip(attacker: &MaliciousPeer, to: u64, peers: &[u64], round: u
         }
     }
     let endpoint = attacker.endpoint.clone();
-    tokio::spawn(async move { drop(endpoint.exchange(to, table.into()).await) });
+    tokio::spawn(async move { drop(endpoint.exchange(to, table.into()).await) })
 }
