@@ -53,7 +53,7 @@ pub const LEVEL_RECORD_TAILS: u32 = 4;
 
 /// Leaders store how far a producer has read its input, with a hash of that input.
 pub const LEVEL_PRODUCER_PROGRESS: u32 = 5;
-/// Agents tell a filtered tail of whole entries how far they have searched the log.
+/// Agents report to a filtered tail of whole entries how far they have searched the log.
 pub const LEVEL_TAIL_PROGRESS: u32 = 5;
 /// The log has a command that deletes expired records, and one that records the time for stream policies.
 pub const LEVEL_EXPIRY: u32 = 5;

@@ -51,7 +51,7 @@ impl ActiveSegment {
         SidecarKey { uid: self.uid, seq: self.seq, base: self.summary.base, len }
     }
 
-    /// Asserts the order of the file offsets. Recovery relies on it to tell a torn write from damage.
+    /// Asserts the order of the file offsets. Recovery relies on it to distinguish a torn write from damage.
     pub(super) fn assert_invariants(&self) {
         assert!(self.sidecar_end <= self.durable, "the sidecar describes frames that a crash can lose");
         assert!(self.durable <= self.end, "more is durable than was written");

@@ -445,7 +445,7 @@ impl MetaFiles {
         Ok(())
     }
 
-    /// Asserts that `new` takes back nothing that peers may have been told. The writer refuses such a batch, so a
+    /// Asserts that `new` takes back nothing that may have been sent to peers. The writer refuses such a batch, so a
     /// failure here is a bug in the writer.
     fn assert_may_become(&self, new: &Meta) {
         let old = &self.stored;
