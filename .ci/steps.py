@@ -1,4 +1,4 @@
-"""Runs a table of named steps, for `run`, `release-check` and `full-benchmarks`.
+"""Runs a table of named steps, for `stages.py`, `release-check` and `full-benchmarks`.
 
 Each step is a shell command in a lane. The steps of one lane run in the order of the table, and the lanes run side by
 side. A failed step stops only the steps that need it. The output of each step is kept in a file.
@@ -72,7 +72,7 @@ def select(table: Sequence[Step], names: Sequence[str]) -> list[Step]:
     """Returns the steps with these names and all that they need, in the order of the table."""
     by_name = {step.name: step for step in table}
     if unknown := [name for name in names if name not in by_name]:
-        print(f"error: there is no step '{unknown[0]}'; `{sys.argv[0]} list` names them", file=sys.stderr)
+        print(f"error: there is no step '{unknown[0]}'; the argument `list` names them", file=sys.stderr)
         raise SystemExit(2)
     selected: set[str] = set()
     pending = list(names)
@@ -213,6 +213,8 @@ def report(results: dict[str, Result], remark: Callable[[str], str] = lambda _: 
 
 
 def print_table(table: Sequence[Step]) -> None:
+    # End quietly in a pipe to `head`.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     for step in table:
         needs = f"; needs {', '.join(step.needs)}" if step.needs else ""
         print(f"{step.name} (lane {step.lane}{needs})")
