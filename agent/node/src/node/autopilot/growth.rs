@@ -33,8 +33,7 @@ pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
             && !group.host.peers.is_bootstrapping(n.get())
     };
     let newcomers = registry.nodes().filter_map(|r| NodeId::new(r.node)).filter(is_newcomer);
-    let replaces = |n: &NodeId| voters.iter().any(|v| registry.superseded_by(v.get()) == Some(n.get()));
-    let (successors, others): (Vec<NodeId>, Vec<NodeId>) = newcomers.partition(replaces);
+    let (successors, others): (Vec<NodeId>, Vec<NodeId>) = newcomers.partition(|n| succeeds_a_voter(group, *n));
     if !group.is_healthy_majority(voters) {
         return None;
     }
@@ -45,6 +44,12 @@ pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
     let why = format!("adding {} as learner", group.names_of(&chosen).join(", "));
     let learners = learners.iter().copied().chain(chosen).collect();
     Some(Step::Change { voters: voters.clone(), learners, why })
+}
+
+/// Returns whether `node` is the new disk of a voter.
+fn succeeds_a_voter(group: &Group<'_>, node: NodeId) -> bool {
+    let voters = &group.status().configuration.voters;
+    voters.iter().any(|voter| group.state.registry.superseded_by(voter.get()) == Some(node.get()))
 }
 
 /// Makes space for a waiting agent in a full Raft group by replacing a learner. The learner must have been dead for a
@@ -59,7 +64,9 @@ fn replace_learner(group: &Group<'_>, waiting: &[NodeId]) -> Option<Step> {
     let newest = waiting.iter().copied().max_by_key(|n| group.parsed_version(*n))?;
     let version = group.parsed_version(newest).filter(|_| group.settings(group.host).upgrade);
     let is_older = |l: &NodeId| group.parsed_version(*l).is_some_and(|has| Some(has) < version);
-    let oldest = || learners.iter().copied().filter(is_older).min_by_key(|l| group.parsed_version(*l));
+    // The new disk of a voter would be added again at once, so evicting it would only make the group larger.
+    let evictable = learners.iter().copied().filter(|l| !succeeds_a_voter(group, *l));
+    let oldest = || evictable.filter(is_older).min_by_key(|l| group.parsed_version(*l));
     let evicted = dead.or_else(oldest)?;
     let (new, old) = (group.name_of(newest.get()), group.name_of(evicted.get()));
     let learners = learners.iter().copied().filter(|l| *l != evicted).chain([newest]).collect();

@@ -121,6 +121,25 @@ fn sole_voter_is_not_swapped_for_newer_version_before_group_grows() {
     w.assert_no_violation();
 }
 
+/// The group is full, and agents with a newer version wait outside it. The new disk of a voter joins as an extra learner.
+/// If it were evicted for its version, it would be added again at once, and the group would grow each time.
+#[test]
+fn wiped_voter_with_older_version_does_not_let_the_group_outgrow_its_limit() {
+    let mut six = plan(6);
+    (six.knobs.replicas_max, six.knobs.name_hold_us) = (3, 5 * SECOND);
+    (3..6).for_each(|agent| six.agents[agent].start_us = 10 * SECOND);
+    let mut w = World::new(six);
+    (3..6).for_each(|agent| w.machines[agent].version = "1.1.0".into());
+    w.wait_for("three vote", 9 * SECOND, |w| w.voters() == 3);
+    w.run_to(12 * SECOND);
+    w.act(&Action::Wipe { agent: 1, down_us: 300 * MS });
+    w.wait_for("the new disk votes", 30 * SECOND, |w| {
+        w.checker.configuration().is_some_and(|c| c.outgoing.is_empty() && c.voters.contains(&w.machines[1].node))
+    });
+    let configuration = w.checker.configuration().expect("there is a log");
+    assert_eq!(configuration.members().len(), 3, "{configuration:?}");
+}
+
 fn open(name: Name) -> OperationKind {
     OperationKind::Program(Step::Open { name, claim: 1, takes_over: true })
 }
