@@ -204,7 +204,8 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
     let mut totals = run_seeds(from..to, within);
     let planned = totals.worlds;
     while options.until_required && totals.failed == 0 && !rare(&totals).is_empty() {
-        println!("after {} runs, too rare: {}", totals.worlds, rare(&totals).join(", "));
+        let counts = Vec::from_iter(rare(&totals).iter().map(|kind| format!("{kind} {}", totals.counters.get(kind))));
+        println!("after {} runs, too rare: {}", totals.worlds, counts.join(", "));
         let next = from + totals.worlds;
         totals.merge(run_seeds(next..next + EXTRA_SEEDS.max(totals.worlds / 10), None));
     }
