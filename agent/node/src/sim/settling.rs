@@ -1,7 +1,8 @@
 //! The last check of every run: once its faults have ended, the cluster stays as it is, and is fit for use.
 //!
 //! Machines that are lost for good stay lost, and wrong wall clocks stay wrong. Shards that have lost a majority of their
-//! replicas are exempt, and so is the new topic if a lost member keeps the feature level too low for topics.
+//! replicas are exempt. So is the new topic if a lost member keeps the feature level too low for topics, or if such a shard
+//! keeps so many agents from finishing their departure that too few others remain.
 
 use super::client::{OperationKind, topic_name};
 use super::clock::NOMINAL_RATE;
@@ -30,6 +31,7 @@ const TOPIC_WITHIN_US: u64 = 20 * SECOND;
 const COPY_WITHIN_US: u64 = 60 * SECOND;
 /// The number of the new topic, which no plan uses.
 const NEW_TOPIC: u8 = 9;
+const NEW_TOPIC_REPLICAS: u32 = 3;
 const POLL_INTERVAL_US: u64 = 500 * MS;
 
 /// Notices changes of leaders and voters.
@@ -160,10 +162,12 @@ impl World {
         let is_lost = |machine: &Machine| {
             machine.lost && self.checker.configuration().is_some_and(|it| it.is_member(machine.node))
         };
-        if self.machines.iter().any(is_lost) && self.checker.level().is_none_or(|(level, _)| level < LEVEL_TOPICS) {
+        let is_level_too_low = self.checker.level().is_none_or(|(level, _)| level < LEVEL_TOPICS);
+        if self.machines.iter().any(is_lost) && is_level_too_low || self.do_stuck_departures_leave_too_few_agents() {
             return self.counters.count("topics impossible");
         }
-        let create = OperationKind::CreateTopic { topic: NEW_TOPIC, shards: 1, replicas: 3, nonce: u64::MAX };
+        let create =
+            OperationKind::CreateTopic { topic: NEW_TOPIC, shards: 1, replicas: NEW_TOPIC_REPLICAS, nonce: u64::MAX };
         self.expect_within(TOPIC_WITHIN_US, Invariant::NewTopicServes, |w| {
             let is_created = w.leader().is_some_and(|at| w.succeeds(at, LogName::Main, create, REQUEST_TIMEOUT_US));
             let outcome = w.operations.last().and_then(|operation| operation.outcome.as_ref());
@@ -173,6 +177,21 @@ impl World {
         if let Some(shard) = self.live_shards().into_iter().find(|shard| Some(shard.key.number) == number) {
             self.check_shard_serves(shard.key, &self.expected_holders(&shard), Invariant::NewTopicServes);
         }
+    }
+
+    /// An agent cannot finish its departure while it holds a replica of a shard without a majority. It still counts as a
+    /// member of the cluster, but takes no new replicas.
+    fn do_stuck_departures_leave_too_few_agents(&self) -> bool {
+        let catalog = self.checker.catalog();
+        let mut stuck_shards = self.live_shards();
+        stuck_shards.retain(|shard| !self.has_majority(shard, &self.expected_holders(shard)));
+        let is_stuck = |machine: &usize| {
+            let node = self.machines[*machine].node.get();
+            let is_held = |number| catalog.shards.get(&number).is_some_and(|shard| shard.holders.contains(&node));
+            catalog.retiring.contains_key(&node) && stuck_shards.iter().any(|shard| is_held(shard.key.number))
+        };
+        let (stuck, others): (Vec<usize>, Vec<usize>) = self.available_members().partition(is_stuck);
+        !stuck.is_empty() && others.len() < NEW_TOPIC_REPLICAS as usize
     }
 
     /// Checks in some runs that the expiry of failures changes no leader, except for returns to preferred leaders. A log
