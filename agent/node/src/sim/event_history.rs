@@ -21,6 +21,8 @@ pub(super) struct EventHistory {
     /// counts as a new process.
     pub(super) delivered: BTreeMap<ProcessRun, Vec<u64>>,
     pub(super) lists: BTreeMap<ProcessRun, HandlerLists>,
+    /// The node ids of the members that each process has reported as present, and not yet as departed.
+    pub(super) present: BTreeSet<(ProcessRun, u64)>,
     /// When a process has last dropped the member with this node id.
     pub(super) dropped: BTreeMap<(ProcessRun, u64), u64>,
     /// When a process of each node was last running and not paused.

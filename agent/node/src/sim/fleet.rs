@@ -57,6 +57,13 @@ impl World {
     /// Checks an event that a process has emitted, before its lists apply it.
     pub(super) fn check_fleet_event(&mut self, run: ProcessRun, event: &Event) {
         let who = letter(run.0);
+        let was_present = match event {
+            Event::Member { change: MemberChange::Joined | MemberChange::Updated, member } => {
+                !self.event_history.present.insert((run, member.id))
+            }
+            Event::Member { member, .. } => self.event_history.present.remove(&(run, member.id)),
+            _ => false,
+        };
         let is_name = |name: &str| self.machines.iter().any(|machine| machine.name == name);
         let violation = match event {
             Event::User(user) if !is_name(&user.from) => Some((Invariant::EventsNameAgents, format!("{event:?}"))),
@@ -73,9 +80,11 @@ impl World {
                 })
             }
             Event::Member { change: MemberChange::Joined, member } if self.dead_for(member.id) > TEN_MINUTES_US => {
-                // A process that wakes from a pause handles the messages from before it.
+                // A process that wakes from a pause handles the messages from before it. Until it has detected a death
+                // that it missed, it also repeats that member's join if another with the same name or address departs.
+                let grace_us = if was_present { DETECTION_US } else { SECOND };
                 let has_woken =
-                    self.machines[run.0].process.as_ref().is_some_and(|it| self.at < it.paused_until + SECOND);
+                    self.machines[run.0].process.as_ref().is_some_and(|it| self.at < it.paused_until + grace_us);
                 (!has_woken)
                     .then(|| (Invariant::DeadStayDead, format!("the join of {}, which is long dead", member.name)))
             }
