@@ -119,6 +119,8 @@ pub enum Action {
     // ---- membership ----
     /// Restarts the agent under the same name but with an empty disk, unless that would endanger the quorum.
     Wipe { agent: usize, down_us: u64 },
+    /// Like `Wipe`, as soon as the agent has stored and sent a bootstrap vote.
+    WipeAfterVote { agent: usize, down_us: u64 },
     /// An operator makes the agent leave. It then restarts as a new node.
     Leave { agent: usize, down_us: u64 },
     /// The agent dies, and an operator runs `quorate forget` for it. The agent then returns with an empty disk.
@@ -267,6 +269,7 @@ impl Action {
             Self::Trim { .. } => "trim",
             Self::LoseStates { .. } => "lose-states",
             Self::Wipe { .. } => "wipe",
+            Self::WipeAfterVote { .. } => "wipe-after-vote",
             Self::Leave { .. } => "leave",
             Self::Forget { .. } => "forget",
             Self::Drain { .. } => "drain",
@@ -360,6 +363,7 @@ impl Action {
             | Self::Restore { agent, .. }
             | Self::LoseStates { agent, .. }
             | Self::Wipe { agent, .. }
+            | Self::WipeAfterVote { agent, .. }
             | Self::Leave { agent, .. }
             | Self::Forget { agent }
             | Self::Drain { agent, .. }

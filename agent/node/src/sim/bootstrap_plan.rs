@@ -22,6 +22,9 @@ const FAULTS_MAX: u64 = 4;
 /// The smallest `--expect` value with which the bootstrap tolerates one lost disk. With a smaller value, every initial
 /// member is needed.
 const WIPE_EXPECT_MIN: usize = 3;
+/// The share of such bootstraps in which an agent loses its disk right after its vote, in thousandths. The log is created
+/// within milliseconds of the votes, so a wipe at a random time rarely strikes in between.
+const WIPE_AFTER_VOTE_SHARE: u64 = 300;
 
 /// Converts `plan` to an `--expect` bootstrap, if a random draw from the plan's seed selects it. Plans with two
 /// `--bootstrap` agents are left unchanged.
@@ -79,6 +82,10 @@ fn bootstrap_faults(random: &mut Random, n: usize, expect: usize, bootstrap_us: 
         let healed = later.map(|action| Step { at_us: at_us + random.between(300, 6_000) * MS, action });
         steps.push(Step { at_us, action: first });
         steps.extend(healed);
+    }
+    if expect >= WIPE_EXPECT_MIN && random.chance(WIPE_AFTER_VOTE_SHARE) {
+        let (agent, down_us) = (random_index(random, n), random.log_between(100, 20_000) * MS);
+        steps.push(Step { at_us: 1, action: Action::WipeAfterVote { agent, down_us } });
     }
     steps
 }

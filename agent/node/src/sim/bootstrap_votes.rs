@@ -2,10 +2,10 @@
 //! The node is notified that its vote is durable only after the directory has been synced.
 
 use super::bootstrap_file::{NAME, replace_file};
-use super::event::ProcessEvent;
+use super::event::{Event, ProcessEvent};
 use super::exit_reason::ExitReason;
 use super::invariant::Invariant;
-use super::plan::{MS, letter};
+use super::plan::{Action, MS, letter};
 use super::world::World;
 use crate::bootstrap::Record;
 use crate::node::Input;
@@ -13,6 +13,8 @@ use quorate_raft::wal;
 
 /// The minimum and maximum delay between a node's request to persist its bootstrap vote and the write, in microseconds.
 const WRITE_DELAY_US: (u64, u64) = (MS, 20 * MS);
+/// The time between a bootstrap vote and the loss of the disk in `Action::WipeAfterVote`, in which the vote is sent.
+const WIPE_DELAY_US: u64 = MS;
 
 impl World {
     /// Schedules the write of a node's bootstrap record, which holds its bootstrap vote.
@@ -38,6 +40,12 @@ impl World {
                 self.counters.count("pledges kept");
                 self.log(format_args!("{} persisted change {change} of its bootstrap record", letter(machine)));
                 self.feed(machine, Input::PledgeKept { change });
+                if self.clients_run
+                    && self.has_bootstrap_vote(machine)
+                    && let Some(down_us) = self.wipes_after_vote.remove(&machine)
+                {
+                    self.push(self.at + WIPE_DELAY_US, Event::Act { action: Action::Wipe { agent: machine, down_us } });
+                }
             }
             Err(_) if self.pending_power_loss.contains_key(&machine) => {
                 let down_us = self.pending_power_loss.remove(&machine).unwrap_or_default();

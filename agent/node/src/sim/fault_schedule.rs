@@ -13,9 +13,13 @@ const LONG_US: (u64, u64) = (60 * SECOND, 200 * SECOND);
 const FAULTS_PER_CLASS_MAX: u64 = 6;
 /// The maximum number of operator commands.
 const OPERATIONS_MAX: u64 = 6;
+/// The share of the runs with an opening fault, in thousandths, and the time that it has before the others begin.
+const OPENING_SHARE: u64 = 150;
+const OPENING_US: u64 = 9 * SECOND;
 
 /// The timing of a run's fault phase.
 pub(super) struct FaultPhase {
+    from_us: u64,
     until_us: u64,
     pub(super) calm_at_us: u64,
     is_long: bool,
@@ -31,7 +35,26 @@ impl FaultPhase {
     }
 
     pub(super) fn lasting(duration_us: u64) -> Self {
-        Self { until_us: FIRST_US + duration_us, calm_at_us: FIRST_US + duration_us + SECOND, is_long: false }
+        let until_us = FIRST_US + duration_us;
+        Self { from_us: FIRST_US, until_us, calm_at_us: until_us + SECOND, is_long: false }
+    }
+
+    /// In some runs, returns a fault that needs a healthy cluster, and postpones this phase to make time for it. Amid the
+    /// other faults, these rarely take effect.
+    pub(super) fn draw_opening(&mut self, random: &mut Random, n: usize) -> Vec<Step> {
+        if n < 3 || !random.chance(OPENING_SHARE) {
+            return Vec::new();
+        }
+        let (agent, mut at_us) = (random_index(random, n), self.from_us + random.below(2 * SECOND));
+        for time in [&mut self.from_us, &mut self.until_us, &mut self.calm_at_us] {
+            *time += OPENING_US;
+        }
+        let fault = if random.chance(400) { at_once(Action::Forget { agent }) } else { copies(random, n, self) };
+        let step = |(later_us, action)| {
+            at_us += later_us;
+            Step { at_us, action }
+        };
+        fault.into_iter().map(step).collect()
     }
 
     /// Returns the maximum pause between two requests of a client. The pause is longer in large clusters and in long
@@ -42,8 +65,8 @@ impl FaultPhase {
 
     fn random_time(&self, random: &mut Random, all_may_be_early: bool) -> u64 {
         // Some faults occur while the cluster is still forming.
-        let from = if all_may_be_early && random.chance(150) { 0 } else { FIRST_US };
-        random.between(from, FIRST_US + (self.until_us - FIRST_US) * 3 / 4)
+        let from = if all_may_be_early && random.chance(150) { 0 } else { self.from_us };
+        random.between(from, self.from_us + (self.until_us - self.from_us) * 3 / 4)
     }
 }
 

@@ -84,6 +84,7 @@ impl World {
             Action::Trim { behind } => self.trim_records(behind),
             Action::LoseStates { agent, down_us } => self.lose_checkpoints(agent, down_us),
             Action::Wipe { agent, down_us } => self.wipe(agent, down_us),
+            Action::WipeAfterVote { agent, down_us } => self.wipes_after_vote.insert(agent, down_us).is_none(),
             Action::Leave { agent, down_us } => self.leave(agent, down_us),
             Action::Forget { agent } => self.forget(agent),
             Action::Drain { agent, for_us } => self.drain_for(agent, for_us),

@@ -27,11 +27,12 @@ impl Plan {
             8..=10 => 5,
             _ => 8,
         };
-        let phase = FaultPhase::draw(&mut random, n);
+        let mut phase = FaultPhase::draw(&mut random, n);
+        let mut steps = phase.draw_opening(&mut Random::of(seed, "opening", 0), n);
         let mut agents = agents(&mut random, n);
         let mut knobs = knobs(&mut random);
         let two_bootstrappers = agents.iter().filter(|a| a.bootstrap && !a.foreign).count() > 1;
-        let mut steps = fault_schedule::steps(&mut random, &phase, n, two_bootstrappers);
+        steps.extend(fault_schedule::steps(&mut random, &phase, n, two_bootstrappers));
         steps.extend(fault_schedule::operators(&mut Random::of(seed, "operators", 0), &phase, n));
         steps.extend(fault_schedule::retention(&mut Random::of(seed, "retention", 0), &phase, n));
         steps.sort_by_key(|step| step.at_us);

@@ -81,6 +81,8 @@ pub(super) struct World {
     pub(super) next_token: u64,
     /// The machines with a power loss scheduled during a disk operation, and their downtime.
     pub(super) pending_power_loss: BTreeMap<usize, u64>,
+    /// The machines that lose their disks after their next bootstrap vote, and for how long they are then down.
+    pub(super) wipes_after_vote: BTreeMap<usize, u64>,
     /// The machines that a progress check (see `outage.rs`) keeps down. They do not start until the check releases
     /// them.
     pub(super) held_down: BTreeSet<usize>,
@@ -146,6 +148,7 @@ impl World {
             exchanges: BTreeMap::new(),
             next_token: 0,
             pending_power_loss: BTreeMap::new(),
+            wipes_after_vote: BTreeMap::new(),
             held_down: BTreeSet::new(),
             fault_deferrals: BTreeMap::new(),
             #[cfg(test)]
