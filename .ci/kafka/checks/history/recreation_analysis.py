@@ -93,11 +93,15 @@ class PartitionHistory:
             if (report := self.reports.get(it.value)) and report.kind == "acked" and report.ended < current.began:
                 yield Anomaly("surviving record", it, f"after {current.previous_deletion}")
 
+    def may_be_revived(self, it: Event, incarnation: Incarnation) -> bool:
+        """Returns whether the record may be in a stream that a producer revived between two attempts of a deletion."""
+        deletion = incarnation.deletion
+        is_repeated = it.number == 0 and deletion.value == "repeated"
+        return is_repeated and deletion.began < it.ended and self.sent(it) < deletion.ended
+
     def is_unobserved(self, it: Event) -> bool:
         """Returns whether the record may belong to an incarnation of which there is no copy."""
-        # A repeated deletion may have hit a stream that a producer had revived after the first attempt.
-        repeated = (each.deletion for each in self.incarnations if each.deletion.value == "repeated")
-        if it.number == 0 and any(each.began < it.ended and self.sent(it) < each.ended for each in repeated):
+        if any(self.may_be_revived(it, each) for each in self.incarnations):
             return True
         # A run that fails makes no last copy.
         last = self.incarnations[-1]
@@ -170,6 +174,10 @@ class PartitionHistory:
     def classify_skip(self, own: list[Event], read: Event, previous: Event | None, assigned: float) -> str:
         """Kafka cannot detect a position from a deleted topic if the successor has it by the next fetch."""
         current = self.incarnations[self.sources[read]]
+        is_copied = current.copy is not None and read.offset < current.copy.offset
+        report = self.reports.get(read.value)
+        if not is_copied and self.may_be_revived(report if report and report.kind == "acked" else read, current):
+            return "record of an uncopied topic"
         deletion = current.previous_deletion
         # The member has kept its position, or has fetched a commit of it that reached the successor.
         commits = [it for it in select(own, "committed", "uncertain") if it.began < read.ended]

@@ -54,6 +54,15 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect(None, record(9.5, "acked", 0, 1), *copy(90), deletion=repeated)
         self.expect("lost write", record(12, "acked", 0, 1), *copy(90), deletion=repeated)
 
+    def test_member_may_continue_in_a_stream_that_a_repeated_deletion_hit(self) -> None:
+        repeated = DELETION._replace(value="repeated")
+        unread = record(6, "acked", 1, 1)
+        revived = [record(9.5, "acked", 50, 2), record(9.6, "read", 50, 2), *copy(90)]
+        self.expect(None, unread, *revived, deletion=repeated)
+        self.expect("skipped record", unread, *revived)
+        before_deletion = [record(7, "acked", 50, 2), record(9.6, "read", 50, 2), *copy(90)]
+        self.expect("skipped record", unread, *before_deletion, deletion=repeated)
+
     def test_successor_stores_a_retry_once_at_the_reported_offset(self) -> None:
         retry = record(12, "acked", 0, 1)._replace(began=8)
         self.expect(None, record(9, "read", 1, 1), retry, *copy(90, 1))
