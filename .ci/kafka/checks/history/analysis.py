@@ -10,6 +10,8 @@ from .events import EARLIEST, SESSION_SECONDS, Event
 
 # When a write counts as delayed. A hasty librdkafka also pauses all its partitions whenever it begins a new epoch.
 DELAY_SECONDS = {"patient": 1, "hasty": 3}
+# A broker knows the offsets of this many of a producer's latest batches.
+REMEMBERED_BATCHES = 5
 
 Key = TypeVar("Key")
 
@@ -31,16 +33,31 @@ def split(events: Iterable[Event], key: Callable[[Event], Key]) -> defaultdict[K
     return parts
 
 
+def lacks_offset(it: Event) -> bool:
+    return it.kind == "acked" and it.offset == -1
+
+
+def check_missing_offsets(reports: list[Event]) -> Iterator[Anomaly]:
+    """An acknowledgement lacks its offset only if later batches of the producer have overtaken it.
+
+    librdkafka infers a batch's success from that of a later one. Java retries the batch, and gets its offset while
+    the broker remembers it. The history has no batches, so this counts the later records.
+    """
+    for it in reports:
+        if lacks_offset(it) and ".confluent." not in it.client:
+            later = [each for each in reports if each.client == it.client and it.began < each.began < it.ended]
+            if len(later) < REMEMBERED_BATCHES:
+                yield Anomaly("wrong offset", it, "the broker must still know the batch")
+
+
 def check_reports(events: list[Event], log: list[Event]) -> Iterator[Anomaly]:
     """An acknowledged record is stored at the reported offset. A failed one may or may not be stored."""
     copies = split(log, lambda it: it.value)
     for it in select(events, "acked"):
         offsets = [copy.offset for copy in copies[it.value]]
-        # librdkafka reports no offset if it infers a batch's success from that of a later batch.
-        is_implicit = it.offset == -1 and ".confluent." in it.client
         if not offsets:
             yield Anomaly("lost write", it)
-        elif it.offset not in offsets and not is_implicit:
+        elif it.offset not in offsets and not lacks_offset(it):
             yield Anomaly("wrong offset", it, f"stored at {offsets}")
 
 
@@ -168,6 +185,7 @@ def analyse(history: Iterable[Event]) -> Iterator[Anomaly]:
                 yield Anomaly("changed record", it, f"it was {earlier.value}")
         log = [stored[offset] for offset in sorted(stored)]
         yield from check_reports(events, log)
+        yield from check_missing_offsets(select(events, "acked", "failed"))
         yield from check_order(events, log, endings)
         yield from check_delays(events)
         for identity in ("admin", "team"):

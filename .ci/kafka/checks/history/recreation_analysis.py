@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from .analysis import Anomaly, check_order, select, split
+from .analysis import Anomaly, check_missing_offsets, check_order, lacks_offset, select, split
 from .events import SESSION_SECONDS, Event
 
 NAME = "drafts"
@@ -43,7 +43,7 @@ class Incarnation:
         return [it for it in self.log.values() if it.value == value]
 
     def has(self, it: Event) -> bool:
-        if is_implicit(it):
+        if lacks_offset(it):
             return bool(self.copies_of(it.value))
         return it.offset in self.log and self.log[it.offset].value == it.value
 
@@ -54,15 +54,10 @@ class Incarnation:
         """Returns whether the record can have been appended between the copy and the deletion."""
         if self.copy is None or self.deletion is NEVER or it.ended < self.copy.began or self.deletion.ended < sent:
             return False
-        return is_implicit(it) or (it.offset >= self.copy.offset and it.offset not in self.log)
+        return lacks_offset(it) or (it.offset >= self.copy.offset and it.offset not in self.log)
 
     def first_from(self, position: int) -> float:
         return min((it for it in self.log if it >= position), default=math.inf)
-
-
-def is_implicit(it: Event) -> bool:
-    """librdkafka reports no offset if it infers a batch's success from that of a later batch."""
-    return it.kind == "acked" and it.offset == -1 and ".confluent." in it.client
 
 
 class PartitionHistory:
@@ -116,7 +111,7 @@ class PartitionHistory:
                 self.sources[it] = found[-1]
             elif found := [at for at, each in possible.items() if each.may_end_with(it, sent)]:
                 self.sources[it] = found[-1]
-                if not is_implicit(it):
+                if not lacks_offset(it):
                     possible[found[-1]].log[it.offset] = it
                 yield Anomaly("record deleted before a copy", it)
             elif self.is_unobserved(it):
@@ -226,6 +221,7 @@ def analyse_recreation(history: Iterable[Event]) -> Iterator[Anomaly]:
         partition = PartitionHistory(ordered, number)
         yield from partition.check_copies()
         yield from partition.check_records()
+        yield from check_missing_offsets(select(partition.events, "acked", "failed"))
         yield from partition.check_order()
         for own in split(partition.events, lambda it: it.client).values():
             yield from partition.check_offsets(own)

@@ -46,6 +46,13 @@ class Analysis(unittest.TestCase):
         self.expect("wrong offset", *reports(CONFLUENT, -1, 0), *log(CONFLUENT, 0, 1))
         self.expect("wrong offset", *reports(JAVA, -1), *log(JAVA, 0))
 
+    def test_java_gets_no_offset_for_a_retry_behind_five_later_batches(self) -> None:
+        retry = at(9, JAVA, "acked", -1, f"{JAVA}:0")._replace(began=0)
+        later = [at(it, JAVA, "acked", it, f"{JAVA}:{it}") for it in range(1, 6)]
+        self.expect(None, retry, *later, *log(JAVA, *range(6)))
+        self.expect("wrong offset", retry, *later[:4], *log(JAVA, *range(5)))
+        self.expect("wrong offset", retry._replace(ended=4.5), *later, *log(JAVA, *range(6)))
+
     def test_records_are_resent_only_after_a_timeout(self) -> None:
         self.expect(None, *reports(CONFLUENT, None, 3, 4), *log(CONFLUENT, 0, 1, 2, 1, 2))
         self.expect("doubled write", *reports(CONFLUENT, 0, 2), *log(CONFLUENT, 0, 1, 1))
