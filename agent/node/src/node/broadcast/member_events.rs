@@ -8,7 +8,7 @@ use super::list_keys::{MemberKeys, members_to_restore};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Output;
-use quorate_membership::{Event as Gossip, Member, Text};
+use quorate_membership::{Event as Gossip, Member, State, Text};
 use quorate_protocol::events::{Event, MemberChange};
 use quorate_protocol::fields;
 use quorate_raft::mutant;
@@ -55,7 +55,10 @@ impl MemberEvents {
             // Gossip may know the new address of a restarted member a moment before it reports the restart.
             let has_moved =
                 |it: Member| it.state.is_present() && !it.addr.ip().is_unspecified() && it.addr != listing.addr;
-            return !host.members.member(node).is_some_and(has_moved);
+            // Once this agent has left, gossip ignores restarts, and would never report a new address.
+            let has_left = host.members.state_of(host.me.get()) == Some(State::Left);
+            let is_outdated = |it: &Member| has_left && cx.boots.of(node).is_some_and(|(epoch, _)| it.epoch < epoch);
+            return !host.members.member(node).is_some_and(|it| is_outdated(&it) || has_moved(it));
         }
         let has_name = cx.known_name(host, node).is_some();
         !host.members.is_alive(node) && has_name || !has_name && mutant!(ServiceEventNamesId)

@@ -166,3 +166,22 @@ fn directory_converges_and_only_the_majority_confirms_failures() {
     w.wait_for("all list the new labels", 30 * SECOND, |w| all_list(w, "new"));
     w.assert_no_violation();
 }
+
+/// An agent that has just left no longer learns from gossip who has failed or moved, but it still has its connections.
+#[test]
+fn departed_agent_reports_no_service_at_an_address_that_changes_hands() {
+    for delay_ms in (0..600).step_by(100) {
+        let mut plan = plan(8);
+        (plan.knobs.is_fleet, plan.knobs.events_us, plan.knobs.mesh_max) = (true, 5 * SECOND, 3);
+        let mut w = World::formed_with(plan);
+        w.run_to(w.at + 10 * SECOND);
+        // The departing agent waits in vain for the isolated one to confirm the departure.
+        w.act(&Action::Isolate { agent: 3 });
+        w.run_to(w.at + SECOND);
+        w.act(&Action::TakeAddress { agent: 2, from: 3, down_us: 30 * SECOND });
+        w.run_to(w.at + delay_ms * MS);
+        w.act(&Action::Leave { agent: 6, down_us: 30 * SECOND });
+        w.run_to(w.at + 5 * SECOND);
+        w.assert_no_violation();
+    }
+}
