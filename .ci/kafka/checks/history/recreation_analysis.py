@@ -17,12 +17,15 @@ NAME = "drafts"
 NOTICE_SECONDS = 8
 # These findings also occur with Kafka. They are counted, to show how much the exceptions cover.
 ALLOWED = [
+    "bug of librdkafka",
     "position inside the successor",
     "reported skip",
     "record deleted before a copy",
     "record of an uncopied topic",
     "unknown topic",
 ]
+# A failed check of librdkafka's own queue, which ends the producer.
+LIBRDKAFKA_BUG = "Unable to reconstruct MessageSet"
 NEVER = Event(math.inf, math.inf, "-", "deleted")
 START = Event(-math.inf, -math.inf, "-", "deleted")
 
@@ -197,6 +200,15 @@ def may_reach(commit: Event, incarnation: Incarnation) -> bool:
     return commit.ended + (SESSION_SECONDS if commit.kind == "uncertain" else 0) > incarnation.began
 
 
+def writes_to_vanished_partition(history: list[Event], crash: Event) -> bool:
+    """Returns whether the client's last failure before the crash was in a partition that the topic then lacked."""
+    failures = [it for it in select(history, "failed") if it.client == crash.client and it.ended < crash.ended]
+    copies = [it for it in select(history, "copied") if it.ended > crash.ended]
+    end = min((it.began for it in select(history, "deleted") if it.began > crash.ended), default=math.inf)
+    partitions = {it.number for it in copies if it.ended <= end}
+    return bool(failures and partitions) and failures[-1].number > max(partitions)
+
+
 def check_failures(history: list[Event]) -> Iterator[Anomaly]:
     """A patient producer fails only with an unknown topic, between a deletion and its first record in the successor."""
     unknown = {it.value for it in select(history, "unknown")}
@@ -204,6 +216,9 @@ def check_failures(history: list[Event]) -> Iterator[Anomaly]:
     acked = split(select(history, "acked"), lambda it: it.client)
     for it in select(history, "crashed", "failed"):
         if it.kind == "failed" and it.client.endswith(".hasty"):
+            continue
+        if it.kind == "crashed" and LIBRDKAFKA_BUG in it.value and writes_to_vanished_partition(history, it):
+            yield Anomaly("bug of librdkafka", it)
             continue
         deletion = max((each for each in deletions if each.began < it.ended), default=None)
         is_unaware = deletion and not any(

@@ -3,7 +3,7 @@
 import unittest
 
 from .events import Event
-from .recreation_analysis import ALLOWED, NAME, NOTICE_SECONDS, analyse_recreation
+from .recreation_analysis import ALLOWED, LIBRDKAFKA_BUG, NAME, NOTICE_SECONDS, analyse_recreation
 
 PRODUCER, MEMBER = "admin.confluent.patient", "admin.confluent.member"
 
@@ -102,3 +102,11 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect(None, *failure)
         self.expect("final error", failure[1])
         self.expect("final error", record(12, "acked", 0, 1), *failure, *copy(90, 1))
+
+    def test_librdkafka_may_abort_while_it_writes_to_a_vanished_partition(self) -> None:
+        hasty = "admin.confluent.hasty"
+        crash = at(15, hasty, "crashed", value=f"KafkaError: {LIBRDKAFKA_BUG}")._replace(number=-1)
+        failure = at(14, hasty, "failed", value=f"{hasty}:0")
+        self.expect(None, failure._replace(number=1), crash, *copy(90))
+        self.expect("final error", failure, crash, *copy(90))
+        self.expect("final error", failure._replace(number=1), crash._replace(value="another error"), *copy(90))
