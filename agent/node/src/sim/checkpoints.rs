@@ -20,7 +20,11 @@ impl World {
     pub(super) fn checkpoint(&mut self, machine: usize, log: LogName, checkpoint: Box<Checkpoint>) {
         let (index, chain) = (checkpoint.index().0, checkpoint.last.chain);
         let name = log.on(machine);
-        self.check_log(log, |checker, _| checker.check_deletions_of(&checkpoint));
+        // The checker models only the logs of this cluster.
+        let is_modelled = !self.machines[machine].foreign;
+        if is_modelled {
+            self.check_log(log, |checker, _| checker.check_deletions_of(&checkpoint));
+        }
         let Some((stored, open)) = self.machines[machine].replica_mut(log) else { return };
         if !stored.durable.holds(index, chain) {
             let held = stored.durable.log.len();
@@ -35,7 +39,7 @@ impl World {
             let what = format!("{name} saves a checkpoint at entry {index} that differs from a replay in {part}");
             self.checker.report_violation(Invariant::CheckpointTrue, what);
         }
-        if log == LogName::Main {
+        if is_modelled && log == LogName::Main {
             self.checker.check_pins_of(letter(machine), &checkpoint);
         }
         if open.saving.replace(checkpoint).is_some() {
