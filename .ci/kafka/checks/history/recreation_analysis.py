@@ -18,6 +18,7 @@ NOTICE_SECONDS = 8
 # These findings also occur with Kafka. They are counted, to show how much the exceptions cover.
 ALLOWED = [
     "bug of librdkafka",
+    "overtaken batch",
     "position inside the successor",
     "reported skip",
     "record deleted before a copy",
@@ -138,7 +139,11 @@ class PartitionHistory:
         endings = select(self.history, "failed", "closed")
         reports = select(self.events, "acked", "failed")
         for each in self.incarnations:
-            yield from check_order(reports, [each.log[it] for it in sorted(each.log)], endings)
+            for found in check_order(reports, [each.log[it] for it in sorted(each.log)], endings):
+                # Java sends later batches to a new leader at once, and a successor accepts any batch as the first.
+                was_in_flight = ".java." in found.event.client and found.event.began < each.previous_deletion.ended
+                is_overtaken = found.kind == "reordered write" and was_in_flight
+                yield found._replace(kind="overtaken batch") if is_overtaken else found
 
     def check_offsets(self, own: list[Event]) -> Iterator[Anomaly]:
         """A deletion removes the group's offsets."""

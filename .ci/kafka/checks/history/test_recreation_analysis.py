@@ -70,6 +70,17 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect("wrong offset", retry._replace(offset=1), *copy(90, 1))
         self.expect("wrong offset", record(12, "acked", 1, 1), *copy(90, 1))
 
+    def test_only_a_java_batch_from_before_the_deletion_may_be_overtaken(self) -> None:
+        def overtaken(producer: str, sent: float) -> list[Event]:
+            later = at(12, producer, "acked", 0, f"{producer}:2")
+            retry = at(13, producer, "acked", 1, f"{producer}:1")._replace(began=sent)
+            stored = [at(90, "-", "stored", it.offset, it.value) for it in (later, retry)]
+            return [later, retry, *stored, at(90, "-", "copied", 2)]
+
+        self.expect(None, *overtaken("admin.java.patient", 9))
+        self.expect("reordered write", *overtaken("admin.java.patient", 11))
+        self.expect("reordered write", *overtaken(PRODUCER, 9))
+
     def test_deletion_removes_records_and_offsets(self) -> None:
         self.expect("surviving record", *copy(90, 0))
         self.expect("surviving commit", at(12, MEMBER, "found", 1))

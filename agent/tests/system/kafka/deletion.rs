@@ -7,8 +7,8 @@ use super::fixture::{OWN, append, cluster_of, connect, dev_agent, log_in, stored
 use super::requests::{EARLIEST, LATEST, Member, Partition, retry, values};
 use crate::harness::cluster::{Cluster, wait_until};
 use kafka_protocol::ResponseError::{
-    InvalidConfig, OffsetOutOfRange, OutOfOrderSequenceNumber, PolicyViolation, UnknownTopicOrPartition,
-    UnsupportedVersion,
+    InvalidConfig, OffsetOutOfRange, OutOfOrderSequenceNumber, PolicyViolation, UnknownProducerId,
+    UnknownTopicOrPartition, UnsupportedVersion,
 };
 
 const ORDERS: Partition = ("orders", 0);
@@ -132,7 +132,9 @@ fn successor_stores_each_batch_once_whether_its_producer_restarts_or_continues()
             assert_eq!(connect(&cluster).produce(ORDERS, &batch), Ok(offset));
         }
         let overtaken = Batch::of(&["overtaken"]).by(continuing, 0, (2 * round - 1) & i32::MAX);
-        assert_eq!(kafka.produce(ORDERS, &overtaken), Err(OutOfOrderSequenceNumber));
+        // Java's producer would repeat a batch that is out of order until it expires. This error makes it renumber.
+        let expected = if round == 0 { OutOfOrderSequenceNumber } else { UnknownProducerId };
+        assert_eq!(kafka.produce(ORDERS, &overtaken), Err(expected));
         assert_eq!(read_all(&mut kafka), ["a", "b", "c"]);
         delete(&mut kafka, "orders").unwrap();
     }

@@ -45,7 +45,7 @@ pub(super) enum Mismatch {
     Duplicate,
     /// The producer has begun a newer epoch in this partition.
     OlderEpoch,
-    /// The log has no record of the producer, but the batch is not its first.
+    /// The log has no record of the producer, but the batch is not its first. Or it precedes the first in a successor.
     UnknownProducer,
     OutOfOrder,
 }
@@ -118,6 +118,9 @@ pub(super) async fn append_in_sequence(
         Some(0) if at > 0 && Box::pin(follows_known_epoch(log, epoch, state.token)).await? => {
             Ok(Err(Mismatch::OutOfOrder))
         }
+        // Later batches have overtaken this one into a successor, so it can be stored only in a new epoch. Java's producer
+        // begins one after `UNKNOWN_PRODUCER_ID`, but would repeat a batch that is out of order until it expires.
+        Some(count) if state.base > 0 && at >= count + SEQUENCES / 2 => Ok(Err(Mismatch::UnknownProducer)),
         Some(count) if count != at => Ok(Err(mismatch(count, at, records))),
         Some(count) if count != state.count => Err(in_flight()),
         _ => Err(refusal),
