@@ -91,7 +91,14 @@ impl World {
         let file = open.store.open(index).ok().flatten();
         let found = file.and_then(|file| read_range(file.as_ref(), at, bytes_max).ok());
         #[cfg(test)]
-        let found = if self.forger == Some(machine) { forged(found) } else { found };
+        let found = match self.forger == Some(machine) {
+            true => {
+                let forgery = forged(found.clone());
+                self.counters.add("snapshots forged", u64::from(forgery != found));
+                forgery
+            }
+            false => found,
+        };
         self.counters.count("pieces of states read");
         self.feed_later(machine, log, Input::StateRead { token, found });
     }

@@ -136,11 +136,11 @@ fn trim_frees_full_disks_and_appends_resume() {
 /// members report, so the receiver rejects it and asks another member.
 #[test]
 fn forged_snapshot_is_rejected() {
-    for forger in 0..3 {
+    let mut forgeries = 0;
+    for (forger, stateless) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         let mut w = World::formed(3);
         w.fill(0, 30);
         w.trim_and_wait(0);
-        let stateless = (forger + 1) % 3;
         w.forger = Some(forger);
         w.act(&Action::LoseStates { agent: stateless, down_us: 100 * MS });
         w.wait_for("it lacks one", 5 * SECOND, |w| w.machines[stateless].is_up() && !w.machines[stateless].has_state());
@@ -148,7 +148,9 @@ fn forged_snapshot_is_rejected() {
         w.forger = None;
         w.wait_converged(CHECKPOINT_WITHIN_US);
         w.append_ok(stateless);
+        forgeries += w.counters.get("snapshots forged");
     }
+    assert!(forgeries > 0, "no receiver has asked the forger");
 }
 
 /// An idle cluster with a trimmed log appends no further entries.

@@ -57,7 +57,9 @@ fn costs_of_an_agent_do_not_grow_with_the_cluster() {
     });
     let failover = measure(&mut w, "failover", |w| {
         w.kill_for_good(w.leader().unwrap());
-        w.wait_for("all follow the new leader", 10 * SECOND, |w| {
+        w.wait_for("another voter leads", 10 * SECOND, |w| w.leader().is_some());
+        // The agents learn the leader's name from their peers, and spread their dials over 4 ms for each agent.
+        w.wait_for("all follow the new leader", agents as u64 * 4 * MS + 400 * MS, |w| {
             w.leader().is_some_and(|it| w.connections(it) >= agents - 3)
         });
     });
