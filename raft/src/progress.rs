@@ -394,6 +394,45 @@ mod tests {
     /// The short heartbeat interval applies to peers that lack entries or missed a heartbeat, but not to peers presumed
     /// down.
     #[test]
+    fn peer_in_contact_by_pulses_gets_heartbeats_only_while_it_lacks_something() {
+        let ms = Duration::from_millis;
+        let schedule = HeartbeatSchedule {
+            last: LogIndex(9),
+            committed: LogIndex(9),
+            read_round: 1,
+            busy_interval: ms(10),
+            idle_interval: ms(50),
+            probe_interval_min: ms(100),
+            down_after: ms(300),
+            leader_since: Mono::default(),
+        };
+        let at = |time| Some(Mono::default().after(ms(time)));
+        let resting = || Progress {
+            contact: Contact::Pulses(Mono::default()),
+            last_response: at(1),
+            read_round: 1,
+            heartbeat_commit: LogIndex(9),
+            ..replicating(9, 10)
+        };
+        let lagging = || Progress { matched: LogIndex(8), ..resting() };
+        let cases = [
+            ("it has everything", resting(), None),
+            ("it lacks the commit index", Progress { heartbeat_commit: LogIndex(8), ..resting() }, at(100)),
+            ("it lacks the read round", Progress { read_round: 0, ..resting() }, at(100)),
+            ("it has not responded", Progress { last_response: None, ..resting() }, at(100)),
+            ("it lacks an entry", lagging(), at(100)),
+            ("its disk is full", Progress { disk_full: true, ..lagging() }, at(600)),
+            ("it needs a snapshot", Progress { mode: ProgressState::Behind, ..lagging() }, at(600)),
+            ("it is not blocked", Progress { disk_full: true, heartbeat_commit: LogIndex(8), ..resting() }, at(100)),
+            ("it is unreachable", Progress { contact: Contact::Unreachable, ..lagging() }, None),
+        ];
+        for (case, peer, due) in cases {
+            assert_eq!(schedule.next(&peer), due, "{case}");
+        }
+        assert_eq!(HeartbeatSchedule { committed: LogIndex(8), ..schedule }.next(&resting()), at(100));
+    }
+
+    #[test]
     fn heartbeat_interval_is_shorter_for_lagging_peers() {
         let ms = |n: u64| Mono(n * 1_000);
         let [busy, idle_interval, down_after] = [50, 100, 500].map(Duration::from_millis);
