@@ -29,8 +29,10 @@ pub(crate) fn send(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) -> Result<(),
 }
 
 async fn open(inner: Arc<Inner>, node: u64, addr: SocketAddr) {
-    let dialled = dial(&inner, node, addr).await;
-    if flush_pending(&inner, node, dialled.ok().as_deref()) {
+    if let Err(error) = dial(&inner, node, addr).await {
+        tracing::debug!("cannot open a bulk connection to node {node:016x}: {error}");
+    }
+    if flush_pending(&inner, node) {
         return;
     }
     let lost = Event::FramesLost { node, bulk: true };
@@ -50,12 +52,16 @@ async fn dial(inner: &Arc<Inner>, node: u64, addr: SocketAddr) -> Result<Arc<Lin
     }
 }
 
-/// Moves the frames that are pending for `node` into the send queue of `link`. Returns `false` if any frames were lost.
-fn flush_pending(inner: &Inner, node: u64, link: Option<&Link>) -> bool {
+/// Moves the frames that are pending for `node` into the send queue of its bulk connection. Returns `false` if any
+/// frames were lost.
+///
+/// If the dial has failed, the peer may have opened a connection in the meantime. The frames can then include responses
+/// to its requests, and nothing would notify the peer of their loss.
+fn flush_pending(inner: &Inner, node: u64) -> bool {
     // Hold the lock until all frames are queued, so that no later frame overtakes them.
     let mut pending = lock(&inner.pending_bulk);
     let frames = pending.take(node);
-    let Some(link) = link else { return frames.is_empty() };
+    let Some(link) = inner.table().link(node, Class::Bulk).cloned() else { return frames.is_empty() };
     // The list of pending frames has the same size limit as the connection's send queue, so a push fails only if the
     // new connection has already closed.
     let lost = frames.iter().filter(|frame| link.outbox.push(frame).is_err()).count();

@@ -289,7 +289,8 @@ impl Endpoint {
     /// Queues one frame for `node` on the bulk connection, a separate connection for large frames. The node must
     /// already be a connected peer.
     ///
-    /// If there is no bulk connection yet, one is dialled, and the frame is lost if that fails.
+    /// If there is no bulk connection yet, one is dialled. If that fails, the frame is lost unless the node has opened
+    /// one in the meantime.
     pub fn send_bulk(&self, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
         bulk::send(&self.inner, node, parts)
     }

@@ -225,3 +225,29 @@ async fn idle_timeout_of_a_bulk_connection_is_a_loss_only_with_unacknowledged_fr
     a.endpoint.send_bulk(b.node, &frame).unwrap();
     a.wait_for_event(|event| matches!(event, Event::FramesLost { bulk: true, .. }).then_some(())).await;
 }
+
+/// Only the sender learns that its dial has failed. If it dropped a response, the peer would wait for it in vain.
+#[tokio::test]
+async fn bulk_frames_use_the_peers_connection_if_the_dial_fails() {
+    let pki = TestPki::new();
+    let limits = Limits { peer_unanswered: Duration::from_secs(600), ..Limits::default() };
+    let (mut a, mut b) = (agent(&pki, "a", limits.clone()), agent(&pki, "b", limits));
+    let relay = Relay::start(b.addr).await;
+    a.endpoint.dial(relay.addr, None).await.unwrap();
+    b.wait_peer_up().await;
+    let bulk_frame = |event| match event {
+        Event::BulkFrame { bytes, .. } => Some(bytes),
+        _ => None,
+    };
+
+    // The dial of `a` goes through the paused relay, and times out. The dial of `b` bypasses the relay.
+    relay.paused.send_replace(true);
+    a.endpoint.send_bulk(b.node, &[Bytes::from_static(b"entries")]).unwrap();
+    b.endpoint.keep(a.node, a.addr);
+    b.endpoint.send_bulk(a.node, &[Bytes::from_static(b"request")]).unwrap();
+    assert_eq!(a.wait_for_event(bulk_frame).await, "request");
+    a.endpoint.send_bulk(b.node, &[Bytes::from_static(b"response")]).unwrap();
+
+    assert_eq!(b.wait_for_event(bulk_frame).await, "entries");
+    assert_eq!(b.wait_for_event(bulk_frame).await, "response");
+}
