@@ -142,6 +142,8 @@ fn holder_that_was_offline_deletes_the_old_topic_and_resets_only_a_trimmed_repli
     let client = cluster.client("n1");
     cluster.block_on(client.delete_topic("reused")).unwrap();
     cluster.start("n4", &["--join", &cluster.addr("n1").to_string()]);
+    // Until the leader knows `n4`, it would give the third replica to the absent `n3`.
+    cluster.wait_group(3, 1);
     let new = create_topic(&cluster, "reused", 1).shards.remove(0);
     append(&cluster, &shard_client(&cluster, "n1", new.shard), "new");
     let log = shard_client(&cluster, "n1", trimmed.shard);
