@@ -391,8 +391,6 @@ mod tests {
         assert_eq!(interval_ms(lagging), 50);
     }
 
-    /// The short heartbeat interval applies to peers that lack entries or missed a heartbeat, but not to peers presumed
-    /// down.
     #[test]
     fn peer_in_contact_by_pulses_gets_heartbeats_only_while_it_lacks_something() {
         let ms = Duration::from_millis;
@@ -432,6 +430,8 @@ mod tests {
         assert_eq!(HeartbeatSchedule { committed: LogIndex(8), ..schedule }.next(&resting()), at(100));
     }
 
+    /// The short heartbeat interval applies to peers that lack entries or missed a heartbeat, but not to peers presumed
+    /// down.
     #[test]
     fn heartbeat_interval_is_shorter_for_lagging_peers() {
         let ms = |n: u64| Mono(n * 1_000);
