@@ -160,6 +160,20 @@ fn coordinator_whose_lock_was_taken_acknowledges_nothing() {
 }
 
 #[test]
+fn group_is_loaded_again_as_soon_as_a_renewal_has_found_its_lock_lost() {
+    let (cluster, mut kafka) = dev_agent();
+    let member = kafka.join_alone("workers");
+    let lock = depose(&cluster, "workers");
+    // Unlike a heartbeat, this request does not ask the leader about the lock.
+    let stranger = Member { id: text("stranger"), ..member.clone() };
+    let mut is_lost = || outcome(kafka.call(&stranger.leave()).error_code) == Err(NotCoordinator);
+    wait_until("a renewal fails", || is_lost().then_some(()));
+    cluster.block_on(lock.release()).unwrap();
+    let synced = kafka.call(&member.sync(&[]));
+    assert_eq!((outcome(synced.error_code), synced.assignment), (Ok(()), "all".into()));
+}
+
+#[test]
 fn group_of_a_team_survives_its_coordinator_and_a_group_without_offsets_leaves_no_key() {
     let cluster = cluster_of(1);
     let mut kafka = log_in(&cluster, "n1", &token(&cluster, "red/app", "append"));

@@ -139,6 +139,11 @@ impl Coordinator {
     /// # Errors
     /// `NOT_COORDINATOR` means that the team of `caller` has its share of this agent's groups.
     pub(super) async fn claim(self: &Arc<Self>, name: &str, caller: &str) -> Result<(), Error> {
+        // The group's own task may take a second to notice a lost lock.
+        let lost = self.groups().get(name).filter(|group| group.lock.is_lost()).map(|group| group.lock.token());
+        if let Some(token) = lost {
+            Box::pin(self.release(name, token)).await;
+        }
         if !self.groups().contains_key(name)
             && !self.is_leaving()
             && self.locks.holder(name).await.map_err(unavailable)?.is_none()
