@@ -1,7 +1,7 @@
 //! Starts agents, commands, disks and databases for the tests and benchmarks that need real processes.
 
 pub(crate) mod api;
-mod child;
+pub(crate) mod child;
 pub(crate) mod cluster;
 #[cfg(unix)]
 pub(crate) mod database;

@@ -1,10 +1,13 @@
 //! Tests startup errors. Each is one line that states what failed, why, and what to do.
 
-use crate::harness::cluster::Cluster;
+use crate::harness::child::listening_addr;
+use crate::harness::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::harness::output::CommandOutput;
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
+use std::time::Instant;
 
 fn assert_start_fails(cluster: &Cluster, bind: &str, more: &[&str], code: i32, parts: &[&str]) {
     let args = [&["--log", "error"][..], more].concat();
@@ -166,5 +169,25 @@ fn assert_notifies(mut cluster: Cluster, manager: &std::os::unix::net::UnixDatag
         if event["message"].as_str().unwrap().contains("leads in term") {
             assert!(event["leader"] == "n1" && event["term"].is_u64(), "{line}");
         }
+    }
+}
+
+/// A development agent deletes its data directory when it ends, so its threads must have stopped by then.
+#[test]
+fn dev_agent_that_is_stopped_just_before_it_is_ready_exits_cleanly() {
+    let mut cluster = Cluster::new();
+    for _ in 0..30 {
+        let command = cluster.command(&["agent", "--dev", "--name", "a", "--bind", "127.0.0.1:0"]);
+        cluster.spawn_without_waiting("a", command);
+        let pid = cluster.pid("a");
+        let began = Instant::now();
+        // A pause between the polls would miss the moment.
+        while listening_addr(&cluster.path("run"), pid).is_none() {
+            assert!(began.elapsed() < WAIT_TIMEOUT, "the agent does not listen");
+        }
+        kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::TERM).unwrap();
+        assert_eq!(cluster.wait_exit("a"), 0);
+        let log = cluster.log("a");
+        assert!(!log.contains("ERROR") && !log.contains("WARN"), "{log}");
     }
 }

@@ -27,6 +27,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for a port that is in use. A stopping agent holds its port only briefly. Any other process is
 /// assumed to keep the port.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a cancelled start may take to end. Its threads may be writing already, so the caller must not delete a
+/// temporary data directory before. An attempt that is blocked, for example on DNS, is abandoned after this time.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts an agent, retrying transient errors. Returns the agent and its certificate directory, or `None` if a stop
 /// signal arrived first.
@@ -52,7 +55,11 @@ pub(super) async fn start(
             tokio::select! {
                 biased;
                 outcome = &mut attempt => break outcome,
-                action = signals.next() => if cancels_start(&action, hooks, refusals) { return Ok(None) },
+                action = signals.next() => if cancels_start(&action, hooks, refusals) {
+                    // Dropping a started agent stops it.
+                    drop(tokio::time::timeout(CANCEL_TIMEOUT, attempt).await);
+                    return Ok(None);
+                },
             }
         };
         let error = match outcome.unwrap_or_else(|_| Err(Error::Stopped("its start was interrupted".into()))) {
