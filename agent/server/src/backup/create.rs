@@ -55,6 +55,8 @@ pub struct Backup {
     log_id: [u8; 16],
     origin: Option<ShardOrigin>,
     range: hold::Range,
+    /// Whether it is a full backup although an earlier one was to be continued.
+    replaces_earlier: bool,
     release: ReleaseLink,
 }
 
@@ -79,16 +81,25 @@ impl Backup {
         let client = client.of_log(&hex::encode(log_id));
         // A continuation needs every record since the previous backup.
         let boundary = client.base_info(None, ReadLevel::Linear).await.map_err(CreateError::Read)?.boundary;
-        let since = since.filter(|since| since.summary.next >= boundary);
-        let range =
-            since.map_or(hold::Range::All { first: status.first }, |since| hold::Range::From(since.summary.next));
+        let from = since.map(|since| since.summary.next);
+        let range = from.map_or(hold::Range::All { first: status.first }, hold::Range::From);
         let (release, handle) = hold::release_pair();
-        Ok((Self { client, status, log_id, origin, range, release }, handle))
+        let mut backup = Self { client, status, log_id, origin, range, replaces_earlier: false, release };
+        if from.is_some_and(|from| from < boundary) {
+            backup.make_full();
+        }
+        Ok((backup, handle))
     }
 
-    /// Returns whether the backup will need no earlier one.
-    pub fn is_full(&self) -> bool {
-        matches!(self.range, hold::Range::All { .. })
+    /// Turns a continuation into a full backup that replaces the earlier ones.
+    pub fn make_full(&mut self) {
+        self.range = hold::Range::All { first: self.status.first };
+        self.replaces_earlier = true;
+    }
+
+    /// Returns whether a continuation has become a full backup.
+    pub fn replaces_earlier(&self) -> bool {
+        self.replaces_earlier
     }
 
     /// Writes the backup to `file`, then flushes and returns `file`. The caller must fsync it.
@@ -101,7 +112,7 @@ impl Backup {
         file: W,
         on_event: &impl Fn(CreateEvent),
     ) -> Result<(W, Created), CreateError> {
-        let Self { client, status, log_id, origin, range, release } = self;
+        let Self { client, status, log_id, origin, range, replaces_earlier, release } = self;
         let hold = Hold::acquire(&client, range, release).await?;
         if hold.lacked_space {
             on_event(CreateEvent::NotHeld);
@@ -111,7 +122,8 @@ impl Backup {
             hold::Range::All { .. } => from,
             hold::Range::From(_) => status.first,
         };
-        let written = write(&client, &status, (log_id, first, from), origin, file, on_event).await;
+        let extent = Extent { log_id, origin, first, from, replaces_earlier };
+        let written = write(&client, &status, extent, file, on_event).await;
         hold.release().await;
         written.map(|(file, summary)| (file, Created { from, summary }))
     }
@@ -122,11 +134,19 @@ fn id_of(status: &Status) -> Result<[u8; 16], CreateError> {
     id.ok_or(CreateError::NoLog)
 }
 
+/// The part of a log that a backup covers. [`Header`] describes the fields.
+struct Extent {
+    log_id: [u8; 16],
+    origin: Option<ShardOrigin>,
+    first: u64,
+    from: u64,
+    replaces_earlier: bool,
+}
+
 async fn write<W: Write + Send + 'static>(
     client: &Client,
     status: &Status,
-    (log_id, first, from): ([u8; 16], u64, u64),
-    origin: Option<ShardOrigin>,
+    Extent { log_id, origin, first, from, replaces_earlier }: Extent,
     file: W,
     on_event: &impl Fn(CreateEvent),
 ) -> Result<(W, Summary), CreateError> {
@@ -165,6 +185,7 @@ async fn write<W: Write + Send + 'static>(
         has_pins,
         origin,
         boundary: base.as_ref().map(BaseCopy::boundary),
+        replaces_earlier,
     };
     // Hash and write on a separate thread, because file writes can block. Meanwhile the runtime must keep serving the
     // connection and renewing the hold that protects the records from deletion.

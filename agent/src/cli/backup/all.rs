@@ -3,8 +3,8 @@
 //! The logs are copied one after the other, so the files share no common moment. The manifest is written last, and only
 //! if every log was backed up: a directory without one is incomplete.
 
-use super::file::{self, Contents};
-use super::input;
+use super::file::{self, Contents, Previous};
+use super::input::{self, MANIFEST};
 use crate::cli::new_file::NewFile;
 use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, shards::Failures};
@@ -18,7 +18,6 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-const MANIFEST: &str = "manifest.json";
 /// The maximum size of a manifest. One of a cluster with the most shards takes about 200 KiB.
 const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 
@@ -173,9 +172,10 @@ impl Run<'_> {
     ) -> Result<(), CliError> {
         let name = input::file_name(shard);
         let written = async {
-            let previous = self.base.get(&shard).and_then(|chain| chain.last());
+            let previous = self.base.get(&shard).and_then(|chain| chain.files.last());
             let previous = previous.map(read_listed).transpose().map_err(unusable_base)?.flatten();
-            file::write(&log?, origin, &self.dir.join(&name), previous.as_ref(), self.ui).await
+            let previous = previous.as_ref().map(|backup| Previous { backup, accepts_gap: true });
+            file::write(&log?, origin, &self.dir.join(&name), previous, self.ui).await
         };
         match written.await {
             Ok(file::Written { contents, is_full_instead }) => {
@@ -255,22 +255,28 @@ impl Manifest {
     }
 }
 
-/// The files of one log in successive backups, each with the contents that its manifest lists.
-pub(super) type Chain = Vec<(PathBuf, Contents)>;
+/// The files of one log in successive backups.
+#[derive(Default)]
+pub(super) struct Chain {
+    /// Each file with the contents that its manifest lists.
+    pub(super) files: Vec<(PathBuf, Contents)>,
+    /// The number of leading files that a later one replaces.
+    pub(super) replaced: usize,
+}
 
 /// Returns the files of each log that the last of `dirs` has, by shard number.
 pub(super) fn chains(dirs: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError> {
     let mut manifests: Vec<Manifest> = dirs.iter().map(|dir| Manifest::read(dir)).collect::<Result<_, _>>()?;
     let shards: BTreeSet<u32> = manifests.last().iter().flat_map(|last| &last.files).map(|file| file.shard).collect();
     let chain = |shard: u32| {
-        let mut chain = Chain::new();
+        let mut chain = Chain::default();
         for (dir, manifest) in dirs.iter().zip(&mut manifests) {
             let Some(at) = manifest.files.iter().position(|file| file.shard == shard) else { continue };
             let FileObject { contents, replaces_earlier, .. } = manifest.files.remove(at);
             if replaces_earlier {
-                chain.clear();
+                chain.replaced = chain.files.len();
             }
-            chain.push((dir.join(input::file_name(shard)), contents));
+            chain.files.push((dir.join(input::file_name(shard)), contents));
         }
         (shard, chain)
     };
@@ -280,8 +286,8 @@ pub(super) fn chains(dirs: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError>
 /// Like [`chains`], in the form that a restore reads.
 pub(in crate::cli) fn logs(dirs: &[PathBuf]) -> Result<BTreeMap<u32, LogBackup>, CliError> {
     let backup = |(shard, chain): (u32, Chain)| {
-        let (files, listed) = chain.into_iter().map(|(file, contents)| (file, contents.sha256)).unzip();
-        (shard, LogBackup { files, listed, with_retention: false })
+        let (files, listed) = chain.files.into_iter().map(|(file, contents)| (file, contents.sha256)).unzip();
+        (shard, LogBackup { files, listed, replaced: chain.replaced, with_retention: false })
     };
     Ok(chains(dirs)?.into_iter().map(backup).collect())
 }

@@ -10,6 +10,7 @@ use quorate_server::backup::{Backup, CreateError, CreateEvent, Created, ShardOri
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,33 +43,68 @@ pub(super) struct Written {
     pub(super) is_full_instead: bool,
 }
 
-/// Backs up the log of `client` to `path`. `origin` describes the log if it is a shard, and `since` is the backup to
-/// continue.
+/// The backup that a new one continues.
+#[derive(Clone, Copy)]
+pub(super) struct Previous<'a> {
+    pub(super) backup: &'a VerifiedBackup,
+    /// Whether to write a full backup instead of failing if records since `backup` were trimmed.
+    pub(super) accepts_gap: bool,
+}
+
+impl Previous<'_> {
+    /// Returns whether a full backup should take the place of a continuation that has failed with `error`.
+    fn is_replaced_after(self, error: &CreateError) -> bool {
+        let is_trimmed = matches!(error, CreateError::Trimmed { .. } | CreateError::HoldTrimmed(_));
+        is_trimmed && self.accepts_gap
+    }
+}
+
+/// Backs up the log of `client` to `path`. `origin` describes the log if it is a shard.
 pub(super) async fn write(
     client: &Client,
     origin: Option<ShardOrigin>,
     path: &Path,
-    since: Option<&VerifiedBackup>,
+    previous: Option<Previous<'_>>,
     ui: &Ui,
 ) -> Result<Written, CliError> {
-    let (backup, hold) = Backup::prepare(client, origin, since).await.map_err(create_error)?;
-    let is_full_instead = since.is_some() && backup.is_full();
-    let file = NewFile::create(path)?;
-    let on_signal = interrupt::on_signal(move || hold.release_blocking())
-        .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
-    let bar: LazyCell<ProgressBar> = LazyCell::new(output::bytes_bar);
-    let written = backup.write_to(file, &|event| show_progress(event, &bar, ui)).await;
-    drop(on_signal);
-    let (mut file, Created { from, summary }) = written.map_err(create_error)?;
+    let since = previous.map(|previous| previous.backup);
+    let mut is_overtaken = false;
+    let (mut file, Created { from, summary }, is_full_instead) = loop {
+        let (mut backup, hold) = Backup::prepare(client, origin.clone(), since).await.map_err(create_error)?;
+        if is_overtaken {
+            backup.make_full();
+        }
+        let is_full_instead = backup.replaces_earlier();
+        let file = NewFile::create(path)?;
+        let _on_signal = interrupt::on_signal(move || hold.release_blocking())
+            .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
+        let bar: LazyCell<ProgressBar> = LazyCell::new(output::bytes_bar);
+        match backup.write_to(file, &|event| show_progress(event, &bar, ui)).await {
+            Ok((file, created)) => break (file, created, is_full_instead),
+            Err(error) if !is_full_instead && previous.is_some_and(|it| it.is_replaced_after(&error)) => {
+                is_overtaken = true;
+            }
+            Err(error) => return Err(create_error(error)),
+        }
+    };
     if let Some(path) = file.sync().map_err(write_error)? {
         check_written(&path, &summary)?;
     }
     finish(file, path)?;
-    if is_full_instead {
-        let what = format!("{} is a full backup, because compaction has passed the previous one", input::name(path));
-        ui.warn("full_backup", &what);
+    if let Some(since) = since.filter(|_| is_full_instead) {
+        warn_of_full_backup(path, since.summary.next..from, ui);
     }
     Ok(Written { contents: Contents::new(from, &summary), is_full_instead })
+}
+
+/// Reports that `path` has become a full backup. `gap` has the offsets between it and the previous backup.
+fn warn_of_full_backup(path: &Path, gap: Range<u64>, ui: &Ui) {
+    let (name, cause) = (input::name(path), if gap.is_empty() { "compaction" } else { "retention" });
+    ui.warn("full_backup", &format!("{name} is a full backup, because {cause} has passed the previous one"));
+    if !gap.is_empty() {
+        let offsets = format!("offsets {} to {}", gap.start, gap.end - 1);
+        ui.warn("backup_gap", &format!("{offsets} were deleted before {name} was made, and are in no backup"));
+    }
 }
 
 /// Gives `file` its final name, `path`.
@@ -80,7 +116,7 @@ pub(super) fn finish(file: NewFile, path: &Path) -> Result<(), CliError> {
 }
 
 pub(super) fn read_one(path: &Path) -> Result<Option<VerifiedBackup>, CliError> {
-    Ok(input::verify(&[path.into()], None)?.pop())
+    Ok(input::verify(&[path.into()], 0, None)?.pop())
 }
 
 /// Reads the temporary file back from disk and compares it with `summary`.

@@ -10,6 +10,9 @@ use quorate_server::server::Error;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
+/// The file that lists the contents of a directory of `backup --all`.
+pub(super) const MANIFEST: &str = "manifest.json";
+
 /// Returns the name of a log's file in a directory of `backup --all`.
 pub(super) fn file_name(shard: u32) -> String {
     if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
@@ -58,18 +61,18 @@ pub(in crate::cli) fn progress_bar(files: &[PathBuf]) -> ProgressBar {
     bar
 }
 
-/// Reads and validates the backup `files` completely. `piped` is the form of the current command that reads from
-/// standard input, for use in error hints.
-pub(super) fn verify(files: &[PathBuf], piped: Option<&str>) -> Result<Vec<VerifiedBackup>, CliError> {
+/// Reads and validates the backup `files` completely, except the first `replaced`. `piped` is the form of the current
+/// command that reads from standard input, for use in error hints.
+pub(super) fn verify(files: &[PathBuf], replaced: usize, piped: Option<&str>) -> Result<Vec<VerifiedBackup>, CliError> {
     check_stdin(files)?;
-    let bar = progress_bar(files);
-    let verified = backup::verify(files, &|read| bar.inc(read));
+    let bar = progress_bar(&files[replaced..]);
+    let verified = backup::verify(files, replaced, &|read| bar.inc(read));
     bar.finish_and_clear();
     verified.map_err(|unusable| error(unusable, piped))
 }
 
 /// Returns the name of an input for use in messages.
-pub(super) fn name(path: &Path) -> String {
+pub(in crate::cli) fn name(path: &Path) -> String {
     if is_stdio(path) { "standard input".into() } else { printable(&path.display().to_string()) }
 }
 
@@ -101,5 +104,23 @@ pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> Cl
         UnusableBackup::Invalid { path, why } => {
             server_error(Error::Backup { path: name(&path).into(), why: why.to_string() })
         }
+        UnusableBackup::Misordered { older, newer, right_order } => {
+            let what = format!("{} is older than {}, but was given after it", name(&older), name(&newer));
+            CliError::new(Exit::Corrupt, what, order_hint(&right_order))
+        }
+    }
+}
+
+/// Advises the order of the backup `files`. Those of `backup --all` are given as their directories.
+fn order_hint(files: &[PathBuf]) -> String {
+    let directory = |file: &PathBuf| {
+        let dir =
+            file.parent().filter(|dir| !dir.as_os_str().is_empty() && !named_file::is_missing(&dir.join(MANIFEST)))?;
+        Some(name(dir))
+    };
+    let directories: Option<Vec<String>> = files.iter().map(directory).collect();
+    match directories.unwrap_or_else(|| files.iter().map(|file| name(file)).collect()).join(" ") {
+        order if order.is_empty() => "give the backups from the oldest to the newest".into(),
+        order => format!("give the backups from the oldest to the newest: {order}"),
     }
 }

@@ -9,7 +9,7 @@ use super::output::{self, CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{Global, find};
 use clap::Args;
-use file::Contents;
+use file::{Contents, Previous};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::TopicFilter;
 use quorate_server::backup::VerifiedBackup;
@@ -85,20 +85,22 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     let paths = [std::slice::from_ref(&args.file), &args.more].concat();
     // A path that cannot be inspected is reported when it is opened.
     if !args.all && !input::are_directories(&paths).unwrap_or(false) {
-        return verify_chain(&paths, &[], ui);
+        return verify_chain(&paths, &[], 0, ui);
     }
     all::chains(&paths)?.into_values().try_for_each(|chain| {
-        let (files, listed): (Vec<_>, Vec<_>) = chain.into_iter().unzip();
-        verify_chain(&files, &listed, ui)
+        let (files, listed): (Vec<_>, Vec<_>) = chain.files.into_iter().unzip();
+        verify_chain(&files, &listed, chain.replaced, ui)
     })
 }
 
 /// Verifies the successive backups of one log. `listed` has their contents according to the manifests, if there are any.
-fn verify_chain(files: &[PathBuf], listed: &[Contents], ui: &Ui) -> Result<(), CliError> {
+/// According to those, a later file replaces the first `replaced`.
+fn verify_chain(all: &[PathBuf], listed: &[Contents], replaced: usize, ui: &Ui) -> Result<(), CliError> {
+    let (files, listed) = (&all[replaced..], &listed[replaced..]);
     if !listed.is_empty() {
         input::check_listed_exist(files)?;
     }
-    let verified = input::verify(files, Some("quorate backup --verify -"))?;
+    let verified = input::verify(all, replaced, Some("quorate backup --verify -"))?;
     for (n, (file, VerifiedBackup { header, summary, level, facts })) in files.iter().zip(verified).enumerate() {
         let (contents, time) = (Contents::new(header.from, &summary), output::time(header.time_us, 0));
         let (name, continuation) = (input::name(file), header.from != header.first);
@@ -146,7 +148,8 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
         }
     };
     let (shard, topic) = origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
-    let contents = file::write(&client, origin, &args.file, since.as_ref(), ui).await?.contents;
+    let previous = since.as_ref().map(|backup| Previous { backup, accepts_gap: false });
+    let contents = file::write(&client, origin, &args.file, previous, ui).await?.contents;
     let (what, next) = ("the backup has no records of", "`quorate backup DIR --all` saves them too");
     let topics_left_out = if shard.is_none() { warn_of_topics(&client, what, next, ui).await } else { Vec::new() };
     match (is_stdout, ui.is_json()) {

@@ -51,7 +51,8 @@ pub(crate) struct RestoreArgs {
     /// The name of the restored agent, if the cluster has its own authority [default: the name of this host]
     #[arg(long, value_name = "NAME", value_parser = super::name)]
     name: Option<String>,
-    /// Also restore the retention policies. They then delete the records that have expired since the backup
+    /// Also restore the retention policies, and leave out the records that were deleted before the newest backup. The
+    /// policies then delete the records that have expired since
     #[arg(long)]
     with_retention: bool,
 }
@@ -94,7 +95,7 @@ fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, 
             let hint = "make another backup, or select its shards with --shards";
             return Err(CliError::new(Exit::Corrupt, "the manifest lists no main log", hint));
         }
-        logs.values().try_for_each(|log| input::check_listed_exist(&log.files))?;
+        logs.values().try_for_each(|log| input::check_listed_exist(log.current_files()))?;
         logs.values_mut().for_each(|log| log.with_retention = with_retention);
         sources.main = logs.remove(&0);
         sources.shards = logs.into_values().collect();
@@ -102,9 +103,9 @@ fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, 
         let what = "--shards selects logs from the directories of `backup --all`";
         return Err(CliError::new(Exit::Usage, what, "give only directories, or omit it"));
     } else if is_agent {
-        sources.shards.push(LogBackup { files: args.files.clone(), listed: Vec::new(), with_retention });
+        sources.shards.push(LogBackup { files: args.files.clone(), with_retention, ..LogBackup::default() });
     } else {
-        sources.main = Some(LogBackup { files: args.files.clone(), listed: Vec::new(), with_retention });
+        sources.main = Some(LogBackup { files: args.files.clone(), with_retention, ..LogBackup::default() });
     }
     if is_agent && sources.main.is_some() {
         let what = format!("{} is not empty, so it cannot get the main log", args.data_name());
@@ -121,7 +122,8 @@ fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, 
 }
 
 fn progress_bar(sources: &RestoreSources) -> indicatif::ProgressBar {
-    let files: Vec<PathBuf> = sources.main.iter().chain(&sources.shards).flat_map(|log| log.files.clone()).collect();
+    let logs = sources.main.iter().chain(&sources.shards);
+    let files: Vec<PathBuf> = logs.flat_map(LogBackup::current_files).cloned().collect();
     input::progress_bar(&files)
 }
 

@@ -3,6 +3,7 @@
 mod import;
 mod new_members;
 mod online;
+mod order;
 mod recover;
 mod restore;
 mod restored;

@@ -107,6 +107,9 @@ pub struct Header {
     /// If the file begins with the base of a compacted shard: the offset from which it has all records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) boundary: Option<u64>,
+    /// Whether this is a full backup in place of an incremental one, because records since the previous backup were gone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replaces_earlier: bool,
 }
 
 /// The position of a shard in its topic. It determines the shard's keys, also if no backup of the main log exists.
@@ -453,6 +456,7 @@ mod tests {
             has_keys: false,
             has_pins: false,
             boundary: None,
+            replaces_earlier: false,
             origin: None,
         };
         let mut writer = Writer::begin(Vec::new(), &header).unwrap();

@@ -2,47 +2,34 @@
 //!
 //! Restore and verification both read through [`BackupChain`], so they accept the same files.
 
-use crate::server::offline::backup_format::{BackupError, Header, Reader, Summary};
-use quorate_client::named_file;
-use quorate_node::checkpoint;
+use super::file::{BackupFile, UnusableBackup, damaged, invalid};
+use super::order::{Outline, Position, Sequence};
+use crate::server::offline::backup_format::{Header, Summary};
 use quorate_node::machine::{ApplyContext, Machine, State};
-use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::codec;
 use quorate_protocol::levels::LEVEL_FIRST_RELEASE;
 use quorate_protocol::shared_facts::{self, Fact, Facts};
 use quorate_raft::wal::Entry;
-use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-const BUFFER_BYTES: usize = 1 << 20;
-
-/// The reason why a backup file cannot be restored.
-#[derive(Debug)]
-#[doc(hidden)]
-pub enum UnusableBackup {
-    /// The file cannot be opened.
-    Unopened { path: PathBuf, source: io::Error },
-    /// The file is not a complete backup, or does not continue the previous file.
-    Invalid { path: PathBuf, why: BackupError },
-}
-
-fn invalid(path: &Path) -> impl FnOnce(BackupError) -> UnusableBackup {
-    move |why| UnusableBackup::Invalid { path: path.into(), why }
-}
-
-fn damaged(path: &Path, why: impl Into<String>) -> UnusableBackup {
-    invalid(path)(BackupError::Damaged(why.into()))
-}
-
-/// The backups of one log: a full one, followed by its continuations.
+/// The backups of one log, oldest first. A later full backup can replace the earlier ones.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct LogBackup {
-    /// Whether the restored log gets the retention policies of the old one.
+    /// Whether the restored log gets the retention policies and the first offset of the old one.
     pub with_retention: bool,
     pub files: Vec<PathBuf>,
     /// The SHA-256 of each file in hexadecimal, if a manifest lists them.
     pub listed: Vec<String>,
+    /// The number of leading files that a later one replaces according to its manifest. They need not exist.
+    pub replaced: usize,
+}
+
+impl LogBackup {
+    /// Returns the files that the manifests do not declare replaced.
+    pub fn current_files(&self) -> &[PathBuf] {
+        self.files.get(self.replaced..).unwrap_or_default()
+    }
 }
 
 /// A summary of a backup file that was fully read and validated.
@@ -58,29 +45,22 @@ pub struct VerifiedBackup {
 }
 
 /// Validates `files` as a restore does, without writing anything. Unlike in a restore, the first file may be an
-/// incremental backup. The path `-` means standard input.
-pub fn verify(files: &[PathBuf], progress: &dyn Fn(u64)) -> Result<Vec<VerifiedBackup>, UnusableBackup> {
+/// incremental backup. The path `-` means standard input. Of the first `replaced` files, only the order is checked.
+pub fn verify(
+    files: &[PathBuf],
+    replaced: usize,
+    progress: &dyn Fn(u64),
+) -> Result<Vec<VerifiedBackup>, UnusableBackup> {
+    let later_starts = Sequence::read(files)?.chain_starts().filter(|start| *start > replaced).collect::<Vec<_>>();
     let mut verified = Vec::new();
-    for files in chains_in(files) {
-        let mut chain = BackupChain::open(files, progress)?;
+    let mut start = replaced;
+    for end in later_starts.into_iter().chain([files.len()]) {
+        let mut chain = BackupChain::of(files.get(start..end).unwrap_or_default(), progress)?;
         while chain.next_entry()?.is_some() {}
         verified.append(&mut chain.verified);
+        start = end;
     }
     Ok(verified)
-}
-
-/// Splits `files` before each one that has become a full backup, because compaction had passed its predecessor.
-fn chains_in(files: &[PathBuf]) -> impl Iterator<Item = &[PathBuf]> {
-    // A pipe can be read only once.
-    let header = |path: &PathBuf| {
-        let file = path.is_file().then(|| named_file::open(path))?.ok()?;
-        Some(Reader::open(BufReader::new(file)).ok()?.0.header().clone())
-    };
-    files.chunk_by(move |earlier, later| {
-        let Some(Header { log_id, boundary: Some(boundary), .. }) = header(later) else { return true };
-        header(earlier)
-            .is_none_or(|earlier| earlier.log_id != log_id || earlier.boundary.unwrap_or(earlier.from) >= boundary)
-    })
 }
 
 /// The data in the backup files other than log entries.
@@ -92,56 +72,8 @@ pub(super) struct BackupContents {
     pub(super) level: u32,
     /// The facts (gossiped key-value pairs) of the newest file that contains any.
     pub(super) facts: Option<Facts>,
-}
-
-struct ProgressReader<'a> {
-    inner: Box<dyn Read>,
-    progress: &'a dyn Fn(u64),
-}
-
-impl Read for ProgressReader<'_> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(buf)?;
-        (self.progress)(read as u64);
-        Ok(read)
-    }
-}
-
-/// An open backup file whose header and checkpoint have been read.
-struct BackupFile<'a> {
-    path: &'a Path,
-    reader: Reader<BufReader<ProgressReader<'a>>>,
-    state: Option<State>,
-    level: u32,
-}
-
-impl<'a> BackupFile<'a> {
-    fn open(path: &'a Path, progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
-        let inner: Box<dyn Read> = if path == Path::new("-") {
-            Box::new(io::stdin())
-        } else {
-            Box::new(named_file::open(path).map_err(|source| UnusableBackup::Unopened { path: path.into(), source })?)
-        };
-        let buffered = BufReader::with_capacity(BUFFER_BYTES, ProgressReader { inner, progress });
-        let (reader, bytes) = Reader::open(buffered).map_err(invalid(path))?;
-        let header = reader.header();
-        if bytes.is_empty() && header.first == 0 {
-            return Ok(Self { path, reader, state: None, level: LEVEL_FIRST_RELEASE });
-        }
-        if bytes.is_empty() {
-            return Err(damaged(path, "it lacks the state that belongs to its records"));
-        }
-        let saved = checkpoint::from_bytes(&bytes).map_err(|why| damaged(path, why))?;
-        let level = saved.state.registry.level().max(LEVEL_FIRST_RELEASE);
-        if level > FEATURE_LEVEL {
-            let why = format!("it has feature level {level}, and this program supports only {FEATURE_LEVEL}");
-            return Err(damaged(path, why));
-        }
-        if saved.log_id != header.log_id {
-            return Err(damaged(path, "its state belongs to another log"));
-        }
-        Ok(Self { path, reader, state: Some(saved.state), level })
-    }
+    /// The log's first offset at the newest file read so far.
+    pub(super) first_offset: u64,
 }
 
 /// Reads the entries of several backup files in order. The data is fully verified only once
@@ -160,13 +92,26 @@ pub(super) struct BackupChain<'a> {
     has_state: bool,
     contents: BackupContents,
     verified: Vec<VerifiedBackup>,
+    /// The last file that was read completely, and its position.
+    finished: Option<(&'a Path, Position)>,
+    /// The files before the first one, which it replaces.
+    pub(super) ignored: &'a [PathBuf],
+    /// The outline of the last file, if that is not the only one and can be read twice.
+    pub(super) newest: Option<Outline>,
 }
 
 impl<'a> BackupChain<'a> {
-    /// Opens the first of `files` that no later one replaces. Pipes among the others are opened only when reached, because
-    /// they may be fed one at a time.
-    pub(super) fn open(files: &'a [PathBuf], progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
-        let files = chains_in(files).last().unwrap_or_default();
+    /// Checks the order of the files, and opens the first that no later one replaces.
+    pub(super) fn open(backup: &'a LogBackup, progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
+        let sequence = Sequence::read(&backup.files)?;
+        let start = sequence.chain_starts().fold(backup.replaced, usize::max);
+        let (ignored, files) = backup.files.split_at_checked(start).unwrap_or_default();
+        Ok(Self { ignored, newest: sequence.into_newest(), ..Self::of(files, progress)? })
+    }
+
+    /// Opens the first of `files`. Pipes among the others are opened only when reached, because they may be fed one at
+    /// a time.
+    fn of(files: &'a [PathBuf], progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
         let (path, remaining) = files.split_first().ok_or_else(|| damaged(Path::new(""), "no file was given"))?;
         let source = BackupFile::open(path, progress)?;
         let header = source.reader.header().clone();
@@ -179,6 +124,9 @@ impl<'a> BackupChain<'a> {
             last: None,
             contents: BackupContents::default(),
             verified: Vec::new(),
+            finished: None,
+            ignored: &[],
+            newest: None,
         };
         chain.start(source);
         Ok(chain)
@@ -232,7 +180,7 @@ impl<'a> BackupChain<'a> {
 
     /// Returns the data other than entries, once all are read. Fails if a file is not the one that `backup` lists.
     pub(super) fn into_contents(self, backup: &LogBackup) -> Result<BackupContents, UnusableBackup> {
-        let mut files = backup.files.iter().zip(&backup.listed).zip(&self.verified);
+        let mut files = backup.files.iter().zip(&backup.listed).skip(self.ignored.len()).zip(&self.verified);
         match files.find(|((_, listed), verified)| **listed != hex::encode(verified.summary.sha256)) {
             Some(((path, _), _)) => Err(damaged(path, "it is not the file that the manifest lists")),
             None => Ok(self.contents),
@@ -240,6 +188,7 @@ impl<'a> BackupChain<'a> {
     }
 
     fn start(&mut self, mut source: BackupFile<'a>) {
+        self.contents.first_offset = self.contents.first_offset.max(source.first_offset());
         let replayed = self.contents.state.log.next_offset();
         if let Some(state) = source.state.take().filter(|state| state.log.next_offset() >= replayed) {
             self.contents.state = state;
@@ -265,12 +214,21 @@ impl<'a> BackupChain<'a> {
 
     /// Verifies the end of a file, and returns the offset after its last record.
     fn finish(&mut self, source: BackupFile<'a>) -> Result<u64, UnusableBackup> {
-        let BackupFile { path, reader, level, .. } = source;
+        let BackupFile { path, reader, level, index, .. } = source;
         let header = reader.header().clone();
         let (summary, facts) = reader.finish().map_err(invalid(path))?;
         let (replayed, next) = (self.contents.state.log.next_offset(), summary.next);
         if self.has_state && replayed != next {
             return Err(damaged(path, format!("its state is at offset {replayed}, but its records end at {next}")));
+        }
+        // The order of pipes is known only now.
+        let position = Position { next_offset: next, index };
+        if let Some((newer, _)) = self.finished.replace((path, position)).filter(|(_, last)| position.precedes(*last)) {
+            return Err(UnusableBackup::Misordered {
+                older: path.into(),
+                newer: newer.into(),
+                right_order: Vec::new(),
+            });
         }
         let malformed = || damaged(path, "its facts are malformed");
         let facts = header.facts_bytes.map(|_| decode_facts(&facts).ok_or_else(malformed)).transpose()?;
@@ -290,12 +248,15 @@ impl<'a> BackupChain<'a> {
         self.remaining = remaining;
         let opened = self.last.take_if(|_| remaining.is_empty());
         let source = opened.map_or_else(|| BackupFile::open(path, self.progress), Ok)?;
-        let Header { log_id, from, boundary, .. } = *source.reader.header();
+        let Header { log_id, from, boundary, replaces_earlier, .. } = *source.reader.header();
         if log_id != self.first_header().log_id {
             return Err(damaged(path, "it belongs to a different log than the previous file"));
         }
         if boundary.is_some() {
             return Err(damaged(path, "it is a full backup of a compacted shard; omit the files before it"));
+        }
+        if replaces_earlier {
+            return Err(damaged(path, "it is a full backup; omit the files before it"));
         }
         if from != next {
             return Err(damaged(path, format!("it continues at offset {from}, but the previous file ends at {next}")));

@@ -52,8 +52,6 @@ pub(super) struct RestoredLogWriter<'a> {
     ids: RestoredIds,
     log: LogBuilder,
     last: EntryHeader,
-    /// The offset of the first readable record.
-    first: u64,
     record_bytes_max: u64,
     has_markers: bool,
     /// The state machines for registered members and for retention, which are rebuilt for the new log. All other state
@@ -92,7 +90,6 @@ impl<'a> RestoredLogWriter<'a> {
             ids,
             log: LogBuilder::create(&data.join(RECOVERING), meta, ids.seed, false)?,
             last: before,
-            first: header.first,
             record_bytes_max: header.record_bytes_max,
             has_markers,
             registry: Registry::default(),
@@ -149,8 +146,8 @@ impl<'a> RestoredLogWriter<'a> {
         self.append_control(EntryKind::Normal, payload.into())
     }
 
-    /// Appends the cluster settings, syncs the log, and saves its checkpoint.
-    pub(super) fn finish(mut self, contents: &BackupContents, with_retention: bool) -> Result<(), Error> {
+    /// Appends the cluster settings, syncs the log, and saves its checkpoint. `first` becomes the first offset.
+    pub(super) fn finish(mut self, contents: &BackupContents, first: u64, with_retention: bool) -> Result<(), Error> {
         if contents.level > self.registry.level() && self.has_markers {
             self.append_command(&Command::RaiseLevel { level: contents.level })?;
         }
@@ -166,7 +163,7 @@ impl<'a> RestoredLogWriter<'a> {
         // End the log with a checkpoint marker (an entry at which the state is saved). Agents that join later receive
         // the state as of this marker. The marker also sets the first readable offset, because the backup's first entry
         // may begin with records that were already trimmed.
-        self.append_marker(self.first, contents.state.lease_clock_us())?;
+        self.append_marker(first, contents.state.lease_clock_us())?;
         self.log.finish(self.last.term)?;
         let keep = self.retention.restored(&contents.state.keep, self.last.time);
         let keep = if with_retention { keep.with_policies_of(&contents.state.keep) } else { keep };

@@ -1,16 +1,19 @@
 //! Restore: creates the data directory of a new cluster from a full backup and its continuations (incremental backups),
 //! or adds logs of shards to the directory of a stopped agent.
 //!
-//! The module `chain` reads and validates the files, `history` writes the new log, and `target` guards the directory
-//! until the restore is complete.
+//! The modules `file`, `order` and `chain` read and validate the files, `history` writes the new log, and `target`
+//! guards the directory until the restore is complete.
 
 mod access;
 mod chain;
+mod file;
 mod history;
+mod order;
 mod target;
 
 pub use access::{AccessOptions, RestoredAccess, Survivor};
-pub use chain::{LogBackup, UnusableBackup, VerifiedBackup, verify};
+pub use chain::{LogBackup, VerifiedBackup, verify};
+pub use file::UnusableBackup;
 pub use target::RestoreTarget;
 
 use super::newer_catalog::CatalogSource;
@@ -18,9 +21,10 @@ use super::shard_target::{NewShardLog, ShardTarget};
 use super::staged_shard::StagedShard;
 use crate::server::data_dir::gossip_state::write_facts;
 use crate::server::error::Error;
-use crate::server::offline::backup_format::{BackupError, ShardOrigin};
+use crate::server::offline::backup_format::{BackupError, Header, ShardOrigin};
 use chain::BackupChain;
 use history::{RestoredIds, RestoredLogWriter};
+use order::Outline;
 use quorate_certs::ClusterId;
 use quorate_node::machine::catalog::{Catalog, Phase};
 use quorate_protocol::levels::LEVEL_ACCESS;
@@ -28,7 +32,7 @@ use quorate_protocol::retention::Policy;
 use quorate_raft::{NodeId, Wall};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What a restore reads.
 #[derive(Debug, Default)]
@@ -62,6 +66,10 @@ pub struct RestoredLog {
     pub first: u64,
     /// The offset after the last record.
     pub next: u64,
+    /// The log's first offset at the newest backup. The restored records before it had been deleted.
+    pub newest_first: u64,
+    /// The files that were not read, because a later full backup replaces them.
+    pub ignored: Vec<PathBuf>,
     /// The feature level (cluster-wide format version) of both the old and the new log.
     pub level: u32,
     /// The number of restored facts (gossiped key-value pairs), or `None` if the backup was made without them.
@@ -119,7 +127,7 @@ pub fn restore(
     let node = target.create_keys()?;
     let mut restored = Restored { main: None, shards: Vec::new() };
     if let Some(backup) = &sources.main {
-        let chain = BackupChain::open(&backup.files, progress)?;
+        let chain = BackupChain::open(backup, progress)?;
         let header = chain.first_header();
         if header.boundary.is_some() {
             let what = "cannot get a compacted shard as its main log".into();
@@ -137,7 +145,7 @@ pub fn restore(
         restored.main = Some(write_log(target.path(), ids, (chain, backup), catalog, &sources.access)?);
     }
     for backup in &sources.shards {
-        let chain = BackupChain::open(&backup.files, progress)?;
+        let chain = BackupChain::open(backup, progress)?;
         let cluster = cluster.unwrap_or(ClusterId::from_bytes(chain.first_header().cluster));
         let (folder, log) = stage_shard(target.path(), (cluster, node), (chain, backup))?;
         folder.install()?;
@@ -155,7 +163,7 @@ pub fn restore_shards(
 ) -> Result<Restored, RestoreError> {
     let (owner, mut staged) = ((ClusterId::from_bytes(target.cluster), target.node), Vec::new());
     for backup in shards {
-        let chain = BackupChain::open(&backup.files, progress)?;
+        let chain = BackupChain::open(backup, progress)?;
         let header = chain.first_header();
         let Some(origin) = &header.origin else {
             let what = "is not empty, and the backup is of a main log".into();
@@ -178,7 +186,8 @@ fn stage_shard(
 ) -> Result<(StagedShard, RestoredLog), RestoreError> {
     let header = chain.first_header();
     let Some(shard) = header.origin.as_ref().map(|origin| origin.shard).filter(|shard| *shard > 0) else {
-        let (path, why) = (backup.files[0].clone(), BackupError::Damaged("it is not the backup of a shard".into()));
+        let (path, why) =
+            (backup.files[chain.ignored.len()].clone(), BackupError::Damaged("it is not the backup of a shard".into()));
         return Err(UnusableBackup::Invalid { path, why }.into());
     };
     let NewShardLog { log_id, wal_seed, folder } = NewShardLog::stage(data, shard, &header.log_id)?;
@@ -196,24 +205,29 @@ fn write_log(
     access: &AccessOptions,
 ) -> Result<RestoredLog, RestoreError> {
     chain.require_full_backup()?;
-    let header = chain.first_header().clone();
+    let header = if backup.with_retention { retained_part(&chain) } else { chain.first_header().clone() };
     let level = chain.initial_level()?.max(catalog.map_or(0, |catalog| catalog.content().level));
     let level = if access.survivor.as_ref().is_some_and(Survivor::is_used) { level.max(LEVEL_ACCESS) } else { level };
     let mut entry = chain.next_entry()?;
+    while header.boundary.is_none() && entry.as_ref().is_some_and(|it| it.header().next_offset() <= header.first) {
+        entry = chain.next_entry()?;
+    }
     let mut log_writer =
         RestoredLogWriter::begin(folder, ids, &header, entry.as_ref(), (level, chain.lease_clock_us()))?;
     while let Some(current) = entry {
         log_writer.push(&current, chain.lease_clock_us())?;
         entry = chain.next_entry()?;
     }
+    let ignored = chain.ignored.to_vec();
     let mut contents = chain.into_contents(backup)?;
+    let first = if backup.with_retention { contents.first_offset } else { header.first };
     if let Some(catalog) = catalog.filter(|catalog| catalog.version() > contents.state.catalog.version()) {
         contents.state.catalog = catalog.clone();
     }
     let has_topics = !contents.state.catalog.content().topics.is_empty();
     let owner = (ids.cluster, ids.node.get());
     let access = access::restore(&mut contents.state.access, access, (folder, ids.log_id), owner, has_topics)?;
-    log_writer.finish(&contents, backup.with_retention)?;
+    log_writer.finish(&contents, first, backup.with_retention)?;
     let facts = contents.facts.as_ref().map(|facts| facts.iter().count());
     if let Some(facts) = contents.facts.filter(|_| facts > Some(0)) {
         write_facts(folder, facts)?;
@@ -224,8 +238,10 @@ fn write_log(
     Ok(RestoredLog {
         log_id: ids.log_id,
         cluster: ids.cluster,
-        first: header.first,
+        first,
         next: contents.state.log.next_offset(),
+        newest_first: contents.first_offset,
+        ignored,
         level: contents.level.max(level),
         facts,
         keys: contents.state.keys.len() as u64,
@@ -237,4 +253,20 @@ fn write_log(
         topics: topics.map(|(name, topic)| (name.clone(), topic.shards())).collect(),
         access,
     })
+}
+
+/// Describes the records that the log still had at the newest backup, so that the others are not written to disk.
+///
+/// A base is written as a whole if any of its records remain, and its next round erases the others.
+fn retained_part(chain: &BackupChain<'_>) -> Header {
+    let header = chain.first_header().clone();
+    let has_trimmed = |newest: &&Outline| newest.first_offset > header.first;
+    match chain.newest.as_ref().filter(has_trimmed) {
+        Some(&Outline { first_offset: first, header: Header { time_us, .. }, .. })
+            if header.boundary <= Some(first) =>
+        {
+            Header { first, from: first, time_us, boundary: None, ..header }
+        }
+        _ => header,
+    }
 }
