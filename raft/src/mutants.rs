@@ -511,6 +511,16 @@ mutants! {
     RestCreditedTwice,
     /// An agent that gets a replica again has forgotten the term, vote and last position of its earlier one.
     KeptVoteIgnored,
+    /// An agent creates a second folder with one readmission, after it has lost the rebuilt replica too.
+    ReadmissionUsedTwice,
+    /// A rebuilt replica begins without the term and the last entry of its leader.
+    RebuiltWithoutFloor,
+    /// A member never asks for a trim point or a marker, so a quiet log keeps its deleted records on disk.
+    ErasureNotRequested,
+    /// A round of compaction that frees too little restarts the maximum lag.
+    SkipRestartsLag,
+    /// A trim moves the first offset within the gap before a compacted shard's oldest record.
+    GapIsTrimmed,
     /// A shard's leader moves replicas by its own copy of the catalog instead of the placement in the shard's log.
     PlacementFromCatalog,
     /// A shard's leader reports a move as finished as soon as the placement is in its log.

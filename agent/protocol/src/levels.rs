@@ -138,6 +138,12 @@ pub const LEVEL_APPENDED_FACTS: u32 = 12;
 pub const LEVEL_STABILITY_REPORTS: u32 = 13;
 /// Agents do not return a shard to a preferred leader that has a broken link.
 pub const LEVEL_BROKEN_LINKS: u32 = 13;
+/// A member can request a trim point at the end of a segment, which need not precede a checkpoint marker.
+pub const LEVEL_TRIM_POINTS: u32 = 13;
+/// A round of compaction that frees too little does not restart the maximum lag.
+pub const LEVEL_POSTPONED_ROUNDS: u32 = 13;
+/// An agent can get a shard again after it has lost its replica.
+pub const LEVEL_REBUILDS: u32 = 13;
 
 /// The position of the level within the feature bits of a handshake.
 const SHIFT: u32 = 8;

@@ -327,6 +327,13 @@ pub enum TopicRequest {
     },
     /// A change of what Kafka clients see. Needs feature level 12.
     Kafka(KafkaRequest),
+    /// Copies the lost replicas of an agent again, and waits for that. Idempotent. Needs feature level 13.
+    Rebuild {
+        /// The agent's name.
+        agent: String,
+        /// The only shard to rebuild, or `None` for all.
+        shard: Option<u32>,
+    },
 }
 
 /// An idempotent request about a Kafka name, which may mean a topic or a stream, or about the Kafka ports' settings.

@@ -4,9 +4,10 @@
 //! They never cause a write to the log, so they work even if the agents' disks are full.
 
 use super::output::{now, records, time};
-use quorate_client::client::{Client, ClientError};
+use quorate_client::client::{Client, ClientError, Item};
 use quorate_protocol::api::ages::{AgeProtocol, AgeQuery};
 use quorate_protocol::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
+use quorate_protocol::compaction::ReadGuard;
 
 use quorate_gateway::json::pins::{self, Pin};
 use quorate_raft::wal::EntryHeader;
@@ -48,11 +49,33 @@ pub(super) async fn young_since(client: &Client, age_us: u64, now_us: i64) -> Re
     }
 }
 
-/// Returns the offset of the first record written at or after `at`, or `log.next` if there is none.
+/// Returns the offset after the last record before `before`, or `log.first` if there is none. In a compacted shard that
+/// can be lower than `before`, and a trim to it disturbs no reader that stands in the gap between them.
+pub(super) async fn end_before(client: &Client, log: &RetentionStatus, before: u64) -> Result<u64, ClientError> {
+    Ok(last_before(client, log, before).await?.map_or(log.first, |item| item.offset + 1))
+}
+
+/// Returns the last record before the offset `before`. Searches backwards in growing steps.
+async fn last_before(client: &Client, log: &RetentionStatus, before: u64) -> Result<Option<Item>, ClientError> {
+    let (mut until, mut step, mut last) = (before, 1_u64, None);
+    while last.is_none() && until > log.first {
+        let from = until.saturating_sub(step).max(log.first);
+        let (start, read) = (Start::Offset(from), ReadLevel::After(until - 1));
+        let range = TailFrom { start, until: Some(until), read, ..TailFrom::default() };
+        let mut tail = client.guarded(ReadGuard::Unchecked).tail(range);
+        while let Some(item) = tail.next().await.transpose()? {
+            last = Some(item);
+        }
+        (until, step) = (from, step.saturating_mul(4));
+    }
+    Ok(last)
+}
+
+/// Returns the offset after the last record that was written before `at`, or `log.first` if there is none.
 pub(super) async fn offset_at(client: &Client, log: &RetentionStatus, at: i64) -> Result<u64, ClientError> {
     if client.is_compacted() {
         let found = client.first_from(Start::Time(at), None).await?;
-        return Ok(found.map_or(log.next, |item| item.offset.min(log.next)).max(log.first));
+        return end_before(client, log, found.map_or(log.next, |item| item.offset.min(log.next))).await;
     }
     // Start with a read that may be stale. If any agent finds a matching record, that result is correct, because
     // committed records are immutable and their timestamps never decrease. Only a result of "no match" needs a
@@ -138,8 +161,12 @@ impl Deletion {
             let entry = timeout(client.timeout() / 2, entry_at(client, offset)).await;
             Some(entry.ok()?.ok()??.time.0)
         };
-        if from == before {
-            return Self { from, before, oldest: None, newest: None, holders: Vec::new(), pins };
+        let is_gap = async || {
+            let oldest = timeout(client.timeout() / 2, client.first_from(Start::First, None)).await;
+            matches!(oldest, Ok(Ok(Some(item))) if item.offset >= before)
+        };
+        if from == before || client.is_compacted() && is_gap().await {
+            return Self { from, before: from, oldest: None, newest: None, holders: Vec::new(), pins };
         }
         let (oldest, newest) = tokio::join!(time_of(from), time_of(before - 1));
         let holders = log.held_by.iter().filter(|holder| holder.from.is_some_and(|from| from < before));

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("keys and locks", "kv lock locks unlock"),
     ("services and events", "services service event query watch facts"),
     ("access", "login revoke grant access ca certs"),
-    ("maintenance", "backup restore drain transfer promote demote autopilot kafka log verify recover"),
+    ("maintenance", "backup restore drain transfer promote demote autopilot kafka log verify rebuild recover"),
     ("tools", "demo bench torture monitor reachability rtt generate"),
 ];
 

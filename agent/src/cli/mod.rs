@@ -49,6 +49,7 @@ mod pins;
 mod promote;
 mod query;
 mod reachability;
+mod rebuild;
 mod recover;
 mod remember;
 mod remove;
@@ -192,6 +193,8 @@ enum Command {
     Leave,
     /// Remove a failed agent from the cluster permanently
     Forget(forget::ForgetArgs),
+    /// Copy an agent's lost replicas of shards again from the other replicas
+    Rebuild(rebuild::RebuildArgs),
     /// Move leadership to another voter
     Transfer(transfer::TransferArgs),
     /// Move clients, leadership and the voter role away from an agent, so that you can stop it without an interruption
@@ -370,6 +373,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Rtt(args) => rtt::run(&global, &args, ui).await,
                 Command::Backup(args) => backup::run(&global, &args, ui).await,
                 Command::Leave => leave::run(&global, ui).await,
+                Command::Rebuild(args) => rebuild::run(&global, &args, ui).await,
                 Command::Forget(args) => forget::run(&global, &args, ui).await,
                 Command::Transfer(args) => transfer::run(&global, &args, ui).await,
                 Command::Drain(args) => drain::run(&global, &args, ui).await,
@@ -562,6 +566,7 @@ mod tests {
                 "rtt",
                 "leave",
                 "forget",
+                "rebuild",
                 "transfer",
                 "drain",
                 "remove",

@@ -198,11 +198,8 @@ async fn resolve(client: &Client, log: &RetentionStatus, text: &str) -> Result<u
         Start::AfterFirst(more) => log.first.saturating_add(more),
         Start::BeforeEnd(back) if client.is_compacted() => {
             let from = TailFrom { read: ReadLevel::Linear, ..TailFrom::default() };
-            last::offset_range(client, (&from, &RecordFilter::default()), back)
-                .await
-                .map_err(read_error)?
-                .from
-                .min(log.next)
+            let kept = last::offset_range(client, (&from, &RecordFilter::default()), back).await.map_err(read_error)?;
+            deletion::end_before(client, log, kept.from.min(log.next)).await.map_err(read_error)?
         }
         Start::BeforeEnd(back) => log.next.saturating_sub(back),
         Start::Time(at) => deletion::offset_at(client, log, at).await.map_err(read_error)?,

@@ -18,11 +18,12 @@ fn from_json<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-fn topic_requests() -> [TopicRequest; 3] {
+fn topic_requests() -> [TopicRequest; 4] {
     [
         TopicRequest::List { filter: TopicFilter::Name("orders".into()), from_leader: true },
         TopicRequest::Create { name: "orders".into(), options: TopicOptions::new(3), nonce: ID },
         TopicRequest::Delete { name: "orders".into(), first_shard: 4 },
+        TopicRequest::Rebuild { agent: "n1".into(), shard: Some(4) },
     ]
 }
 

@@ -40,6 +40,8 @@ pub(super) struct ActiveSegment {
     pub(super) summary: SegmentSummary,
     /// The most recently written index file (sidecar) of this segment covers the segment up to this offset.
     pub(super) sidecar_end: u64,
+    /// Whether the segment has any entry other than control entries.
+    pub(super) has_data: bool,
     /// The moving average of the bytes that a sync has made durable.
     pub(super) mean_sync_bytes: u64,
 }

@@ -119,6 +119,15 @@ pub trait File: Send + Sync {
         false
     }
 
+    /// Returns the offset of the first byte that is not stored: the start of a hole in a sparse file, or else the length.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    #[doc(hidden)]
+    fn first_hole(&self) -> io::Result<u64> {
+        self.len()
+    }
+
     /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors

@@ -406,6 +406,16 @@ impl MetaFiles {
         self.damaged_copy.take()
     }
 
+    /// Returns the open file of the copy `META_FILES[at]`.
+    pub(super) fn open_copy(&self, at: usize) -> &Arc<dyn File> {
+        &self.files[at]
+    }
+
+    /// Continues with `file`, which has the same contents, as the copy `META_FILES[at]`.
+    pub(super) fn replace_copy(&mut self, at: usize, file: Arc<dyn File>) {
+        self.files[at] = file;
+    }
+
     /// Sets the feature flag that makes older versions refuse the log. The flag reaches the disk with the next write.
     /// Returns whether the flag was unset before.
     pub(super) fn forbid_older(&mut self) -> bool {

@@ -18,6 +18,7 @@
 //! | `recover` | recovery at startup |
 //! | `damaged` | the public types that report damage |
 //! | `repair`, `install` | replacing damaged entries with a peer's: in the background, and the steps that need the writer |
+//! | `lost_files` | noticing deleted and shortened files, and restoring those that are still open |
 //! | `trim` | deleting old segments |
 //! | `scrub` | background verification of sealed segments |
 //! | `verify`, `verifier` | read-only verification of a whole log |
@@ -57,6 +58,7 @@ mod frame;
 mod group;
 mod hole;
 mod install;
+mod lost_files;
 mod meta;
 mod names;
 mod open_segments;
@@ -102,6 +104,8 @@ pub use entry::{
 };
 pub use error::Error;
 pub use group::{Group, WriteBlocked};
+#[doc(hidden)]
+pub use lost_files::LengthCursor;
 pub use meta::{META_BYTES, Meta, Start, Tail};
 pub use options::Options;
 pub use os::OsDisk;
@@ -112,6 +116,8 @@ pub use repair::{Proven, RepairProgress, Repairer};
 #[doc(hidden)]
 pub use resources::Resources;
 pub use segment::{SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
+#[doc(hidden)]
+pub use trim::Erasable;
 pub use trim::Outdated;
 pub use verified::{DAMAGES_MAX, Damage, TornTail, Verified, VerifyEvent};
 pub use verify::verify;

@@ -43,15 +43,46 @@ impl SegmentCache {
 pub(super) struct OpenSegments {
     cache: Arc<SegmentCache>,
     files: Mutex<BTreeMap<u64, Weak<dyn File>>>,
+    /// The files that stay open because they were deleted from the directory, although the log needs them.
+    deleted: Mutex<BTreeMap<u64, Arc<dyn File>>>,
 }
 
 impl OpenSegments {
     pub(super) fn new(cache: Arc<SegmentCache>) -> Self {
-        Self { cache, files: Mutex::default() }
+        Self { cache, files: Mutex::default(), deleted: Mutex::default() }
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<dyn File>>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn deleted(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<dyn File>>> {
+        self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the file of segment `seq` if it is open.
+    pub(super) fn get(&self, seq: u64) -> Option<Arc<dyn File>> {
+        self.files().get(&seq).and_then(Weak::upgrade)
+    }
+
+    /// Lets readers use the writer's `file` of segment `seq` for as long as the writer keeps it open.
+    pub(super) fn share(&self, seq: u64, file: &Arc<dyn File>) {
+        let mut files = self.files();
+        files.retain(|_, file| file.strong_count() > 0);
+        files.insert(seq, Arc::downgrade(file));
+    }
+
+    /// Keeps the deleted `file` open, unless another has replaced it as the file of segment `seq`.
+    pub(super) fn keep_deleted(&self, seq: u64, file: &Arc<dyn File>) {
+        let files = self.files();
+        if files.get(&seq).is_some_and(|current| current.ptr_eq(&Arc::downgrade(file))) {
+            self.deleted().insert(seq, Arc::clone(file));
+        }
+    }
+
+    /// Returns the oldest deleted file that is kept open, with its sequence number.
+    pub(super) fn first_deleted(&self) -> Option<(u64, Arc<dyn File>)> {
+        self.deleted().first_key_value().map(|(seq, file)| (*seq, Arc::clone(file)))
     }
 
     /// Returns the segment's file, opening and caching it if needed, or `None` if the file is missing.
@@ -72,7 +103,9 @@ impl OpenSegments {
 
     /// Closes the files of the segments whose sequence numbers `selects` accepts, because they were replaced or deleted.
     pub(super) fn close(&self, selects: impl Fn(u64) -> bool) {
-        self.files().retain(|seq, file| {
+        let mut files = self.files();
+        self.deleted().retain(|seq, _| !selects(*seq));
+        files.retain(|seq, file| {
             if selects(*seq) {
                 self.cache.remove(file);
             }

@@ -278,6 +278,12 @@ impl File for OsFile {
         self.0.metadata().is_ok_and(|metadata| std::os::unix::fs::MetadataExt::nlink(&metadata) == 0)
     }
 
+    #[cfg(target_os = "linux")]
+    fn first_hole(&self) -> io::Result<u64> {
+        // The call fails for an empty file. It moves the file position, which no read or write uses.
+        rustix::fs::seek(&self.0, rustix::fs::SeekFrom::Hole(0)).or_else(|_| self.len())
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }

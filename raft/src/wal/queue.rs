@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use super::batch::Batch;
+use super::entry::{Entry, EntryKind};
 use super::error::Error;
 use super::writer::Writer;
 use crate::{HardState, PersistTicket};
@@ -16,14 +17,26 @@ use crate::{HardState, PersistTicket};
 #[derive(Debug, Default)]
 pub struct Queue {
     writes: VecDeque<Write>,
-    next_begins_segment: bool,
+    /// The request for the batch that is pushed next.
+    next_begins_segment: BeginsSegment,
+}
+
+/// Where a write starts new segments, if the disk has space for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum BeginsSegment {
+    #[default]
+    Nowhere,
+    /// Before its first entry, unless the active segment is small.
+    AtStart,
+    /// Before each configuration entry that follows data in its segment.
+    AtConfigurations { entries_written: usize },
 }
 
 #[derive(Debug)]
 struct Write {
     ticket: PersistTicket,
     batch: Batch,
-    begins_segment: bool,
+    begins_segment: BeginsSegment,
 }
 
 impl Queue {
@@ -36,7 +49,14 @@ impl Queue {
     /// goes into the active segment if that is small, or if there is no space for another.
     #[doc(hidden)]
     pub fn begin_segment(&mut self) {
-        self.next_begins_segment = true;
+        self.next_begins_segment = BeginsSegment::AtStart;
+    }
+
+    /// Makes each configuration entry in the batch that is pushed next start a segment, so that a trim to that entry
+    /// erases all data before it. Does nothing if the disk has no space for another segment.
+    #[doc(hidden)]
+    pub fn begin_segments_at_configurations(&mut self) {
+        self.next_begins_segment = BeginsSegment::AtConfigurations { entries_written: 0 };
     }
 
     /// Returns the next batch to be written.
@@ -57,11 +77,20 @@ impl Queue {
     /// # Errors
     /// The errors of [`Writer::write`]. The batch then stays at the front of the queue.
     pub fn write_next(&mut self, writer: &mut Writer) -> Option<Result<(PersistTicket, Batch), Error>> {
-        let Write { batch, begins_segment, .. } = self.writes.front()?;
-        // A truncation starts a segment in any case.
-        let needs_segment = *begins_segment && batch.truncate_from.is_none();
-        let begun = if needs_segment { writer.begin_segment_if_worthwhile() } else { Ok(()) };
-        if let Err(error) = begun.and_then(|()| writer.write(batch)) {
+        let Write { batch, begins_segment, .. } = self.writes.front_mut()?;
+        let written = match begins_segment {
+            // A truncation starts a segment in any case.
+            BeginsSegment::AtStart if batch.truncate_from.is_none() => {
+                writer.begin_segment_if_worthwhile().and_then(|()| writer.write(batch))
+            }
+            BeginsSegment::AtConfigurations { entries_written } if !batch.append.is_empty() => {
+                write_in_segments(writer, batch, entries_written)
+            }
+            BeginsSegment::AtStart | BeginsSegment::AtConfigurations { .. } | BeginsSegment::Nowhere => {
+                writer.write(batch)
+            }
+        };
+        if let Err(error) = written {
             return Some(Err(error));
         }
         self.writes.pop_front().map(|write| Ok((write.ticket, write.batch)))
@@ -83,4 +112,22 @@ impl Queue {
         }
         Ok(newest)
     }
+}
+
+/// Writes `batch` in parts that begin at its configuration entries, and starts a segment before each part that follows
+/// data. `written` counts the entries of the parts that are complete, so that a retry continues after them.
+fn write_in_segments(writer: &mut Writer, batch: &Batch, written: &mut usize) -> Result<(), Error> {
+    let is_configuration = |entry: &Entry| entry.header().kind == EntryKind::Configuration;
+    let rest = batch.append.get(*written..).unwrap_or_default();
+    for entries in rest.chunk_by(|_, next| !is_configuration(next)) {
+        let append = entries.to_vec();
+        let part = if *written == 0 { Batch { append, ..*batch } } else { Batch { append, ..Batch::default() } };
+        // A truncation starts a segment in any case.
+        if part.truncate_from.is_none() && writer.has_active_data() && entries.first().is_some_and(is_configuration) {
+            writer.try_begin_segment()?;
+        }
+        writer.write(&part)?;
+        *written += entries.len();
+    }
+    Ok(())
 }

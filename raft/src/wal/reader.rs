@@ -44,7 +44,7 @@ impl fmt::Debug for Reader {
 pub(super) struct Shared {
     disk: Arc<dyn Disk>,
     view: RwLock<View>,
-    files: OpenSegments,
+    pub(super) files: OpenSegments,
     /// A copy of the metadata. Use this copy only for the fields that identify the log. Its other fields may be stale,
     /// because only the writer's copy is authoritative.
     meta: Mutex<Meta>,
@@ -284,7 +284,7 @@ impl Reader {
     }
 
     /// Returns the result of the lookup `find`, after loading the index points of the segment that it selects.
-    fn locate(&self, mut find: impl FnMut(&View) -> Option<ScanRange>) -> Option<ScanRange> {
+    pub(super) fn locate(&self, mut find: impl FnMut(&View) -> Option<ScanRange>) -> Option<ScanRange> {
         let next_damaged = || self.shared.view().unloaded_with_holes();
         while let Some(damaged) = next_damaged() {
             self.load(&damaged);
@@ -341,7 +341,7 @@ impl Reader {
     }
 
     /// Like [`walk`](Self::walk), but also passes the file offset of each entry's frame.
-    fn walk_frames(
+    pub(super) fn walk_frames(
         &self,
         route: &ScanRange,
         expected_bytes: usize,
@@ -381,6 +381,8 @@ impl Reader {
                 FrameRead::BadBody { .. } => format!("entry {index} does not match its checksum"),
                 FrameRead::BadHeader { .. } | FrameRead::End => format!("the frame header of entry {index} is damaged"),
             };
+            // A file that cannot even be measured says nothing about its entries.
+            file.len().context("measure", &segment.name)?;
             self.record_damage(segment, &file, at, index, what.clone(), &frame_read);
             let entries =
                 self.shared.view().damaged_run_at(index).map(|(first, last)| (LogIndex(first), LogIndex(last)));
@@ -406,7 +408,8 @@ impl Reader {
             frame::decode_header(&head, segment.uid, at)
         };
         let (last, end, after) = match frame_read {
-            FrameRead::BadBody { header, .. } if header.index == index => {
+            // If the file ends within this frame, all later ones are lost too.
+            FrameRead::BadBody { header, .. } if header.index == index && at + header.total_len() <= len => {
                 let end = at + header.total_len();
                 (index, end, good_header(end).map(|next| IndexPoint::from_frame(&next, end)))
             }

@@ -145,7 +145,7 @@ impl StagedRepair {
                 return Err(self.refuse("its last entry is not the last one of this log"));
             }
         } else {
-            let next = reader.read(last.next(), last.next(), 0)?;
+            let next = unless_damaged(reader.read(last.next(), last.next(), 0))?.unwrap_or_default();
             let follows = next.first().zip(last_repaired).map(|(next, last_repaired)| next.follows(last_repaired));
             match follows {
                 Some(Ok(())) => {}
@@ -172,6 +172,15 @@ impl StagedRepair {
         for part in &self.parts {
             let _ = disk.remove(&part.tmp);
         }
+    }
+}
+
+/// Returns `None` if the read of a damaged range's neighbor has found more damage. The range has then grown, and the next
+/// attempt repairs all of it.
+fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(Error::Corrupt { .. }) => Ok(None),
+        read => read.map(Some),
     }
 }
 
@@ -246,9 +255,9 @@ impl Repairer {
         let before = if first == self.shared.view().first() {
             Predecessor::Start
         } else {
-            match self.reader.header(LogIndex(first - 1))? {
+            match unless_damaged(self.reader.header(LogIndex(first - 1)))?.flatten() {
                 Some(header) => Predecessor::Known(header),
-                None => return Err(refuse(first, last, "the entry before it is missing")),
+                None => return Err(refuse(first, last, "the entry before it cannot be read")),
             }
         };
         // The active segment cannot be copied, because the copy would miss later appends.
@@ -394,7 +403,8 @@ impl Repairer {
         to_fill: &[(u64, u64)],
         before: Option<&SegmentCopy>,
     ) -> Result<(), Error> {
-        match self.shared.disk().open(&hole.segment.name) {
+        // A file that was deleted may still be open.
+        match self.shared.files.get(hole.segment.seq).map_or_else(|| self.shared.disk().open(&hole.segment.name), Ok) {
             Ok(old) => part.copy(&old, to_fill)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let header = self.header_of(hole, before)?;

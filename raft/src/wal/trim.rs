@@ -14,7 +14,7 @@ use super::names::SIDECAR_SUFFIX;
 use super::reader::Shared;
 use super::segment;
 use super::writer::Writer;
-use crate::mutant;
+use crate::{LogIndex, mutant};
 
 /// The files that became obsolete when the log was trimmed. If this value is dropped, the next startup deletes the
 /// files that remain.
@@ -74,6 +74,15 @@ impl Outdated {
     }
 }
 
+/// The result of [`Writer::find_erasable`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Erasable {
+    /// The active segment has no record before this offset.
+    pub checked_until: u64,
+    /// The last entry of the newest segment whose records are all deleted. A trim after it deletes that segment.
+    pub last: Option<LogIndex>,
+}
+
 /// Returns the segment files and their sidecar index files with a sequence number below `seq`, in deletion order.
 pub(super) fn older_than(names: &[String], seq: u64) -> VecDeque<String> {
     let is_older = |name: &&String| {
@@ -88,6 +97,23 @@ pub(super) fn older_than(names: &[String], seq: u64) -> VecDeque<String> {
 }
 
 impl Writer {
+    /// Finds the segments whose records all precede the offset `first`, and so count as deleted. If the active segment
+    /// has such a record, it is sealed first: later records would otherwise keep it on the disk.
+    ///
+    /// # Errors
+    /// After any error the writer is unusable and the caller must abort. A full disk is no error.
+    #[doc(hidden)]
+    pub fn find_erasable(&mut self, first: u64) -> Result<Erasable, Error> {
+        let end = self.last.map_or(self.meta.start.next_offset, |last| last.next_offset());
+        let mut checked_until = first.min(end);
+        if let Some(oldest) = self.first_active_offset().filter(|oldest| *oldest < first)
+            && !self.try_begin_segment()?
+        {
+            checked_until = oldest;
+        }
+        Ok(Erasable { checked_until, last: self.shared.view().last_erasable(checked_until, end).map(LogIndex) })
+    }
+
     /// Trims the log so that it begins after the entry `start`, which it must contain. Readers can no longer read older
     /// entries.
     ///

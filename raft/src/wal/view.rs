@@ -152,6 +152,26 @@ impl View {
         self.note_loaded(seq);
     }
 
+    /// Returns the segment `seq`, if the log still needs it.
+    pub(super) fn segment(&self, seq: u64) -> Option<Arc<Segment>> {
+        self.extents.get(self.position_of(seq)?).map(|extent| extent.segment.clone())
+    }
+
+    /// Returns the last entry of the newest segment that has records, all of which precede the offset `first`. `end` is
+    /// the offset after the log's last record.
+    pub(super) fn last_erasable(&self, first: u64, end: u64) -> Option<u64> {
+        let mut end = end;
+        for extent in self.extents.iter().rev() {
+            // A segment has no points if it is empty or damaged.
+            let Some(start) = extent.points.first().map(|point| point.offset) else { continue };
+            if start < end && end <= first {
+                return Some(extent.next - 1);
+            }
+            end = start;
+        }
+        None
+    }
+
     fn position_of(&self, seq: u64) -> Option<usize> {
         self.extents.binary_search_by_key(&seq, |extent| extent.segment.seq).ok()
     }
@@ -296,7 +316,10 @@ impl View {
     pub(super) fn record_hole(&mut self, mut hole: Hole, after: Option<IndexPoint>) -> Option<DamagedRange> {
         let seq = hole.segment.seq;
         let extent = self.extents.iter_mut().find(|extent| extent.segment.seq == seq)?;
-        hole.last = hole.last.min(extent.next - 1);
+        if hole.last >= extent.next {
+            // No intact frame follows, and the file may have been shortened. The repair needs its original length.
+            (hole.last, hole.end) = (extent.next - 1, hole.end.max(extent.end));
+        }
         if hole.first < extent.first || hole.first > hole.last {
             return None;
         }
@@ -338,6 +361,13 @@ impl View {
         let preceding = hole.filter(|hole| hole.last >= point.index);
         let point = preceding.map_or(*point, |hole| IndexPoint { index: hole.last + 1, at: hole.end, ..*point });
         Some(self.route_from(extent, &point))
+    }
+
+    /// Returns where to start scanning for the frame at the byte `at` of the segment `seq`.
+    pub(super) fn route_to_byte(&self, seq: u64, at: u64) -> Option<ScanRange> {
+        let extent = self.extents.get(self.position_of(seq)?)?;
+        let point = extent.points.partition_point(|point| point.at <= at).saturating_sub(1);
+        self.route(extent.points.get(point)?.index)
     }
 
     /// Builds a `ScanRange` from `point` to the next damaged range or the end of the segment's entries.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::active::ActiveSegment;
 use super::batch::Batch;
-use super::disk::{self, Disk, Lock, Space};
-use super::entry::{Entry, EntryHeader};
+use super::disk::{self, Disk, File, Lock, Space};
+use super::entry::{Entry, EntryHeader, EntryKind};
 use super::error::{Context, Error};
 use super::frame;
 use super::meta::{Meta, MetaFiles, Tail};
@@ -398,6 +398,7 @@ impl Writer {
             seq: header.seq,
             summary: SegmentSummary::new(header.base_index),
             sidecar_end: start,
+            has_data: false,
             mean_sync_bytes: self.active.as_ref().map_or(0, |active| active.mean_sync_bytes),
         };
         match active.grow(start + bytes.max(1), &self.options) {
@@ -476,6 +477,7 @@ impl Writer {
         self.newest = PreviousSegment { uid: header.uid, len: active.end, base: header.base_index };
         self.newest_seq = header.seq;
         let segment = Segment { name: active.name.clone(), seq: header.seq, uid: header.uid };
+        self.shared.files.share(header.seq, &active.file);
         {
             let mut view = self.shared.view_mut();
             view.bytes += active.prepared;
@@ -497,6 +499,9 @@ impl Writer {
             old.file.sync_all().context("sync", &old.name)?;
         }
         sidecar::write(self.disk.as_ref(), &old.name, old.sidecar_key(old.end), &old.summary);
+        if old.file.is_unlinked() {
+            self.shared.files.keep_deleted(old.seq, &old.file);
+        }
         let mut view = self.shared.view_mut();
         view.bytes -= old.prepared - old.end;
         view.active = None;
@@ -513,15 +518,37 @@ impl Writer {
         self.switch_segment(prepared).map_err(|error| if error.is_retriable() { error } else { self.fail(error) })
     }
 
-    /// Starts a new segment, unless the active one is smaller than one preallocation or the disk is full.
-    pub(super) fn begin_segment_if_worthwhile(&mut self) -> Result<(), Error> {
+    /// Starts a new segment, unless the disk is full. Returns whether it has.
+    pub(super) fn try_begin_segment(&mut self) -> Result<bool, Error> {
         self.check_alive()?;
-        if self.active.as_ref().is_none_or(|active| active.end < self.options.prepare_bytes) {
-            return Ok(());
-        }
         match self.begin_segment() {
             Err(error) if !error.is_retriable() => Err(self.fail(error)),
-            _ => Ok(()),
+            begun => Ok(begun.is_ok()),
+        }
+    }
+
+    /// Starts a new segment, unless the active one is smaller than one preallocation or the disk is full.
+    pub(super) fn begin_segment_if_worthwhile(&mut self) -> Result<(), Error> {
+        let is_worthwhile = self.active.as_ref().is_some_and(|active| active.end >= self.options.prepare_bytes);
+        if is_worthwhile { self.try_begin_segment().map(drop) } else { Ok(()) }
+    }
+
+    /// Returns whether the active segment has any entry other than control entries.
+    pub(super) fn has_active_data(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.has_data)
+    }
+
+    /// Returns the offset of the first record in the active segment, if it has any.
+    pub(super) fn first_active_offset(&self) -> Option<u64> {
+        let first = self.active.as_ref()?.summary.points.first()?.offset;
+        (first < self.last?.next_offset()).then_some(first)
+    }
+
+    /// Continues with `file`, which has the same contents, if the segment `seq` is the active one.
+    pub(super) fn replace_active_file(&mut self, seq: u64, file: Arc<dyn File>) {
+        if let Some(active) = self.active.as_mut().filter(|active| active.seq == seq) {
+            self.shared.files.share(seq, &file);
+            active.file = file;
         }
     }
 
@@ -572,6 +599,7 @@ impl Writer {
             view.push(entry.header(), active.end, end);
             active.summary.push(entry.header(), Some(entry), active.end, end, self.options.index_every_bytes);
             active.end = end;
+            active.has_data |= entry.header().kind == EntryKind::Normal;
         }
         active.assert_invariants();
         self.last = Some(*last.header());

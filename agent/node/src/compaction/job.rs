@@ -29,6 +29,8 @@ pub enum JobResult {
         live: Size,
         /// Whether the round frees enough for its trigger.
         is_worthwhile: bool,
+        /// Whether it has records to erase by the end of the maximum lag.
+        erases: bool,
     },
     /// The next entries of the base, if any are complete.
     Carried(Vec<(Carry, Bytes)>),
@@ -154,14 +156,15 @@ impl Job {
         let has_base = self.start.offset < base.boundary;
         let frees_a_quarter = live.bytes <= self.stored_bytes.max(scan.size.bytes) / 4 * 3;
         let has_expired = has_base && self.start.offset > base.first;
+        let erases = dead.records > 0 || scan.has_due_tombstone || has_expired;
         let is_worthwhile = match self.source.plan.trigger {
             // An earlier leader has carried some records, and the scan has measured only the others.
             _ if self.pending.carry.from > 0 => true,
             Trigger::Required => true,
-            Trigger::Overdue => frees_a_quarter || dead.records > 0 || scan.has_due_tombstone || has_expired,
+            Trigger::Overdue => frees_a_quarter || erases,
             Trigger::Size => frees_a_quarter,
         };
-        JobResult::Scanned { live, is_worthwhile }
+        JobResult::Scanned { live, is_worthwhile, erases }
     }
 
     fn carry_more(&mut self, reader: &Reader) -> Result<Option<JobResult>, Error> {

@@ -276,6 +276,16 @@ impl Content {
                     *self = Arc::unwrap_or_clone(catalog.0);
                 }
             }
+            CatalogCommand::Rebuild { node, shards } => {
+                for number in shards {
+                    self.live_shard_mut(number).into_iter().for_each(|shard| shard.begin_rebuild(node, version));
+                }
+            }
+            CatalogCommand::Readmit(readmissions) => {
+                for it in readmissions {
+                    self.live_shard_mut(it.shard).into_iter().for_each(|shard| shard.readmit(it, version));
+                }
+            }
             CatalogCommand::Retire { node, departure: Some(departure) } => drop(self.retiring.insert(node, departure)),
             CatalogCommand::Retire { node, departure: None } => drop(self.retiring.remove(&node)),
         }
@@ -288,6 +298,7 @@ impl Content {
         for shard in self.shards.values_mut() {
             shard.former.retain(is_registered);
             shard.lost.retain(is_registered);
+            shard.rebuilds.retain(|node, _| is_registered(node));
         }
         let named = self.shards.values().flat_map(Shard::named);
         let holder = |node: u64| {

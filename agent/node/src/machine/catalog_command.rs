@@ -95,6 +95,27 @@ pub enum CatalogCommand {
         #[serde(with = "serde_bytes")]
         catalog: Vec<u8>,
     },
+    /// Removes an agent from shards whose replicas it has lost, so that it can get them again. Needs feature level 13.
+    Rebuild {
+        /// The agent's node id.
+        node: u64,
+        /// The numbers of the shards.
+        shards: Vec<u32>,
+    },
+    /// Lets agents get shards again, which have committed their removal. Needs feature level 13.
+    Readmit(Vec<Readmission>),
+}
+
+/// The permission for an agent to create a new replica of a shard in which it has forgotten its votes.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readmission {
+    pub(crate) shard: u32,
+    pub(crate) node: u64,
+    /// The term of a leader after the removal. The new replica votes only in later terms.
+    pub(crate) term: u64,
+    /// The index and term of that leader's last entry, which becomes the new replica's vote floor.
+    pub(crate) last: (u64, u64),
 }
 
 /// The properties of a new topic that need feature level 12.

@@ -38,7 +38,8 @@ use quorate_protocol::codec;
 use quorate_protocol::consumers::ConsumerRequest;
 use quorate_protocol::record::dedup_header::ConsumerCommit;
 use quorate_protocol::retention::{DedupRetention, Policy};
-use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
+use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind};
+use quorate_raft::{Position, Term, Wall};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
@@ -69,6 +70,8 @@ const DELETION_REPORT: u16 = 12;
 const RENEWALS: u16 = 13;
 const ROUND: u16 = 14;
 const CARRIED: u16 = 15;
+/// The command kind `SEGMENT_END` requires feature level 13.
+const SEGMENT_END: u16 = 16;
 const COMMIT_BYTES: usize = 41;
 const RENEWAL_BYTES: usize = 10;
 
@@ -112,6 +115,36 @@ pub enum InternalCommand {
     /// Advances the compaction of a shard.
     #[doc(hidden)]
     Round(RoundStep),
+    /// Adds a trim point between two checkpoint markers.
+    #[doc(hidden)]
+    SegmentEnd(SegmentEnd),
+}
+
+/// A position between two earlier entries, at which a member's segment ends. All records before it are deleted.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SegmentEnd {
+    /// The entry before the position, and its chain hash.
+    pub(crate) before: Position,
+    pub(crate) before_chain: u64,
+    pub(crate) next_offset: u64,
+    /// The term, the chain hash and the timestamp of the entry after the position.
+    pub(crate) term: Term,
+    pub(crate) chain: u64,
+    pub(crate) time: Wall,
+}
+
+impl SegmentEnd {
+    pub(crate) fn between(last: &EntryHeader, next: &EntryHeader) -> Self {
+        Self {
+            before: last.position(),
+            before_chain: last.chain,
+            next_offset: last.next_offset(),
+            term: next.term,
+            chain: next.chain,
+            time: next.time,
+        }
+    }
 }
 
 /// A step of the voters' clocks, or a change in the accuracy of timestamps.
@@ -288,6 +321,7 @@ fn encode_after(carried: Option<&[u8]>, lease_clock_us: u64, requests: &[Interna
             InternalCommand::Expire(before) => (EXPIRE, codec::encode_named(before)),
             InternalCommand::Clock(time) => (CLOCK, codec::encode_named(time)),
             InternalCommand::Round(step) => (ROUND, codec::encode(step)),
+            InternalCommand::SegmentEnd(end) => (SEGMENT_END, codec::encode_named(end)),
             InternalCommand::Machine(command) => (MACHINE, codec::encode(command)),
             InternalCommand::DeletionReport(report) => (DELETION_REPORT, codec::encode_named(report)),
             InternalCommand::ClockReport(report) => (CLOCK_REPORT, codec::encode_named(report)),
@@ -338,6 +372,7 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<InternalCommand>), String>
             // No state machine needs the records.
             CARRIED => continue,
             ROUND => InternalCommand::Round(codec::decode(body, "step of a round").map_err(|e| e.to_string())?),
+            SEGMENT_END => InternalCommand::SegmentEnd(codec::decode(body, "trim point").map_err(|e| e.to_string())?),
             COMMITS => InternalCommand::Commits(decode_commits(body).ok_or_else(broken)?),
             RENEWALS => InternalCommand::Renewals(decode_renewals(body).ok_or_else(broken)?),
             REMEMBER => InternalCommand::Remember(codec::decode(body, "setting").map_err(|e| e.to_string())?),

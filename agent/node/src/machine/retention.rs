@@ -2,7 +2,8 @@
 //!
 //! It deletes nothing itself. Every member computes the same state and trims its own disk accordingly.
 //!
-//! The log can be trimmed only directly before a checkpoint marker, an entry at which every member takes a checkpoint.
+//! The log can be trimmed directly before a checkpoint marker, an entry at which every member takes a checkpoint, and at
+//! the ends of segments that members have requested.
 //! Elapsed time is measured on the lease clock, which advances only while the log has a leader.
 
 mod age;
@@ -347,7 +348,10 @@ impl RetentionState {
     /// Returns the trim points before and after the position that is `bytes` from the end of the log.
     pub(crate) fn trim_points_around(&self, bytes: u64) -> (Option<&TrimPoint>, Option<&TrimPoint>) {
         let at = self.trim_points.partition_point(|trim_point| self.bytes_since(trim_point) >= bytes);
-        (at.checked_sub(1).and_then(|before| self.trim_points.get(before)), self.trim_points.get(at))
+        // Bytes are counted from the first marker on, so the points that were added before it have the same number.
+        let later = self.trim_points.range(at..);
+        let end = later.take_while(|point| point.bytes == self.trim_points[at].bytes).last();
+        (at.checked_sub(1).and_then(|before| self.trim_points.get(before)), end)
     }
 
     /// Estimates the number of log bytes between two offsets, by rounding each offset down to a trim point.
@@ -491,7 +495,11 @@ impl RetentionState {
                 InternalCommand::ClockReport(report) => self.timeline.apply(&report, header.time, self.lease_clock_us),
                 InternalCommand::DeletionReport(report) => self.deletions.apply_report(report, self.first),
                 InternalCommand::Round(step) => self.apply_round_step(header, step, lowest_pin),
-                InternalCommand::Open(_)
+                InternalCommand::SegmentEnd(end) if end.next_offset <= self.first && self.base().is_none() => {
+                    trim_points::insert(Arc::make_mut(&mut self.trim_points), end);
+                }
+                InternalCommand::SegmentEnd(_)
+                | InternalCommand::Open(_)
                 | InternalCommand::Consume(_)
                 | InternalCommand::Commits(_)
                 | InternalCommand::Renewals(_)

@@ -29,6 +29,9 @@ pub enum RoundStep {
         /// What the round would have carried.
         live: Size,
     },
+    /// Like `Skip`, but the round has found records to erase, so the maximum lag keeps running. Needs feature level 13.
+    #[doc(hidden)]
+    Postpone { marker: LogIndex, live: Size },
 }
 
 /// What a round compacts.

@@ -27,7 +27,7 @@ use quorate_protocol::services::registration::Registration;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
 use quorate_protocol::topics::TopicResponse;
-use quorate_raft::wal::{Batch, DamagedRange, Entry, Repaired, Start};
+use quorate_raft::wal::{Batch, DamagedRange, Entry, Erasable, Repaired, Start};
 use quorate_raft::{LogIndex, Mono, PersistTicket};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -278,6 +278,12 @@ pub enum Input {
     /// The result of an `Output::Compact`.
     #[doc(hidden)]
     Compacted { token: u64, job: Box<Job>, result: JobResult },
+    /// The result of an `Output::FindErasable`.
+    #[doc(hidden)]
+    Erasable(Erasable),
+    /// The disk has restored the deleted file with this name, or has failed to restore one for this reason.
+    #[doc(hidden)]
+    FileRestored(Result<String, String>),
     /// The result of the questions in a handshake.
     #[doc(hidden)]
     Lineage(LineageInput),
@@ -610,6 +616,13 @@ pub enum Output {
     /// Start a new segment with the next write, so that a trim can delete everything before it. This is only a hint.
     #[doc(hidden)]
     BeginSegment,
+    /// Start a segment at each configuration entry of the next write, so that a trim to a marker erases all records
+    /// before it.
+    #[doc(hidden)]
+    BeginSegmentsAtMarkers,
+    /// After the earlier writes, find the segments whose records all precede `first`, and respond with `Erasable`.
+    #[doc(hidden)]
+    FindErasable { first: u64 },
     /// Read part of a checkpoint for a snapshot transfer to another member, and respond with `StateRead`.
     ReadState {
         /// The token that identifies the read.
@@ -718,7 +731,8 @@ pub enum Output {
         topic: Topic,
     },
     /// An action on the storage of an open shard: `Write`, `Fetch`, `Repair`, `Checkpoint`, `Begin`, `ForbidOlder`,
-    /// `BeginSegment`, `ReadState`, `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
+    /// `BeginSegment`, `BeginSegmentsAtMarkers`, `FindErasable`, `ReadState`,
+    /// `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
     /// The other outputs of a shard, such as `Send` and `Answer`, are not wrapped.
     #[doc(hidden)]
     Shard {

@@ -257,6 +257,8 @@ impl Node {
             | Input::WriteRefused { .. }
             | Input::Fetched { .. }
             | Input::Compacted { .. }
+            | Input::Erasable(_)
+            | Input::FileRestored(_)
             | Input::Damaged { .. }
             | Input::Repaired { .. }
             | Input::Checkpointed { .. }

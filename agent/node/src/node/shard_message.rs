@@ -168,13 +168,17 @@ pub(crate) struct LedShard {
     pub(crate) down_links: DownLinks,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) compaction: Option<CompactionStatus>,
+    /// The index and term of the leader's last entry. Present only while an agent awaits its readmission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last: Option<(u64, u64)>,
 }
 
 impl LedShard {
     /// Returns everything except offsets, sizes and the progress of a move.
     pub(crate) fn health(&self) -> impl PartialEq {
         let members = [&self.voters, &self.learners, &self.impaired, &self.silent];
-        ([self.seed, self.term, self.placement.version], self.progress.is_some(), members, &self.down_links)
+        let has_parts = [self.progress.is_some(), self.last.is_some()];
+        ([self.seed, self.term, self.placement.version], has_parts, members, &self.down_links)
     }
 }
 

@@ -107,6 +107,15 @@ pub enum StateMessage {
         /// The voters. Empty once the member reaches all of them again.
         voters: BTreeSet<NodeId>,
     },
+    /// A member asks its leader for what it needs to delete a segment without retained records. Sent only to agents that
+    /// support feature level 13.
+    #[doc(hidden)]
+    WantsTrim {
+        /// The last entry of the segment.
+        last: LogIndex,
+        /// The last entry that the member has applied. It has saved the checkpoints up to there.
+        applied: LogIndex,
+    },
 }
 
 /// The point at which a lagging member can start a new log.

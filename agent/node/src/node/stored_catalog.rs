@@ -21,6 +21,8 @@ pub struct StoredCatalog {
     /// The index and term of the vote floors that replicas have inherited from `kept`, by seed. An item is removed when
     /// its replica reaches the floor, or really loses entries.
     pub inherited_floors: BTreeMap<u64, (u64, u64)>,
+    /// The version of the newest readmission that has become an item of `kept`. Each permits only one new folder.
+    pub readmitted_until: u64,
 }
 
 /// What remains of a replica that has moved away. A member that missed the move may still count this agent as a voter.
@@ -43,17 +45,22 @@ struct Encoded {
     kept: BTreeMap<u64, KeptVote>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     inherited_floors: BTreeMap<u64, (u64, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    readmitted_until: Option<u64>,
 }
 
 impl StoredCatalog {
     /// Encodes the content as MessagePack with field names.
     pub fn encode(&self) -> Vec<u8> {
-        let Self { main_log, catalog, created, kept, inherited_floors } = self.clone();
-        codec::encode_named(&Encoded { main_log, catalog: catalog.encode(), created, kept, inherited_floors })
+        let Self { main_log, catalog, created, kept, inherited_floors, readmitted_until } = self.clone();
+        let (catalog, readmitted_until) = (catalog.encode(), Some(readmitted_until).filter(|version| *version > 0));
+        codec::encode_named(&Encoded { main_log, catalog, created, kept, inherited_floors, readmitted_until })
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let Encoded { main_log, catalog, created, kept, inherited_floors } = codec::decode(bytes, "catalog file")?;
-        Ok(Self { main_log, catalog: Catalog::decode(&catalog)?, created, kept, inherited_floors })
+        let Encoded { main_log, catalog, created, kept, inherited_floors, readmitted_until } =
+            codec::decode(bytes, "catalog file")?;
+        let (catalog, readmitted_until) = (Catalog::decode(&catalog)?, readmitted_until.unwrap_or(0));
+        Ok(Self { main_log, catalog, created, kept, inherited_floors, readmitted_until })
     }
 }

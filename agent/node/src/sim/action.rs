@@ -160,6 +160,8 @@ pub enum Action {
     CrashAtFolderStep { agent: usize, steps: u64, down_us: u64 },
     /// Kills the agent and removes one of its folders of shards. `shard` selects among the existing ones.
     LoseShardFolder { agent: usize, shard: usize, down_us: u64 },
+    /// An operator rebuilds the agent's lost replicas, and retries until that succeeds.
+    Rebuild { agent: usize },
     /// Kills the agent and removes its catalog file.
     LoseCatalog { agent: usize, down_us: u64 },
     /// Waits until the move of a replica reaches `phase`, and then injects a fault that lasts for `for_us`.
@@ -288,6 +290,7 @@ impl Action {
             Self::TrimShard { .. } => "trim-shard",
             Self::CrashAtFolderStep { .. } => "crash-at-folder-step",
             Self::LoseShardFolder { .. } => "lose-shard-folder",
+            Self::Rebuild { .. } => "rebuild",
             Self::LoseCatalog { .. } => "lose-catalog",
             Self::DuringMove { .. } => "during-move",
             Self::RotateAuthority => "rotate-authority",
@@ -373,6 +376,7 @@ impl Action {
             | Self::Upgrade { agent, .. }
             | Self::CrashAtFolderStep { agent, .. }
             | Self::LoseShardFolder { agent, .. }
+            | Self::Rebuild { agent }
             | Self::LoseCatalog { agent, .. }
             | Self::RevokeAgent { agent }
             | Self::LoseAccessTable { agent, .. }

@@ -394,7 +394,7 @@ impl InvariantChecker {
             }
             EntryKind::Normal => self.check_records(entry, at),
             EntryKind::Configuration | EntryKind::Founding => match configuration(entry) {
-                Some(next) => self.on_configuration_commit(index, next),
+                Some(next) => self.on_configuration_commit((header.term, index), next),
                 None => self.report_violation(
                     Invariant::Decodes,
                     format!("the configuration in entry {index} does not decode"),
@@ -515,7 +515,7 @@ impl InvariantChecker {
     }
 
     /// Checks that a committed configuration is a valid successor of the previous one, and records it.
-    fn on_configuration_commit(&mut self, index: u64, next: Configuration) {
+    fn on_configuration_commit(&mut self, (term, index): (Term, u64), next: Configuration) {
         let before = self.configurations.values().next_back().cloned();
         let had = before.as_ref().map_or(0, |before| before.voters.len());
         if let Some(before) = before {
@@ -530,7 +530,7 @@ impl InvariantChecker {
             });
             match self.log {
                 LogName::Main => self.check_main_members(index, &before, &next),
-                LogName::Shard(_) => self.check_move(index, &before, &next),
+                LogName::Shard(_) => self.check_move((term, index), &before, &next),
             }
         }
         let (voters, members) = (next.voters.len(), next.members().len());

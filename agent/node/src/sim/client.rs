@@ -90,6 +90,8 @@ pub(super) enum OperationKind {
     CreateTopic { topic: u8, shards: u32, replicas: u32, nonce: u64 },
     /// Deletes a topic, unless it is a newer one than the one with this first shard.
     DeleteTopic { topic: u8, first_shard: u32 },
+    /// Rebuilds the replicas of shards that `agent` has lost.
+    Rebuild { agent: usize },
     /// Lists the topics that the agent knows.
     ListTopics,
     /// Protects all records against retention for an hour, as a backup does.
@@ -150,6 +152,7 @@ impl OperationKind {
             | Self::Trim { .. }
             | Self::CreateTopic { .. }
             | Self::DeleteTopic { .. }
+            | Self::Rebuild { .. }
             | Self::ListTopics
             | Self::Leave
             | Self::Transfer { .. }
@@ -235,6 +238,9 @@ impl OperationKind {
             }
             Self::DeleteTopic { topic, first_shard } => {
                 topic_request(TopicRequest::Delete { name: topic_name(topic), first_shard }, timeout_us)
+            }
+            Self::Rebuild { agent } => {
+                topic_request(TopicRequest::Rebuild { agent: letter(agent).into(), shard: None }, timeout_us)
             }
             Self::ListTopics => {
                 topic_request(TopicRequest::List { filter: TopicFilter::All, from_leader: false }, timeout_us)

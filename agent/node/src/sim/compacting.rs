@@ -189,7 +189,7 @@ impl World {
         Some(match round_step(self.machines[leader].replica(LogName::Shard(shard))?.1.entries.last()?)? {
             RoundStep::Begin(_) => 0,
             RoundStep::Carry(_) => 1,
-            RoundStep::Seal { .. } | RoundStep::Skip { .. } => 2,
+            RoundStep::Seal { .. } | RoundStep::Skip { .. } | RoundStep::Postpone { .. } => 2,
         })
     }
 
@@ -203,7 +203,7 @@ impl World {
             let with_records = kept.filter(|it| it.header().count > 0 || round_step(it).is_some());
             with_records.map(|entry| entry.header().encoded_len() as u64).sum::<u64>() <= bytes_max
         });
-        // After a round that was skipped for its size, only new records start another.
+        // A round that finds nothing to erase leaves no base, so the last one gets a key with two records.
         self.run_to(self.at + 10 * SECOND);
         let shard = load.shard;
         self.expect_success(|w| w.update(load, w.shard_leader_among(shard, None)?.1, &[0; 2]));

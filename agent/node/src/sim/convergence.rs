@@ -356,6 +356,7 @@ impl World {
         let is_command = |kind: OperationKind| {
             kind.is_operator_command()
                 || matches!(kind, OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. })
+                || matches!(kind, OperationKind::Rebuild { .. })
         };
         let mut commands = self.operations.iter().filter(|operation| is_command(operation.kind));
         !self.plan.knobs.ends_once_settled

@@ -169,6 +169,7 @@ const MOVE_FAULTS: &[&str] = &[
     "replicas released",
     "replicas returned",
     "lost replicas replaced",
+    "lost replicas rebuilt",
     "leader changes during a move",
     "faults during a move",
     "shard replicas reset",

@@ -147,6 +147,8 @@ pub(super) enum LogEvent {
     InstallRepair { id: u64, proven: Proven },
     /// The disk thread trims old entries.
     TrimLog(Start),
+    /// The writer looks for the segments whose records all precede this offset.
+    FindErasable(u64),
     /// Any other result of the log's storage.
     Input(Input),
     /// One step of a round of compaction is read.

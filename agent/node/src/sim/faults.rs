@@ -111,6 +111,7 @@ impl World {
             Action::CrashAtFolderStep { agent, steps, down_us } => {
                 self.machines[agent].crash_at_folder_step.replace((steps, down_us)).is_none()
             }
+            Action::Rebuild { agent } => self.rebuild_replicas(agent),
             Action::LoseShardFolder { agent, shard, down_us } => self.lose_shard_folder(agent, shard, down_us),
             Action::LoseCatalog { agent, down_us } => self.lose_catalog(agent, down_us),
             Action::RotateAuthority => self.rotate_authority(),

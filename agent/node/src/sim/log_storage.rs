@@ -45,6 +45,11 @@ impl World {
             Output::BeginSegment => {
                 self.machines[machine].replica_mut(log).into_iter().for_each(|(_, open)| open.queue.begin_segment());
             }
+            Output::BeginSegmentsAtMarkers => {
+                let replica = self.machines[machine].replica_mut(log);
+                replica.into_iter().for_each(|(_, open)| open.queue.begin_segments_at_configurations());
+            }
+            Output::FindErasable { first } => self.push_to_log(at + 100, machine, log, LogEvent::FindErasable(first)),
             Output::ReadState { token, index, at, bytes_max } => {
                 self.read_state(machine, log, token, (index, at), bytes_max);
             }
@@ -92,6 +97,13 @@ impl World {
                 self.feed_log(machine, log, Input::Compacted { token, job, result });
             }
             LogEvent::TrimLog(start) => self.trim_log(machine, log, start),
+            LogEvent::FindErasable(first) if open.syncing.is_some() => {
+                self.push_to_log(self.at + 100, machine, log, LogEvent::FindErasable(first));
+            }
+            LogEvent::FindErasable(first) => match open.writer.find_erasable(first) {
+                Ok(found) => self.feed_log(machine, log, Input::Erasable(found)),
+                Err(error) => self.handle_fatal_error(machine, ExitReason::Log(error)),
+            },
             LogEvent::Input(input) => self.feed_log(machine, log, input),
         }
     }

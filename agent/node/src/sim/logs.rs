@@ -102,6 +102,8 @@ pub(super) struct ShardFolder {
     pub(super) was_corrupted: bool,
     /// Whether a fault has ever removed the folder.
     pub(super) is_erased: bool,
+    /// The version of the catalog whose readmission the agent has last used to rebuild the folder.
+    pub(super) readmitted_in: u64,
 }
 
 /// What a replica must not forget while it may be asked for a vote.

@@ -86,7 +86,11 @@ fn fault(random: &mut Random, n: usize) -> Vec<(u64, Action)> {
         10..=13 => Action::Remove { agent, heir: None },
         14..=16 => Action::Leave { agent, down_us },
         17 => Action::Forget { agent },
-        18 | 19 => Action::LoseShardFolder { agent, shard, down_us },
+        18 => Action::LoseShardFolder { agent, shard, down_us },
+        19 => {
+            let loss = Action::LoseShardFolder { agent, shard, down_us };
+            return vec![(0, loss), (down_us, Action::Rebuild { agent })];
+        }
         20 => Action::LoseCatalog { agent, down_us },
         21 => Action::Drain { agent, for_us: long_us / 2 },
         22 => Action::FullDisk { agent, free: random.below(16 << 10), for_us: long_us / 2 },

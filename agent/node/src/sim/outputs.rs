@@ -27,6 +27,8 @@ impl World {
             | Output::Begin(_)
             | Output::ForbidOlder
             | Output::BeginSegment
+            | Output::BeginSegmentsAtMarkers
+            | Output::FindErasable { .. }
             | Output::ReadState { .. }
             | Output::CheckState { .. }
             | Output::ForgetStates

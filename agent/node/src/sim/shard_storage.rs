@@ -6,6 +6,7 @@ use super::boot::CLUSTER;
 use super::event::{FolderStep, ProcessEvent};
 use super::exit_reason::ExitReason;
 use super::invariant::Invariant;
+use super::logs::Durable;
 use super::logs::{LogName, OpenLog, StoredLog};
 use super::machine::Machine;
 use super::plan::{MS, letter};
@@ -71,10 +72,18 @@ impl World {
 
     /// Checks that a new folder keeps the promises of those that this disk has had for the shard.
     fn check_further_folder(&mut self, machine: usize, key: ShardKey, batch: &Batch) {
-        let Machine { shards, disk, .. } = &mut self.machines[machine];
+        let Machine { shards, disk, node, catalog, .. } = &mut self.machines[machine];
         let earlier = shards.get_mut(&key).filter(|folder| folder.was_opened && !shard_files::exists(disk, key));
         let (Some(folder), Some(checker)) = (earlier, self.shard_checkers.get(&key)) else { return };
         folder.promises.extend(checker.promises_of(&folder.log.durable));
+        let readmitted_in = catalog.as_ref().and_then(|saved| {
+            let (version, _) = (*saved.catalog.content().shards.get(&key.number)?.rebuilds.get(&node.get())?)?;
+            (version > folder.readmitted_in).then_some(version)
+        });
+        if let (Some(version), Some(promises)) = (readmitted_in, checker.promises_of_removal(*node)) {
+            self.counters.count("lost replicas rebuilt");
+            (folder.readmitted_in, folder.promises, folder.log.durable) = (version, promises, Durable::default());
+        }
         let promises = folder.promises;
         self.counters.count("replicas returned");
         self.check_log(LogName::Shard(key), |checker, all| checker.on_further_folder(&all[machine], promises, batch));

@@ -108,7 +108,12 @@ fn shard_faults(random: &mut Random, phase: &FaultPhase, n: usize) -> Vec<Step> 
                     add(0, Action::Kill { agent, down_us: 6 * SECOND });
                     (0..6).for_each(|shard| add(3 * SECOND, Action::TrimShard { shard, behind: 0 }));
                 }
-                2 if random.chance(500) => add(0, Action::LoseShardFolder { agent, shard, down_us }),
+                2 if random.chance(500) => {
+                    add(0, Action::LoseShardFolder { agent, shard, down_us });
+                    if random.chance(500) {
+                        add(down_us, Action::Rebuild { agent });
+                    }
+                }
                 2 => add(0, Action::LoseCatalog { agent, down_us }),
                 3 => {
                     add(0, Action::SlowLinks { bytes_per_second: Some(random.log_between(20_000, 400_000)) });

@@ -108,6 +108,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::KeysNearLimit => finding.next("raise the limit with `quorate kv limit`, or delete keys, which removes them on all agents"),
         Cause::StreamsNearLimit => finding.next("see which names are used: `quorate stream list`; give short-lived entities a key in a shared stream"),
         Cause::CannotCompact => finding.next("free disk space, or move the pin; the round then continues by itself"),
+        Cause::FileDeleted => finding.next("exclude the data directory from clean-up jobs; do not restart the agent until the file is restored"),
         Cause::TokenEndsSoon => finding
             .next("give the application a new token: `quorate token create api NAME --role ROLE`")
             .next("or, if it is no longer used: `quorate revoke --id ID`, with the id from `quorate token list`"),

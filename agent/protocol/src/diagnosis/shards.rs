@@ -323,7 +323,7 @@ fn of_replica(problem: &ReplicaProblem) -> Finding {
         ReplicaProblemKind::Lost => Finding::new(Cause::ReplicaLost, agent, format!("{agent} has lost a replica"))
             .next(format!("if the folder is intact but was moved or unreadable, correct that and restart {agent}; never use an older copy"))
             .next("otherwise wait: another agent gets the replica by itself, if the shard has a leader (`quorate topic show NAME`)")
-            .next(format!("if there is no other agent, start one; or, while the main log and all shards of {agent} have a quorum without it, move the data directory away on the machine of {agent}, and let it join again")),
+            .next(format!("if there is no other agent, copy the replica again: `quorate rebuild {agent}`")),
         ReplicaProblemKind::Disk => {
             Finding::new(Cause::ShardFolderFailed, agent, format!("{agent} cannot create or delete the folder of a shard"))
                 .next(format!("check the free space and the permissions of DATA/shards on {agent}; it retries by itself"))

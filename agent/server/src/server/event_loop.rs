@@ -427,6 +427,8 @@ impl EventLoop {
             | Output::Begin(_)
             | Output::ForbidOlder
             | Output::BeginSegment
+            | Output::BeginSegmentsAtMarkers
+            | Output::FindErasable { .. }
             | Output::Checkpoint(_)
             | Output::ReadState { .. }
             | Output::CheckState { .. }

@@ -56,6 +56,8 @@ impl Replica {
             Output::Begin(start) => self.disk.advance_start(start),
             Output::ForbidOlder => self.disk.forbid_older_versions(),
             Output::BeginSegment => self.disk.begin_segment(),
+            Output::BeginSegmentsAtMarkers => self.disk.begin_segments_at_markers(),
+            Output::FindErasable { first } => self.disk.find_erasable(first),
             Output::Checkpoint(checkpoint) => checkpoints(CheckpointCommand::Save(checkpoint)),
             Output::ReadState { token, index, at, bytes_max } => {
                 checkpoints(CheckpointCommand::Read { token, index, at, bytes_max });

@@ -42,6 +42,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("log remember --ids 100h", "Remember", "deduplication window").also(Shard).no_team(ADMIN),
         row("stream keep kept --records 5 --yes", "ask: Stream", "stream kept").after(&["append one --stream kept"])
             .also(Shard).no_team(ADMIN),
+        acknowledged("rebuild n1 --yes", "Rebuild").no_team(ADMIN),
         row("leave", "Leave", "member n5").no_team(ADMIN).at(Departures),
         row("forget n6", "Forget", "member n6").no_team(ADMIN).at(Departures),
         row("remove n7", "Operate", "member n7").no_team(ADMIN).at(Departures),

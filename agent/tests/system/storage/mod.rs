@@ -4,5 +4,6 @@ mod bad_sectors;
 mod copy_on_write;
 mod damage;
 mod full_disk;
+mod lost_files;
 mod sick_disk;
 mod verify;

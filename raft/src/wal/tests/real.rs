@@ -6,7 +6,7 @@ mod skip;
 
 use super::*;
 
-fn temp() -> (tempfile::TempDir, Arc<dyn Disk>) {
+pub(super) fn temp() -> (tempfile::TempDir, Arc<dyn Disk>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = dyn_disk(OsDisk::open(dir.path().join("a/b")).unwrap());
     (dir, disk)

@@ -86,6 +86,22 @@ fn damage_in_active_segment_can_be_repaired() {
     assert_eq!(read_all(&open(disk.attach(), small_options(2)).unwrap().reader), [entries, more].concat());
 }
 
+#[test]
+fn damage_that_a_repair_finds_beside_its_range_is_repaired_by_the_next_attempt() {
+    for neighbor in [1, 3] {
+        let (disk, mut log, entries) = super::truncation::log_with_six_entries();
+        let flip =
+            |at| disk.flip_bit(&segments(&disk)[0], 4096 + at * frame::framed_len(ENTRY_HEADER_BYTES + 100) + 60, 1);
+        flip(2);
+        assert!(log.reader.read(LogIndex(3), LogIndex(3), 0).is_err());
+        flip(neighbor);
+        assert!(matches!(log.writer.repair(&entries[2..3]), Err(Error::NotRepaired { .. })));
+        let both = neighbor.min(2) as usize..=neighbor.max(2) as usize;
+        assert!(matches!(log.writer.repair(&entries[both]), Ok(Repaired::Whole { .. })));
+        assert_eq!(read_all(&log.reader), entries);
+    }
+}
+
 /// The writer keeps running while a repair copies segments, and the writer's appends are preserved. The copies are
 /// discarded if the writer truncates the damaged range or the entries after that range, or if more damage is found. A
 /// new repair attempt then succeeds.

@@ -10,7 +10,7 @@ use crate::client::session::Expectation;
 use crate::client::shard_stream::{REQUIRED_LEVEL, list};
 use crate::client::{Client, new_long_nonce, unexpected};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
-use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::{LEVEL_KAFKA_TOPICS, LEVEL_REBUILDS};
 use quorate_protocol::topics::{
     KafkaRequest, TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name,
 };
@@ -92,6 +92,12 @@ impl Client {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Copies the lost replicas of `agent` again, or only that of `shard`, and waits until they are voters.
+    #[doc(hidden)]
+    pub async fn rebuild_replicas(&self, agent: &str, shard: Option<u32>) -> Result<(), ClientError> {
+        self.change_topics(TopicRequest::Rebuild { agent: agent.into(), shard }).await.map(drop)
     }
 
     /// Creates or deletes a Kafka name, or changes the Kafka settings.
@@ -212,6 +218,7 @@ impl Client {
         let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
         let level = match request {
             TopicRequest::Kafka(_) => RequiredLevel { level: LEVEL_KAFKA_TOPICS, what: "serve this request" },
+            TopicRequest::Rebuild { .. } => RequiredLevel { level: LEVEL_REBUILDS, what: "rebuild replicas" },
             TopicRequest::Create { options, .. } if options.compaction.is_some() => {
                 RequiredLevel { level: options.level(), what: "compact topics" }
             }

@@ -1,6 +1,7 @@
 //! What the catalog records about one shard: its log, and the agents that hold, receive or release its replicas.
 
 use crate::machine::bootstrap::{Bootstrap, Registration};
+use crate::machine::catalog_command::Readmission;
 use quorate_raft::{Configuration, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,9 +29,13 @@ pub struct Shard {
     /// The agents that are no longer members, and have yet to confirm that they have deleted their replicas.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former: BTreeSet<u64>,
-    /// The agents that have lost a replica, and with it their votes. They never get this shard again.
+    /// The agents that have lost a replica, and with it their votes. They get this shard again only by a rebuild.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost: BTreeSet<u64>,
+    /// The agents whose replicas are being rebuilt. Once the shard has removed one, it has a readmission, with the
+    /// version of the catalog that has granted that.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rebuilds: BTreeMap<u64, Option<(u64, Readmission)>>,
     /// The seeds of the logs that a recovery has replaced, or that were declined, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub superseded: Vec<u64>,
@@ -109,5 +114,29 @@ impl Shard {
         self.former.extend(self.holders.iter().filter(|node| !self.target.contains(node)));
         self.holders.retain(|node| self.target.contains(node));
         self.previous.clear();
+        self.rebuilds.retain(|node, readmission| readmission.is_none() || !self.target.contains(node));
+    }
+
+    /// Starts the move that removes the lost replica of `node`, if that is still a member.
+    pub(super) fn begin_rebuild(&mut self, node: u64, version: u64) {
+        let others: Vec<u64> = self.target.iter().copied().filter(|member| *member != node).collect();
+        if !others.is_empty() && !self.is_moving() {
+            self.set_target(others, version);
+            self.lost.insert(node);
+            self.rebuilds.insert(node, None);
+        }
+    }
+
+    /// Returns the agents whose lost replicas are removed and deleted, and that await their readmission.
+    pub(crate) fn removed_for_rebuild(&self) -> impl Iterator<Item = u64> {
+        let waiting = self.rebuilds.iter().filter(|(_, readmission)| readmission.is_none()).map(|(node, _)| *node);
+        waiting.filter(|node| !self.holders.contains(node) && !self.former.contains(node))
+    }
+
+    pub(super) fn readmit(&mut self, readmission: Readmission, version: u64) {
+        if self.removed_for_rebuild().any(|node| node == readmission.node) {
+            self.lost.remove(&readmission.node);
+            self.rebuilds.insert(readmission.node, Some((version, readmission)));
+        }
     }
 }

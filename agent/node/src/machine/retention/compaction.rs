@@ -114,6 +114,8 @@ pub(crate) struct CompactionState {
     pub(crate) tombstones: Vec<TombstoneGroup>,
     /// The entry of the newest request that no round has covered yet.
     pub(crate) requested: Option<LogIndex>,
+    /// If the last round was postponed, the lease clock at which the maximum lag of its records began.
+    pub(crate) postponed_since_us: Option<u64>,
 }
 
 impl CompactionState {
@@ -177,7 +179,16 @@ impl CompactionState {
         }
     }
 
+    /// Ends a round without counting it. Only the growth that makes the next one due is measured from its marker.
+    pub(super) fn postpone(&mut self, marker: Progress, live: Size, first: u64) {
+        if self.round.take_if(|round| round.plan.marker == marker.index).is_some() {
+            self.postponed_since_us.get_or_insert(self.last.marker.lease_clock_us);
+            self.last = LastRound { marker, first, live, ..self.last };
+        }
+    }
+
     fn end_round(&mut self, marker: Progress, live: Size, at: &EntryHeader, first: u64) {
+        self.postponed_since_us = None;
         self.last = LastRound { number: self.last.number + 1, marker, first, live, time: Some(at.time.0) };
     }
 
@@ -187,7 +198,7 @@ impl CompactionState {
         self.tombstones.retain(|group| group.end > first);
         self.requested.take_if(|_| first >= next);
         if self.last.marker.offset <= first {
-            self.last.live = Size::default();
+            (self.last.live, self.postponed_since_us) = (Size::default(), None);
         }
     }
 }
@@ -219,6 +230,21 @@ impl ExtraSection<10> for CompactionState {
                 (self.last, self.tombstones, self.requested) = (last, tombstones, requested);
             }
         }
+        Some(())
+    }
+}
+
+impl ExtraSection<0x801A> for CompactionState {
+    fn items(&self) -> usize {
+        usize::from(self.postponed_since_us.is_some())
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.postponed_since_us.iter().try_for_each(|since_us| sink(&codec::encode(since_us)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        self.postponed_since_us = Some(codec::decode(item, "postponed round").ok()?);
         Some(())
     }
 }

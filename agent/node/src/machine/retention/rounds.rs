@@ -89,13 +89,16 @@ impl RetentionState {
         let marker = match &step {
             RoundStep::Begin(plan) => plan.marker,
             RoundStep::Carry(carry) => carry.marker,
-            RoundStep::Seal { marker, .. } | RoundStep::Skip { marker, .. } => *marker,
+            RoundStep::Seal { marker, .. } | RoundStep::Skip { marker, .. } | RoundStep::Postpone { marker, .. } => {
+                *marker
+            }
         };
         let Some(marker) = self.place_at(marker).map(Progress::from) else { return };
         match step {
             RoundStep::Begin(plan) => self.compaction.begin(plan, marker.offset),
             RoundStep::Carry(carry) => self.compaction.carry(&carry, header.index),
             RoundStep::Skip { live, .. } => self.compaction.skip(marker, live, header, self.first),
+            RoundStep::Postpone { live, .. } => self.compaction.postpone(marker, live, self.first),
             // A pin or a backup may have come after the leader proposed the step.
             RoundStep::Seal { .. } if self.protected_from(lowest_pin, self.lease_clock_us) < marker.offset => {}
             RoundStep::Seal { tombstones, .. } => {

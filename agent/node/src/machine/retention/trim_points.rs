@@ -4,6 +4,7 @@
 //! the whole log by size, record count and time. If the table covered only the recent part of the log, a policy that
 //! retains more than that part would find no point at which to trim.
 
+use crate::machine::internal_command::SegmentEnd;
 use quorate_raft::wal::Start;
 use quorate_raft::{LogIndex, Position, Term, Wall};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ const NEWEST_KEPT: usize = 1024;
 const PARTS: u64 = 256;
 
 /// A position at which the log can be trimmed. It lies directly before a checkpoint marker, an entry at which every
-/// member takes a checkpoint.
+/// member takes a checkpoint. Once all earlier records are deleted, it can also lie between two markers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrimPoint {
     /// The position of the last entry before this trim point.
@@ -47,6 +48,11 @@ pub struct TrimPoint {
 }
 
 impl TrimPoint {
+    /// Returns a trim point of which only the [start](Self::start) is known.
+    pub(crate) fn at(Start { position: before, chain: before_chain, next_offset }: Start) -> Self {
+        Self { before, before_chain, next_offset, term: before.term, chain: 0, time: Wall(0), running_us: 0, bytes: 0 }
+    }
+
     /// Returns the log index of the first entry after this trim point (the checkpoint marker).
     #[must_use]
     pub fn index(&self) -> LogIndex {
@@ -58,6 +64,20 @@ impl TrimPoint {
     pub fn start(&self) -> Start {
         Start { position: self.before, chain: self.before_chain, next_offset: self.next_offset }
     }
+}
+
+/// Adds the trim point at `end`, if a marker follows it. A log that starts there gets its configuration from that marker.
+pub(super) fn insert(trim_points: &mut VecDeque<TrimPoint>, end: SegmentEnd) {
+    let SegmentEnd { before, before_chain, next_offset, term, chain, time } = end;
+    let at = trim_points.partition_point(|point| point.before.index < before.index);
+    let Some(next) = trim_points.get(at).filter(|next| next.before.index > before.index) else { return };
+    if trim_points.len() >= TRIM_POINTS_MAX {
+        return;
+    }
+    // Neither measure is known here. These bounds never make a record look older than it is.
+    let running_us = next.running_us;
+    let bytes = trim_points[at.saturating_sub(1)].bytes;
+    trim_points.insert(at, TrimPoint { before, before_chain, next_offset, term, chain, time, running_us, bytes });
 }
 
 /// Returns the distance between two trim points in bytes, in records, and in time during which the log had a leader.

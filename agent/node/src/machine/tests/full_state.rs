@@ -66,6 +66,7 @@ impl FullLog {
         self.state.load(0x8018, &codec::encode(&(id_of("group"), note))).unwrap();
         self.state.load(0x8019, &codec::encode(&(id_of("reader"), 2))).unwrap();
         self.state.keep.compaction.requested = Some(LogIndex(1));
+        self.state.keep.compaction.postponed_since_us = Some(1);
         self.state
     }
 

@@ -16,6 +16,7 @@ mod lease_clock;
 pub(crate) mod leases;
 mod log_limiter;
 mod names;
+mod oldest_record;
 mod outgoing;
 mod shard;
 mod time;
@@ -29,6 +30,7 @@ pub(crate) use disk_usage::{DiskUsage, SnapshotSpace};
 pub(crate) use effects::{Effects, Requester, Signal, Transfer};
 pub(crate) use lease_clock::LeaseClock;
 pub(crate) use log_limiter::{LOG_REPEAT_INTERVAL, LogLimiter};
+pub(crate) use oldest_record::{OldestRecord, Search};
 pub(crate) use shard::ShardIdentity;
 pub(crate) use timers::{Timer, Timers};
 
@@ -198,6 +200,8 @@ pub(crate) struct LeaderState {
     /// Written by `access`.
     pub(crate) signing_key: KeyCopies,
     pub(crate) compaction_turn: SharedTurn,
+    /// The last search for the oldest record of a compacted shard. Written by `log`.
+    pub(crate) oldest_record: OldestRecord,
 }
 
 /// The agents that have the signing key of the cluster's own authority. Both sets are empty with an outside authority.

@@ -4,7 +4,7 @@ use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::levels::LEVEL_MANY_SHARDS;
-use quorate_protocol::topics::LogProblem;
+use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
 use std::collections::BTreeMap;
 
 /// The number of replicas that an agent may hold, and the number of further ones that fit on its disk.
@@ -107,6 +107,12 @@ impl ShardDirectory {
     /// Returns whether `node` reports that its replica of `shard` is lost or unusable.
     pub(crate) fn has_problem(&self, shard: &Shard, node: u64) -> bool {
         self.reports.get(&node).is_some_and(|report| report.problems.iter().any(|problem| problem.seed == shard.seed()))
+    }
+
+    /// Returns whether `node` reports that the folder of its replica of `shard` is missing or does not open.
+    pub(crate) fn has_lost(&self, shard: &Shard, node: u64) -> bool {
+        let mut problems = self.reports.get(&node).into_iter().flat_map(|report| &report.problems);
+        problems.any(|problem| problem.seed == shard.seed() && problem.kind == ReplicaProblemKind::Lost)
     }
 
     /// Returns the agent that reports to lead `shard` in the highest term, and its report. That agent is a holder unless

@@ -31,6 +31,8 @@ pub(super) enum OperationKind {
     CreateTopic { name: String, options: TopicOptions, nonce: [u8; 16] },
     /// An operator deletes the topic that begins with this shard.
     DeleteTopic { name: String, first_shard: u32 },
+    /// An operator rebuilds the lost replicas of an agent, or that of one shard.
+    Rebuild { name: String, node: u64, shard: Option<u32> },
     /// A client creates or deletes a Kafka name, or changes the Kafka settings.
     Kafka(KafkaRequest),
 }

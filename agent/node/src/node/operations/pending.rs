@@ -5,8 +5,8 @@
 //! response once the operation is complete.
 
 use super::operation::{Operation, OperationKind};
-use super::validators::{drain, forget, kafka, leave, remove, roles, settings, topics};
-use crate::machine::catalog::Phase;
+use super::validators::{drain, forget, kafka, leave, rebuild, remove, roles, settings, topics};
+use crate::machine::catalog::{Phase, Shard};
 use crate::machine::registry::Command;
 use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{
@@ -20,7 +20,9 @@ use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
 use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
 use quorate_protocol::kafka_names;
-use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_KAFKA_TOPICS, LEVEL_OPERATE, LEVEL_SETTINGS, LEVEL_TOPICS};
+use quorate_protocol::levels::{
+    LEVEL_FENCING, LEVEL_KAFKA_TOPICS, LEVEL_OPERATE, LEVEL_REBUILDS, LEVEL_SETTINGS, LEVEL_TOPICS,
+};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{KafkaCreation, KafkaRequest, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
@@ -156,6 +158,11 @@ impl PendingOperations {
                 let checked = kafka::precheck(&request).and_then(|()| cx.needs_level(host, LEVEL_KAFKA_TOPICS));
                 checked.map(|()| OperationKind::Kafka(request))
             }
+            TopicRequest::Rebuild { agent: name, shard } => {
+                let find = |()| cx.node_named(host, &name).ok_or_else(|| cx.unknown_name(host, &name));
+                let node = cx.needs_level(host, LEVEL_REBUILDS).and_then(find);
+                node.map(|node| OperationKind::Rebuild { name, node, shard })
+            }
         };
         self.add(cx, now, from, kind);
     }
@@ -206,6 +213,9 @@ impl PendingOperations {
             }
             OperationKind::DeleteTopic { name, first_shard } => return topics::delete(group, name, *first_shard),
             OperationKind::Kafka(request) => return kafka::validate(group, request, operation.since),
+            OperationKind::Rebuild { name, node, shard } => {
+                return rebuild::rebuild(group, (name, *node), *shard, (operation.since, operation.is_proposed));
+            }
             OperationKind::Operate { name, node, verb } => (name.as_str(), *node, verb),
         };
         // An operation that may remove a voter needs up-to-date health information: each voter must have responded
@@ -252,7 +262,10 @@ impl PendingOperations {
             _ => None,
         });
         self.queue.leadership_lost(cx, |operation| match operation.kind {
-            OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } | OperationKind::Kafka(_) => {
+            OperationKind::CreateTopic { .. }
+            | OperationKind::DeleteTopic { .. }
+            | OperationKind::Rebuild { .. }
+            | OperationKind::Kafka(_) => {
                 unknown_outcome("the main log lost its leader before the command was finished", REPEAT_HINT)
             }
             _ => Failure { effect: Effect::Unknown, ..not_leading() },
@@ -316,6 +329,10 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
         | OperationKind::Kafka(KafkaRequest::Create(KafkaCreation { name, .. }) | KafkaRequest::Delete { name, .. }) => {
             return topic_timeout(cx, operation, &kafka_names::native(name));
         }
+        OperationKind::Rebuild { node, .. } => {
+            let is_rebuilt = |(_, shard): (u32, &Shard)| shard.rebuilds.contains_key(node);
+            return progress_timeout(operation, cx.state.catalog.content().live_shards().any(is_rebuilt));
+        }
         OperationKind::Leave { .. } | OperationKind::Forget { .. } => return still_pending(),
         OperationKind::Configure { .. } | OperationKind::Kafka(KafkaRequest::Configure(_)) => {
             return not_committed(cx.leading.no_space.as_ref(), "the change of the settings");
@@ -336,10 +353,14 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
 }
 
 fn topic_timeout(cx: &Context, operation: &PendingOperation, name: &str) -> Failure {
+    let topic = cx.state.catalog.content().topics.get(name);
+    progress_timeout(operation, topic.is_some_and(|topic| topic.phase != Phase::Ready))
+}
+
+/// Builds the timeout failure for work on shards. `has_begun` says whether an earlier attempt has begun it.
+fn progress_timeout(operation: &PendingOperation, has_begun: bool) -> Failure {
     let waits =
         Some(operation.waiting_for.as_str()).filter(|waits| !waits.is_empty()).unwrap_or("the leader to start it");
-    // An earlier attempt may have begun the work.
-    let has_begun = cx.state.catalog.content().topics.get(name).is_some_and(|topic| topic.phase != Phase::Ready);
     if !operation.is_proposed && !has_begun {
         return not_applied(Code::Late, format!("still waiting for {waits}"), "wait longer with --timeout");
     }

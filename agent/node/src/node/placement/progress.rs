@@ -1,13 +1,13 @@
 //! Turns the agents' reports into commands for the catalog.
 
 use crate::machine::catalog::{Phase, Shard, Topic};
-use crate::machine::catalog_command::CatalogCommand;
+use crate::machine::catalog_command::{CatalogCommand, Readmission};
 use crate::node::group::Group;
 use std::collections::BTreeSet;
 
 /// Returns the next command that records what the agents have reported about moves and deletions, with a description for operators.
 pub(super) fn reported(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
-    released(group).or_else(|| moved(group)).or_else(|| unlisted(group))
+    released(group).or_else(|| moved(group)).or_else(|| unlisted(group)).or_else(|| readmitted(group))
 }
 
 /// Marks a new topic as ready once each of its shards has a leader.
@@ -69,6 +69,23 @@ fn unlisted(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
         let why = format!("{} must delete its unused {}", group.name_of(node), replicas_of(&shards));
         (!shards.is_empty()).then_some((CatalogCommand::Evict { node, shards }, why))
     })
+}
+
+/// Readmits the agents whose lost replicas have left their shards.
+fn readmitted(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
+    let readmission = |number: u32, shard: &Shard, node: u64| {
+        let (_, led) = group.host.shards.leader_of(shard)?;
+        let is_committed = led.placement.version == shard.placed && led.progress.is_none();
+        let is_member = led.voters.contains(&node) || led.learners.contains(&node);
+        (is_committed && !is_member).then_some(Readmission { shard: number, node, term: led.term, last: led.last? })
+    };
+    let mut all = Vec::new();
+    for (number, shard) in group.state.catalog.content().live_shards() {
+        all.extend(shard.removed_for_rebuild().filter_map(|node| readmission(number, shard, node)));
+    }
+    let numbers: Vec<u32> = all.iter().map(|readmission| readmission.shard).collect();
+    let why = format!("the lost {} can be copied again", replicas_of(&numbers));
+    (!all.is_empty()).then_some((CatalogCommand::Readmit(all), why))
 }
 
 fn replicas_of(shards: &[u32]) -> String {

@@ -4,7 +4,7 @@ use super::layout::{Agent, Availability, BATCH_MIB, BATCH_REPLICAS, Layout, Shar
 use crate::machine::catalog;
 use crate::node::group::Group;
 use quorate_protocol::levels::LEVEL_MANY_SHARDS;
-use quorate_protocol::topics::{HOLDERS_MAX, ReplicaProblemKind};
+use quorate_protocol::topics::HOLDERS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -121,10 +121,7 @@ fn shard(
     let agents = |nodes: &mut dyn Iterator<Item = &u64>| nodes.filter_map(|node| index.get(node).copied()).collect();
     let led = directory.leader_of(shard).map(|(_, led)| led);
     let progress = led.filter(|led| led.placement.version == shard.placed).and_then(|led| led.progress.as_ref());
-    let is_lost = |node: &u64| {
-        let mut problems = directory.reports.get(node).into_iter().flat_map(|report| &report.problems);
-        problems.any(|problem| problem.seed == shard.seed() && problem.kind == ReplicaProblemKind::Lost)
-    };
+    let is_lost = |node: &u64| directory.has_lost(shard, *node);
     let stalled: Vec<u64> = stalled(group, shard, stall_timeout).collect();
     let has_failed = |node: &&u64| {
         let is_dead = led.is_some_and(|led| led.silent.contains(node)) && group.seems_dead(**node);

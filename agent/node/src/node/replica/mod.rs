@@ -113,7 +113,7 @@ impl Replica {
             counts: Counters::new(now.mono),
         };
         let mut replica = Self {
-            log: Log::new(boot.recovered.start, boot.recovered.last),
+            log: Log::new(boot.meta.start, boot.recovered.last),
             appends: Appends::default(),
             keys: KeyRequests::default(),
             commands: Commands::default(),

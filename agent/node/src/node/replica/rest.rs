@@ -46,7 +46,7 @@ impl Replica {
             || cx.applied.lacks_state
             // The records of a stream expire by a clock that advances with each tick.
             || cx.state.keep.has_stream_age()
-            || self.log.needs_watching()
+            || self.log.needs_watching(cx)
             || cx.raft.is_leader() && self.leader_needs_watching(host, now)
     }
 

@@ -32,6 +32,8 @@ impl Replica {
             Input::WriteRefused { why } => self.log.write_refused(cx, &why),
             Input::Fetched { token, entries } => self.log.fetched(host, cx, now, token, entries),
             Input::Compacted { token, job, result } => self.log.job_stepped(cx, now, token, job, result),
+            Input::Erasable(found) => self.log.erasable_found(cx, now, found),
+            Input::FileRestored(result) => self.log.lost_files.report(cx, now.mono, result),
             Input::Damaged { ranges } => self.log.repair.update_damage(cx, now, ranges),
             Input::Repaired { id, result } => self.log.repair_written(host, cx, now, id, result),
             Input::Checkpointed { index, result } => self.log.checkpoint_saved(host, cx, now, index, result),

@@ -82,6 +82,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
 fn replica_problems(host: &Host, cx: &Context, (log, leadership): (&Log, &Leadership), now: Now) -> Vec<Problem> {
     let mut problems = raft_problems(host, cx);
     problems.extend(log.repair.problems(host, cx).into_iter().map(coded));
+    problems.extend(log.lost_files.problem().cloned().map(with_cause(Cause::FileDeleted)));
     problems.extend(log.divergence.problems(host, cx).into_iter().map(with_cause(Cause::HistoriesDiffer)));
     let stopped = cx.why_too_old(host).map_or(Cause::MachineStopped, |_| Cause::ProgramTooOld);
     let halted = cx.applied.halted.as_deref().or(log.apply.read_error());

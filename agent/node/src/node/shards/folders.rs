@@ -1,7 +1,8 @@
 //! Decides which folders of shards this agent creates, opens and deletes.
 //!
 //! A disk records in its catalog file that it has a folder for a log before the replica sends anything. It creates another
-//! only if the file has the vote of the last one. Only a tombstone or a finished move deletes a folder.
+//! only if the file has the vote of the last one, or one from a rebuild.
+//! Only a tombstone or a finished move deletes a folder.
 
 use super::store::CatalogStore;
 use crate::checkpoint;

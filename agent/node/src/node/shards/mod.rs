@@ -473,13 +473,13 @@ impl Shards {
         if let Some(main_log) = main.log_id.filter(|_| has_state && main.state.catalog.is_enabled()) {
             self.distribution.announce(host, main, main_log);
             if is_recent(&main.state.catalog) {
-                self.store.offer(main_log, &main.state.catalog);
+                self.store.offer(host.me.get(), main_log, &main.state.catalog);
             }
         }
         if let Some((main_log, catalog)) = self.distribution.confirmed(host, main, self.store.latest())
             && is_recent(catalog)
         {
-            self.store.offer(main_log, catalog);
+            self.store.offer(host.me.get(), main_log, catalog);
         }
         self.distribution.fetch(host, main, now.mono, self.store.latest());
         let stored = self.store.durable();

@@ -384,7 +384,10 @@ impl OpenShard {
         let cx = Some(&self.replica.cx).filter(|cx| cx.raft.is_leader())?;
         let (voters, learners) = cx.settled_group(host);
         let group = Group::new(host, cx, now);
+        let listed = host.shards.content().shards.get(&self.key.number);
+        let awaits_readmission = listed.is_some_and(|shard| shard.removed_for_rebuild().next().is_some());
         Some(LedShard {
+            last: awaits_readmission.then(|| (cx.raft.last().index.0, cx.raft.last().term.0)),
             seed: self.key.seed,
             term: cx.raft.term().0,
             impaired: self.replica.tolerance().impaired(&group),

@@ -1,6 +1,7 @@
 //! Keeps the catalog file up to date. The agent acts only on what the file durably contains.
 
 use crate::machine::catalog::Catalog;
+use crate::machine::catalog_command::Readmission;
 use crate::node::shard_io::CatalogFile;
 use crate::node::stored_catalog::{KeptVote, StoredCatalog};
 use quorate_raft::{LogIndex, Mono, Position, Term, mutant};
@@ -71,7 +72,8 @@ impl CatalogStore {
     }
 
     /// Replaces the catalog with a trusted one, unless that is an older version from the same main log.
-    pub(super) fn offer(&mut self, main_log: [u8; 16], catalog: &Catalog) {
+    /// `me` is this agent's node id.
+    pub(super) fn offer(&mut self, me: u64, main_log: [u8; 16], catalog: &Catalog) {
         if self.latest.main_log == Some(main_log) && catalog.version() <= self.latest.catalog.version() {
             return;
         }
@@ -79,7 +81,11 @@ impl CatalogStore {
         if std::mem::take(&mut self.is_lost) {
             // This disk may have voted in any shard, also in one that has moved away since.
             catalog.content().live_shards().for_each(|(_, shard)| self.note_created(shard.seed()));
+            if catalog.content().live_shards().any(|(_, shard)| shard.rebuilds.contains_key(&me)) {
+                self.latest.readmitted_until = catalog.version();
+            }
         }
+        self.take_readmissions(me);
         let listed: BTreeSet<u64> = catalog.content().shards.values().map(|shard| shard.seed()).collect();
         self.latest.kept.retain(|seed, _| listed.contains(seed));
         self.latest.inherited_floors.retain(|seed, _| listed.contains(seed));
@@ -90,6 +96,20 @@ impl CatalogStore {
             !is_dropped
         });
         self.created = self.latest.created.iter().copied().collect();
+    }
+
+    /// Turns the new readmissions of the agent `me` into kept votes. It counts as having voted for itself, so it votes
+    /// for no other member in the leader's term.
+    fn take_readmissions(&mut self, me: u64) {
+        let (catalog, taken_until) = (self.latest.catalog.clone(), self.latest.readmitted_until);
+        for (_, shard) in catalog.content().live_shards() {
+            let Some(&Some((version, Readmission { term, last, .. }))) = shard.rebuilds.get(&me) else { continue };
+            if version > taken_until || mutant!(ReadmissionUsedTwice) {
+                self.latest.readmitted_until = self.latest.readmitted_until.max(version);
+                let (term, last) = if mutant!(RebuiltWithoutFloor) { (1, (0, 0)) } else { (term, last) };
+                self.keep_vote(shard.seed(), KeptVote { term, vote: Some(me), last });
+            }
+        }
     }
 
     /// Records that this disk has a folder for the log `seed`.

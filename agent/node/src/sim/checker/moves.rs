@@ -8,7 +8,7 @@ use crate::sim::invariant::Invariant;
 use crate::sim::logs::{Durable, Promises};
 use crate::sim::machine::Machine;
 use quorate_raft::wal::Batch;
-use quorate_raft::{Configuration, NodeId, Term};
+use quorate_raft::{Configuration, HardState, NodeId, Term};
 
 impl InvariantChecker {
     /// Returns the counts of the moves that this checker has seen.
@@ -41,7 +41,9 @@ impl InvariantChecker {
     }
 
     /// Checks that a shard's new configuration only approaches the newest placement in its log.
-    pub(super) fn check_move(&mut self, index: u64, before: &Configuration, next: &Configuration) {
+    pub(super) fn check_move(&mut self, (term, index): (Term, u64), before: &Configuration, next: &Configuration) {
+        let departed = before.members().into_iter().filter(|node| !next.is_member(*node));
+        self.moves.removals.extend(departed.map(|node| (node, (term, index))));
         let is_wanted = |node: &NodeId| self.moves.placement.target.contains(&node.get());
         let is_placed = self.moves.placement.version > 0;
         let added = next.members().into_iter().find(|node| !before.is_member(*node) && !is_wanted(node));
@@ -68,6 +70,13 @@ impl InvariantChecker {
             hard_state: durable.hard_state,
             last: last.map_or((Term::ZERO, 0), |(index, (term, _))| (*term, index)),
         }
+    }
+
+    /// Returns what replaces the promises of a lost replica once its removal is committed. A candidate that still counts
+    /// on the lost votes lacks the entry of the removal, so the new replica must not vote for a log without that entry.
+    pub(in crate::sim) fn promises_of_removal(&self, node: NodeId) -> Option<Promises> {
+        let last = *self.moves.removals.get(&node)?;
+        Some(Promises { hard_state: HardState { term: last.0, vote: Some(node) }, last })
     }
 
     /// Checks that the first write of a further folder keeps the promises of the earlier ones.

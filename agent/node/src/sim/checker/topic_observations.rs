@@ -5,6 +5,7 @@ use crate::machine::catalog_command::Placement;
 use crate::machine::registry::Registry;
 use crate::node::ShardKey;
 use crate::sim::counters::Counters;
+use quorate_raft::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -40,6 +41,8 @@ pub(in crate::sim) struct KnownShard {
 pub(super) struct MoveObservations {
     /// The newest placement that a shard has committed.
     pub(super) placement: Placement,
+    /// The term and index of the entry that has last removed each node.
+    pub(super) removals: BTreeMap<NodeId, (Term, u64)>,
     pub(super) counts: Counters,
 }
 

@@ -29,6 +29,11 @@ impl World {
         true
     }
 
+    pub(super) fn rebuild_replicas(&mut self, agent: usize) -> bool {
+        self.attempt_topic_command(OperationKind::Rebuild { agent }, ATTEMPTS_MAX);
+        true
+    }
+
     /// Sends a command to any agent.
     fn attempt_topic_command(&mut self, kind: OperationKind, attempts: u64) {
         let machine = random_index(&mut self.streams.operator, self.machines.len());

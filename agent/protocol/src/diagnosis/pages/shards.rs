@@ -56,8 +56,8 @@ pub(in crate::diagnosis) const ReplicaLost: Page = Page {
     steps: &[
         "If the folder is intact, but was moved, unmounted or made unreadable, correct that and restart the agent.",
         "Otherwise wait. While the other replicas are a majority, another agent gets the replica by itself: `quorate topic show NAME` shows the move.",
+        "If no other agent can take the replica, copy it again to the machine that has lost it: `quorate rebuild NAME`.",
         "If the others are no majority, recover the shard on the machine with the most complete remaining replica: `quorate recover --shard N --data DIR`.",
-        "This node never gets the shard again. If there is no other agent, start one. Or, on the machine that has lost the replica, and while the main log and its other shards have a quorum without it: stop the agent, move its data directory away, and start it with --join; it joins as a new node, and gets all its replicas again.",
     ],
     avoid: "Do not put back an older copy of the folder, or that of another agent: it can undo acknowledged records. Do not wipe the data directory while another of its shards needs it for a majority.",
 };

@@ -91,6 +91,17 @@ pub(in crate::diagnosis) const KeysNearLimit: Page = Page {
     avoid: "Do not trim the log because of this: a trim deletes old changes, but no key.",
 };
 
+pub(in crate::diagnosis) const FileDeleted: Page = Page {
+    meaning: "Another program has deleted a file that the running agent needs. The agent still had it open, and copies it back. A file that it did not have open is repaired from the other members instead (E0123).",
+    detection: "The agent checks the files of its logs every 15 s. It reports a file for 25 s after restoring it, and for as long as it cannot.",
+    steps: &[
+        "Find what deletes the files, such as a clean-up job or systemd-tmpfiles, and exclude the data directory from it.",
+        "If the file cannot be restored, correct the reason that the agent names, such as a full disk. It retries by itself.",
+        "If the whole data directory is gone, make a backup while the agent runs: `quorate backup DIR --all`.",
+    ],
+    avoid: "Do not restart the agent while a file is not restored: the open file may be the last copy of its records.",
+};
+
 pub(in crate::diagnosis) const CannotCompact: Page = Page {
     meaning: "The shard keeps its replaced records, and grows with every append. No record is lost.",
     detection: "Its leader cannot read an entry, the disks have no space for a copy of the live records, or a pin has delayed a round for a minute.",

@@ -4,7 +4,7 @@ use super::*;
 use std::collections::BTreeSet;
 
 /// The phrases that mark a step which deletes data, or removes a disk from its cluster.
-const DELETING: [&str; 17] = [
+const DELETING: [&str; 18] = [
     "wipe",
     "`mv ",
     "empty data directory",
@@ -18,6 +18,7 @@ const DELETING: [&str; 17] = [
     "discard",
     "quorate recover --data",
     "quorate recover --shard",
+    "quorate rebuild",
     "quorate forget",
     "quorate remove",
     "quorate log trim",

@@ -3,6 +3,8 @@
 
 use super::archive::{BEGUN, CHECKPOINTS, LOG, LOG_RESET_STAGING, STREAMS, finish_log_reset, remove_dir};
 use super::files::{at, write};
+use super::keys::NODE_KEY;
+use crate::server::disk::file_check::LogPaths;
 use crate::server::disk::index::{BLOCK_BYTES, StreamIndex};
 use crate::server::error::Error;
 use quorate_node::checkpoint::{RejectedCheckpoint, Store};
@@ -30,6 +32,11 @@ pub(in crate::server) fn checkpoint_store(folder: &Path) -> Result<Store, Reject
         name: path.display().to_string(),
         why: format!("cannot open the checkpoint directory {}: {error}", path.display()),
     })
+}
+
+/// Returns the paths of the log in `folder`, which belongs to the data directory `data`.
+pub(in crate::server) fn paths(data: &Path, folder: &Path) -> LogPaths {
+    LogPaths { log: folder.join(LOG), checkpoints: folder.join(CHECKPOINTS), node_key: data.join(NODE_KEY) }
 }
 
 pub(in crate::server) fn stream_index(folder: &Path) -> StreamIndex {

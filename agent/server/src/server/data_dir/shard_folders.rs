@@ -175,7 +175,8 @@ impl ShardFolders {
         log_folder::refuse_lost_state(&folder, &recovered, || false)?;
         let (shard, writer, reader) = recovered.into_shard();
         let store = store.map_err(|rejected| rejected.why);
-        Ok((shard, LogFiles { writer, reader, store, streams: log_folder::stream_index(&folder) }))
+        let (streams, paths) = (log_folder::stream_index(&folder), log_folder::paths(&self.data, &folder));
+        Ok((shard, LogFiles { writer, reader, store, streams, paths }))
     }
 
     /// Fails, without changing anything, unless `log` holds this node's copy of the log `log_id`.

@@ -5,7 +5,7 @@
 
 use super::open_log::OpenLog;
 use super::pace::RateLimiter;
-use quorate_node::checkpoint::{Checkpoint, Store, check, read_range};
+use quorate_node::checkpoint::{Checkpoint, RejectedCheckpoint, Store, check, read_range};
 use quorate_node::node::Input;
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
@@ -41,6 +41,8 @@ pub(super) struct Checkpoints {
     log: Arc<OpenLog>,
     store: Result<Store, String>,
     activity: Mutex<Activity>,
+    /// The checkpoints that were on the disk after the last change. Locked during each change.
+    expected: Mutex<Vec<LogIndex>>,
 }
 
 impl fmt::Debug for Checkpoints {
@@ -97,6 +99,7 @@ impl Checkpoints {
     pub(super) fn new(log: Arc<OpenLog>, store: Result<Store, String>) -> Self {
         Self {
             log,
+            expected: Mutex::new(list(&store)),
             store,
             activity: Mutex::new(Activity { scrubbed_at: Instant::now(), open_transfers: BTreeMap::new() }),
         }
@@ -106,13 +109,35 @@ impl Checkpoints {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Runs `change`, which may add or remove checkpoints.
+    fn change<T>(&self, change: impl FnOnce() -> T) -> T {
+        let mut expected = self.expected.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change();
+        *expected = list(&self.store);
+        result
+    }
+
+    /// Reports the checkpoints that another program has deleted, so that the node saves a new one.
+    pub(super) fn report_deleted(&self) {
+        // A change in progress replaces what was deleted.
+        let Ok(mut expected) = self.expected.try_lock() else { return };
+        let kept = list(&self.store);
+        let missing = |index: &LogIndex| RejectedCheckpoint { name: index.to_string(), why: "it was deleted".into() };
+        let damaged: Vec<_> = expected.iter().filter(|index| !kept.contains(index)).map(missing).collect();
+        expected.clone_from(&kept);
+        if !damaged.is_empty() {
+            self.log.done.input(Input::StatesDamaged { kept, damaged });
+        }
+    }
+
     /// Closes the files of idle transfers, and scrubs the checkpoints if that is due.
     fn maintain(&self, scrubs: bool) {
         let mut activity = self.activity();
         activity.open_transfers.retain(|_, (_, read_at)| read_at.elapsed() < TRANSFER_IDLE_TIMEOUT);
         if scrubs && activity.scrubbed_at.elapsed() >= SCRUB_INTERVAL {
             activity.scrubbed_at = Instant::now();
-            if let Some(event) = self.log.with_files(|| self.store.as_ref().ok().and_then(scrub)).flatten() {
+            let scrub = || self.change(|| self.store.as_ref().ok().and_then(scrub));
+            if let Some(event) = self.log.with_files(scrub).flatten() {
                 self.log.done.input(event);
             }
         }
@@ -123,8 +148,9 @@ impl Checkpoints {
         let store = self.store.as_ref().map_err(Clone::clone);
         match command {
             CheckpointCommand::Save(checkpoint) => {
-                let result =
-                    store.and_then(|store| store.save(&checkpoint).map_err(|save_error| save_error.to_string()));
+                let result = store.and_then(|store| {
+                    self.change(|| store.save(&checkpoint)).map_err(|save_error| save_error.to_string())
+                });
                 if let Ok(written) = result {
                     log::debug!("wrote the checkpoint of entry {}, {} bytes", checkpoint.index(), written.bytes);
                 }
@@ -150,13 +176,19 @@ impl Checkpoints {
                 None
             }
             CheckpointCommand::Discard => {
-                if let Err(error) = store.and_then(|store| store.set_aside().map_err(|error| error.to_string())) {
+                if let Err(error) =
+                    store.and_then(|store| self.change(|| store.set_aside()).map_err(|error| error.to_string()))
+                {
                     log::error!("cannot archive the checkpoints: {error}; remove them before the next start");
                 }
                 None
             }
         }
     }
+}
+
+fn list(store: &Result<Store, String>) -> Vec<LogIndex> {
+    store.as_ref().ok().and_then(|store| store.list().ok()).unwrap_or_default()
 }
 
 /// Scrubs the stored checkpoints, and returns a report if any are corrupt.

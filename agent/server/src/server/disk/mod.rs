@@ -9,6 +9,7 @@
 pub(super) mod checkpoints;
 pub(super) mod completion;
 pub(super) mod fatal;
+pub(super) mod file_check;
 pub(super) mod index;
 mod open_log;
 mod pace;
@@ -25,6 +26,7 @@ pub(super) mod writer;
 
 use checkpoints::{CheckpointCommand, CheckpointJob, Checkpoints};
 use completion::Completions;
+use file_check::{FileCheck, LogPaths};
 use index::StreamIndex;
 use open_log::OpenLog;
 use pool::{Registration, WriterPool};
@@ -49,24 +51,25 @@ pub(super) struct LogFiles {
     /// The checkpoint store, or the reason why it is unavailable.
     pub(super) store: Result<Store, String>,
     pub(super) streams: StreamIndex,
+    pub(super) paths: LogPaths,
 }
 
 /// A handle to the disk threads, for one log.
 #[derive(Debug, Clone)]
 pub(super) struct Disk {
     log: Arc<OpenLog>,
-    writer: CommandSender,
+    writer: Arc<CommandSender>,
     workers: Workers,
     checkpoints: Arc<Checkpoints>,
     repairer: Arc<Mutex<Repairer>>,
 }
 
 /// Sends commands to the writer of a log, which closes the log when every sender is dropped.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct CommandSender {
     commands: mpsc::Sender<WriterCommand>,
     /// Set for a shard. It is dropped after `commands`, so that the writer's last step finds the channel closed.
-    registration: Option<Arc<Registration>>,
+    registration: Option<Registration>,
 }
 
 impl CommandSender {
@@ -87,8 +90,12 @@ impl Disk {
         done: Completions,
     ) -> std::io::Result<(Self, thread::JoinHandle<()>)> {
         let space = Arc::new(SpaceMonitor::of_main_log(files.writer.resources().clone()));
-        let (disk, writer, _) = Self::new(files, None, workers, space, done);
-        Ok((disk, thread::Builder::new().name("disk".into()).spawn(move || writer.run())?))
+        let mut thread = None;
+        let (disk, _) = Self::new(files, None, workers, space, done, |writer| {
+            thread = Some(thread::Builder::new().name("disk".into()).spawn(move || writer.run()));
+            None
+        });
+        Ok((disk, thread.expect("the writer is always started")?))
     }
 
     /// Adds the log of the shard with the number `shard` to `pool`, which closes it when every handle is dropped.
@@ -99,27 +106,31 @@ impl Disk {
         workers: Workers,
         done: Completions,
     ) -> (Self, Ended) {
-        let (mut disk, writer, ended) = Self::new(files, Some(shard), workers, pool.space(), done);
-        disk.writer.registration = Some(Arc::new(pool.add(writer)));
-        (disk, ended)
+        Self::new(files, Some(shard), workers, pool.space(), done, |writer| Some(pool.add(writer)))
     }
 
+    /// `start` runs the writer, and returns its registration if it does so in a pool.
     fn new(
-        LogFiles { writer, reader, store, streams }: LogFiles,
+        LogFiles { writer, reader, store, streams, paths }: LogFiles,
         shard: Option<u32>,
         workers: Workers,
         space: Arc<SpaceMonitor>,
         done: Completions,
-    ) -> (Self, LogWriter, Ended) {
+        start: impl FnOnce(LogWriter) -> Option<Registration>,
+    ) -> (Self, Ended) {
         let log = Arc::new(OpenLog::new(reader, streams, done, workers.pace.scrub_rate));
         let pace = Arc::clone(&workers.pace);
         let repairer = writer.repairer().with_pause(move |bytes| pace.repair.record_and_wait(bytes));
         let (writer, commands, ended) = LogWriter::new(writer, shard, Arc::clone(&log), &workers, space);
         let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&log), store));
         let _ = workers.checkpoints.send(CheckpointJob::Maintain(Arc::downgrade(&checkpoints)));
-        let _ = workers.scrubs.send(Arc::downgrade(&log));
-        let sender = CommandSender { commands, registration: None };
-        (Self { log, writer: sender, workers, checkpoints, repairer: Arc::new(Mutex::new(repairer)) }, writer, ended)
+        let writer = Arc::new(CommandSender { commands, registration: start(writer) });
+        // The check must not keep the log open.
+        let sender = Arc::downgrade(&writer);
+        let restore_files = move || sender.upgrade().into_iter().for_each(|it| it.send(WriterCommand::RestoreFiles));
+        let check = FileCheck::new(paths, Arc::downgrade(&checkpoints), Box::new(restore_files));
+        let _ = workers.scrubs.send((Arc::downgrade(&log), check));
+        (Self { log, writer, workers, checkpoints, repairer: Arc::new(Mutex::new(repairer)) }, ended)
     }
 
     pub(super) fn streams(&self) -> Arc<StreamIndex> {
@@ -193,6 +204,16 @@ impl Disk {
     /// Queues a command to start a segment with the next write.
     pub(super) fn begin_segment(&self) {
         self.writer.send(WriterCommand::BeginSegment);
+    }
+
+    /// Queues a command to start a segment at each checkpoint marker of the next write.
+    pub(super) fn begin_segments_at_markers(&self) {
+        self.writer.send(WriterCommand::BeginSegmentsAtMarkers);
+    }
+
+    /// Queues the search for the segments whose records all precede the offset `first`.
+    pub(super) fn find_erasable(&self, first: u64) {
+        self.writer.send(WriterCommand::FindErasable { first });
     }
 
     /// Queues a command to mark the log as unreadable by older versions.

@@ -2,8 +2,9 @@
 //! have intact copies.
 //!
 //! It only reports corruption to the node and repairs nothing itself. A log's first pass starts soon after it is opened,
-//! then one runs every week. It is throttled in favor of writes.
+//! then one runs every week. It is throttled in favor of writes. Between its steps, its thread runs the `file_check`.
 
+use super::file_check::{self, FileCheck};
 use super::open_log::OpenLog;
 use super::pace::{Protects, RateLimiter, RateLimits};
 use quorate_protocol::log;
@@ -34,24 +35,36 @@ pub(super) fn speed(rate_max: u64) -> RateLimits {
 /// The scrubber's position in one log.
 struct Pass {
     log: Weak<OpenLog>,
+    files: FileCheck,
     cursor: ScrubCursor,
     /// When the next step is due.
     due: Instant,
 }
 
-/// Scrubs the logs that arrive on `opened`, until that channel closes. Logs that are due take turns, step by step.
-pub(super) fn run(opened: &mpsc::Receiver<Weak<OpenLog>>, limiter: &RateLimiter) {
+/// Checks the files of the logs that arrive on `opened`, until that channel closes. With a `limiter`, also scrubs them.
+/// Logs that are due take turns, step by step.
+pub(super) fn run(opened: &mpsc::Receiver<(Weak<OpenLog>, FileCheck)>, limiter: Option<&RateLimiter>) {
     let mut passes: Vec<Pass> = Vec::new();
     let mut paused_until = Instant::now();
+    let mut check_at = Instant::now() + file_check::INTERVAL;
     loop {
         passes.retain(|pass| pass.log.upgrade().is_some_and(|log| !log.is_stopping()));
-        let next = passes.iter_mut().min_by_key(|pass| pass.due);
-        let due = next.as_ref().map(|pass| pass.due.max(paused_until));
-        match opened.recv_timeout(due.map_or(CYCLE_INTERVAL, |due| due.saturating_duration_since(Instant::now()))) {
-            Ok(log) => passes.push(Pass { log, cursor: ScrubCursor::default(), due: Instant::now() + INITIAL_DELAY }),
+        if check_at <= Instant::now() {
+            check_at = Instant::now() + file_check::INTERVAL;
+            passes.iter_mut().for_each(Pass::check_files);
+        }
+        let next = passes.iter_mut().min_by_key(|pass| pass.due).zip(limiter);
+        let next = next.filter(|(pass, _)| pass.due.max(paused_until) < check_at);
+        let due = next.as_ref().map_or(check_at, |(pass, _)| pass.due.max(paused_until));
+        match opened.recv_timeout(due.saturating_duration_since(Instant::now())) {
+            Ok((log, files)) => {
+                passes.push(Pass { log, files, cursor: ScrubCursor::default(), due: Instant::now() + INITIAL_DELAY });
+            }
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                let wait = next.and_then(|pass| pass.step(limiter)).unwrap_or_default();
-                paused_until = Instant::now() + wait;
+                if let Some((pass, limiter)) = next {
+                    let wait = pass.step(limiter).unwrap_or_default();
+                    paused_until = Instant::now() + wait;
+                }
             }
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
@@ -59,6 +72,12 @@ pub(super) fn run(opened: &mpsc::Receiver<Weak<OpenLog>>, limiter: &RateLimiter)
 }
 
 impl Pass {
+    fn check_files(&mut self) {
+        if let Some(log) = self.log.upgrade() {
+            log.with_files(|| self.files.run(&log));
+        }
+    }
+
     /// Verifies the next part of the log, and returns how long the rate limit requires to wait. Returns `None` if the
     /// log is closed.
     fn step(&mut self, limiter: &RateLimiter) -> Option<Duration> {

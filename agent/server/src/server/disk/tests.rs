@@ -63,7 +63,13 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     let (sender, mut done) = async_mpsc::unbounded_channel();
     let (workers, mut threads) = Workers::start(&Pace::new(0), "").expect("threads");
     let streams = StreamIndex::open(directory.path().join("streams"), 1);
-    let files = LogFiles { writer: opened.writer, reader: opened.reader, store: Err("no checkpoints".into()), streams };
+    let files = LogFiles {
+        writer: opened.writer,
+        reader: opened.reader,
+        store: Err("no checkpoints".into()),
+        streams,
+        paths: LogPaths::default(),
+    };
     let completions = Completions::new(move |event| drop(sender.send(event)));
     let (disk, writer) = Disk::start(files, workers, completions).expect("a thread");
     threads.push(writer);
@@ -103,7 +109,13 @@ fn more_busy_logs_than_threads_all_make_progress_in_order() {
         wal::create(&open(&folder), Meta::new([1; 16], NodeId::new(9).expect("not zero"))).expect("a log");
         let opened = resources.open(open(&folder), wal::Options::default()).expect("it opens");
         let streams = StreamIndex::open(folder.join("streams"), 1);
-        let files = LogFiles { writer: opened.writer, reader: opened.reader, store: Err("none".into()), streams };
+        let files = LogFiles {
+            writer: opened.writer,
+            reader: opened.reader,
+            store: Err("none".into()),
+            streams,
+            paths: LogPaths::default(),
+        };
         let log = Arc::new(Mutex::new((None::<Disk>, None::<Entry>)));
         let (shared, has_progressed) = (Arc::clone(&log), has_progressed.clone());
         let completions = Completions::new(move |event| {

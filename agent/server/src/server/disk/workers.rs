@@ -3,6 +3,7 @@
 //! The main log has a set of threads of its own, so that shards never delay it.
 
 use super::checkpoints::{self, CheckpointJob};
+use super::file_check::FileCheck;
 use super::open_log::OpenLog;
 use super::pace::{RateLimiter, Throttle};
 use super::readers::{self, PeerReadLimiters};
@@ -70,8 +71,8 @@ pub(in crate::server) struct Workers {
     pub(super) repairs: JobQueue,
     pub(super) removals: JobQueue,
     pub(super) checkpoints: mpsc::Sender<CheckpointJob>,
-    /// Adds a log to those that are scrubbed. No thread receives if scrubbing is disabled.
-    pub(super) scrubs: mpsc::Sender<Weak<OpenLog>>,
+    /// Adds a log to those whose files are checked and scrubbed.
+    pub(super) scrubs: mpsc::Sender<(Weak<OpenLog>, FileCheck)>,
     /// Limits the client reads, which run on the runtime's blocking threads.
     pub(super) searches: Arc<Semaphore>,
 }
@@ -82,9 +83,9 @@ impl Workers {
         let mut threads = Threads { pace, prefix, started: Vec::with_capacity(6) };
         let (checkpoints, checkpoint_jobs) = mpsc::channel();
         let (scrubs, logs) = mpsc::channel();
-        if pace.scrub_rate > 0 {
-            threads.spawn("scrub", Priority::Low, move |pace| scrubber::run(&logs, &pace.scrub))?;
-        }
+        threads.spawn("scrub", Priority::Low, move |pace| {
+            scrubber::run(&logs, (pace.scrub_rate > 0).then_some(&pace.scrub));
+        })?;
         threads.spawn("checkpoint", Priority::Low, move |pace| {
             checkpoints::serve(&checkpoint_jobs, &pace.snapshots, pace.scrub_rate > 0);
         })?;

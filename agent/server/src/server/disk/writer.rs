@@ -49,6 +49,14 @@ pub(super) enum WriterCommand {
     },
     /// Makes the next write start a segment.
     BeginSegment,
+    /// Makes each checkpoint marker of the next write start a segment.
+    BeginSegmentsAtMarkers,
+    /// Finds the segments whose records all precede this offset.
+    FindErasable {
+        first: u64,
+    },
+    /// Restores the files that were deleted while they were open.
+    RestoreFiles,
     /// Installs a repaired segment that has been verified.
     InstallRepair {
         id: u64,
@@ -184,7 +192,11 @@ impl LogWriter {
 
     /// Closes the log. That shows the next start that all writes were durable, so any damage found then is corruption
     /// and not an interrupted write. If closing fails, the next start recovers as after a crash.
-    pub(super) fn close(self) {
+    pub(super) fn close(mut self) {
+        // A file that was deleted since the last check would be lost for good.
+        if self.log.reader.check_names().unwrap_or(false) {
+            self.restore_files();
+        }
         if let Err(error) = self.writer.close() {
             log::warn!("the log could not be closed: {error}");
         }
@@ -319,6 +331,12 @@ impl LogWriter {
         match command {
             WriterCommand::Write(job) => self.push(job),
             WriterCommand::BeginSegment => self.queue.begin_segment(),
+            WriterCommand::BeginSegmentsAtMarkers => self.queue.begin_segments_at_configurations(),
+            WriterCommand::FindErasable { first } => match self.writer.find_erasable(first) {
+                Ok(found) => self.log.done.input(Input::Erasable(found)),
+                Err(error) => fatal("close a segment of the log", &error),
+            },
+            WriterCommand::RestoreFiles => self.restore_files(),
             WriterCommand::EndSegment { done } => {
                 let ended = self.writer.end_segment();
                 let _ = done.send(ended.map_err(|error| segment_repair::repair_failure(&error)));
@@ -354,6 +372,20 @@ impl LogWriter {
                 let _ = done.send(());
             }
             WriterCommand::Close => {}
+        }
+    }
+
+    /// Restores the files that were deleted while they were open. A failure is retried after the next check of the files.
+    fn restore_files(&mut self) {
+        loop {
+            match self.writer.restore_file() {
+                Ok(Some(name)) => self.log.done.input(Input::FileRestored(Ok(name))),
+                Ok(None) => return,
+                Err(error) if error.is_retriable() => {
+                    return self.log.done.input(Input::FileRestored(Err(error.to_string())));
+                }
+                Err(error) => fatal("restore a deleted file of the log", &error),
+            }
         }
     }
 

@@ -88,7 +88,8 @@ impl Core {
         }
 
         let Stores { checkpoints, catalog, shard_folders } = stored.stores;
-        let files = LogFiles { writer, reader, store: checkpoints, streams: log_folder::stream_index(data.path()) };
+        let (streams, paths) = (log_folder::stream_index(data.path()), log_folder::paths(data.path(), data.path()));
+        let files = LogFiles { writer, reader, store: checkpoints, streams, paths };
         let (events, completions) = mpsc::unbounded_channel();
         let pace = Pace::new(boot.options.scrub_bytes_per_second);
         let (main, threads) = start_main_disk(files, &pace, events.clone()).map_err(thread_failed)?;

@@ -192,9 +192,10 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             RequestKind::Workers { request, .. } => (Role::Append, Target::Workers(request)),
             RequestKind::Topics { request, .. } => match request {
                 TopicRequest::List { .. } => (Role::Read, Target::Public),
-                TopicRequest::Create { .. } | TopicRequest::Delete { .. } | TopicRequest::Kafka(_) => {
-                    (Role::Admin, Target::Cluster)
-                }
+                TopicRequest::Create { .. }
+                | TopicRequest::Delete { .. }
+                | TopicRequest::Kafka(_)
+                | TopicRequest::Rebuild { .. } => (Role::Admin, Target::Cluster),
             },
             RequestKind::ChangeServices { request } | RequestKind::ChangeInstances { request } => {
                 match decode_service_request(request)? {

@@ -291,6 +291,7 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         RequestKind::SavedState,
         topics(TopicRequest::Create { name: name(), options: TopicOptions::new(1), nonce: [0; 16] }),
         topics(TopicRequest::Delete { name: name(), first_shard: 1 }),
+        topics(TopicRequest::Rebuild { agent: name(), shard: None }),
         RequestKind::Keep { ask: RetentionRequest::Trim { before: 1 }, timeout_ms },
         RequestKind::Autopilot { ask: AutopilotRequest::Config { set: vec![(name(), name())] }, timeout_ms },
         RequestKind::Tags {

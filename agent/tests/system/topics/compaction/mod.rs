@@ -1,6 +1,7 @@
 //! Tests of compacted topics. `kafka::delivery` crosses them with all writers, and the simulator strikes their rounds.
 
 mod black_box;
+mod gaps;
 mod readers;
 
 use crate::harness::api::{API, Api, addr_in};

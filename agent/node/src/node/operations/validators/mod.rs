@@ -9,6 +9,7 @@ pub(super) mod forget;
 mod holders;
 pub(super) mod kafka;
 pub(super) mod leave;
+pub(super) mod rebuild;
 pub(super) mod remove;
 pub(super) mod retirement;
 pub(super) mod roles;

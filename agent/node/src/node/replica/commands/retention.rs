@@ -6,6 +6,7 @@ use crate::machine::internal_command::{Hold, InternalCommand, StreamRetention};
 use crate::machine::pins::PinOwner;
 use crate::machine::retention::{HOLDS_MAX, STREAM_POLICIES_MAX};
 use crate::node::failures::{not_applied, unlisted_variant};
+use crate::node::replica::log::oldest_record::is_deleted_by;
 use crate::node::replica::log::{RetentionChange, retention_status};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{Code, Failure};
@@ -72,13 +73,16 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
                 let what = format!("offset {before} does not exist yet; the next record gets {next}");
                 return refused(Code::NotFound, what, "give an offset up to that");
             }
-            if *before <= retention.first() {
+            let first = cx.state.pins.clamp(*before);
+            let (Some(has_records), Some(deletes)) = (is_deleted_by(cx, *before), is_deleted_by(cx, first)) else {
+                return Verdict::Wait;
+            };
+            if !has_records {
                 return done();
             }
-            if let Some((pin, owner)) = cx.state.pins.lowest().filter(|(pin, _)| *pin <= retention.first()) {
+            if let Some((pin, owner)) = cx.state.pins.lowest().filter(|_| !deletes) {
                 return Verdict::IfLeading(Err(stopped_at_pin(*before, pin, owner)));
             }
-            let first = cx.state.pins.clamp(*before);
             let holds = retention.holds().filter(|hold| hold.until_us > clock_us && hold.from < first);
             if let Some(hold) = holds.min_by_key(|hold| hold.from) {
                 let what = format!("{} still needs the records from offset {} on", printable(&hold.name), hold.from);

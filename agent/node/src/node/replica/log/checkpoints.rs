@@ -149,6 +149,11 @@ impl Checkpoints {
         self.pending.is_some()
     }
 
+    /// Returns whether all checkpoints that were due are saved.
+    pub(super) fn is_settled(&self) -> bool {
+        self.pending.is_none() && !self.is_saving && self.save_error.is_none()
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.save_error.is_some()
     }
@@ -329,6 +334,8 @@ impl Checkpoints {
 
     /// Records corrupt checkpoint files. A replacement is saved as soon as there are new entries.
     pub(crate) fn damaged(&mut self, cx: &mut Context, retained: Vec<LogIndex>, damaged: &[RejectedCheckpoint]) {
+        // If the newest file is among them, its state can be saved again without new entries.
+        self.saved = retained.last().copied().unwrap_or_default();
         self.retained = retained;
         for one in damaged {
             cx.note(Level::Warn, one.to_string());

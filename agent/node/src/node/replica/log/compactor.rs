@@ -13,9 +13,10 @@ use crate::node::host::Host;
 use crate::node::io::{Level, Output};
 use bytes::Bytes;
 use quorate_protocol::compaction::Compaction;
+use quorate_protocol::levels::LEVEL_POSTPONED_ROUNDS;
 use quorate_protocol::units;
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{LogIndex, Mono, Now, Term};
+use quorate_raft::{LogIndex, Mono, Now, Term, mutant};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -54,6 +55,8 @@ struct Running {
     /// The live records that are not proposed yet, once the scan has ended.
     remaining: Size,
     is_skipped: bool,
+    /// Whether the scan has found records to erase.
+    erases: bool,
     entries: VecDeque<(Carry, Bytes)>,
 }
 
@@ -107,8 +110,14 @@ impl Compactor {
     }
 
     fn next_step(&mut self, host: &Host, cx: &mut Context, now: Now, settings: Compaction) -> Option<RoundStep> {
-        if let Some(Running { marker, remaining, .. }) = self.running {
-            return Some(RoundStep::Skip { marker, live: remaining });
+        if let Some(Running { marker, remaining: live, erases, .. }) = self.running {
+            let is_postponed =
+                erases && cx.state.registry.level() >= LEVEL_POSTPONED_ROUNDS && !mutant!(SkipRestartsLag);
+            return Some(if is_postponed {
+                RoundStep::Postpone { marker, live }
+            } else {
+                RoundStep::Skip { marker, live }
+            });
         }
         let (next, clock_us) = (cx.state.log.next_offset(), cx.lease_clock.us());
         self.idle_since.take_if(|(offset, _)| *offset != next);
@@ -148,7 +157,15 @@ impl Compactor {
             let job = Some(Box::new(Job::new(&cx.state, round)));
             let (remaining, entries) = Default::default();
             self.running
-                .insert(Running { marker, token: cx.token(), job, remaining, is_skipped: false, entries })
+                .insert(Running {
+                    marker,
+                    token: cx.token(),
+                    job,
+                    remaining,
+                    is_skipped: false,
+                    erases: false,
+                    entries,
+                })
                 .read_ahead(cx);
         }
     }
@@ -190,8 +207,9 @@ impl Compactor {
         assert!(running.job.is_none(), "two copies of the job would carry the same records");
         running.job = Some(job);
         match result {
-            JobResult::Scanned { live, is_worthwhile } => {
-                (running.remaining, running.is_skipped) = (live, !is_worthwhile)
+            JobResult::Scanned { live, is_worthwhile, erases } => {
+                running.remaining = live;
+                (running.is_skipped, running.erases) = (!is_worthwhile, erases);
             }
             JobResult::Carried(entries) => entries.into_iter().for_each(|entry| running.enqueue(entry)),
             JobResult::Failed(why) => return self.fail(cx, now, why),

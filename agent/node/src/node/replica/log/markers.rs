@@ -9,6 +9,8 @@
 use super::checkpoints::Checkpoints;
 use super::expiry::Expiry;
 use super::holders::{holders, is_overridden};
+use super::oldest_record;
+use super::trim_requests::TrimRequests;
 use crate::machine::checkpoint_marker::CheckpointMarker;
 use crate::machine::internal_command::{self, InternalCommand};
 use crate::node::context::Context;
@@ -26,6 +28,8 @@ use std::time::Duration;
 const EXPIRE_AFTER_US: u64 = 5_000_000;
 /// The minimum interval between checkpoint markers, and between retention commands.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The time within which all members have erased the records of an operator's trim, even if they save slowly.
+const TRIM_DURATION: Duration = Duration::from_secs(30);
 /// While a member needs a snapshot, the leader triggers a new checkpoint this long after the last one, in microseconds.
 /// It does so with a checkpoint marker entry, because the member can install only a checkpoint that a majority has
 /// saved.
@@ -68,11 +72,12 @@ struct Expired {
 #[derive(Debug, Default)]
 pub(crate) struct MarkerScheduler {
     pub(super) expiry: Expiry,
+    pub(super) trim_requests: TrimRequests,
     pub(super) is_wanted_by_compaction: bool,
     marker_in_flight: Option<u64>,
     not_before: Mono,
-    /// Whether the last marker was an operator's trim, whose files are deleted regardless of the checkpoint's cost.
-    follows_trim: bool,
+    /// The files of an operator's trim are deleted regardless of the checkpoints' cost. This is when that time ends.
+    follows_trim_until: Mono,
     /// If disks were full at the last marker, the time since which they had been.
     full_since: Option<Mono>,
     /// The ticket of the uncommitted retention command, and the first offset that the command sets. A checkpoint marker
@@ -118,12 +123,16 @@ impl MarkerScheduler {
         let snapshot_needs_marker = cx.state.pins.has_machines()
             && cx.leading.no_space_since > self.full_since
             && retention.since_milestone().is_none_or(|(_, records)| records > 0);
+        let ignores_cost = now.mono < self.follows_trim_until || retention.policy().is_off();
+        // An age limit is a deadline for erasing records.
+        let may_erase = is_affordable || ignores_cost || retention.policy().age_us.is_some();
         let is_due = requested.is_some()
             || snapshot_needs_marker
             || self.is_wanted_by_compaction
             || checkpoints.is_due(host, cx, 1)
             || is_affordable && retention.wants_milestone(time, lease_clock_us)
-            || (is_affordable || self.follows_trim || retention.policy().is_off()) && trim_needs_marker(cx)
+            || (is_affordable || ignores_cost) && trim_needs_marker(cx)
+            || may_erase && self.trim_requests.wants_marker(cx, now.mono)
             || member_needs_marker(host, cx, checkpoints.next_bytes(cx));
         let RetentionChange { first, policy } = requested.unwrap_or_default();
         // This entry may carry a new retention policy. If so, the entry must not also delete records that expired under
@@ -131,7 +140,10 @@ impl MarkerScheduler {
         let expired =
             if policy.is_some() { Expired::default() } else { self.expired(cx, now, time, is_due || is_exact_due) };
         if is_due || is_affordable && expired.at_marker.is_some() || !uses_commands && expired.exact.is_some() {
-            (self.follows_trim, self.full_since) = (first.is_some(), cx.leading.no_space_since);
+            self.full_since = cx.leading.no_space_since;
+            if first.is_some() {
+                self.follows_trim_until = now.mono.after(TRIM_DURATION);
+            }
             let first = first.max(expired.at_marker).max(expired.exact);
             return Some(self.marker(host, cx, now, (time, timestamp), RetentionChange { first, policy }));
         }
@@ -151,7 +163,8 @@ impl MarkerScheduler {
                 false => None,
             };
             // Pins apply even when disks are full.
-            let allowed = |first| Some(cx.state.pins.clamp(unheld(first)?)).filter(|first| *first > retention.first());
+            let deletes = |first: &u64| oldest_record::is_deleted_by(cx, *first) == Some(true);
+            let allowed = |first| Some(cx.state.pins.clamp(unheld(first)?)).filter(deletes);
             Expired { at_marker: at_marker.and_then(allowed), exact: exact.and_then(allowed) }
         };
         let expired = with(self.consumed);

@@ -7,10 +7,13 @@ mod checkpoints;
 mod compactor;
 mod deletion_scan;
 mod divergence;
+mod erasure;
 mod expiry;
 mod first_election;
 mod holders;
+mod lost_files;
 mod markers;
+pub(super) mod oldest_record;
 mod repair;
 mod repair_server;
 mod replication;
@@ -20,6 +23,7 @@ mod snapshots;
 mod stalled_copies;
 mod state_hashes;
 mod tail_cache;
+mod trim_requests;
 mod trimming;
 mod writes;
 
@@ -30,7 +34,7 @@ use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::log::LogMachine;
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::{Level, RepairFailed};
+use crate::node::io::{Class, Level, RepairFailed};
 use crate::node::message::{ChainPoint, RaftMessage, RepairResponse};
 use crate::node::state_message::StateMessage;
 use apply::Apply;
@@ -39,17 +43,20 @@ use checkpoints::Checkpoints;
 use compactor::Compactor;
 use deletion_scan::DeletionScan;
 use divergence::DivergenceCheck;
+use erasure::Erasure;
 use first_election::FirstElection;
 pub(crate) use holders::retention_status;
+use lost_files::LostFiles;
 use markers::{DueEntry, MarkerScheduler};
 pub(crate) use markers::{RetentionChange, overdue};
-use quorate_raft::wal::{DamagedRange, Entry, EntryHeader, EntryKind, Repaired, Start};
-use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position, Term, Wall, mutant};
+use quorate_protocol::levels::LEVEL_TRIM_POINTS;
+use quorate_raft::wal::{DamagedRange, Entry, EntryHeader, EntryKind, Erasable, Repaired, Start};
+use quorate_raft::{Input, LogIndex, NodeId, Now, Outcome, PersistTicket, Term, Wall, mutant};
 use repair::Repair;
 use repair_server::RepairServer;
 use replication::Replication;
 use reset::LogResets;
-use snapshots::Snapshots;
+use snapshots::{Snapshots, send_state_message};
 use stalled_copies::StalledCopies;
 use state_hashes::Report;
 use trimming::Trimming;
@@ -65,8 +72,10 @@ pub(crate) struct Log {
     pub(crate) divergence: DivergenceCheck,
     pub(crate) snapshots: Snapshots,
     pub(crate) stalled_copies: StalledCopies,
+    pub(crate) lost_files: LostFiles,
     markers: MarkerScheduler,
     trimming: Trimming,
+    erasure: Erasure,
     compactor: Compactor,
     /// The current term, and the scan that belongs to it.
     deletion_scan: (Term, DeletionScan),
@@ -75,8 +84,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Creates the component for a recovered log. `start` is the position before the first retained entry.
-    pub(crate) fn new(start: Position, last: Option<EntryHeader>) -> Self {
+    /// Creates the component for a recovered log. `start` describes the entry before the first retained one.
+    pub(crate) fn new(start: Start, last: Option<EntryHeader>) -> Self {
         Self {
             replication: Replication::new(last),
             apply: Apply::default(),
@@ -87,7 +96,9 @@ impl Log {
             snapshots: Snapshots::default(),
             stalled_copies: StalledCopies::default(),
             markers: MarkerScheduler::default(),
-            trimming: Trimming::new(start.index),
+            lost_files: LostFiles::default(),
+            trimming: Trimming::new(start),
+            erasure: Erasure::default(),
             compactor: Compactor::default(),
             deletion_scan: Default::default(),
             resets: LogResets::default(),
@@ -130,9 +141,10 @@ impl Log {
     }
 
     /// Returns whether a component waits for the time to retry, or for a timeout.
-    pub(super) fn needs_watching(&self) -> bool {
+    pub(super) fn needs_watching(&self, cx: &Context) -> bool {
+        let is_erasing = self.erasure.is_pending(self.first_offset(cx)) || self.lost_files.problem().is_some();
         let waits = self.checkpoints.has_failed() || self.repair.has_damage() || self.resets.has_candidate();
-        waits || self.trimming.waits_for_member() || self.compactor.has_work_soon
+        waits || is_erasing || self.trimming.waits_for_member() || self.compactor.has_work_soon
     }
 
     /// Processes the pending outputs of the Raft core.
@@ -189,7 +201,11 @@ impl Log {
     /// Routes the result of a log read to the component that requested it: a search for expired or deleted records, the
     /// repair or catch-up of a peer, or the state machines.
     pub(crate) fn fetched(&mut self, host: &Host, cx: &mut Context, now: Now, token: u64, entries: Vec<Entry>) {
+        if self.markers.trim_requests.take_read(token) {
+            return self.add_trim_point(host, cx, now, &entries);
+        }
         if self.markers.expiry.fetched(cx, now, token, &entries)
+            || oldest_record::fetched(cx, now, token, &entries)
             || self.deletion_scan.1.fetched(cx, now, self.trimming.last_trimmed(), token, &entries)
         {
             return;
@@ -231,12 +247,49 @@ impl Log {
         }
         self.stalled_copies.tick(host, cx, now);
         self.snapshots.tick(host, cx, now, self.trimming.last_trimmed());
-        self.resets.tick(host, cx, now, self.trimming.last_trimmed());
+        self.resets.tick(host, cx, now, self.trimming.start());
+        self.lost_files.tick(now.mono);
         self.compactor.tick(cx);
         // A round reads the records that were there at its start, even if they expire meanwhile.
         let is_read = self.is_compacting() && !cx.disk.is_low() && cx.state.keep.base().is_none();
         if !is_read {
             self.trimming.tick(host, cx, now, self.checkpoints.retained(), self.repair.trimmed_by_peer());
+            self.erase(host, cx, now);
+        }
+    }
+
+    /// Asks the leader for a trim point or a marker, if only that keeps a segment without retained records on this disk.
+    fn erase(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        let first = self.first_offset(cx);
+        let Some(last) = self.erasure.tick(cx, now.mono, first, self.trimming.last_trimmed()) else { return };
+        let is_ready = self.checkpoints.is_settled() && !cx.applied.lacks_state && cx.applied.halted.is_none();
+        if !is_ready
+            || self.trimming.is_possible_after(cx, last, self.checkpoints.retained())
+            || mutant!(ErasureNotRequested)
+        {
+            return;
+        }
+        let applied = cx.applied.index;
+        match cx.raft.leader().map(NodeId::get) {
+            _ if cx.raft.is_leader() => self.markers.trim_requests.handle(cx, now.mono, last, applied),
+            Some(leader) if host.supports(leader) >= Some(LEVEL_TRIM_POINTS) => {
+                send_state_message(host, cx, leader, Class::Peer, StateMessage::WantsTrim { last, applied });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn erasable_found(&mut self, cx: &mut Context, now: Now, found: Erasable) {
+        self.erasure.found(now.mono, found);
+        cx.request_tick(now);
+    }
+
+    /// On the leader, proposes a trim point between the two `entries`.
+    fn add_trim_point(&mut self, host: &Host, cx: &mut Context, now: Now, entries: &[Entry]) {
+        if let Some(end) = trim_requests::segment_end(cx, entries) {
+            let payload = internal_command::encode(cx.lease_clock.us(), &[InternalCommand::SegmentEnd(end)]);
+            let ticket = cx.token();
+            self.propose(host, cx, now, ticket, (EntryKind::Normal, payload, 0));
         }
     }
 
@@ -310,6 +363,9 @@ impl Log {
         requested: Option<RetentionChange>,
     ) -> bool {
         self.advance_compaction(host, cx, now);
+        if cx.compaction().is_some() {
+            oldest_record::search(cx);
+        }
         let timestamp = self.replication.time(host, cx, now);
         // While the present is unknown, records expire only by the lease clock.
         let time =
@@ -397,12 +453,17 @@ impl Log {
                 self.trimming.announced(cx, node, &beginning.place);
                 self.resets.handle_announcement(host, cx, now, node, beginning);
             }
+            StateMessage::WantsTrim { last, applied } if cx.is_in_configuration(node) => {
+                self.markers.trim_requests.handle(cx, now.mono, last, applied);
+                cx.request_tick(now);
+            }
             StateMessage::Confirm { place } => LogResets::handle_confirm_request(host, cx, node, place),
             StateMessage::Confirmed { index, holds } => self.resets.confirmed(host, cx, now, node, index, holds),
             // Nothing to do here. This `Running` message, a report of the lease clock, is not from the leader and so is
             // ignored. The `leadership` module handles `Take`, the request to accept entries despite a full disk.
             // It also handles `SnapshotSpace` and `Unreachable`.
             StateMessage::Running { .. }
+            | StateMessage::WantsTrim { .. }
             | StateMessage::Take { .. }
             | StateMessage::SnapshotSpace { .. }
             | StateMessage::Unreachable { .. } => {}

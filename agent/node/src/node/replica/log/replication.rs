@@ -290,7 +290,10 @@ impl Replication {
             self.has_forbidden_older = true;
             cx.emit(Output::ForbidOlder);
         }
-        if append.iter().any(|entry| needs_new_segment(cx, entry)) {
+        // Any marker of a compacted shard can become the boundary of a round, which must erase everything before it.
+        if cx.compaction().is_some() && append.iter().any(|entry| marker_of(entry).is_some()) {
+            cx.emit(Output::BeginSegmentsAtMarkers);
+        } else if append.iter().any(|entry| needs_new_segment(cx, entry)) {
             cx.emit(Output::BeginSegment);
         }
         self.writes.begin(now.mono, persist.ticket, !append.is_empty(), truncate_from.is_some());
@@ -506,16 +509,17 @@ fn needs_level_3(entry: &Entry) -> bool {
     }
 }
 
-/// Returns whether `entry` is a checkpoint marker after which a trim must free all space: the disk is low, the shard is
-/// compacted, or no record remains. Only whole segments are deleted, and never the one that has the marker.
+fn marker_of(entry: &Entry) -> Option<CheckpointMarker> {
+    let payload = (entry.header().kind == EntryKind::Configuration).then(|| entry.payload())?;
+    CheckpointMarker::of(&payload).ok().flatten()
+}
+
+/// Returns whether `entry` is a checkpoint marker after which a trim must free all space: the disk is low, or no record
+/// remains. Only whole segments are deleted, and never the one that has the marker.
 fn needs_new_segment(cx: &Context, entry: &Entry) -> bool {
-    let header = entry.header();
-    header.kind == EntryKind::Configuration
-        && CheckpointMarker::of(&entry.payload()).ok().flatten().is_some_and(|marker| {
-            cx.disk.is_low()
-                || cx.compaction().is_some() && header.base_offset > 0
-                || marker.first.unwrap_or(cx.state.keep.first()) >= header.base_offset.max(1)
-        })
+    marker_of(entry).is_some_and(|marker| {
+        cx.disk.is_low() || marker.first.unwrap_or(cx.state.keep.first()) >= entry.header().base_offset.max(1)
+    })
 }
 
 /// Checks that the message's entries belong to this log, chain to each other, and chain to the preceding local entry.

@@ -20,7 +20,8 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level, LogReset, Output};
 use crate::node::message::PeerMessage;
 use crate::node::state_message::{LogStart, StateMessage};
-use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
+use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_TRIM_POINTS};
+use quorate_raft::wal::Start;
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,8 +58,8 @@ impl LogResets {
     }
 
     /// Resends the announcements of a trim point (the start of a new log) and the requests to confirm one. Resets the
-    /// local log once the trim point is confirmed. `last_trimmed` is the last entry trimmed from this disk.
-    pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, last_trimmed: LogIndex) {
+    /// local log once the trim point is confirmed. `start` is the last entry trimmed from this disk.
+    pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, start: Start) {
         if self.candidate.as_ref().is_some_and(|candidate| !is_behind_trim_point(cx, &candidate.log_start.place)) {
             self.candidate = None;
             self.silent_since.clear();
@@ -67,7 +68,7 @@ impl LogResets {
         if now.mono >= self.resend_at {
             self.resend_at = now.mono.after(RESEND_INTERVAL);
             self.request_confirmations(host, cx, now);
-            announce(host, cx, last_trimmed);
+            announce(host, cx, start);
         }
     }
 
@@ -114,9 +115,14 @@ impl LogResets {
         let (index, retention) = (trim_point.index(), &cx.state.keep);
         let is_known =
             retention.places().next().is_some_and(|oldest| oldest.index() <= index) && cx.applied.index >= index;
-        let is_match = retention.place_at(index) == Some(&trim_point);
+        let own = retention.place_at(index).map(TrimPoint::start);
+        let is_match = own == Some(trim_point.start());
+        // A point between two markers is added by a later entry, which this agent may not have applied yet.
+        let before = trim_point.before;
+        let may_be_added = own.is_none() && cx.raft.term_at(before.index).is_none_or(|term| term == before.term);
+        let may_be_added = may_be_added && !(cx.raft.knows_commit() && cx.is_applied() && !cx.disk.is_low());
         // Stay silent if the applied state does not cover the trim point.
-        if is_known && !cx.applied.lacks_state {
+        if is_known && !may_be_added && !cx.applied.lacks_state {
             send_state_message(host, cx, node, Class::Peer, StateMessage::Confirmed { index, holds: is_match });
         }
     }
@@ -199,7 +205,8 @@ impl LogResets {
 
 /// On the leader, announces the latest trim point, a position at which a member's log can start anew. The recipients
 /// are the members that need entries which are already trimmed, and those whose disk is full.
-fn announce(host: &Host, cx: &mut Context, last_trimmed: LogIndex) {
+fn announce(host: &Host, cx: &mut Context, start: Start) {
+    let last_trimmed = start.position.index;
     // The trim point comes from the applied state and is therefore committed. So the leader can announce it even if the
     // lagging members are needed for a quorum and nothing new can be committed.
     let is_trimmed = cx.state.keep.disk_start().is_some() || last_trimmed > LogIndex::ZERO;
@@ -214,6 +221,9 @@ fn announce(host: &Host, cx: &mut Context, last_trimmed: LogIndex) {
     let latest = latest.filter(|trim_point| trim_point.before.index >= last_trimmed);
     let trim_point =
         latest.or_else(|| cx.state.keep.places().find(|trim_point| trim_point.before.index == last_trimmed)).copied();
+    // A point between two markers is added by a later entry, which that state may lack too.
+    let has_added_points = cx.state.registry.level() >= LEVEL_TRIM_POINTS && !mutant!(RestoredLogNotAnnounced);
+    let trim_point = trim_point.or_else(|| has_added_points.then(|| TrimPoint::at(start)));
     let (Some(trim_point), Some(log_id)) = (trim_point, cx.log_id) else { return };
     let configuration = cx.raft.configuration();
     let message = StateMessage::Behind(LogStart {

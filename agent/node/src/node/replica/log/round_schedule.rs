@@ -67,13 +67,14 @@ impl Schedule<'_> {
             return None;
         }
         let last = state.last;
-        let has_changed = point.offset > last.marker.offset || first > last.first;
+        let has_changed = point.offset > last.marker.offset || first > last.first || state.postponed_since_us.is_some();
+        let lag_since_us = state.postponed_since_us.unwrap_or(last.marker.lease_clock_us);
         let is_requested = state.requested.is_some_and(|request| has_changed || request < point.index);
         let is_full = self.cx.leading.no_space.is_some() && !mutant!(FullDisksStopRounds);
         let growth_min = last.live.bytes + GROWTH_BYTES_MIN.min(self.host.options.checkpoint_bytes);
         if is_requested || self.purge_before() > state.base.plan.purge_before {
             Some(Trigger::Required)
-        } else if has_changed && (is_full || self.has_passed(self.settings.max_lag, last.marker.lease_clock_us)) {
+        } else if has_changed && (is_full || self.has_passed(self.settings.max_lag, lag_since_us)) {
             Some(Trigger::Overdue)
         } else {
             (point.bytes.saturating_sub(last.marker.bytes) >= growth_min).then_some(Trigger::Size)

@@ -27,7 +27,7 @@ const WAITING_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Trimming {
     /// The last entry that was trimmed from this disk.
-    last_trimmed: LogIndex,
+    start: Start,
     /// Recent trim points (positions at which the log can be trimmed) that this disk has not used yet, oldest first.
     /// Trimming to a point requires two later checkpoints on this disk. By then the replicated state has often dropped
     /// the point, so it is remembered here. Each comes with the entry that those checkpoints must include.
@@ -48,10 +48,10 @@ impl Trimming {
         self.waits_for_member
     }
 
-    /// Creates the state for a log that starts after the entry `last_trimmed`.
-    pub(crate) fn new(last_trimmed: LogIndex) -> Self {
+    /// Creates the state for a log that starts after the entry `start`.
+    pub(crate) fn new(start: Start) -> Self {
         Self {
-            last_trimmed,
+            start,
             waiting: Vec::new(),
             member_progress: BTreeMap::new(),
             restarting: BTreeMap::new(),
@@ -62,7 +62,25 @@ impl Trimming {
 
     /// Returns the last entry that was trimmed from this disk.
     pub(crate) fn last_trimmed(&self) -> LogIndex {
-        self.last_trimmed
+        self.start.position.index
+    }
+
+    pub(super) fn start(&self) -> Start {
+        self.start
+    }
+
+    /// Returns whether a trim point and the checkpoints in `saved` allow a trim after the entry `last`.
+    pub(super) fn is_possible_after(&self, cx: &Context, last: LogIndex, saved: &[LogIndex]) -> bool {
+        let [.., older, _] = *saved else { return false };
+        self.starts(cx, older).any(|start| (last..older).contains(&start.position.index))
+    }
+
+    /// Returns the starts that keep all readable records, if the checkpoint at `checkpoint_index` is used.
+    fn starts(&self, cx: &Context, checkpoint_index: LogIndex) -> impl Iterator<Item = Start> {
+        let first = self.first_offset(cx);
+        let known = cx.state.keep.places().take_while(move |point| first > 0 && point.next_offset <= first);
+        let waiting = self.waiting.iter().filter(move |(_, included)| *included <= checkpoint_index);
+        known.map(TrimPoint::start).chain(waiting.map(|(start, _)| *start))
     }
 
     /// Returns the first offset that readers of this agent may request.
@@ -121,14 +139,10 @@ impl Trimming {
         // This or the next leader must still read the deleted entries that no report covers.
         let can_wait = waits && !is_urgent && cx.leading.no_space_since.is_none();
         let needed = cx.state.keep.deletions.unreported.filter(|_| can_wait).unwrap_or(u64::MAX);
-        let known =
-            cx.state.keep.places().take_while(|trim_point| trim_point.next_offset <= first).map(TrimPoint::start);
-        let waiting = self.waiting.iter().filter(|(_, included)| *included <= checkpoint_index);
-        let all = known
-            .filter(|_| first > 0)
-            .chain(waiting.map(|(start, _)| *start))
-            .filter(|start| start.next_offset <= needed && can_trim_to(start.position.index));
-        let Some(start) = all.max_by_key(|start| start.position.index).filter(|s| s.position.index > self.last_trimmed)
+        let all = self.starts(cx, checkpoint_index);
+        let all = all.filter(|start| start.next_offset <= needed && can_trim_to(start.position.index));
+        let Some(start) =
+            all.max_by_key(|start| start.position.index).filter(|s| s.position.index > self.last_trimmed())
         else {
             return;
         };
@@ -146,19 +160,19 @@ impl Trimming {
     /// Deletes the entries up to `start`. After a restart, the checkpoint at `checkpoint_index` replaces them.
     fn trim(&mut self, cx: &mut Context, now: Now, start: Start, checkpoint_index: LogIndex) {
         let last_trimmed = start.position.index;
-        assert!(last_trimmed > self.last_trimmed, "the log would start at a deleted entry");
+        assert!(last_trimmed > self.last_trimmed(), "the log would start at a deleted entry");
         assert!(last_trimmed < checkpoint_index, "no checkpoint covers the entries that would be deleted");
         // Raft ignores a trim beyond these, and would then ask the disk for deleted entries.
         assert!(last_trimmed <= cx.raft.committed(), "uncommitted entries would be deleted");
         assert!(last_trimmed <= cx.raft.durable(), "the log would start after its durable end");
-        self.last_trimmed = last_trimmed;
+        self.start = start;
         self.waiting.retain(|(later, _)| later.position.index > last_trimmed);
         cx.raft.handle(now, Input::Begin { after: last_trimmed });
         cx.emit(Output::Begin(start));
     }
 
     fn remember(&mut self, retention: &RetentionState) {
-        let newest = self.waiting.last().map_or(self.last_trimmed, |(start, _)| start.position.index);
+        let newest = self.waiting.last().map_or(self.last_trimmed(), |(start, _)| start.position.index);
         let Some(point) = retention.disk_start().filter(|point| point.before.index > newest) else { return };
         if self.waiting.len() < WAITING_MAX {
             self.waiting.push((point.start(), retention.base().map_or(point.index(), |base| base.sealed_at)));
@@ -180,7 +194,7 @@ impl Trimming {
             self.restarting.entry(*node).or_insert(now.mono);
         }
         if self.restarting.values().any(|since| now.mono.since(*since) < RESTART_GRACE) {
-            return self.last_trimmed;
+            return self.last_trimmed();
         }
         // Do not wait for a member with a full disk. Such a member makes no progress until the leader has trimmed past
         // that member's last entry, which makes the member reset its own log.

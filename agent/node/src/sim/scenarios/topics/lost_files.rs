@@ -11,7 +11,13 @@ use quorate_protocol::topics::ReplicaProblemKind;
 impl World {
     /// Waits until `observer` lists a problem of this kind with the folder of `shard` on `agent`.
     #[track_caller]
-    fn wait_for_problem(&mut self, observer: usize, agent: usize, shard: ShardKey, kind: ReplicaProblemKind) {
+    pub(super) fn wait_for_problem(
+        &mut self,
+        observer: usize,
+        agent: usize,
+        shard: ShardKey,
+        kind: ReplicaProblemKind,
+    ) {
         let expected = (self.machines[agent].name.clone(), shard.number, kind);
         self.wait_for("the problem is listed", TIMEOUT_US, |w| {
             let lists = |w: &mut Self| {

@@ -3,12 +3,14 @@
 mod broken_links;
 mod creation;
 mod deletion;
+mod erasure;
 mod false_alarms;
 mod isolation;
 mod leadership;
 mod lost_files;
 mod moves;
 mod placement;
+mod rebuild;
 mod rest;
 
 use super::plan;

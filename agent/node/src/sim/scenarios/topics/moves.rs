@@ -24,7 +24,7 @@ impl World {
         self.checker.catalog().shards[&shard.number].is_moving()
     }
 
-    fn lose_replica(&mut self, agent: usize, shard: ShardKey) {
+    pub(super) fn lose_replica(&mut self, agent: usize, shard: ShardKey) {
         let shard = shard_files::list(&self.machines[agent].disk).range(..shard).count();
         self.act(&Action::LoseShardFolder { agent, shard, down_us: 100 * MS });
     }
