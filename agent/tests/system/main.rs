@@ -23,6 +23,7 @@ mod library;
 mod manual;
 mod membership;
 mod outcomes;
+mod procedures;
 mod records;
 mod replication;
 mod services;

@@ -6,9 +6,9 @@ use quorate_protocol::api::RetentionRequest;
 use quorate_protocol::record::Record;
 use quorate_protocol::topics::TopicOptions;
 
-const TOPIC: &str = "settled";
+pub(super) const TOPIC: &str = "settled";
 /// With this many shards, the share of a new agent is at least one replica, also beside five others.
-pub(in crate::cli::tools::torture) const NEW_SHARDS: u32 = 3;
+pub(crate) const NEW_SHARDS: u32 = 3;
 
 /// Creates a topic, and appends a record to each shard. Then trims those, because a log without records is the hardest
 /// to copy.

@@ -2,7 +2,10 @@
 //!
 //! Every fault of a run is healed, so nothing is exempt. The check adds a topic and an agent, and therefore follows the
 //! comparison of the replicas. [`Load::probe`](super::load::Load::probe) checks earlier that ready agents serve.
+//!
+//! The system tests of `procedures` include the submodules, which therefore use nothing else of this program.
 
+mod addresses;
 mod growth;
 mod stability;
 mod steps;
@@ -13,10 +16,9 @@ use super::fleet::Fleet;
 use super::watch::StatusMonitor;
 use crate::cli::output::CliError;
 use crate::cli::tools::timeline::Timeline;
-use quorate_client::client::Client;
 use serde::Serialize;
 use std::time::Duration;
-use steps::{eventually, failed};
+use steps::eventually;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default of `flap_window`. A run with a topic shortens it while faults are injected.
@@ -64,9 +66,11 @@ pub(super) async fn check(
     narrator.wait("creating a topic");
     let topic = eventually(async || growth::fill_topic(&clients[0]).await).await;
     narrator.wait("checking that leaders and voters stay");
-    let stable = stability::wait(watch, &clients[0], span).await;
+    let stable = stability::wait(async || watch.of(watch.leader()?), &clients[0], span).await;
     narrator.wait("checking the addresses");
-    let addresses = eventually(async || check_addresses(fleet, &clients).await).await;
+    let agents = directory.public.iter().enumerate().map(|(agent, addr)| (fleet.name(agent).to_owned(), addr.clone()));
+    let agents: Vec<_> = agents.collect();
+    let addresses = eventually(async || addresses::check(&agents, &clients).await).await;
     narrator.wait("adding an agent");
     directory.configure(&[("stabilization", "0s")]).await?;
     let newcomer = directory.operator_at(&fleet.start_newcomer()?, REQUEST_TIMEOUT)?;
@@ -80,21 +84,4 @@ pub(super) async fn check(
         stable_ms: stable.map_or(0, |time| time.as_millis() as u64),
         logs_copied: copied.unwrap_or(0),
     })
-}
-
-/// Checks that each agent lists each agent as alive, at its advertised address and no other.
-async fn check_addresses(fleet: &Fleet, clients: &[Client]) -> Result<(), String> {
-    for (at, client) in clients.iter().enumerate() {
-        let observer = fleet.name(at);
-        let members = client.members().await.map_err(failed(&format!("{observer} lists no members")))?;
-        for (agent, addr) in fleet.directory.public.iter().enumerate() {
-            let name = fleet.name(agent);
-            let alive = members.iter().filter(|member| member.name == name && member.state == "alive");
-            let listed: Vec<_> = alive.map(|member| &member.addr).collect();
-            if listed != [addr] {
-                return Err(format!("{name} is at {addr}, but {observer} lists it as alive at {listed:?}"));
-            }
-        }
-    }
-    Ok(())
 }

@@ -1,8 +1,8 @@
 //! Checks that the leaders and voters of all logs stop changing.
 
 use super::steps::POLL_INTERVAL;
-use crate::cli::tools::torture::watch::StatusMonitor;
 use quorate_client::client::Client;
+use quorate_protocol::api::Status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,13 @@ impl Changes {
     }
 }
 
-/// Waits until nothing has changed for a part of the run's length `span`, and returns that time.
-pub(super) async fn wait(watch: &StatusMonitor, client: &Client, span: Duration) -> Result<Duration, String> {
+/// Waits until nothing has changed for a part of the run's length `span`, and returns that time. `main_leader`
+/// returns the status of the agent that is believed to lead the main log.
+pub(super) async fn wait(
+    main_leader: impl AsyncFn() -> Option<Status>,
+    client: &Client,
+    span: Duration,
+) -> Result<Duration, String> {
     let required = (span / STABLE_DIVISOR).clamp(STABLE_MIN, STABLE_MAX);
     let began = Instant::now();
     let mut stable_since = began;
@@ -65,7 +70,7 @@ pub(super) async fn wait(watch: &StatusMonitor, client: &Client, span: Duration)
     loop {
         let mut problem = None;
         let mut last_change = None;
-        for (log, state) in sample(watch, client).await {
+        for (log, state) in sample(main_leader().await, client).await {
             let Some(state) = state else {
                 problem = Some(format!("{log} has no known leader"));
                 continue;
@@ -92,8 +97,8 @@ pub(super) async fn wait(watch: &StatusMonitor, client: &Client, span: Duration)
 }
 
 /// Returns the name of each log, and its state if it has a leader.
-async fn sample(watch: &StatusMonitor, client: &Client) -> Vec<(String, Option<Leadership>)> {
-    let main = watch.leader().and_then(|leader| watch.of(leader)).filter(|status| status.raft == "leader");
+async fn sample(main_leader: Option<Status>, client: &Client) -> Vec<(String, Option<Leadership>)> {
+    let main = main_leader.filter(|status| status.raft == "leader");
     let main = main.map(|it| Leadership { term: it.term, leader: it.name, voters: it.voters, preferred: None });
     let mut logs = vec![("the main log".to_owned(), main)];
     let Ok(topics) = client.topics().await else {
