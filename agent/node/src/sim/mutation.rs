@@ -220,7 +220,8 @@ pub fn harness(mutant: Mutant) -> Harness {
             Harness::Tales("topics::creation::holder_that_starts_alone_with_bootstrap_creates_no_main_log")
         }
         Mutant::WindowNotShared => Harness::Tales("topics::isolation::busy_shards_on_slow_links_keep_their_leaders"),
-        Mutant::KeptVoteIgnored | Mutant::DroppedBeforeSettled | Mutant::RebuiltWithoutFloor => Harness::Moves,
+        Mutant::KeptVoteIgnored | Mutant::DroppedBeforeSettled => Harness::Moves,
+        Mutant::RebuiltWithoutFloor => Harness::Tales("topics::rebuild::three_agents_rebuild"),
         Mutant::ReadmissionUsedTwice => Harness::Tales("topics::rebuild::replica_that_is_lost_again"),
         Mutant::ErasureNotRequested => Harness::Tales("topics::erasure::trim_erases"),
         Mutant::SkipRestartsLag => Harness::Tales("topics::erasure::round_that_frees_too_little"),

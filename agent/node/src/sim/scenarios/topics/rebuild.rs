@@ -72,17 +72,21 @@ fn rebuild_without_a_majority_is_refused_and_names_recover() {
 fn replica_that_is_lost_again_needs_another_rebuild() {
     let (mut w, shards) = cluster_with_topic(3, 1);
     let (shard, lost) = (shards[0], (w.leader().unwrap() + 1) % 3);
+    // The copy takes several messages, so the second loss interrupts it.
+    (0..40).for_each(|_| _ = w.append_to_shard(lost, shard, 50_000).unwrap());
     w.lose_and_report(lost, shard);
-    w.send_request(None, w.leader().unwrap(), OperationKind::Rebuild { agent: lost }, 3 * SECOND);
+    // The rebuild outlasts this request, which would otherwise also handle the second loss.
+    w.send_request(None, w.leader().unwrap(), OperationKind::Rebuild { agent: lost }, 50 * MS);
     w.stop_when("the new replica has entries", |w| {
         w.has_open_replica(lost, shard)
             && !w.machines[lost].stored(LogName::Shard(shard)).unwrap().durable.log.is_empty()
     });
-    w.lose_and_report(lost, shard);
+    w.lose_replica(lost, shard);
+    w.run_to(w.at + SECOND);
     // A new version of the catalog makes the agent look at its readmissions again.
     w.create_topic_ok(1, 1);
     w.run_to(w.at + TIMEOUT_US);
     w.assert_no_violation();
-    assert!(!w.has_folder(lost, shard));
+    assert_eq!(w.counters.get("replicas returned"), 1);
     w.assert_rebuilt(lost, shard);
 }
