@@ -44,6 +44,9 @@ type Problem struct {
 	Code   string
 	Detail string
 	First  uint64 // With the code "trimmed": the first available offset.
+
+	// With the code "trimmed": keys of a compacted topic may have been deleted.
+	DiscardState bool `json:"discard_state"`
 }
 
 func (p *Problem) Error() string { return fmt.Sprintf("status %d: %s", p.Status, p.Detail) }
@@ -180,6 +183,8 @@ func (c *Client) Consume(ctx context.Context, stream, name string, handle func(j
 		switch {
 		case !errors.As(err, &problem):
 			return err
+		case problem.DiscardState:
+			return fmt.Errorf("deletions were missed; discard your state, and seek %s to start", name)
 		case problem.Code == "trimmed":
 			return fmt.Errorf("unread records were deleted; to accept that, seek %s to %d", name, problem.First)
 		case problem.Code == "conflict" || problem.Code == "fenced":

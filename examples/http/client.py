@@ -128,6 +128,8 @@ def consume(client: Client, stream: str, name: str, handle: Callable[[Json], Non
                 position["cursor"] = page["cursor"]
             client.post("/consumers/close", position)
         except Problem as problem:
+            if problem.fields.get("discard_state"):
+                raise RuntimeError(f"deletions were missed; discard your state, and seek {name} to start") from problem
             if problem.code == "trimmed":
                 first = problem.fields["first"]
                 raise RuntimeError(f"unread records were deleted; to accept that, seek {name} to {first}") from problem

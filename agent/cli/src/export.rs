@@ -240,7 +240,8 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
     let (mut ranges, mut machines_of) = (Vec::new(), BTreeMap::new());
     for (shard, (Selection { from, machines }, end)) in selections {
         let number = shard.shard_number();
-        let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(&from, number, end));
+        let narrow = |newest: &Newest| newest.narrow(&from, number, end, shard.is_compacted());
+        let from = newest.as_ref().map_or_else(|| Some(from.clone()), narrow);
         ranges.extend(from.map(|from| (last::client_for(&shard, args.offset.start), from)));
         machines_of.insert(number, machines);
     }

@@ -179,8 +179,8 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
         return failures.into_result();
     }
     let range = |(shard, end): &(Client, u64)| {
-        let number = shard.shard_number();
-        let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(from, number, *end))?;
+        let narrow = |newest: &Newest| newest.narrow(from, shard.shard_number(), *end, shard.is_compacted());
+        let from = newest.as_ref().map_or_else(|| Some(from.clone()), narrow)?;
         Some((last::client_for(shard, args.offset.start), from))
     };
     let mut merged = Merge::new(ends.iter().filter_map(range).collect(), &only);

@@ -2,7 +2,7 @@
 
 use super::arguments::ConsumeArgs;
 use super::dead_letter::DeadLetters;
-use super::errors::consumer_error;
+use super::errors::read_error;
 use super::exec::{BatchError, Exec};
 use crate::output::{CliError, Ui};
 use crate::record::{RecordObject, line};
@@ -33,7 +33,7 @@ impl Processor<'_> {
             match self.process_batch(consumer, &mut remaining).await {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(BatchError::Client(error)) => return Err(consumer_error(error, false)),
+                Err(BatchError::Client(error)) => return Err(read_error(error, consumer.client().is_compacted())),
                 Err(BatchError::Record(error) | BatchError::Fatal(error)) => return Err(error),
             }
         }

@@ -13,6 +13,15 @@ pub(super) fn interrupted() -> CliError {
     CliError::new(Exit::Interrupted, "interrupted", "run this again to resume with the next record")
 }
 
+/// Converts the error of a consumer that reads its records. In a compacted shard, a trim deletes tombstones too.
+pub(super) fn read_error(error: ClientError, is_compacted: bool) -> CliError {
+    let may_miss_tombstones = is_compacted && matches!(error, ClientError::Trimmed { .. });
+    let cli_error = consumer_error(error, false);
+    let hint = "they may include tombstones: discard the state that was built from this shard, \
+                and use `quorate consumer seek NAME start`";
+    if may_miss_tombstones { CliError { hint: hint.into(), ..cli_error } } else { cli_error }
+}
+
 /// Converts a consumer error into a CLI error with a hint. `lacks_start` means that no start offset was given for a new
 /// consumer.
 pub fn consumer_error(error: ClientError, lacks_start: bool) -> CliError {

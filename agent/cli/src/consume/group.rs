@@ -2,7 +2,7 @@
 
 use super::arguments::{ConsumeArgs, check_dead_letter};
 use super::batch::Processor;
-use super::errors::{consumer_error, interrupted};
+use super::errors::{consumer_error, interrupted, read_error};
 use super::exec::{self, BatchError};
 use crate::interrupt;
 use crate::output::{CliError, Exit, Ui};
@@ -42,7 +42,7 @@ pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<
     };
     ui.note(&format!("joined the group {} as the worker {:016x}", printable(&args.name), worker.id()));
     let mut child = None;
-    let result = work(&mut worker, args, signal, &mut child, ui).await;
+    let result = work(&mut worker, args, shards.clients()[0].is_compacted(), signal, &mut child, ui).await;
     // The shard of an unfinished batch is released only after its command has exited.
     if let Some(child) = &mut child {
         worker.leave();
@@ -73,6 +73,7 @@ async fn join(shards: &Shards, args: &ConsumeArgs) -> Result<Worker, CliError> {
 async fn work(
     worker: &mut Worker,
     args: &ConsumeArgs,
+    is_compacted: bool,
     mut signal: Pin<&mut impl Future>,
     child: &mut Option<Child>,
     ui: &Ui,
@@ -98,7 +99,7 @@ async fn work(
             Ok(Some(consumer)) => consumer,
             Ok(None) => break,
             Err(ShardError { shard, cause: cause @ ClientError::Trimmed { .. }, .. }) => {
-                blocked.add(worker, shard, consumer_error(cause, false));
+                blocked.add(worker, shard, read_error(cause, is_compacted));
                 continue;
             }
             Err(error) => return Err(shard_error(error, false)),
@@ -139,7 +140,7 @@ async fn work(
                 worker.pause(shard, Duration::ZERO);
             }
             Err(BatchError::Client(cause @ ClientError::Trimmed { .. })) => {
-                blocked.add(worker, shard, consumer_error(cause, false));
+                blocked.add(worker, shard, read_error(cause, is_compacted));
             }
             Err(BatchError::Client(cause)) => return Err(shard_error(ShardError::new(shard, cause), false)),
             Err(BatchError::Fatal(error)) => return Err(error),

@@ -99,7 +99,7 @@ impl Client {
         let since = match self.read_guard {
             ReadGuard::Undecided => base.boundary_for(Some(position)),
             ReadGuard::Since(boundary) => boundary,
-            ReadGuard::Unchecked => base.boundary,
+            ReadGuard::Fresh | ReadGuard::Unchecked => base.boundary,
         };
         match base.check(since, position) {
             BaseVerdict::Missed(failure) => Err(ClientError::Failed(failure)),

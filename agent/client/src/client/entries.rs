@@ -12,7 +12,7 @@ use super::retry_state::TailRetryState;
 use super::session::Session;
 use super::source::{Received, TailSource, agent_log_id};
 use super::spread::AgentSelector;
-use super::{Client, error_from_failure};
+use super::{Client, error_from_failure, last};
 use bytes::Bytes;
 use quorate_protocol::api::{Code, Failure, ReadLevel, RecordFilter, Start, TailFrom, read_failed};
 use quorate_protocol::compaction::{BaseInfo, BaseVerdict, ReadGuard};
@@ -486,6 +486,7 @@ impl EntryTail {
         let stored = stored.filter(|offset| self.from.until != offset.checked_add(1));
         let since = match self.client.read_guard {
             ReadGuard::Undecided => first_base.boundary_for(stored),
+            ReadGuard::Fresh => first_base.boundary,
             ReadGuard::Since(boundary) => boundary,
             ReadGuard::Unchecked => base.boundary,
         };
@@ -504,9 +505,14 @@ impl EntryTail {
             base.check_end(first_base.boundary, until).map_err(ClientError::Failed)?;
         }
         // A read that stops at the end must include the records that have replaced others. The agent extends its own
-        // end, but not one that a resumed tail has given it.
-        if !self.from.follow && self.first_committed.is_some_and(|end| end < base.boundary) {
-            self.first_committed = Some(base.boundary);
+        // end, but not one that the tail has given it.
+        let is_passed = |end: Option<u64>| end.is_some_and(|end| end < base.boundary);
+        let extends_until = self.client.read_guard == ReadGuard::Fresh && is_passed(self.from.until);
+        if extends_until {
+            self.from.until = Some(base.boundary);
+        }
+        if extends_until || !self.from.follow && is_passed(self.first_committed) {
+            self.first_committed = self.first_committed.max(Some(base.boundary));
             self.committed = self.committed.max(base.boundary);
             self.disconnect();
         }
@@ -643,6 +649,9 @@ impl EntryTail {
             };
             self.bind(status.log_id)?;
             self.next = Some(match self.from.start {
+                Start::BeforeEnd(n) if self.filter.is_some() && self.client.is_compacted() => {
+                    last::start_of_last(self.client.clone(), self.from.read, n).await?
+                }
                 Start::BeforeEnd(n) => end.saturating_sub(n).max(status.first),
                 Start::AfterFirst(n) => status.first.saturating_add(n),
                 _ => end,

@@ -7,6 +7,7 @@ use crate::mutex::lock;
 use quorate_protocol::compaction::ReadGuard;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
+use std::pin::Pin;
 use std::sync::Mutex;
 
 /// Number of records in the first backward step.
@@ -65,10 +66,20 @@ pub async fn offset_range_without(
     Ok(OffsetRange { from, end })
 }
 
+/// Returns the offset from which the log has `n` records. The future is boxed, because a tail calls this function.
+pub(super) fn start_of_last(
+    client: Client,
+    read: ReadLevel,
+    n: u64,
+) -> Pin<Box<dyn Future<Output = Result<u64, ClientError>> + Send>> {
+    let all = TailFrom { read, ..TailFrom::default() };
+    Box::pin(async move { Ok(offset_range(&client, (&all, &RecordFilter::default()), n).await?.from) })
+}
+
 /// Returns the client that reads from `start`. The last N records are read by their offsets, but follow no earlier ones.
 #[must_use]
 pub fn client_for(client: &Client, start: Start) -> Client {
-    if matches!(start, Start::BeforeEnd(_)) { client.guarded(ReadGuard::Unchecked) } else { client.clone() }
+    if matches!(start, Start::BeforeEnd(1..)) { client.guarded(ReadGuard::Fresh) } else { client.clone() }
 }
 
 /// Returns the offset after the last committed record, at the consistency level `read`.
@@ -158,9 +169,10 @@ impl Newest {
     }
 
     /// Returns `from`, narrowed to the part of the newest records that is in `shard`, which ends at `end`. Returns
-    /// `None` if there is nothing to read.
-    pub fn narrow(&self, from: &TailFrom, shard: u32, end: u64) -> Option<TailFrom> {
-        let first = self.first_in(shard).or(from.follow.then_some(end))?;
+    /// `None` if there is nothing to read. A compacted shard is always read, because a round may have replaced its part
+    /// during the search.
+    pub fn narrow(&self, from: &TailFrom, shard: u32, end: u64, is_compacted: bool) -> Option<TailFrom> {
+        let first = self.first_in(shard).or((from.follow || is_compacted).then_some(end))?;
         Some(TailFrom { start: Start::Offset(first), until: (!from.follow).then_some(end), ..from.clone() })
     }
 }
@@ -176,12 +188,14 @@ mod tests {
             newest.offer(time, shard, offset);
         }
         let range = |follow, shard, end| {
-            let from = newest.narrow(&TailFrom { follow, ..TailFrom::default() }, shard, end)?;
+            let from = newest.narrow(&TailFrom { follow, ..TailFrom::default() }, shard, end, false)?;
             Some((from.start, from.until))
         };
         assert_eq!(range(false, 1, 3), Some((Start::Offset(1), Some(3))));
         assert_eq!(range(false, 2, 9), Some((Start::Offset(8), Some(9))));
         assert_eq!(range(false, 3, 1), None);
         assert_eq!(range(true, 3, 1), Some((Start::Offset(1), None)));
+        let compacted = newest.narrow(&TailFrom::default(), 3, 1, true).unwrap();
+        assert_eq!((compacted.start, compacted.until), (Start::Offset(1), Some(1)));
     }
 }

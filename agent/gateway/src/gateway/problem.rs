@@ -171,8 +171,7 @@ impl Problem {
             return Self::trimmed(position, first);
         }
         if error.has_reason(Reason::MissedTombstones) {
-            let hint = "discard the state that was built from the records, and read from the start, or seek the consumer there";
-            return Self::new(ProblemCode::Trimmed, error.what(), hint);
+            return Self::new(ProblemCode::Trimmed, error.what(), "").missing_tombstones();
         }
         let code = match error.class() {
             Class::Code(Code::NoQuorum | Code::Unknown | Code::Late) => ProblemCode::NoQuorum,
@@ -240,6 +239,13 @@ impl Problem {
     pub(super) fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.0.hint = hint.into();
         self
+    }
+
+    /// Reports that the reader of a compacted topic may have missed the deletion of a key, and must start again.
+    pub(super) fn missing_tombstones(self) -> Self {
+        let hint = "discard the state that was built from the records; then read from `start`, or close the consumer \
+                    and seek it to `start`";
+        self.with_hint(hint).with("discard_state", &true)
     }
 
     /// Gives an unknown outcome the advice of a request that is not safe to repeat.

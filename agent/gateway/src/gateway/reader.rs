@@ -1,10 +1,10 @@
 //! Reads the selected records of one or more logs from a cursor on, without a gap.
 
 use super::cursor::Cursor;
-use super::problem::Problem;
+use super::problem::{Problem, ProblemCode};
 use super::selection::Selection;
 use quorate_client::client::tails::{Batch, Tails};
-use quorate_client::client::{Item, ReadLevel, TailFrom, gaps};
+use quorate_client::client::{Client, Item, ReadLevel, TailFrom, gaps};
 use quorate_protocol::compaction::ReadGuard;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ pub(super) struct Reader {
     indexes: Vec<usize>,
     /// What is left of the batch that was taken last.
     batch: Batch,
+    is_compacted: bool,
 }
 
 impl Reader {
@@ -40,7 +41,8 @@ impl Reader {
             tails.add_at(&client, from, &selection.filter, start);
             indexes.push(log);
         }
-        Self { cursor, tails, indexes, batch: Batch::default() }
+        let is_compacted = selection.logs.iter().any(Client::is_compacted);
+        Self { cursor, tails, indexes, batch: Batch::default(), is_compacted }
     }
 
     pub(super) fn cursor(&self) -> &Cursor {
@@ -94,7 +96,11 @@ impl Reader {
             }
         }
         let Some(error) = self.batch.error.take_if(|_| self.batch.items.len() == 0) else { return Ok(true) };
-        let (problem, shard) = (Problem::of_read(error), self.tails.logs()[self.batch.log].shard());
+        let (mut problem, shard) = (Problem::of_read(error), self.tails.logs()[self.batch.log].shard());
+        // A trim deletes tombstones too.
+        if self.is_compacted && problem.code() == ProblemCode::Trimmed {
+            problem = problem.missing_tombstones();
+        }
         Err(if shard > 0 { problem.with("shard", &shard) } else { problem })
     }
 }

@@ -25,6 +25,9 @@ pub enum ReadGuard {
     /// The reader's start decides. At an offset above the first, it may have read any earlier record.
     #[default]
     Undecided,
+    /// The reader begins without a state, at an offset that it has looked up. If it stops at an offset, that was the end
+    /// of the log, which it extends to the boundary.
+    Fresh,
     /// The reader began without a state when the shard had this boundary.
     Since(u64),
     /// The reader accepts that tombstones may be missing, as Kafka's consumers do.
@@ -74,7 +77,7 @@ impl BaseInfo {
             "a reader at offset {position} may miss deletions: compaction has purged tombstones up to offset {}",
             self.purged_end - 1
         );
-        let details = "`-o start`, `consumer seek NAME start` or `view --rebuild`";
+        let details = "`-o start`, `consumer seek NAME start --topic TOPIC` or `view --rebuild`";
         BaseVerdict::Missed(Failure {
             effect: Effect::None,
             ..Reason::MissedTombstones.refusal(Code::Refused, what, details)

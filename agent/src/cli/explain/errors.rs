@@ -75,7 +75,8 @@ const ROWS: &[(&str, Option<Exit>, &str, &str)] = &[
     ("fenced", None, "the fencing token is no longer valid",
         "Stop the work that it protects, and acquire the lock or the consumer again."),
     ("trimmed", None, "the requested records were deleted",
-        "Start again without the cursor. The field `first` has the first available offset."),
+        "Start again without the cursor. The field `first` has the first available offset. With the field \
+         `discard_state`, you may have missed deleted keys: discard your state, and read from the start."),
     ("other_log", None, "the cursor belongs to another log, as after a restore",
         "Start again without the cursor."),
 ];

@@ -200,7 +200,11 @@ async fn check_start(log: &Client, start: Option<Start>) -> Result<(), Problem> 
         let what = format!("offset {offset} does not exist yet: the next record gets {end}");
         return Err(Problem::not_found(what, format!("start at {end} or before")));
     }
-    if offset < first { Err(Problem::trimmed(offset, first)) } else { Ok(()) }
+    if offset >= first {
+        return Ok(());
+    }
+    let problem = Problem::trimmed(offset, first);
+    Err(if log.is_compacted() { problem.missing_tombstones() } else { problem })
 }
 
 fn owned(name: &str) -> Problem {
@@ -295,7 +299,9 @@ async fn poll(
     // A failed commit ends the read at once. A failed read waits for the commit, whose result matters more.
     let ((), page) = tokio::try_join!(commit(&logs, name, &cursor, false), read)?;
     page.map_err(|problem: Problem| match problem.code() {
-        ProblemCode::Trimmed => problem.with_hint("close the consumer, and seek it to `first` or `start`").in_doubt(),
+        ProblemCode::Trimmed if !logs[0].is_compacted() => {
+            problem.with_hint("close the consumer, and seek it to `first` or `start`").in_doubt()
+        }
         _ => problem.in_doubt(),
     })
 }

@@ -3,6 +3,7 @@
 mod black_box;
 mod gaps;
 mod readers;
+mod slow_readers;
 
 use crate::harness::api::{API, Api, addr_in};
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
