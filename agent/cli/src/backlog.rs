@@ -17,6 +17,8 @@ pub(crate) struct InputRecord {
     pub(crate) line: u64,
     /// The count and hash of the input up to and including this record.
     pub(crate) progress: Progress,
+    /// The index of the log that gets the record, if the input has an id.
+    pub(crate) log: usize,
     pub(crate) record: Record,
 }
 
@@ -33,10 +35,10 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    pub(crate) fn push(&mut self, InputRecord { line, progress, record }: &InputRecord) -> Result<(), CliError> {
+    pub(crate) fn push(&mut self, InputRecord { line, progress, log, record }: &InputRecord) -> Result<(), CliError> {
         let batch =
             encode_batch([record].into_iter()).map_err(|why| buffer_error(io::Error::other(why.to_string())))?;
-        let numbers = [*line, progress.lines, batch.len() as u64].map(u64::to_le_bytes);
+        let numbers = [*line, progress.lines, *log as u64, batch.len() as u64].map(u64::to_le_bytes);
         for part in [numbers.as_flattened(), &progress.hash.to_le_bytes(), &batch[..]] {
             self.file.write_all(part).map_err(buffer_error)?;
         }
@@ -53,14 +55,15 @@ impl Backlog {
 }
 
 fn read_record(from: &mut impl Read) -> io::Result<InputRecord> {
-    let (mut numbers, mut hash) = ([[0; 8]; 3], [0; 16]);
+    let (mut numbers, mut hash) = ([[0; 8]; 4], [0; 16]);
     from.read_exact(numbers.as_flattened_mut())?;
     from.read_exact(&mut hash)?;
-    let [line, lines, len] = numbers.map(u64::from_le_bytes);
+    let [line, lines, log, len] = numbers.map(u64::from_le_bytes);
     let mut batch = vec![0; len as usize];
     from.read_exact(&mut batch)?;
     let stored = decode_batch(&batch.into()).ok().and_then(|mut all| all.pop()).ok_or(io::ErrorKind::InvalidData)?;
-    Ok(InputRecord { line, progress: Progress { lines, hash: u128::from_le_bytes(hash) }, record: stored.record })
+    let progress = Progress { lines, hash: u128::from_le_bytes(hash) };
+    Ok(InputRecord { line, progress, log: log as usize, record: stored.record })
 }
 
 fn buffer_error(error: io::Error) -> CliError {
@@ -77,6 +80,7 @@ mod tests {
         let record = |line: u64| InputRecord {
             line,
             progress: Progress { lines: line - 1, hash: u128::MAX - u128::from(line) },
+            log: line as usize % 3,
             record: Record { key: line.to_string(), ..Record::of(vec![line as u8; IN_MEMORY_BYTES_MAX / 32]) },
         };
         let mut backlog = Backlog::default();

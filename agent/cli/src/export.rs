@@ -12,6 +12,7 @@ use clap::Args;
 use find::AgentTarget;
 use quorate_client::client::last::{self, Newest};
 use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_gateway::json::partition::Partition;
 use quorate_protocol::hints;
 use quorate_protocol::limits::{Illegal, is_reserved_stream};
 use quorate_protocol::offsets::{self, LogPosition};
@@ -57,6 +58,15 @@ fn key(text: &str) -> Result<String, Illegal> {
 struct ExportObject {
     v: u32,
     records: u64,
+}
+
+/// A line of an export. `import` expects the partition at its end.
+#[derive(Serialize)]
+struct Line<'a> {
+    #[serde(flatten)]
+    record: RecordObject<'a>,
+    #[serde(flatten)]
+    partition: Option<Partition>,
 }
 
 /// Writes the selected records and prints their number.
@@ -138,8 +148,8 @@ impl<'a> Output<'a> {
         Ok(Self { args, ui, file, is_terminal, records: 0, omitted: None, of_machines: None })
     }
 
-    /// Writes `item` unless it is left out. `machines` are those of its log.
-    fn write(&mut self, item: &Item, machines: &MachineStreams) -> Result<(), CliError> {
+    /// Writes `item` unless it is left out. `selection` is that of its log.
+    fn write(&mut self, item: &Item, selection: &Selection) -> Result<(), CliError> {
         // Released versions of `import` reject a whole file that has such a record.
         if self.args.stream.is_none() && is_reserved_stream(&item.stored.record.stream) {
             self.omitted.get_or_insert((item.shard, 0)).1 += 1;
@@ -147,12 +157,12 @@ impl<'a> Output<'a> {
         }
         // Events and snapshots refer to offsets and times, which an import changes. Commands alone would give another
         // state without notice if the first ones were trimmed.
-        if machines.contains(&item.stored.record.stream) {
+        if selection.machines.contains(&item.stored.record.stream) {
             self.of_machines.get_or_insert((item.shard, 0)).1 += 1;
             return Ok(());
         }
         self.records += 1;
-        let object = RecordObject::exact(item);
+        let object = Line { record: RecordObject::exact(item), partition: selection.partition };
         if self.is_terminal {
             return self.ui.json(&object);
         }
@@ -165,6 +175,7 @@ impl<'a> Output<'a> {
 struct Selection {
     from: TailFrom,
     machines: MachineStreams,
+    partition: Option<Partition>,
 }
 
 impl Selection {
@@ -176,7 +187,7 @@ impl Selection {
             (None, ReadLevel::After(_)) => MachineStreams::read(client).await?,
             _ => MachineStreams::default(),
         };
-        Ok(Self { from: args.range(read), machines })
+        Ok(Self { from: args.range(read), machines, partition: Partition::of(client) })
     }
 
     /// Returns a test for the streams that are left out, or `None` if the log has no such stream.
@@ -217,7 +228,7 @@ async fn export_log(client: &Client, output: &mut Output<'_>) -> Result<(), CliE
     }
     let mut tail = last::client_for(client, selection.from.start).tail(from);
     while let Some(item) = tail.next().await.transpose().map_err(read_error)? {
-        output.write(&item, &selection.machines)?;
+        output.write(&item, &selection)?;
     }
     Ok(())
 }
@@ -237,18 +248,20 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
     };
     let (selections, failures) = shards.each(select).await.into_parts();
     failures.into_result()?;
-    let (mut ranges, mut machines_of) = (Vec::new(), BTreeMap::new());
-    for (shard, (Selection { from, machines }, end)) in selections {
-        let number = shard.shard_number();
-        let narrow = |newest: &Newest| newest.narrow(&from, number, end, shard.is_compacted());
+    let (mut ranges, mut selection_of) = (Vec::new(), BTreeMap::new());
+    for (shard, (selection, end)) in selections {
+        let (number, from) = (shard.shard_number(), &selection.from);
+        let narrow = |newest: &Newest| newest.narrow(from, number, end, shard.is_compacted());
         let from = newest.as_ref().map_or_else(|| Some(from.clone()), narrow);
         ranges.extend(from.map(|from| (last::client_for(&shard, args.offset.start), from)));
-        machines_of.insert(number, machines);
+        selection_of.insert(number, selection);
     }
-    let (mut merged, no_machines) = (Merge::new(ranges, &RecordFilter::default()), MachineStreams::default());
+    let mut merged = Merge::new(ranges, &RecordFilter::default());
     while let Some(item) = merged.next().await {
         let item = item.map_err(|(shard, error)| in_shard(shard, read_error(error)))?;
-        output.write(&item, machines_of.get(&item.shard).unwrap_or(&no_machines))?;
+        let unknown =
+            || ClientError::Protocol { why: format!("a record names shard {}, which was not read", item.shard) };
+        output.write(&item, selection_of.get(&item.shard).ok_or_else(unknown).map_err(read_error)?)?;
     }
     Ok(())
 }

@@ -9,8 +9,10 @@ mod dead_letters;
 mod destination;
 mod file;
 mod imported;
+mod kafka_keys;
 mod plan;
 mod reader;
+mod route;
 pub mod source;
 
 use super::append::batches::InputError;
@@ -27,6 +29,7 @@ use clap::Args;
 use destination::Destination;
 use file::{CheckedFile, blocking};
 use imported::Imported;
+use kafka_keys::KafkaKeys;
 use plan::Plan;
 use quorate_client::client::InputWriter;
 use quorate_client::named_file;
@@ -60,6 +63,10 @@ pub struct ImportArgs {
     /// importing those would run their handlers again
     #[arg(long, env = "QUORATE_STREAM", value_name = "STREAM")]
     stream: Option<String>,
+    /// Import Kafka producers' keys into a compacted topic although they cannot keep their partitions. Later updates
+    /// and tombstones from those producers may then miss the copies
+    #[arg(long)]
+    allow_repartition: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -104,7 +111,7 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
         refuse_reserved_streams(&destination, file, &selection).await?;
     }
     let plan = plan::plan(&destination, id, file, &selection);
-    let Plan { producers, route, has_pieces, imported } =
+    let Plan { producers, mut route, check_marker, is_unchecked, has_pieces, imported } =
         checking_stream(&client, (&args.target, args.stream.as_deref()), ui, plan).await?;
     // Records from earlier imports must be verified before anything is appended. Normally they form a prefix of the
     // file, which the reader thread verifies before it sends anything. If an earlier import covered only one stream,
@@ -119,8 +126,14 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
         let (source, imported) = (file.pass()?, imported.clone());
         blocking(move || require_imported(source, imported)).await?;
     }
+    let kafka_keys = KafkaKeys::new(&destination.logs()[0], args.allow_repartition || is_unchecked);
     if let Some(file) = file {
-        admission::check(&destination, file, selection.clone(), route).await?;
+        route.decide(file.partitions);
+        admission::check(&destination, file, selection.clone(), route, kafka_keys).await?;
+    }
+    // A pipe is refused only at its first Kafka key, and a file may gain one. The next run must refuse it too.
+    if kafka_keys.must_stay {
+        destination.resume(&check_marker).await?;
     }
     let mut importer = Importer {
         destination: &destination,
@@ -133,7 +146,8 @@ async fn run_import(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), C
         excluded: 0,
     };
     let (sender, messages) = mpsc::channel(READ_AHEAD);
-    let mut reader = Reader::new(route, value_max, backlog, move |message| sender.blocking_send(message).is_ok());
+    let mut reader =
+        Reader::new(route, kafka_keys, value_max, backlog, move |message| sender.blocking_send(message).is_ok());
     // In the export of a compacted topic, a dead letter may precede all remaining records of its original's stream.
     if let Some(file) = file.filter(|_| destination.logs()[0].is_compacted()) {
         reader.streams.extend(file.streams.iter().filter(|stream| selection.includes(stream)).cloned());
@@ -216,7 +230,7 @@ fn verify(mut source: Source<impl Read>, mut imported: Imported, has_id: bool) -
     while !imported.is_verified()
         && let Some(line) = source.next(|| {})?
     {
-        imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
+        imported.covers(&line, source.texts()).map_err(|mismatch| mismatch.error(has_id))?;
     }
     imported.finish().map_err(|mismatch| mismatch.error(has_id))
 }
@@ -227,7 +241,7 @@ fn verify(mut source: Source<impl Read>, mut imported: Imported, has_id: bool) -
 /// next run would append the other pieces to the remaining shards again.
 fn require_imported(mut source: Source<impl Read>, mut imported: Imported) -> Result<(), CliError> {
     while let Some(line) = source.next_of(&Selection(None))? {
-        if !imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(false))? {
+        if !imported.covers(&line, source.texts()).map_err(|mismatch| mismatch.error(false))? {
             let what = format!("pieces of the file were imported separately, but line {} was not", source.number());
             let hint = "nothing was appended; import the piece with that line and the later pieces, one by one";
             return Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied));

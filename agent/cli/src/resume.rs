@@ -63,9 +63,13 @@ impl Prefixes {
         self.route
     }
 
-    /// Returns whether line `number`, which holds `record`, was appended.
-    pub(crate) fn contains(&self, record: &quorate_protocol::record::Record, number: u64) -> bool {
-        number <= self.by_log[self.route.index(record, number)].lines
+    pub(crate) fn by_log(&self) -> &[Prefix] {
+        &self.by_log
+    }
+
+    /// Returns whether line `number`, which is routed to the log with the index `log`, was appended.
+    pub(crate) fn contains(&self, log: usize, number: u64) -> bool {
+        number <= self.by_log[log].lines
     }
 
     /// Returns whether the input read so far (`read`) differs from a prefix of the same length.

@@ -485,7 +485,7 @@ mod tests {
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
     /// `--topic` and `--shard` have none, because they choose what is deleted, and neither have the flags that choose what
     /// is recovered, restored or resumed, or who gets or loses access. `kafka config` has none, because `QUORATE_SET` is that
-    /// of `autopilot config`.
+    /// of `autopilot config`. `--allow-repartition` has none, because it accepts a risk, as `--yes` does.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -499,6 +499,7 @@ mod tests {
                     || ["compact", "min-lag", "max-lag", "tombstone-retention"].contains(&long)
                     || [("agent", "check"), ("export", "key"), ("backup", "all"), ("console", "port")]
                         .contains(&(command.get_name(), long))
+                    || command.get_name() == "import" && long == "allow-repartition"
                     || ["revoke", "grant", "names", "compact"].contains(&command.get_name())
                     || command.get_name() == "drop" && ["idle", "dry-run"].contains(&long)
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)

@@ -39,7 +39,7 @@ impl Rerun {
             if self.prefixes.contradicts(line.progress) {
                 return Err(InputError::Changed);
             }
-            if self.prefixes.contains(&line.record, line.line) {
+            if self.prefixes.contains(line.log, line.line) {
                 self.skipped += 1;
             } else {
                 self.backlog.push(&line).map_err(InputError::Failed)?;

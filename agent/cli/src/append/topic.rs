@@ -92,8 +92,10 @@ impl Appender<'_> {
     async fn new_lines(&mut self, batches: Vec<Batch>) -> Result<Lines, InputError> {
         let first = self.read + 1;
         self.read += batches.len() as u64;
-        let lines = (first..).zip(batches).filter_map(|(line, Batch { mut records, progress })| {
-            Some(InputRecord { line, progress, record: records.pop()? })
+        let route = self.rerun.as_ref().map(|rerun| rerun.prefixes.route());
+        let lines = (first..).zip(batches).filter_map(move |(line, Batch { mut records, progress })| {
+            let record = records.pop()?;
+            Some(InputRecord { line, progress, log: route.map_or(0, |route| route.index(&record, line)), record })
         });
         let Some(rerun) = self.rerun.as_mut().filter(|rerun| !rerun.is_verified()) else {
             return Ok(Box::new(lines.map(Ok)));
@@ -110,9 +112,9 @@ impl Appender<'_> {
 
     /// Submits a line to its shard.
     async fn send(&self, input: InputRecord, pipeline: &mut Pipeline<'_>) -> Result<(), StopReason> {
-        let InputRecord { line, progress, record } = input;
+        let InputRecord { line, progress, log, record } = input;
         let client = match &self.rerun {
-            Some(rerun) => &self.topic.shards()[rerun.prefixes.route().index(&record, line)],
+            Some(_) => &self.topic.shards()[log],
             None => record.effective_key().map_or_else(|| self.topic.next_shard(), |key| self.topic.of_key(key)),
         };
         let records = [record];

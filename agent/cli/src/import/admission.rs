@@ -1,17 +1,22 @@
 //! Refuses a file before any append, if it exceeds a team's rights or shares, or has a wrong or missing key.
 
-use super::{destination::Destination, file::CheckedFile, file::blocking, source::Selection};
+use super::{
+    destination::Destination, file::CheckedFile, file::blocking, kafka_keys::KafkaKeys, route::Route, source::Selection,
+};
 use crate::output::{CliError, Exit, Outcome};
-use quorate_client::client::InputRoute;
 use quorate_protocol::{access::Resource, streams::StreamsRequest, topics::shard_index};
 
-pub(super) async fn check(to: &Destination, file: &CheckedFile, of: Selection, by: InputRoute) -> Result<(), CliError> {
+pub(super) async fn check(
+    to: &Destination,
+    file: &CheckedFile,
+    of: Selection,
+    by: Route,
+    kafka_keys: KafkaKeys,
+) -> Result<(), CliError> {
     let refusal = |exit, what: String| CliError::new(exit, what, "nothing was appended").outcome(Outcome::NotApplied);
     let mut shares = to.each(async |_, log| log.allowances(Resource::Stream, "").await).await?;
-    let own = if let Destination::Log(log) = to { log.shard_number() } else { 0 };
-    let topics = if own > 0 { to.logs()[0].topics().await.unwrap_or_default() } else { Vec::new() };
-    let slot = topics.iter().find_map(|it| Some((it.shards.iter().position(|it| it.shard == own)?, it.shards.len())));
-    let is_foreign = move |key: &str| slot.is_some_and(|(at, n)| shard_index(key.as_bytes(), n as u32) != at as u32);
+    let slot = if let Destination::Log(log) = to { log.position_in_topic() } else { None };
+    let is_foreign = move |key: &str| slot.is_some_and(|(index, count)| shard_index(key.as_bytes(), count) != index);
     let needs_keys = to.logs()[0].is_compacted();
     let share_of = |stream: &str| shares[0].iter().position(|share| share.covers(stream));
     if let Some(stream) = file.streams.iter().find(|stream| of.includes(stream) && share_of(stream).is_none()) {
@@ -36,7 +41,11 @@ pub(super) async fn check(to: &Destination, file: &CheckedFile, of: Selection, b
                 ));
             }
             number += 1;
-            written.insert((by.index(&line.record, number), line.record.stream));
+            let index = by.index(&line, number);
+            let unchanged =
+                |error: CliError| CliError { hint: format!("nothing was appended; {}", error.hint), ..error };
+            kafka_keys.check(&line, source.number(), by, index).map_err(unchanged)?;
+            written.insert((index, line.record.stream));
         }
         Ok(written)
     });

@@ -1,6 +1,6 @@
 //! A regular file as the input of an import. It is validated completely before anything is appended.
 
-use super::source::{Selection, Source};
+use super::source::{ByText, Selection, Source};
 use crate::output::{CliError, Exit, Outcome};
 use quorate_protocol::api::progress::Progress;
 use std::collections::BTreeSet;
@@ -12,7 +12,27 @@ use xxhash_rust::xxh3::Xxh3;
 /// often share a header record.
 pub(super) const HEAD_RECORDS: u64 = 2;
 
-/// The result of the validation pass over a file. The fields `head`, `tail` and `streams` ignore durable events (user
+/// The counts and hashes of the records by which a file is recognised.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Fingerprint {
+    /// The first record alone.
+    pub(super) first: Progress,
+    /// The first [`HEAD_RECORDS`] records.
+    pub(super) head: Progress,
+    /// All records after those.
+    pub(super) tail: Progress,
+}
+
+impl Fingerprint {
+    fn advance(&mut self, text: &[u8]) {
+        if self.head.lines < HEAD_RECORDS { &mut self.head } else { &mut self.tail }.advance(text);
+        if self.head.lines == 1 {
+            self.first = self.head;
+        }
+    }
+}
+
+/// The result of the validation pass over a file. The fields `fingerprints` and `streams` ignore durable events (user
 /// events that are stored in the log), unless this run imports the stream of those events. See [`Selection::scope`].
 #[derive(Debug)]
 pub(super) struct CheckedFile {
@@ -21,13 +41,11 @@ pub(super) struct CheckedFile {
     len: u64,
     /// The hash of the first `len` bytes.
     pub(super) hash: u128,
-    /// The record count and hash of the file's first record alone. The next field, `head`, holds the count and hash of
-    /// the first [`HEAD_RECORDS`] records.
-    pub(super) first: Progress,
-    pub(super) head: Progress,
-    /// The record count and hash of all records after the first [`HEAD_RECORDS`].
-    pub(super) tail: Progress,
+    pub(super) fingerprints: ByText<Fingerprint>,
     pub(super) streams: BTreeSet<String>,
+    /// The number of partitions that all selected records with Kafka's keys name. Without such records, the first
+    /// number that any names.
+    pub(super) partitions: Option<u32>,
     /// The size in bytes of the largest value among the records selected for import.
     largest: usize,
 }
@@ -35,23 +53,27 @@ pub(super) struct CheckedFile {
 impl CheckedFile {
     pub(super) fn read(file: File, selection: &Selection) -> Result<Self, CliError> {
         let mut hashed = HashingReader { file: &file, hash: Xxh3::new(), len: 0 };
-        let [mut first, mut head, mut tail] = [Progress::default(); 3];
+        let mut fingerprints = ByText::<Fingerprint>::default();
+        let (mut first_count, mut kafka_count) = (None, None);
         let (mut streams, mut largest) = (BTreeSet::new(), 0);
         let (mut source, scope) = (Source::new(&mut hashed), selection.scope());
         while let Some(line) = source.next(|| {})? {
             if selection.includes(&line.record.stream) {
                 largest = largest.max(line.record.value.len());
+                let count = line.partition.map(|partition| partition.count);
+                first_count = first_count.or(count);
+                if line.record.has_kafka_key() && *kafka_count.get_or_insert(count) != count {
+                    kafka_count = Some(None);
+                }
             }
             if scope.includes(&line.record.stream) {
-                if head.lines < HEAD_RECORDS { &mut head } else { &mut tail }.advance(source.text());
-                if head.lines == 1 {
-                    first = head;
-                }
+                fingerprints.plain.advance(source.texts().plain);
+                fingerprints.verbatim.advance(source.texts().verbatim);
                 streams.insert(line.record.stream);
             }
         }
         let (len, hash) = (hashed.len, hashed.hash.digest128());
-        Ok(Self { file, len, hash, first, head, tail, streams, largest })
+        Ok(Self { file, len, hash, fingerprints, streams, partitions: kafka_count.unwrap_or(first_count), largest })
     }
 
     /// Starts another pass over the file. Passes share the file position, so the previous one must have finished.

@@ -1,11 +1,12 @@
 //! Tracks the parts of an input that earlier runs imported: decides which records to skip, and verifies them as they
 //! are read.
 
-use super::source::Selection;
+use super::route::Route;
+use super::source::{ByText, Selection};
 use crate::output::{CliError, Exit, Outcome, records};
 use crate::resume::Prefixes;
+use quorate_gateway::json::record_input::Decoded;
 use quorate_protocol::api::progress::Progress;
-use quorate_protocol::record::Record;
 use std::collections::BTreeMap;
 
 /// The previously imported parts of one input, and how much of each has been read in this run.
@@ -35,7 +36,21 @@ struct Part {
     /// selected: those of one stream, or those of all streams.
     start: u64,
     prefix: Prefixes,
-    read: Progress,
+    route: Route,
+    read: ByText<Progress>,
+}
+
+impl Part {
+    /// Consumes the next line of this part, and returns whether its log has it.
+    fn covers(&mut self, line: &Decoded, texts: ByText<&[u8]>) -> Result<bool, Mismatch> {
+        let ByText { plain, verbatim } = &mut self.read;
+        self.route.advance(plain, texts.plain, line);
+        self.route.advance(verbatim, texts.verbatim, line);
+        if self.prefix.by_log().iter().any(|prefix| prefix.contradicts(*plain) && prefix.contradicts(*verbatim)) {
+            return Err(Mismatch::Changed(self.prefix.lines()));
+        }
+        Ok(self.prefix.contains(self.route.index(line, plain.lines), plain.lines))
+    }
 }
 
 /// A difference between the input and the records that earlier runs imported.
@@ -58,7 +73,9 @@ impl Imported {
             None => &mut self.all_streams,
         };
         let at = parts.open.partition_point(|part| part.start > start);
-        parts.open.insert(at, Part { start, prefix: prefix.clone(), read: Progress::default() });
+        parts
+            .open
+            .insert(at, Part { start, prefix: prefix.clone(), route: Route::of(&prefix), read: ByText::default() });
         self.unread += 1;
         self.prefixes.push(prefix);
     }
@@ -82,20 +99,16 @@ impl Imported {
     }
 
     /// Consumes the next line of the input, and returns whether an earlier run imported it.
-    pub(super) fn covers(&mut self, record: &Record, text: &[u8]) -> Result<bool, Mismatch> {
-        let (mut is_covered, stream) = (false, record.stream.as_str());
+    pub(super) fn covers(&mut self, line: &Decoded, texts: ByText<&[u8]>) -> Result<bool, Mismatch> {
+        let (mut is_covered, stream) = (false, line.record.stream.as_str());
         let all_streams = Selection(None).includes(stream).then_some(&mut self.all_streams);
         for parts in all_streams.into_iter().chain(self.by_stream.get_mut(stream)) {
             let (position, before) = (parts.position, parts.open.len());
             let waiting = parts.open.partition_point(|part| part.start > position);
             for part in &mut parts.open[waiting..] {
-                part.prefix.route().advance(&mut part.read, text, record);
-                is_covered |= part.prefix.contains(record, part.read.lines);
-                if part.prefix.contradicts(part.read) {
-                    return Err(Mismatch::Changed(part.prefix.lines()));
-                }
+                is_covered |= part.covers(line, texts)?;
             }
-            parts.open.extract_if(waiting.., |part| part.read.lines == part.prefix.lines()).for_each(drop);
+            parts.open.extract_if(waiting.., |part| part.read.plain.lines == part.prefix.lines()).for_each(drop);
             self.unread -= before - parts.open.len();
             parts.position += 1;
         }
@@ -106,7 +119,7 @@ impl Imported {
     pub(super) fn finish(&self) -> Result<(), Mismatch> {
         let mut open = self.by_stream.values().chain([&self.all_streams]).flat_map(|parts| &parts.open);
         open.next()
-            .map_or(Ok(()), |part| Err(Mismatch::Short { found: part.read.lines, imported: part.prefix.lines() }))
+            .map_or(Ok(()), |part| Err(Mismatch::Short { found: part.read.plain.lines, imported: part.prefix.lines() }))
     }
 }
 
@@ -132,6 +145,7 @@ pub(super) fn conflict(what: String) -> CliError {
 mod tests {
     use super::*;
     use crate::resume::Prefix;
+    use quorate_protocol::record::Record;
 
     /// Builds the `Prefix` (count and hash) that importing the space-separated `lines` would store. In these tests, the
     /// first letter of a line names its stream.
@@ -148,7 +162,9 @@ mod tests {
         }
         let mut rest = Vec::new();
         for line in input.split(' ') {
-            if !imported.covers(&Record { stream: line[..1].into(), ..Record::default() }, line.as_bytes())? {
+            let record = Record { stream: line[..1].into(), ..Record::default() };
+            let texts = ByText { plain: line.as_bytes(), verbatim: line.as_bytes() };
+            if !imported.covers(&Decoded { record, partition: None, dropped: Vec::new() }, texts)? {
                 rest.push(line);
             }
         }

@@ -9,16 +9,18 @@
 //! | `import.HASH` of the whole file | all records except durable events; used without an id below feature level 5 |
 //! | `import.streams.HASH` of the base name | nothing: it marks that a run used `--stream` |
 //! | `import.tail.HASH` of the records after the first ones | nothing: it marks that a file with those records was imported |
+//! | `import.checked.HASH` of the base name | nothing: it marks an import that began under the check of Kafka's keys |
 //! A run claims its own name first, then the names of other runs that select some of the same records. Claiming a name
 //! fences its previous owner, so two such runs cannot both append. In a topic, each name exists in every shard.
 
 use super::destination::Destination;
-use super::file::{CheckedFile, HEAD_RECORDS, blocking};
+use super::file::{CheckedFile, Fingerprint, HEAD_RECORDS, blocking};
 use super::imported::{Imported, conflict};
-use super::source::{Selection, Source};
+use super::route::Route;
+use super::source::{ByText, Selection, Source};
 use crate::output::{CliError, Exit, Outcome};
 use crate::resume::Prefixes;
-use quorate_client::client::{InputRoute, Resumed};
+use quorate_client::client::Resumed;
 use quorate_protocol::api::progress::Progress;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;
@@ -29,7 +31,11 @@ use xxhash_rust::xxh3::xxh3_128;
 pub(super) struct Plan {
     /// One for each log.
     pub(super) producers: Vec<Resumed>,
-    pub(super) route: InputRoute,
+    pub(super) route: Route,
+    /// The name that a run claims before it appends, if it refuses to move Kafka's keys.
+    pub(super) check_marker: String,
+    /// Whether the import was begun without that check, and so may continue without it.
+    pub(super) is_unchecked: bool,
     /// Whether later sections of the file were imported as separate files.
     pub(super) has_pieces: bool,
     pub(super) imported: Imported,
@@ -54,6 +60,10 @@ fn head_name(head: Progress) -> String {
     format!("import.head.{:032x}", head.hash)
 }
 
+fn tail_name(file: Fingerprint) -> String {
+    format!("import.tail.{:032x}", file.tail.hash)
+}
+
 /// Reads the first few records of each requested section of a file. These records show whether the section was imported
 /// earlier as a separate file. Sections must be requested in ascending order of position.
 struct HeadReader<R> {
@@ -62,27 +72,29 @@ struct HeadReader<R> {
     position: u64,
     /// The most recently read records. They are kept because they may be needed again: if the current section has only
     /// one record, the next section starts among them.
-    lines: VecDeque<Vec<u8>>,
+    lines: VecDeque<ByText<Vec<u8>>>,
 }
 
 impl<R: Read> HeadReader<R> {
     /// Returns the producer names that an earlier import would have used if the section after the first `start` records
-    /// had been a separate file. The name is a hash of a file's first records, so there are up to two: one for a file
-    /// with a single record, and one for a longer file.
+    /// had been a separate file. The name is a hash of a file's first records, so each text has up to two: one for a
+    /// file with a single record, and one for a longer file.
     fn names_at(&mut self, start: u64) -> Result<Vec<String>, CliError> {
         while self.position < start + HEAD_RECORDS && self.source.next_of(&Selection(None))?.is_some() {
             if self.position >= start {
-                self.lines.push_back(self.source.text().to_vec());
+                let ByText { plain, verbatim } = self.source.texts();
+                self.lines.push_back(ByText { plain: plain.to_vec(), verbatim: verbatim.to_vec() });
             }
             self.position += 1;
         }
         while self.lines.len() as u64 > self.position.saturating_sub(start) {
             self.lines.pop_front();
         }
-        let mut head = Progress::default();
-        let names = self.lines.iter().map(|line| {
-            head.advance(line);
-            head_name(head)
+        let mut head = ByText::<Progress>::default();
+        let names = self.lines.iter().flat_map(|line| {
+            head.plain.advance(&line.plain);
+            head.verbatim.advance(&line.verbatim);
+            [head.plain, head.verbatim].map(head_name)
         });
         Ok(names.collect())
     }
@@ -116,33 +128,49 @@ struct Planner<'a> {
 impl Planner<'_> {
     async fn by_id(mut self, id: &str) -> Result<Plan, CliError> {
         let own = self.claim_names(id).await?;
-        Ok(self.into_plan(own))
+        self.into_plan(id, own).await
     }
 
-    fn into_plan(self, own: Claim) -> Plan {
-        Plan {
-            producers: own.producers,
-            route: own.prefixes.route(),
-            has_pieces: self.has_pieces,
-            imported: self.imported,
-        }
+    async fn into_plan(self, base: &str, own: Claim) -> Result<Plan, CliError> {
+        let parts = self.imported.prefixes();
+        let mut route = Route::of(&own.prefixes);
+        route.follow(parts);
+        let check_marker = format!("import.checked.{:032x}", xxh3_128(base.as_bytes()));
+        let is_unchecked = self.destination.logs()[0].is_compacted()
+            && !parts.is_empty()
+            && !self.look_up(slice::from_ref(&check_marker)).await?.contains(&true);
+        let Self { has_pieces, imported, .. } = self;
+        Ok(Plan { producers: own.producers, route, check_marker, is_unchecked, has_pieces, imported })
     }
 
     async fn by_contents(mut self, file: &CheckedFile) -> Result<Plan, CliError> {
         let whole_file_name = format!("import.{:032x}", file.hash);
-        let (base, tail) = (head_name(file.head), format!("import.tail.{:032x}", file.tail.hash));
-        let names = [base.clone(), tail.clone()];
+        let ByText { plain, verbatim } = file.fingerprints;
+        let names = [head_name(plain.head), head_name(verbatim.head), tail_name(plain), tail_name(verbatim)];
         let found = self.look_up(&names).await?;
+        let [mut base, verbatim_base, tail, verbatim_tail] = names;
         // Below feature level 5 (the cluster-wide format version), the log stores no hash of the imported records. The
         // file can then only be identified by the hash of its entire contents.
-        let [is_known, is_tail_known] = found[..] else { return self.by_id(&whole_file_name).await };
-        if !is_known && is_tail_known && self.overlaps_full_import() {
+        let [is_known, is_verbatim_known, is_tail_known, is_verbatim_tail_known] = found[..] else {
+            return self.by_id(&whole_file_name).await;
+        };
+        if !is_known && !is_verbatim_known && (is_tail_known || is_verbatim_tail_known) && self.overlaps_full_import() {
             let what = format!("the file differs from one that was imported only in its first {HEAD_RECORDS} records");
             return Err(conflict(what));
         }
+        // An import that 0.1.4 or an earlier release has begun continues under its name.
+        if is_verbatim_known && verbatim_base != base {
+            if is_known {
+                self.claim_names(&base).await?;
+            }
+            base = verbatim_base;
+        }
         let own = self.claim_names(&base).await?;
-        if !is_tail_known && file.tail.lines > 0 && self.overlaps_full_import() {
-            self.claim(&tail).await?;
+        // Releases up to 0.1.4 do not find the plain names. The verbatim marker makes them refuse the file.
+        for (name, exists) in BTreeSet::from([(tail, is_tail_known), (verbatim_tail, is_verbatim_tail_known)]) {
+            if !exists && plain.tail.lines > 0 && self.overlaps_full_import() {
+                self.claim(&name).await?;
+            }
         }
         // An earlier run may have stored this file's import progress under another producer name, so check two more.
         // One is the hash of the whole file, which is used below feature level 5 (the cluster-wide format version). The
@@ -151,15 +179,16 @@ impl Planner<'_> {
         if self.selection.0.is_some() {
             others.push((whole_file_name, Selection(None)));
         }
-        if file.first != file.head {
+        if plain.first != plain.head {
             let scope = self.selection.scope();
-            others.push((name_of(&head_name(file.first), &scope), scope));
+            let names = BTreeSet::from([plain.first, verbatim.first].map(head_name));
+            others.extend(names.iter().map(|name| (name_of(name, &scope), scope.clone())));
         }
         self.add_existing(0, others).await?;
         if self.overlaps_full_import() {
             self.add_following_parts(file).await?;
         }
-        Ok(self.into_plan(own))
+        self.into_plan(&base, own).await
     }
 
     /// Returns whether this run selects any records that an import without `--stream` would also select.
@@ -218,10 +247,11 @@ impl Planner<'_> {
     async fn add_following_parts(&mut self, file: &CheckedFile) -> Result<(), CliError> {
         // If the file's first records occur again later in the file, they must not be mistaken for the start of another
         // imported part.
-        let mut seen = BTreeSet::from([head_name(file.first), head_name(file.head)]);
+        let ByText { plain, verbatim } = file.fingerprints;
+        let mut seen = BTreeSet::from([plain.first, plain.head, verbatim.first, verbatim.head].map(head_name));
         let mut heads = HeadReader { source: file.pass()?, position: 0, lines: VecDeque::new() };
         let mut start = self.imported.end();
-        while start > 0 && start < file.head.lines + file.tail.lines {
+        while start > 0 && start < plain.head.lines + plain.tail.lines {
             let mut names;
             (heads, names) = blocking(move || heads.names_at(start).map(|names| (heads, names))).await?;
             names.retain(|name| seen.insert(name.clone()));

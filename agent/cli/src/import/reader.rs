@@ -1,10 +1,9 @@
 //! The reader thread of an import: turns the input into batches, and reports what it skips, excludes or drops.
 
 use super::source::{Selection, Source};
-use super::{dead_letters::identify, imported::Imported};
+use super::{dead_letters::identify, imported::Imported, kafka_keys::KafkaKeys, route::Route};
 use crate::backlog::{Backlog, InputRecord};
 use crate::output::{CliError, Exit, Outcome};
-use quorate_client::client::InputRoute;
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::limits::{is_reserved_stream, shown};
 use quorate_protocol::record::Record;
@@ -49,7 +48,8 @@ pub(super) struct Reader<S> {
     /// Sends a message to the command. Returns `false` once the command has stopped receiving.
     send: S,
     is_closed: bool,
-    route: InputRoute,
+    route: Route,
+    kafka_keys: KafkaKeys,
     /// The size of the largest value that may be sent.
     value_max: usize,
     /// The batch that is being filled for each log, by index.
@@ -64,12 +64,19 @@ pub(super) struct Reader<S> {
 
 impl<S: FnMut(Message) -> bool> Reader<S> {
     /// Creates a reader. With a `backlog`, it sends no record before it has verified those of earlier runs.
-    pub(super) fn new(route: InputRoute, value_max: usize, backlog: Option<Backlog>, send: S) -> Self {
+    pub(super) fn new(
+        route: Route,
+        kafka_keys: KafkaKeys,
+        value_max: usize,
+        backlog: Option<Backlog>,
+        send: S,
+    ) -> Self {
         let (batches, dropped) = (BTreeMap::new(), BTreeSet::new());
         Self {
             send,
             is_closed: false,
             route,
+            kafka_keys,
             value_max,
             batches,
             backlog,
@@ -103,11 +110,14 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                 return Ok(());
             }
             let was_verified = imported.is_verified();
-            let is_covered = !was_verified
-                && imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
+            let texts = source.texts();
+            let is_covered =
+                !was_verified && imported.covers(&line, texts).map_err(|mismatch| mismatch.error(has_id))?;
             if selection.includes(&line.record.stream) {
-                self.route.advance(&mut progress, source.text(), &line.record);
-                if identify(&mut line.record, source.text(), &mut self.streams) && !replace(&mut has_retry, true) {
+                // The first line of a pipe decides for the others.
+                self.route.decide(line.partition.map(|partition| partition.count));
+                self.route.advance(&mut progress, texts.plain, &line);
+                if identify(&mut line.record, texts.plain, &mut self.streams) && !replace(&mut has_retry, true) {
                     let what = "dead letters without originals become new records, unless they keep their shard number";
                     self.emit(Message::Warning("dead_letter", what.into()));
                 }
@@ -121,12 +131,14 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
                         let what = format!("line {} was refused ({why})", source.number());
                         return Err(CliError::new(Exit::Error, what, "shorten it").outcome(Outcome::NotApplied));
                     }
-                    if self.route.shards > 1 && line.record.has_kafka_key() && !replace(&mut has_kafka_key, true) {
-                        let what = "each Kafka key goes to one shard, but later Kafka writes may choose another";
+                    let log = self.route.index(&line, progress.lines);
+                    if let Some(what) = self.kafka_keys.check(&line, source.number(), self.route, log)?
+                        && !replace(&mut has_kafka_key, true)
+                    {
                         self.emit(Message::Warning("kafka_keys", what.into()));
                     }
                     self.report_dropped(source.number(), line.dropped);
-                    let record = InputRecord { line: source.number(), progress, record: line.record };
+                    let record = InputRecord { line: source.number(), progress, log, record: line.record };
                     match self.backlog.as_mut().filter(|_| !was_verified) {
                         Some(backlog) => backlog.push(&record)?,
                         None => self.push(record),
@@ -153,8 +165,8 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
         imported.finish().map_err(|mismatch| mismatch.error(has_id))
     }
 
-    fn push(&mut self, InputRecord { line, progress, record }: InputRecord) {
-        let (index, len) = (self.route.index(&record, progress.lines), record.encoded_len());
+    fn push(&mut self, InputRecord { line, progress, log: index, record }: InputRecord) {
+        let len = record.encoded_len();
         let is_full = |batch: &Batch| batch.records.len() == BATCH_RECORDS || batch.bytes + len > BATCH_BYTES;
         if self.batches.get(&index).is_some_and(is_full)
             && let Some(full) = self.batches.remove(&index)
@@ -204,12 +216,14 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resume::{Prefix, Prefixes};
 
     #[test]
     fn warnings_about_dropped_fields_are_deduplicated_and_bounded() {
         let input: String = (0..200).map(|n| format!("{{\"unit\":1,\"f{}\":1,\"value\":1}}\n", n / 2)).collect();
         let mut warnings = Vec::new();
-        let reader = Reader::new(InputRoute::new("", 1), usize::MAX, None, |message| {
+        let route = Route::of(&Prefixes::new("", vec![Prefix::default()]));
+        let reader = Reader::new(route, KafkaKeys::default(), usize::MAX, None, |message| {
             if let Message::Warning(_, text) = message {
                 warnings.push(text);
             }

@@ -46,17 +46,29 @@ impl Selection {
     }
 }
 
+/// A value for each of the two texts by which the log may know a line.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ByText<T> {
+    /// For the line without its partition, as releases up to 0.1.4 export it. New progress is stored for this text, so
+    /// that the exports of all versions are the same input.
+    pub(super) plain: T,
+    /// For the whole line, which those releases hash.
+    pub(super) verbatim: T,
+}
+
 /// A reader of the non-blank lines of an input.
 pub(super) struct Source<R> {
     from: BufReader<R>,
     line: Vec<u8>,
+    /// The current line without its partition. Empty if it has none.
+    plain: Vec<u8>,
     /// The 1-based number of the most recently read line.
     number: u64,
 }
 
 impl<R: Read> Source<R> {
     pub(super) fn new(from: R) -> Self {
-        Self { from: BufReader::with_capacity(BUFFER_BYTES, from), line: Vec::new(), number: 0 }
+        Self { from: BufReader::with_capacity(BUFFER_BYTES, from), line: Vec::new(), plain: Vec::new(), number: 0 }
     }
 
     /// Returns the number of the current line.
@@ -64,10 +76,13 @@ impl<R: Read> Source<R> {
         self.number
     }
 
-    /// Returns the current line as it is hashed: without a byte order mark or surrounding whitespace, which editors may
-    /// add.
-    pub(super) fn text(&self) -> &[u8] {
-        self.line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.line).trim_ascii()
+    fn text(&self) -> &[u8] {
+        trimmed(&self.line)
+    }
+
+    /// Returns the current line as it is hashed.
+    pub(super) fn texts(&self) -> ByText<&[u8]> {
+        ByText { plain: if self.plain.is_empty() { self.text() } else { &self.plain }, verbatim: self.text() }
     }
 
     /// Decodes the next line. `before_read` is called before each read that can block.
@@ -82,13 +97,25 @@ impl<R: Read> Source<R> {
                 Ok(0) => return Ok(None),
                 Ok(LINE_BYTES_MAX) => return Err(self.invalid("it is too long", "shorten it")),
                 Ok(_) if self.text().is_empty() => {}
-                Ok(_) => return record_input::decode(self.text()).map(Some).map_err(|why| self.explain(&why)),
+                Ok(_) => return self.decode().map(Some),
                 Err(error) => {
                     let what = format!("cannot read line {}", self.number);
                     return Err(CliError::system(&what, &error, "check where the input comes from"));
                 }
             }
         }
+    }
+
+    fn decode(&mut self) -> Result<Decoded, CliError> {
+        let text = trimmed(&self.line);
+        let decoded = record_input::decode(text).map_err(|why| self.explain(&why))?;
+        self.plain.clear();
+        if let Some(start) = decoded.partition.and_then(|partition| text.strip_suffix(partition.line_end().as_bytes()))
+        {
+            self.plain.extend_from_slice(start);
+            self.plain.push(b'}');
+        }
+        Ok(decoded)
     }
 
     /// Decodes the next line that `selection` includes.
@@ -126,6 +153,11 @@ impl<R: Read> Source<R> {
         let what = format!("line {} is not a valid record ({why})", self.number);
         CliError::new(Exit::Error, what, hint).outcome(Outcome::NotApplied)
     }
+}
+
+/// Returns `line` without a byte order mark or surrounding whitespace, which editors may add.
+fn trimmed(line: &[u8]) -> &[u8] {
+    line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii()
 }
 
 #[cfg(test)]

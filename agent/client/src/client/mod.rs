@@ -337,6 +337,13 @@ impl Client {
         self.shared.route().map_or(0, |route| route.number)
     }
 
+    /// Returns the index of this client's shard in its topic, and the number of the topic's shards.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn position_in_topic(&self) -> Option<(u32, u32)> {
+        self.shared.route().map(|route| (route.index as u32, route.routes.topic().shards.len() as u32))
+    }
+
     /// Sets the identity for new connections, for all clones of this client and the clients of all its shards.
     ///
     /// Certificates expire, so a long-running program should use [`renewing`](Self::renewing), or pass the renewed one

@@ -12,6 +12,7 @@ pub mod keys;
 pub mod locks;
 pub mod matching;
 pub mod member;
+pub mod partition;
 mod pin_problems;
 pub mod pins;
 pub mod record;

@@ -1,6 +1,7 @@
 //! Decodes JSON objects in the format of `quorate export` into records.
 
 use super::key_input::Bounded;
+use super::partition::Partition;
 use quorate_protocol::codec::from_base64;
 use quorate_protocol::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, is_reserved_stream};
 use quorate_protocol::record::Record;
@@ -23,6 +24,8 @@ const NAMES_MAX: usize = 1024;
 #[doc(hidden)]
 pub struct Decoded {
     pub record: Record,
+    /// The partition from which the record was exported, if the line names it.
+    pub partition: Option<Partition>,
     /// The names of the JSON fields that were not carried over into the record.
     pub dropped: Vec<String>,
 }
@@ -61,7 +64,14 @@ fn to_record(fields: Fields<'_>, stream: &str, value_max: usize) -> Result<Decod
         (Some(_), Some(_)) => return Err("it has two values".into()),
     };
     let mut dropped = fields.unknown;
-    if fields.reassigned.contains(&false) {
+    let is_exported = !fields.reassigned.contains(&false);
+    let [index, count] = [fields.partition, fields.partitions].map(|raw| raw?.get().parse().ok());
+    let partition = index.zip(count).map(|(index, count)| Partition { index, count }).filter(|it| it.index < it.count);
+    if is_exported && fields.partition.is_some() && fields.partitions.is_some() {
+        partition.ok_or("its partition must be a number from 0 to below its partitions")?;
+        dropped.retain(|name| name != "partition" && name != "partitions");
+    }
+    if !is_exported {
         let present = REASSIGNED.iter().zip(fields.reassigned).filter(|(_, is_present)| *is_present);
         dropped.extend(present.map(|(name, _)| (*name).to_owned()));
     }
@@ -86,7 +96,7 @@ fn to_record(fields: Fields<'_>, stream: &str, value_max: usize) -> Result<Decod
     record.value = if value == b"null" && record.effective_value().is_none() { Vec::new() } else { value }.into();
     // The record of a `$` stream cannot be appended, so it is only identified in order to be skipped.
     if is_reserved_stream(&record.stream) {
-        return Ok(Decoded { record, dropped });
+        return Ok(Decoded { record, partition, dropped });
     }
     record.check(value_max).map_err(|illegal| illegal.to_string())?;
     if record.headers.len() >= HEADERS_MAX {
@@ -95,7 +105,7 @@ fn to_record(fields: Fields<'_>, stream: &str, value_max: usize) -> Result<Decod
     if by_name.len() < header_count || by_name.iter().any(|header| !record.headers.contains(header)) {
         dropped.push("headers (in part)".into());
     }
-    Ok(Decoded { record, dropped })
+    Ok(Decoded { record, partition, dropped })
 }
 
 /// The fields of a JSON line, each `None` if absent. Deserialized by hand, because a derived implementation cannot
@@ -114,6 +124,9 @@ struct Fields<'a> {
     /// The raw JSON value. A JSON `null` counts as a value.
     value: Option<&'a RawValue>,
     value_b64: Option<Option<String>>,
+    /// These two are also listed in `unknown`, because another program's JSON may use their names for anything.
+    partition: Option<&'a RawValue>,
+    partitions: Option<&'a RawValue>,
     reassigned: [bool; REASSIGNED.len()],
     unknown: Vec<String>,
 }
@@ -148,7 +161,11 @@ impl<'de> Visitor<'de> for Fields<'de> {
                 "value" => self.value.replace(map.next_value()?).is_some(),
                 "value_b64" => self.value_b64.replace(map.next_value()?).is_some(),
                 other => {
-                    map.next_value::<IgnoredAny>()?;
+                    match other {
+                        "partition" => self.partition = Some(map.next_value()?),
+                        "partitions" => self.partitions = Some(map.next_value()?),
+                        _ => _ = map.next_value::<IgnoredAny>()?,
+                    }
                     match REASSIGNED.iter().position(|known| *known == other) {
                         Some(at) => self.reassigned[at] = true,
                         None if self.unknown.len() < NAMES_MAX => self.unknown.push(other.to_owned()),
@@ -232,7 +249,7 @@ mod tests {
                 value: value.to_vec().into(),
                 ..Record::default()
             };
-            assert_eq!(decode(&exported(&record)), Ok(Decoded { record, dropped: Vec::new() }));
+            assert_eq!(decode(&exported(&record)), Ok(Decoded { record, partition: None, dropped: Vec::new() }));
         }
     }
 
@@ -248,6 +265,27 @@ mod tests {
         }
         let repeated = decode(br#"{"headers":{"b":"0","a":"1","a":"2"},"value":1}"#).unwrap();
         assert_eq!(repeated.record.headers, [("a".into(), "2".into()), ("b".into(), "0".into())]);
+    }
+
+    #[test]
+    fn partition_needs_its_count_and_is_dropped_silently_only_from_an_export() {
+        let export = String::from_utf8(exported(&Record::of("v"))).unwrap();
+        let (export, other) = (export.strip_suffix('}').unwrap(), r#"{"value":1"#);
+        let second = Partition { index: 1, count: 2 };
+        for (start, end, partition, dropped) in [
+            (export, second.line_end().as_str(), Some(second), &[][..]),
+            (other, second.line_end().as_str(), Some(second), &["partition", "partitions"]),
+            (export, r#","partition":1}"#, None, &["partition"]),
+            (other, r#","partition":"a","partitions":[2]}"#, None, &["partition", "partitions"]),
+        ] {
+            let decoded = decode([start, end].concat().as_bytes()).unwrap();
+            assert_eq!(decoded.partition, partition, "{end}");
+            assert_eq!(decoded.dropped, dropped, "{end}");
+        }
+        for index in ["2", "-1", "null"] {
+            let line = format!(r#"{export},"partition":{index},"partitions":2}}"#);
+            assert!(decode(line.as_bytes()).unwrap_err().contains("below its partitions"), "{index}");
+        }
     }
 
     #[test]

@@ -9,6 +9,8 @@ pub const KEY: &str = "kafka.key";
 pub const KEY_BASE64: &str = "kafka.key64";
 /// Marks an empty value as null.
 pub const NULL_VALUE: &str = "kafka.null";
+/// Holds the producer's timestamp in milliseconds. It is reserved only in topics that keep those.
+pub const TIMESTAMP: &str = "kafka.timestamp";
 
 impl Record {
     /// Creates a tombstone in the default stream: a record without a value, which deletes `key` from a compacted topic.

@@ -9,6 +9,7 @@ mod requests;
 pub(crate) mod rows;
 
 mod access;
+mod copies;
 mod creation;
 mod deletion;
 mod delivery;

@@ -6,15 +6,13 @@ use bytes::{Bytes, BytesMut};
 use quorate_client::client::Item;
 use quorate_protocol::codec::{base64, from_base64};
 use quorate_protocol::limits::{HEADER_VALUE_BYTES_MAX, HEADERS_MAX, check_key};
-use quorate_protocol::record::kafka::{KEY, KEY_BASE64, NULL_VALUE};
+use quorate_protocol::record::kafka::{KEY, KEY_BASE64, NULL_VALUE, TIMESTAMP};
 use quorate_protocol::record::{Record, add_to_batch};
 use std::borrow::Cow;
 
 /// Has a letter for each of the other headers: `t` for text, `b` for base64 and `n` for null.
 const HEADER_KINDS: &str = "kafka.headers";
 const RESERVED: [&str; 4] = [KEY, KEY_BASE64, NULL_VALUE, HEADER_KINDS];
-/// Holds the producer's timestamp in milliseconds. It is reserved only in topics that keep those.
-const TIMESTAMP: &str = "kafka.timestamp";
 /// The size at which a fetched batch ends. A response may exceed its limits by one batch.
 const FETCHED_BATCH_BYTES: usize = 32 << 10;
 

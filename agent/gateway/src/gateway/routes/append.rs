@@ -8,19 +8,21 @@ use crate::gateway::call::Call;
 use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::logs::{Logs, TargetParams};
 use crate::gateway::preconditions::refuse_all;
-use crate::gateway::problem::Problem;
+use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::query::header_pairs;
 use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
+use crate::json::partition::Partition;
 use crate::json::record_input::{Decoded, decode_all};
 use crate::json::time::time;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use quorate_certs::Role;
-use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Expect, Idempotency};
+use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Expect, Idempotency, Topic};
 use quorate_protocol::kv::{STORE_DEFAULT, check_store};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, check_stream, shown};
-use quorate_protocol::record::{self, Record, add_to_batch, encode_batch, outlines};
+use quorate_protocol::record::{self, Record, Stored, add_to_batch, encode_batch, outlines};
+use quorate_protocol::topics::shard_index;
 use serde::{Deserialize, Serialize};
 
 pub(super) fn routes() -> Routes {
@@ -129,7 +131,7 @@ async fn append(
         return Err(Problem::usage("a tombstone has a key and no value", "give `key`, and send an empty body"));
     }
     let batch = encode_batch([&record].into_iter()).map_err(|_| call.value_limit().exceeded())?;
-    send(&call, &batch, options, target).await
+    send(&call, &batch, &[], options, target).await
 }
 
 /// Appends several records, all or none.
@@ -154,23 +156,25 @@ async fn append_batch(
     check_stream(stream)?;
     call.require(Role::Append)?;
     let mut payload = call.body(body, JSON_LIMIT).await?;
-    let batch = to_batch(&payload.take(), stream, call.value_limit())?;
-    send(&call, &batch, options, target).await
+    let (batch, origins) = to_batch(&payload.take(), stream, call.value_limit())?;
+    send(&call, &batch, &origins, options, target).await
 }
 
-/// Converts the body to the log's format, one record at a time.
-fn to_batch(body: &[u8], stream: &str, value_limit: Limit) -> Result<Bytes, Problem> {
+/// Converts the body to the log's format, one record at a time. Also returns the partition that each line names.
+fn to_batch(body: &[u8], stream: &str, value_limit: Limit) -> Result<(Bytes, Vec<Option<Partition>>), Problem> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::usage("the batch is a JSON array", "send one object on each line, without brackets"));
     }
     let mut batch = BytesMut::new();
+    let mut origins = Vec::new();
     for (number, (start, decoded)) in (1..).zip(decode_all(body, stream)) {
         let locate = |problem: Problem| {
             let line = 1 + body[..start].iter().filter(|byte| **byte == b'\n').count();
             problem.with("line", &line).with("record", &number)
         };
-        let checked = decoded.and_then(|Decoded { record, dropped }| match dropped.first() {
+        origins.push(decoded.as_ref().ok().and_then(|decoded| decoded.partition));
+        let checked = decoded.and_then(|Decoded { record, dropped, .. }| match dropped.first() {
             Some(field) => Err(format!("its field {} would be lost; put your data into `value`", shown(field))),
             None => record.check(usize::MAX).map(|()| record).map_err(|why| why.to_string()),
         });
@@ -190,7 +194,7 @@ fn to_batch(body: &[u8], stream: &str, value_limit: Limit) -> Result<Bytes, Prob
     if batch.is_empty() {
         return Err(Problem::usage("the batch is empty", "send one object on each line, such as {\"value\":1}"));
     }
-    Ok(batch.freeze())
+    Ok((batch.freeze(), origins))
 }
 
 impl OptionParams {
@@ -230,13 +234,14 @@ impl OptionParams {
 async fn send<P: Sync>(
     call: &Call<P>,
     batch: &Bytes,
+    origins: &[Option<Partition>],
     options: &OptionParams,
     target: &TargetParams,
 ) -> Result<Json<AppendedObject>, Problem> {
     refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
     let first = outlines(batch).into_iter().flatten().flatten().find_map(|it| Some((it.stream, it.key().ok()?)));
     let options = options.resolve(call.idempotency_key()?, first.unwrap_or_default())?;
-    let log = choose_log(call.logs(target).await?, batch, &options)?;
+    let log = choose_log(call.logs(target).await?, batch, origins, &options)?;
     let appended = log.append_batch(&options, batch, record::count(batch).unwrap_or(0) as usize).await;
     let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
         ClientError::Expired { .. } if log.shard_number() > 0 => {
@@ -250,11 +255,21 @@ async fn send<P: Sync>(
 }
 
 /// Chooses a topic's shard by the keys, or else so that a repeated request gets the same one.
-fn choose_log(logs: Logs, batch: &Bytes, options: &AppendOptions) -> Result<Client, Problem> {
+fn choose_log(
+    logs: Logs,
+    batch: &Bytes,
+    origins: &[Option<Partition>],
+    options: &AppendOptions,
+) -> Result<Client, Problem> {
     let (topic, timeout) = match logs {
         Logs::One(log) => return Ok(log),
         Logs::Topic(topic, timeout) => (topic, timeout),
     };
+    if origins.iter().any(Option::is_some)
+        && let Some(shard) = shard_of_copies(&topic, batch, origins)?
+    {
+        return Ok(shard.with_timeout(timeout));
+    }
     let keys = outlines(batch).into_iter().flatten().flatten().filter_map(|record| match record.key().ok()? {
         "" if record.headers() > 0 => Some(record.read(batch).ok()?.record.effective_key()?.into_owned().into()),
         key => (!key.is_empty()).then(|| key.as_bytes().into()),
@@ -268,6 +283,35 @@ fn choose_log(logs: Logs, batch: &Bytes, options: &AppendOptions) -> Result<Clie
         (None, _) => topic.next_shard(),
     };
     Ok(shard.with_timeout(timeout))
+}
+
+/// Returns the shard for a batch with exported records, in which Kafka's keys keep their partitions if they can.
+/// Returns `None` if no record has a key.
+fn shard_of_copies<'a>(
+    topic: &'a Topic,
+    batch: &Bytes,
+    origins: &[Option<Partition>],
+) -> Result<Option<&'a Client>, Problem> {
+    let count = topic.shards().len() as u32;
+    let records = outlines(batch).into_iter().flatten().flatten().filter_map(|outline| outline.read(batch).ok());
+    let mut chosen = None;
+    for (Stored { record, .. }, origin) in records.zip(origins) {
+        let Some(key) = record.effective_key() else { continue };
+        let kept = origin.and_then(|origin| origin.kept_index(&record, count));
+        let index = kept.unwrap_or_else(|| shard_index(&key, count));
+        if let Some(why) = (Partition { index, count }).mismatch(&record, *origin)
+            && topic.shards()[0].is_compacted()
+        {
+            let what = format!("a Kafka key cannot keep its partition in this compacted topic ({why})");
+            let hint = "use a topic with as many shards as the exported one, or choose one with the parameter shard";
+            return Err(Problem::new(ProblemCode::Refused, what, hint));
+        }
+        if *chosen.get_or_insert(index) != index {
+            let what = "the keys belong to different shards, and a batch is atomic only within one";
+            return Err(Problem::usage(what, "send a batch for each partition of the export"));
+        }
+    }
+    Ok(chosen.map(|index| &topic.shards()[index as usize]))
 }
 
 #[derive(Deserialize)]
