@@ -142,6 +142,8 @@ pub const LEVEL_BROKEN_LINKS: u32 = 13;
 pub const LEVEL_TRIM_POINTS: u32 = 13;
 /// A round of compaction that frees too little does not restart the maximum lag.
 pub const LEVEL_POSTPONED_ROUNDS: u32 = 13;
+/// A new consumer that starts inside the base of a compacted shard needs all tombstones after its start.
+pub const LEVEL_STORED_OFFSETS: u32 = 13;
 /// An agent can get a shard again after it has lost its replica.
 pub const LEVEL_REBUILDS: u32 = 13;
 

@@ -14,7 +14,7 @@ use super::traits::{ApplyContext, Machine};
 use quorate_protocol::api::group_offsets;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::{Commit, ConsumerRequest, FencedCommit, LEASE_DEFAULT};
-use quorate_protocol::levels::LEVEL_IDLE;
+use quorate_protocol::levels::{LEVEL_IDLE, LEVEL_STORED_OFFSETS};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;
@@ -250,17 +250,29 @@ impl Consumers {
     }
 
     /// Returns the id and the new boundary of the consumer that `command` creates or moves in a compacted shard.
-    pub(crate) fn new_boundary(&self, command: &ConsumerRequest, retention: &RetentionState) -> Option<(u128, u64)> {
+    pub(crate) fn new_boundary(
+        &self,
+        command: &ConsumerRequest,
+        retention: &RetentionState,
+        level: u32,
+    ) -> Option<(u128, u64)> {
         let base = retention.base()?;
         let id = id_of(command.name()?);
-        let Some(consumer) = self.get(id) else { return Some((id, base.boundary)) };
-        let position = match command {
-            ConsumerRequest::Seek { position, .. } => *position,
-            ConsumerRequest::Move { position, token, .. } if *token == consumer.token => *position,
-            _ => return None,
+        let (position, stream, boundary) = match (self.get(id), command) {
+            (
+                None,
+                ConsumerRequest::Open { begin: Some(position), stream, .. }
+                | ConsumerRequest::OpenWithLease { begin: Some(position), stream, .. },
+            ) if level >= LEVEL_STORED_OFFSETS => (*position, stream.as_deref(), 0),
+            (None, _) => return Some((id, base.boundary)),
+            (Some(it), ConsumerRequest::Seek { position, .. }) => (*position, it.stream.as_deref(), it.boundary),
+            (Some(it), ConsumerRequest::Move { position, token, .. }) if *token == it.token => {
+                (*position, it.stream.as_deref(), it.boundary)
+            }
+            (Some(_), _) => return None,
         };
         // Elsewhere than at the start, the program keeps its state, and accepts only what is already purged.
-        let accepted = consumer.boundary.max(base.purged.end(consumer.stream.as_deref()));
+        let accepted = boundary.max(base.purged.end(stream));
         Some((id, if position <= retention.first() { base.boundary } else { accepted }))
     }
 
@@ -290,7 +302,7 @@ impl Consumers {
                 for request in requests {
                     match request {
                         InternalCommand::Consume(command) => {
-                            let restart = self.new_boundary(&command, retention);
+                            let restart = self.new_boundary(&command, retention, at.level);
                             self.command(command, entry.header().time.0, lease_clock_us);
                             if let Some((id, boundary)) = restart
                                 && let Some(consumer) = self.all.get_mut(&id)

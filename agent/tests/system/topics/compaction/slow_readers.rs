@@ -3,7 +3,7 @@
 use super::readers::json_lines;
 use super::{compact_and_purge, create, run, single_agent, update};
 use crate::harness::api::{Api, addr_in};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::program::Program;
 use crate::harness::team_member::Member;
 use crate::kafka::fixture::token;
@@ -172,4 +172,20 @@ fn readers_whose_tombstone_is_purged_or_trimmed_are_told_to_discard_their_state(
         let page = post(&format!("poll?{}", owner(&post("open?name=c").ok()))).ok();
         assert_eq!(Vec::from_iter(page["records"].as_array().unwrap().iter().map(|it| &it["key"])), ["b"]);
     }
+}
+
+#[test]
+fn new_consumer_at_a_stored_offset_fails_if_a_later_tombstone_is_purged() {
+    let cluster = cluster_of(1);
+    create(&cluster, 1, Duration::from_secs(5));
+    update(&cluster, "a=one x=one a b=two");
+    run(&cluster, "topic compact t --wait").ok();
+    let first = run(&cluster, "consume stored --shard 1 -o 1 -n 1");
+    wait_until("the tombstone is purged", || {
+        run(&cluster, "topic compact t --wait").ok();
+        (super::offsets(&cluster, "-o start") == [1, 3]).then_some(())
+    });
+    // On a very slow machine, the purge has come before the first run.
+    let failed = if first.code == 0 { run(&cluster, "consume stored --shard 1 --until-end") } else { first };
+    assert!(failed.one_error(10).contains("purged tombstones"));
 }

@@ -233,7 +233,9 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
             Some(consumer)
                 if consumer.position == *position
                     && (*number == 0 || consumer.number == *number)
-                    && all.new_boundary(request, &cx.state.keep).is_none_or(|(_, new)| new == consumer.boundary) =>
+                    && all
+                        .new_boundary(request, &cx.state.keep, cx.state.registry.level())
+                        .is_none_or(|(_, new)| new == consumer.boundary) =>
             {
                 Verdict::Done(vec![info(validator, consumer)])
             }
