@@ -4,6 +4,7 @@ pub mod access;
 pub(crate) mod backup_format;
 pub mod inspect;
 mod key_losses;
+mod log_scan;
 pub mod newer_catalog;
 mod rebuild;
 pub mod recovery;

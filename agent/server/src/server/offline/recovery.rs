@@ -14,6 +14,7 @@
 
 use super::access::{self, AuthorityOutcome, SoleVoter};
 use super::key_losses::KeyLosses;
+use super::log_scan::{Control, LogScan};
 use super::newer_catalog;
 use super::rebuild::{LogBuilder, fields_of};
 use super::shard_target::{NewShardLog, ShardTarget};
@@ -27,12 +28,11 @@ use quorate_node::machine::access::{AccessChange, AccessCommand, AccessTable, Cr
 use quorate_node::machine::catalog::Catalog;
 use quorate_node::machine::registry::{Command, Registration, Registry};
 use quorate_node::machine::retention::RetentionState;
-use quorate_node::machine::{ApplyContext, Machine};
 use quorate_node::node::Bootstrap;
 use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::codec;
 use quorate_protocol::levels::LEVEL_ACCESS;
-use quorate_raft::wal::{self, Damage, Entry, EntryHeader, EntryKind, Meta, Start, Verified, VerifyEvent};
+use quorate_raft::wal::{Damage, Entry, EntryHeader, EntryKind, Meta, Start};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -305,141 +305,6 @@ fn referenced_entries(plan: &RecoveryPlan) -> BTreeMap<u64, Option<EntryHeader>>
     let Some(state) = &plan.checkpoint else { return BTreeMap::new() };
     let trim_points = state.state.keep.places().flat_map(|point| [point.before.index.0, point.index().0]);
     trim_points.chain([state.index().0]).map(|index| (index, None)).collect()
-}
-
-/// The state of one pass over the log's entries. The pass ends at the first unreadable entry.
-#[derive(Default)]
-struct LogScan {
-    start: Start,
-    /// Candidate checkpoints, and the newest one found to match the log.
-    checkpoints: Vec<Checkpoint>,
-    checkpoint: Option<Box<Checkpoint>>,
-    last: Option<EntryHeader>,
-    last_record: Option<Wall>,
-    entries: u64,
-    records: u64,
-    bytes: u64,
-    configuration: Configuration,
-    registry: Registry,
-    catalog: Catalog,
-    access: AccessTable,
-    entries_lost: u64,
-    records_lost: u64,
-    keys: KeyLosses,
-    broken: bool,
-
-    /// The state of retention after the last kept entry, from the first matching checkpoint on.
-    retention: Option<RetentionState>,
-}
-
-impl LogScan {
-    fn new(dir: &OfflineDataDir) -> Result<Self, Error> {
-        let meta = wal::peek(dir.log()).map_err(|error| Error::from_wal(dir.log().path(), error));
-        // Ignore errors here, because the scan reports them.
-        let start = meta.map_or_else(|_| Start::default(), |meta| meta.start);
-        let checkpoints = if start == Start::default() { Vec::new() } else { dir.checkpoints() };
-        Ok(Self { start, checkpoints, ..Self::default() })
-    }
-
-    fn run(
-        &mut self,
-        dir: &OfflineDataDir,
-        progress: &mut dyn FnMut(u64, u64),
-        visit: &mut dyn FnMut(&Entry, Control) -> Result<(), Error>,
-    ) -> Result<Verified, Error> {
-        let mut visit_error = None;
-        let mut on_event = |event: VerifyEvent<'_>| {
-            match event {
-                VerifyEvent::Entry { entry, in_force: true, .. } if visit_error.is_none() => match self.accept(entry) {
-                    Some(control) => visit_error = visit(entry, control).err(),
-                    None => self.discard(entry),
-                },
-                VerifyEvent::Progress { bytes, of: source } => progress(bytes, source),
-                VerifyEvent::Entry { .. } | VerifyEvent::Segment { .. } => {}
-            }
-            None
-        };
-        let verified = wal::verify(dir.log(), &mut on_event).map_err(|e| Error::from_wal(dir.log().path(), e))?;
-        visit_error.map_or(Ok(verified), Err)
-    }
-
-    /// Adds `entry` to the kept entries and returns its decoded control payload. Returns `None` if it cannot follow the
-    /// entries kept so far.
-    fn accept(&mut self, entry: &Entry) -> Option<Control> {
-        let header = entry.header();
-        let follows = match &self.last {
-            Some(last) => entry.follows(last).is_ok(),
-            // The first kept entry must be the one at which the log starts, because no other entry provides the initial
-            // membership. That is the bootstrap entry or, in a trimmed log, a checkpoint marker (an entry at which the
-            // log can be trimmed).
-            None => header.index == self.start.position.index.next() && entry.chains_to(self.start.chain).is_ok(),
-        };
-        if self.broken || !follows {
-            return None;
-        }
-        let control = Control::decode(entry)?;
-        match &control {
-            Control::Bootstrap(bootstrap) => {
-                self.configuration = bootstrap.configuration.clone();
-                let initial_members = bootstrap.founders().cloned();
-                initial_members.for_each(|member| self.registry.command(Command::Register(member)));
-            }
-            Control::Configuration(configuration) => self.configuration = configuration.clone(),
-            Control::Registry(command) => {
-                self.registry.command(command.clone());
-                self.access.apply_registry_command(header.time, self.registry.level(), command);
-                self.catalog.apply_registry_entry(&self.registry, header.time, command.clone().into_catalog_change());
-            }
-            Control::None => {}
-        }
-        self.retention
-            .take_if(|retention| retention.apply(&ApplyContext { level: self.registry.level() }, entry).is_err());
-        if let Some(at) = self.checkpoints.iter().position(|checkpoint| checkpoint.last == *header) {
-            let checkpoint = self.checkpoints.swap_remove(at);
-            self.registry = checkpoint.state.registry.clone();
-            self.catalog = checkpoint.state.catalog.clone();
-            self.access = checkpoint.state.access.clone();
-            self.keys.observe_state(&checkpoint.state);
-            self.retention = Some(checkpoint.state.keep.clone());
-            self.checkpoint = Some(Box::new(checkpoint));
-        }
-        self.keys.observe_entry(entry, false);
-        self.last = Some(*header);
-        self.last_record = if header.count > 0 { Some(header.time) } else { self.last_record };
-        self.entries += 1;
-        self.records += u64::from(header.count);
-        self.bytes += entry.bytes().len() as u64;
-        Some(control)
-    }
-
-    fn discard(&mut self, entry: &Entry) {
-        self.broken = true;
-        self.keys.observe_entry(entry, true);
-        self.entries_lost += 1;
-        self.records_lost += u64::from(entry.header().count);
-    }
-}
-
-/// The membership change that an entry contains, if any.
-enum Control {
-    None,
-    Bootstrap(Bootstrap),
-    Configuration(Configuration),
-    Registry(Command),
-}
-
-impl Control {
-    /// Decodes the control payload of `entry`. Returns `None` if it is malformed, in which case no later entry may be
-    /// kept.
-    fn decode(entry: &Entry) -> Option<Self> {
-        let payload = entry.payload();
-        match entry.header().kind {
-            EntryKind::Normal | EntryKind::Noop => Some(Self::None),
-            EntryKind::Founding => codec::decode(&payload, "bootstrap entry").ok().map(Self::Bootstrap),
-            EntryKind::Configuration => codec::decode(&payload, "configuration").ok().map(Self::Configuration),
-            EntryKind::Registry => codec::decode(&payload, "registration").ok().map(Self::Registry),
-        }
-    }
 }
 
 /// Copies the kept entries into the new log.
