@@ -1,4 +1,5 @@
-//! `quorate verify`: checks every checksum in a stopped agent's data directory and reports all corruption.
+//! `quorate verify`: checks every checksum in a stopped agent's data directory, and reports all corruption and every
+//! missing file that an agent needs.
 //!
 //! The logs are opened read-only.
 
@@ -14,9 +15,10 @@ use quorate_protocol::codec;
 use quorate_protocol::limits::printable;
 use quorate_protocol::record;
 use quorate_protocol::record::kv_codec::{KvRecord, is_kv_batch};
-use quorate_raft::wal::{self, Damage, Entry, EntryKind, Start, TornTail, Verified, VerifyEvent};
+use quorate_raft::wal::{self, Damage, Entry, EntryKind, TornTail, Verified, VerifyEvent};
 use quorate_raft::{Configuration, LogIndex};
-use quorate_server::server::offline::shards::StoredShards;
+use quorate_server::server::offline::shards::{ShardFolder, StoredShards};
+use quorate_server::server::offline::verification::{Obstacle, VerifiedLog, verify_log};
 use quorate_server::server::{FORMATION, OfflineDataDir};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -95,15 +97,18 @@ struct TornObject {
 pub(crate) fn run(_global: &Global, args: &VerifyArgs, ui: &Ui) -> Result<(), CliError> {
     let data = printable(&args.data.display().to_string());
     let offline_dir = stopped_log::open(&args.data, args.shard)?.ok_or_else(|| no_log_error(&data))?;
-    let mut log = CheckedLog::of(&offline_dir)?;
-    let stored = match args.shard {
-        Some(_) => StoredShards::default(),
-        None => StoredShards::read(&args.data).map_err(stopped_log::open_error)?,
+    let mut stored = match args.shard {
+        Some(0) => StoredShards::default(),
+        _ => StoredShards::read(&args.data).map_err(stopped_log::open_error)?,
     };
+    let mut log = CheckedLog::of(&offline_dir, args.shard.and_then(|number| stored.folder(number)))?;
+    if args.shard.is_some() {
+        stored = StoredShards::default();
+    }
     let files = offline_dir.bootstrap_record_error().map(|what| (FORMATION, what)).into_iter();
     let catalogs = stored.catalogs.iter().filter_map(|(file, version)| Some((*file, version.clone().err()?)));
     for (file, what) in files.chain(catalogs).chain(offline_dir.access_errors()) {
-        log.verified.damaged.push(Damage { file: file.into(), offset: 0, what, entries: None, records: None });
+        log.verified.damaged.push(damaged_file(file, what));
     }
     let shards = check_shards(&args.data, &stored);
     if ui.is_json() {
@@ -134,12 +139,12 @@ pub(crate) fn run(_global: &Global, args: &VerifyArgs, ui: &Ui) -> Result<(), Cl
 type CheckedShard = (ShardKey, Result<CheckedLog, String>);
 
 fn check_shards(data: &Path, stored: &StoredShards) -> Vec<CheckedShard> {
-    let check = |folder: &Path| {
+    let check = |folder: &ShardFolder| {
         let opened =
-            OfflineDataDir::open_folder(data, folder).map_err(|error| stopped_log::open_error(error).message)?;
-        CheckedLog::of(&opened.ok_or("its folder has no log")?).map_err(|error| error.message)
+            OfflineDataDir::open_folder(data, &folder.path).map_err(|error| stopped_log::open_error(error).message)?;
+        CheckedLog::of(&opened.ok_or("its folder has no log")?, Some(folder)).map_err(|error| error.message)
     };
-    let present = stored.folders.iter().map(|folder| (folder.key, check(&folder.path)));
+    let present = stored.folders.iter().map(|folder| (folder.key, check(folder)));
     let missing = stored.missing.iter().map(|key| (*key, Err("its folder is missing".into())));
     let mut all: Vec<_> = present.chain(missing).collect();
     all.sort_by_key(|(key, _)| *key);
@@ -165,12 +170,13 @@ struct CheckedLog {
     path: String,
     verified: Verified,
     mib_per_s: f64,
-    usable_checkpoints: usize,
+    /// The first missing file that keeps an agent from opening the log. `verified` lists all of them as damage.
+    obstacle: Option<Obstacle>,
     unusable_checkpoints: Vec<RejectedCheckpoint>,
 }
 
 impl CheckedLog {
-    fn of(offline_dir: &OfflineDataDir) -> Result<Self, CliError> {
+    fn of(offline_dir: &OfflineDataDir, shard: Option<&ShardFolder>) -> Result<Self, CliError> {
         let path = printable(&offline_dir.path().display().to_string());
         let started = Instant::now();
         let bar = output::bytes_bar();
@@ -183,17 +189,21 @@ impl CheckedLog {
             }
             VerifyEvent::Segment { .. } => None,
         };
-        let verified = wal::verify(offline_dir.log(), &mut visitor);
+        let log = verify_log(offline_dir.log(), offline_dir.path(), shard, &mut visitor);
         bar.finish_and_clear();
-        let verified = verified.map_err(|error| match error {
+        let mut log = log.map_err(|error| match error {
             wal::Error::Missing => no_log_error(&path),
             wal::Error::Locked => CliError::new(Exit::InUse, format!("an agent uses {path}"), "stop that agent first"),
             error @ wal::Error::Newer { .. } => CliError::from_parts(Exit::Error, error.what_and_next()),
             error => CliError::new(Exit::Config, format!("{path} cannot be read ({error})"), "check its permissions"),
         })?;
+        if shard.is_none() {
+            log.check_agent_files(offline_dir.path());
+        }
+        let VerifiedLog { mut verified, unusable_checkpoints, obstacles, .. } = log;
+        verified.damaged.extend(obstacles.iter().map(|it| damaged_file(it.file, it.what.clone())));
         let mib_per_s = verified.bytes as f64 / f64::from(1 << 20) / started.elapsed().as_secs_f64().max(1e-6);
-        let (usable_checkpoints, unusable_checkpoints) = offline_dir.verify_checkpoints();
-        Ok(Self { path, verified, mib_per_s, usable_checkpoints, unusable_checkpoints })
+        Ok(Self { path, verified, mib_per_s, obstacle: obstacles.into_iter().next(), unusable_checkpoints })
     }
 
     fn object(&self) -> LogObject {
@@ -207,12 +217,8 @@ impl CheckedLog {
 
     fn verdict(&self) -> Result<(), CliError> {
         let Self { path, verified, .. } = self;
-        // An agent rebuilds its state from the other checkpoint, or from a log that is complete.
-        let is_trimmed = verified.meta.is_some_and(|meta| meta.start != Start::default());
-        if is_trimmed && self.usable_checkpoints == 0 && !self.unusable_checkpoints.is_empty() {
-            let what = format!("{path} is damaged (its log is trimmed, and none of its checkpoints is usable)");
-            let next = "start the agent: it copies the state from another member; if there is none, restore a backup";
-            return Err(CliError::new(Exit::Corrupt, what, next));
+        if let Some(Obstacle { what, next, .. }) = &self.obstacle {
+            return Err(CliError::new(Exit::Corrupt, format!("{path} is damaged ({})", printable(what)), *next));
         }
         let count_text = match verified.damaged.len() as u64 + verified.more_damaged {
             0 => return Ok(()),
@@ -222,6 +228,10 @@ impl CheckedLog {
         let next = "start the agent: it repairs the damage with copies from the other members; if there are none, keep the directory as it is";
         Err(CliError::new(Exit::Corrupt, format!("{path} is damaged (in {count_text})"), next))
     }
+}
+
+fn damaged_file(file: &str, what: String) -> Damage {
+    Damage { file: file.into(), offset: 0, what, entries: None, records: None }
 }
 
 fn no_log_error(data: &str) -> CliError {

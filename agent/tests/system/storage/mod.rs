@@ -4,6 +4,7 @@ mod bad_sectors;
 mod copy_on_write;
 mod damage;
 mod full_disk;
+mod incomplete_copy;
 mod lost_files;
 mod sick_disk;
 mod verify;

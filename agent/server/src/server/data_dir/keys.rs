@@ -61,6 +61,12 @@ pub(in crate::server) fn node_key(dir: &Path, has_log: bool) -> Result<NodeKey, 
     }
 }
 
+/// Returns the id of the node whose key an agent would load from `dir`. Changes nothing.
+pub(in crate::server) fn stored_node(dir: &Path) -> Option<u64> {
+    let load = |name: &str| NodeKey::load(&read(&dir.join(name)).ok()??).ok();
+    load(NODE_KEY).or_else(|| load(NODE_KEY_COPY)).map(|key| key.node())
+}
+
 /// Writes a file that the agent can start without. A failure is only logged.
 fn write_best_effort(dir: &Path, name: &str, bytes: &[u8]) {
     if let Err(error) = write(dir, name, bytes) {

@@ -10,10 +10,11 @@
 //! started meanwhile, the results from the log are discarded.
 
 use super::shards::{FolderState, ShardFolder, StoredShards};
+use super::verification::{Obstacle, missing_files, no_checkpoint, verify_log};
 use crate::descriptor::{self, Descriptor};
 use crate::server::data_dir::archive::{IDENTITY, LOCK, is_vacated};
 use crate::server::data_dir::gossip_state;
-use crate::server::data_dir::keys::{NODE_KEY, NODE_KEY_COPY};
+use crate::server::data_dir::keys::{self, NODE_KEY};
 use crate::server::rpc::diagnostics::facts;
 use quorate_certs::{CertsError, ClusterId, Identity};
 use quorate_node::node::ShardKey;
@@ -23,7 +24,6 @@ use quorate_protocol::diagnosis::{LocalFacts, LocalTrouble};
 use quorate_protocol::diagnostics::{CertificateDiagnostics, ConnectFailure};
 use quorate_protocol::topics::{ReplicaProblem, ReplicaProblemKind};
 use quorate_raft::wal::{self, Meta, OsDisk, Verified};
-use quorate_transport::NodeKey;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -118,7 +118,7 @@ pub fn inspect_shards(data: &Path, stored: &StoredShards, agent: &str, options: 
     let superseded = |key: &ShardKey| problem(key.number, ReplicaProblemKind::SetAside, key.describe_superseded());
     case.problems.extend(stored.superseded.iter().map(superseded));
     let mut budget = if options.verify { u64::MAX } else { AUTO_VERIFY_BYTES_MAX };
-    for ShardFolder { key, path, state } in &stored.folders {
+    for folder @ ShardFolder { key, state, .. } in &stored.folders {
         let (shard, name) = (key.number, format!("the folder shards/{key}"));
         let unused = match state {
             FolderState::Listed => None,
@@ -129,7 +129,7 @@ pub fn inspect_shards(data: &Path, stored: &StoredShards, agent: &str, options: 
             case.problems.push(problem(shard, kind, format!("{name} {what}")));
             continue;
         }
-        match first_damage(&path.join(crate::server::data_dir::archive::LOG), &mut budget) {
+        match first_damage(folder, &mut budget) {
             Ok(damage) => case.damaged.extend(damage.map(|what| DamagedReplica { shard, what })),
             Err(why) => {
                 case.problems.push(problem(shard, ReplicaProblemKind::Lost, format!("{name} does not open ({why})")))
@@ -139,15 +139,22 @@ pub fn inspect_shards(data: &Path, stored: &StoredShards, agent: &str, options: 
     if super::stopped_dir::is_in_use(data) { ShardCase::default() } else { case }
 }
 
-/// Opens the log in `path`, and describes its first corruption. Its checksums are verified only if `budget` has enough
-/// bytes left.
-fn first_damage(path: &Path, budget: &mut u64) -> Result<Option<String>, String> {
-    let disk = OsDisk::open_to_look(path).map_err(|error| error.to_string())?;
-    wal::peek(&disk).map_err(|error| error.to_string())?;
-    let Some(left) = budget.checked_sub(directory_bytes(path)) else { return Ok(None) };
+/// Opens the log in `folder`, and describes its first corruption or its lost state. Its checksums are verified only if
+/// `budget` has enough bytes left.
+fn first_damage(folder: &ShardFolder, budget: &mut u64) -> Result<Option<String>, String> {
+    let path = folder.path.join(crate::server::data_dir::archive::LOG);
+    let disk = OsDisk::open_to_look(&path).map_err(|error| error.to_string())?;
+    let meta = wal::peek(&disk).map_err(|error| error.to_string())?;
+    if let Some(why) = folder.mismatch(&meta) {
+        return Err(why.into());
+    }
+    let Some(left) = budget.checked_sub(directory_bytes(&path)) else {
+        return Ok(no_checkpoint(&folder.path, &meta).map(|obstacle| obstacle.what));
+    };
     *budget = left;
-    let verified = wal::verify(&disk, &mut |_| None).map_err(|error| error.to_string())?;
-    Ok(verified.damaged.first().map(|damage| format!("{} at byte {}: {}", damage.file, damage.offset, damage.what)))
+    let log = verify_log(&disk, &folder.path, Some(folder), &mut |_| None).map_err(|error| error.to_string())?;
+    let damage = log.verified.damaged.first().map(|it| format!("{} at byte {}: {}", it.file, it.offset, it.what));
+    Ok(damage.or(log.obstacles.into_iter().next().map(|obstacle| obstacle.what)))
 }
 
 fn directory_bytes(path: &Path) -> u64 {
@@ -220,8 +227,7 @@ fn locked(data: &Path, diagnostics: &mut LocalFacts) {
 
 /// Records the node id derived from the node key. The key itself is not reported.
 fn read_node_id(data: &Path, diagnostics: &mut LocalFacts) {
-    let read = |name: &str| NodeKey::load(&crate::server::data_dir::files::read(&data.join(name)).ok()??).ok();
-    diagnostics.node = read(NODE_KEY).or_else(|| read(NODE_KEY_COPY)).map(|key| key.node());
+    diagnostics.node = keys::stored_node(data);
     let has_log = data.join(crate::server::data_dir::archive::LOG).exists();
     if diagnostics.node.is_none() && has_log {
         let path = data.join(NODE_KEY);
@@ -262,8 +268,15 @@ fn check_log(data: &Path, options: InspectOptions, diagnostics: &mut LocalFacts)
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => return add_io_error(diagnostics, &path, &error),
     };
+    let mut lost_state = None;
     match wal::peek(&disk) {
-        Ok(meta) => record_meta(&meta, diagnostics),
+        Ok(meta) => {
+            record_meta(&meta, diagnostics);
+            lost_state = no_checkpoint(data, &meta);
+            if let Some(missing) = missing_files(data, meta.node.get()) {
+                add_problem(diagnostics, "failed", missing.what);
+            }
+        }
         Err(wal::Error::Missing) => {}
         Err(error @ wal::Error::Newer { .. }) => return add_problem(diagnostics, "newer", error.to_string()),
         Err(error @ wal::Error::Corrupt { .. }) => add_problem(diagnostics, "damaged", error.to_string()),
@@ -271,10 +284,13 @@ fn check_log(data: &Path, options: InspectOptions, diagnostics: &mut LocalFacts)
         Err(error) => add_problem(diagnostics, "failed", error.to_string()),
     }
     if (options.verify || directory_bytes(&path) <= AUTO_VERIFY_BYTES_MAX)
-        && let Ok(verified) = wal::verify(&disk, &mut |_| None)
+        && let Ok(log) = verify_log(&disk, data, None, &mut |_| None)
     {
-        damage(&verified, diagnostics);
+        damage(&log.verified, diagnostics);
+        lost_state = log.obstacles.into_iter().next();
     }
+    let entries = |Obstacle { file, what, .. }| DamagedEntries { file: file.into(), what, ..DamagedEntries::default() };
+    diagnostics.damaged.extend(lost_state.map(entries));
 }
 
 /// Reads only the metadata of a log that is in use. Errors are ignored, because concurrent writes may cause spurious

@@ -14,3 +14,5 @@ pub mod shard_target;
 pub mod shards;
 mod staged_shard;
 pub(super) mod stopped_dir;
+mod survey;
+pub mod verification;

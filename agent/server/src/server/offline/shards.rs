@@ -6,7 +6,8 @@ use crate::server::data_dir::{recovered_shards, shard_folders};
 use crate::server::error::Error;
 use quorate_node::machine::catalog::Catalog;
 use quorate_node::node::ShardKey;
-use quorate_raft::wal::{self, OsDisk};
+use quorate_raft::NodeId;
+use quorate_raft::wal::{self, Meta, OsDisk};
 use std::path::{Path, PathBuf};
 
 /// What a data directory stores about shards. It is empty if topics were never enabled.
@@ -19,7 +20,7 @@ pub struct StoredShards {
     pub catalog: Catalog,
     pub main_log: Option<[u8; 16]>,
     pub folders: Vec<ShardFolder>,
-    /// The shards for which this disk has created a folder that is gone.
+    /// The shards for which this disk has created a folder that is gone, and that have no recovered log instead.
     pub missing: Vec<ShardKey>,
     /// The folders that the agent has set aside.
     pub(crate) superseded: Vec<ShardKey>,
@@ -32,6 +33,20 @@ pub struct ShardFolder {
     pub key: ShardKey,
     pub path: PathBuf,
     pub state: FolderState,
+    /// Whether the catalog has the shard in a compacted topic.
+    pub(super) is_compacted: bool,
+    /// The cluster and the node of the data directory, unless its main log is unreadable.
+    owner: Option<([u8; 16], NodeId)>,
+}
+
+impl ShardFolder {
+    /// Returns why an agent would refuse the log with the metadata `meta` in this folder.
+    pub(super) fn mismatch(&self, meta: &Meta) -> Option<&'static str> {
+        if self.owner.is_some_and(|owner| owner != (meta.cluster, meta.node)) {
+            return Some("its log belongs to another node or cluster");
+        }
+        (meta.seed() != Some(self.key.seed)).then_some("it contains another log than its name says")
+    }
 }
 
 /// How a folder relates to the catalog. Later variants are more current.
@@ -62,7 +77,16 @@ impl StoredShards {
             _ if recovered_shards::offered_log(data, key).is_some() => FolderState::Offered,
             _ => FolderState::Unknown,
         };
-        let folder = |&key: &ShardKey| ShardFolder { key, path: shard_folders::path(data, key), state: state(key) };
+        let meta = OsDisk::open_to_look(data.join(LOG)).ok().and_then(|log| wal::peek(&log).ok());
+        let folder = |&key: &ShardKey| ShardFolder {
+            key,
+            path: shard_folders::path(data, key),
+            state: state(key),
+            is_compacted: content.topic_of(key.number).is_some_and(|(_, topic)| topic.options.compaction.is_some()),
+            owner: meta.map(|meta| (meta.cluster, meta.node)),
+        };
+        let is_replaced =
+            |old: &ShardKey| keys.iter().any(|&it| it.number == old.number && state(it) == FolderState::Offered);
         let live = content.live_shards().map(|(number, shard)| ShardKey { number, seed: shard.seed() });
         let versions = copies
             .map(|(name, copy)| (name, copy.map(|copy| copy.content.catalog.version()).map_err(|why| why.to_string())));
@@ -72,7 +96,9 @@ impl StoredShards {
             main_log: stored.main_log,
             superseded: recovered_shards::list_superseded(data).into_iter().collect(),
             folders: keys.iter().map(folder).collect(),
-            missing: live.filter(|key| stored.created.contains(&key.seed) && !keys.contains(key)).collect(),
+            missing: live
+                .filter(|key| stored.created.contains(&key.seed) && !keys.contains(key) && !is_replaced(key))
+                .collect(),
         })
     }
 

@@ -10,7 +10,7 @@ use crate::server::data_dir::files::{at, read, sync_dir, write};
 use crate::server::data_dir::keys::SIGNING_KEY;
 use crate::server::error::Error;
 use quorate_node::bootstrap::Record;
-use quorate_node::checkpoint::{Checkpoint, RejectedCheckpoint, Store};
+use quorate_node::checkpoint::{Checkpoint, Store};
 use quorate_node::node::{AccessFile, SUPERSEDED_SUFFIX};
 use quorate_raft::wal::{self, Meta, OsDisk};
 use std::fs::{self, File};
@@ -51,6 +51,11 @@ fn lock_of(path: &Path) -> PathBuf {
 pub fn is_in_use(data: &Path) -> bool {
     // The shared lock is released when the file is closed.
     File::open(data.join(LOCK)).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
+}
+
+/// Opens the checkpoints in `folder` for reading.
+pub(super) fn checkpoint_store(folder: &Path) -> Option<Store> {
+    Some(Store::new(Arc::new(OsDisk::open_read_only(folder.join(CHECKPOINTS)).ok()?)))
 }
 
 /// Saves the checkpoint of a recovered or restored log in the staging directory.
@@ -119,18 +124,7 @@ impl OfflineDataDir {
 
     /// Returns all readable checkpoints.
     pub(in crate::server) fn checkpoints(&self) -> Vec<Checkpoint> {
-        self.checkpoint_store().map(|store| store.read_all().flatten().collect()).unwrap_or_default()
-    }
-
-    /// Decodes every checkpoint. Returns the number of usable ones, and the others with the reason.
-    pub fn verify_checkpoints(&self) -> (usize, Vec<RejectedCheckpoint>) {
-        let Some(store) = self.checkpoint_store() else { return (0, Vec::new()) };
-        let errors: Vec<_> = store.read_all().map(Result::err).collect();
-        (errors.iter().filter(|error| error.is_none()).count(), errors.into_iter().flatten().collect())
-    }
-
-    fn checkpoint_store(&self) -> Option<Store> {
-        Some(Store::new(Arc::new(OsDisk::open_read_only(self.path.join(CHECKPOINTS)).ok()?)))
+        checkpoint_store(&self.path).map(|store| store.read_all().flatten().collect()).unwrap_or_default()
     }
 
     /// Returns the error if the file that stores the node's bootstrap vote is unreadable or corrupt. A missing file is
