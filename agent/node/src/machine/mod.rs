@@ -37,6 +37,8 @@ pub(crate) mod pins;
 pub mod registry;
 pub mod retention;
 pub mod round_step;
+#[doc(hidden)]
+pub mod salvage;
 mod sections;
 pub mod settings;
 pub mod streams;

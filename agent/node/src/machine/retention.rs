@@ -10,6 +10,7 @@ mod age;
 mod compaction;
 mod deletion_query;
 mod deletions;
+mod rewind;
 mod rounds;
 mod timeline;
 mod trim_points;

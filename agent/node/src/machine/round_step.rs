@@ -148,6 +148,12 @@ impl Purged {
         }
     }
 
+    /// Returns the table in which every stream's end is at least `min`, and at most `max`.
+    pub(super) fn clamped(&self, min: u64, max: u64) -> Self {
+        let streams = self.streams.iter().map(|(stream, end)| (*stream, max.min(*end))).collect();
+        Self { streams, others: self.others.max(min).min(max) }
+    }
+
     pub(super) fn merge(&mut self, other: &Self) {
         self.others = self.others.max(other.others);
         other.streams.iter().for_each(|(stream, end)| self.raise(*stream, *end));

@@ -49,7 +49,7 @@ fn recover_main_log(
     args: &RecoverArgs,
     ui: &Ui,
 ) -> Result<(), CliError> {
-    let mut recoverable = plan(&dir)?;
+    let mut recoverable = plan(&dir, None)?;
     recoverable.offer_access(dir.path()).map_err(server_error)?;
     if !recoverable.needs_certificate(dir.path()) {
         refuse_if_unnecessary(&recoverable)?;
@@ -65,6 +65,7 @@ fn recover_main_log(
         summary::lines(&recoverable).iter().try_for_each(|line| ui.line(line))?;
         ui.flush()?;
     }
+    summary::warn_of_losses(&recoverable, ui);
     if recoverable.authority == Some(AuthorityOutcome::New) {
         let what = "this disk has no signing key, so a recovery makes a new authority, which all agents and clients must join again";
         ui.warn("authority_replaced", &format!("{what}; to avoid that, first copy the file ca.key of a voter here"));

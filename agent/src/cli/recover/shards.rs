@@ -71,13 +71,7 @@ fn read(dir: &OfflineDataDir, stored: &StoredShards, folder: &ShardFolder) -> Re
         return Err(CliError::new(Exit::Refused, what, "start the agent, which offers it to the cluster"));
     }
     let replica = dir.shard(&folder.path).map_err(server_error)?;
-    let mut plan = plan(&replica).map_err(|error| match error.exit {
-        Exit::NotFound => {
-            let hint = "the shard may have been moving to this agent; recover it on an agent that had it before";
-            CliError { hint: hint.into(), ..error }
-        }
-        _ => error,
-    })?;
+    let mut plan = plan(&replica, Some((folder, &stored.catalog)))?;
     plan.name_members(&stored.catalog);
     // A log that the catalog does not list is used only after it was offered.
     if folder.state == FolderState::Listed {
@@ -102,6 +96,7 @@ fn recover<T: Serialize>(
         }
         ui.flush()?;
     }
+    replicas.iter().for_each(|(_, plan)| summary::warn_of_losses(plan, ui));
     if let Err(error) = confirm(args, id, ui) {
         if ui.is_json() {
             ui.json(&object(&[]))?;

@@ -2,13 +2,27 @@
 
 use crate::cli::output::{self, CliError, Exit};
 use ::time::macros::format_description;
+use quorate_node::machine::catalog::Catalog;
 use quorate_protocol::limits::printable;
 use quorate_server::server::offline::recovery::{self, RecoveryPlan};
+use quorate_server::server::offline::shards::ShardFolder;
 use quorate_server::server::{Error, OfflineDataDir};
 use std::path::Path;
 
-pub(super) fn plan(dir: &OfflineDataDir) -> Result<RecoveryPlan, CliError> {
-    with_progress(|progress| recovery::plan_recovery(dir, progress))?.ok_or_else(|| no_log_error(dir.path()))
+/// Plans the recovery of the log in `dir`. `shard` describes a folder that is a replica, with the agent's catalog.
+pub(super) fn plan(dir: &OfflineDataDir, shard: Option<(&ShardFolder, &Catalog)>) -> Result<RecoveryPlan, CliError> {
+    with_progress(|progress| recovery::plan_log_recovery(dir, shard, progress))?.ok_or_else(|| {
+        let mut error = no_log_error(dir.path());
+        if let Ok(offset @ 1..) = dir.meta().map(|meta| meta.start.next_offset) {
+            error.message +=
+                &format!(": it was trimmed or reset at offset {offset}, and lacks all records and its state");
+            error.hint = "recover another disk, or restore a backup".into();
+        } else if shard.is_some() {
+            error.hint =
+                "the shard may have been moving to this agent; recover it on an agent that had it before".into();
+        }
+        error
+    })
 }
 
 /// Runs `work` with a progress bar. Its argument takes the bytes read and their total.
@@ -49,8 +63,7 @@ pub(super) fn no_log_error(data: &Path) -> CliError {
 /// Refuses recovery if this node is the cluster's only voter and its log is intact, since its agent then only needs to
 /// be started.
 pub(super) fn refuse_if_unnecessary(recoverable: &RecoveryPlan) -> Result<(), CliError> {
-    let is_only_voter = recovery::voters(recoverable).iter().all(|(node, _)| *node == recoverable.meta.node);
-    if is_only_voter && recoverable.damage.is_none() {
+    if recoverable.is_unnecessary() {
         let what = "there is nothing to recover (this node is the only voter, and its log is complete)";
         return Err(CliError::new(Exit::Refused, what, "start its agent"));
     }

@@ -1,8 +1,9 @@
 //! Describes what the recovery of one log keeps and may lose, as text and as JSON.
 
-use crate::cli::output::{self, thousands, time};
+use crate::cli::output::{self, Ui, thousands, time};
 use quorate_protocol::limits::printable;
 use quorate_server::server::offline::access::AuthorityOutcome;
+use quorate_server::server::offline::losses::{LostOffsets, LostState};
 use quorate_server::server::offline::recovery::{self, RecoveryPlan};
 use serde::Serialize;
 
@@ -26,6 +27,10 @@ pub(super) struct RecoverObject {
     last_time: String,
     voters: Vec<VoterObject>,
     damage: Option<DamageObject>,
+    #[serde(skip_serializing_if = "LostOffsets::is_empty")]
+    lost_offsets: LostOffsets,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost_state: Option<LostState>,
     old_history: Option<String>,
     /// Whether the log has keys, whose latest changes may be lost, and locks, whose latest grants may be lost.
     uses_keys: bool,
@@ -102,6 +107,8 @@ pub(super) fn object(
             records_lost_behind: recoverable.records_after_damage,
             key_changes_lost_behind: recoverable.keys.discarded_changes,
         }),
+        lost_offsets: recoverable.losses.offsets.clone(),
+        lost_state: recoverable.losses.state.or((recoverable.entries_after_damage > 0).then_some(LostState::Changes)),
         old_history,
         uses_keys: recoverable.keys.uses_keys,
         uses_locks: recoverable.keys.uses_locks,
@@ -138,6 +145,9 @@ pub(super) fn lines(recoverable: &RecoveryPlan) -> Vec<String> {
         ),
         row("", "the last records on this disk are kept, even if they were never acknowledged".into()),
     ];
+    if !recoverable.losses.offsets.is_empty() {
+        lines.push(row("", format!("also lost: the records at {}", recoverable.losses.offsets)));
+    }
     if recoverable.last.shard > 0 {
         lines.insert(0, row("shard", recoverable.last.shard.to_string()));
     }
@@ -148,6 +158,7 @@ pub(super) fn lines(recoverable: &RecoveryPlan) -> Vec<String> {
         if entries > 0 {
             let what = format!("{} entries with {} records after the damage", thousands(entries), thousands(records));
             lines.push(row("", format!("also lost: {what} (a log cannot have gaps)")));
+            lines.push(row("", "any trim, and any change of a consumer, pin or producer, in them is undone".into()));
         }
     }
     if recoverable.catalog.is_enabled() {
@@ -178,4 +189,31 @@ pub(super) fn lines(recoverable: &RecoveryPlan) -> Vec<String> {
         lines.push(row("", "before you start the agent, stop all holders or wait for the longest time to live".into()));
     }
     lines
+}
+
+/// Warns of the records and the state that the recovery is known to lose.
+pub(super) fn warn_of_losses(recoverable: &RecoveryPlan, ui: &Ui) {
+    let (losses, shard) = (&recoverable.losses, recoverable.last.shard);
+    let log = if shard == 0 { "the main log".into() } else { format!("shard {shard}") };
+    if !losses.offsets.is_empty() {
+        let effect = if recoverable.is_compacted {
+            "keys may be missing, and old or deleted values may return; write the affected keys again, and let readers start again"
+        } else {
+            "it begins after them, as if they were trimmed, so consumers, views and state machines that need them fail"
+        };
+        ui.warn("records_lost", &format!("{log} loses the records at {}: {effect}", losses.offsets));
+    }
+    let Some(lost) = losses.state else { return };
+    let kept_in_state = if recoverable.is_compacted {
+        "consumers, pins, producers, idempotency keys, trims and retention limits"
+    } else {
+        "consumers, pins, producers, idempotency keys, trims, retention limits, keys, locks and state machines"
+    };
+    let what = match lost {
+        LostState::Changes => format!("loses any changes of {kept_in_state} in its damaged entries; check them"),
+        LostState::All => format!(
+            "has no usable checkpoint, so it loses its earlier {kept_in_state}; set them again. Deleted records may return, and retried appends may be stored twice"
+        ),
+    };
+    ui.warn("state_lost", &format!("{log} {what}"));
 }

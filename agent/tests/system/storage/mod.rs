@@ -5,6 +5,7 @@ mod copy_on_write;
 mod damage;
 mod full_disk;
 mod incomplete_copy;
+mod last_disk;
 mod lost_files;
 mod sick_disk;
 mod verify;

@@ -244,6 +244,13 @@ impl Producers {
         self.all.set::<u128>(producer.id, producer);
     }
 
+    /// Accounts for lost appends, after which the producer `id` had appended `at` records.
+    pub(crate) fn skip_to(&mut self, id: u128, at: u64) {
+        if let Some(known) = self.get(id).filter(|known| known.appended < at).copied() {
+            self.put(Producer { appended: at, last: None, extension: known.inherited(), ..known });
+        }
+    }
+
     /// Records a committed append of a producer, in a log at the feature level `level`.
     pub(super) fn appended(
         &mut self,

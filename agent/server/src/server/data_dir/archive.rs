@@ -128,6 +128,8 @@ pub(in crate::server) fn recovery_archive(path: &Path, time: &str) -> PathBuf {
 /// Completes a recovery marked by `RECOVERED`: archives the old log and moves the new one into place. Returns the
 /// archive directory.
 pub(in crate::server) fn finish_recovery(path: &Path, time: &str) -> Result<PathBuf, Error> {
+    // An unfinished reset of the old log would replace the recovered one.
+    remove_dir(&path.join(LOG_RESET_STAGING))?;
     let target = recovery_archive(path, time);
     let rename = |from: &Path, to: &Path| fs::rename(from, to).map_err(at("move", from));
     let staged = [(RECOVERING, LOG), (CHECKPOINTS_RECOVERING, CHECKPOINTS)];

@@ -6,18 +6,43 @@ use crate::server::error::Error;
 use quorate_node::checkpoint::Checkpoint;
 use quorate_node::machine::access::AccessTable;
 use quorate_node::machine::catalog::Catalog;
+use quorate_node::machine::checkpoint_marker::CheckpointMarker;
 use quorate_node::machine::registry::{Command, Registry};
 use quorate_node::machine::retention::RetentionState;
-use quorate_node::machine::{ApplyContext, Machine};
+use quorate_node::machine::{ApplyContext, Machine, State};
 use quorate_node::node::Bootstrap;
 use quorate_protocol::codec;
 use quorate_raft::wal::{self, Entry, EntryHeader, EntryKind, Start, Verified, VerifyEvent};
 use quorate_raft::{Configuration, Wall};
 
+/// Receives the bytes read and their total.
+pub(super) type Progress<'a> = &'a mut dyn FnMut(u64, u64);
+
+/// Visits the readable entries of the log, including those after damage, until `visit` fails.
+pub(super) fn each_entry(
+    dir: &OfflineDataDir,
+    progress: Progress<'_>,
+    visit: &mut dyn FnMut(&Entry) -> Result<(), Error>,
+) -> Result<Verified, Error> {
+    let mut visit_error = None;
+    let mut on_event = |event: VerifyEvent<'_>| {
+        match event {
+            VerifyEvent::Entry { entry, in_force: true, .. } if visit_error.is_none() => {
+                visit_error = visit(entry).err()
+            }
+            VerifyEvent::Progress { bytes, of: source } => progress(bytes, source),
+            VerifyEvent::Entry { .. } | VerifyEvent::Segment { .. } => {}
+        }
+        None
+    };
+    let verified = wal::verify(dir.log(), &mut on_event).map_err(|e| Error::from_wal(dir.log().path(), e))?;
+    visit_error.map_or(Ok(verified), Err)
+}
+
 /// The state of one pass over the log's entries. The pass ends at the first unreadable entry.
 #[derive(Default)]
 pub(super) struct LogScan {
-    pub(super) start: Start,
+    start: Start,
     /// Candidate checkpoints, and the newest one found to match the log.
     checkpoints: Vec<Checkpoint>,
     pub(super) checkpoint: Option<Box<Checkpoint>>,
@@ -27,6 +52,7 @@ pub(super) struct LogScan {
     pub(super) records: u64,
     pub(super) bytes: u64,
     pub(super) configuration: Configuration,
+    pub(super) record_bytes_max: Option<u64>,
     pub(super) registry: Registry,
     pub(super) catalog: Catalog,
     pub(super) access: AccessTable,
@@ -51,23 +77,22 @@ impl LogScan {
     pub(super) fn run(
         &mut self,
         dir: &OfflineDataDir,
-        progress: &mut dyn FnMut(u64, u64),
+        progress: Progress<'_>,
         visit: &mut dyn FnMut(&Entry, Control) -> Result<(), Error>,
     ) -> Result<Verified, Error> {
-        let mut visit_error = None;
-        let mut on_event = |event: VerifyEvent<'_>| {
-            match event {
-                VerifyEvent::Entry { entry, in_force: true, .. } if visit_error.is_none() => match self.accept(entry) {
-                    Some(control) => visit_error = visit(entry, control).err(),
-                    None => self.discard(entry),
-                },
-                VerifyEvent::Progress { bytes, of: source } => progress(bytes, source),
-                VerifyEvent::Entry { .. } | VerifyEvent::Segment { .. } => {}
+        each_entry(dir, progress, &mut |entry| match self.accept(entry) {
+            Some(control) => visit(entry, control),
+            None => {
+                self.discard(entry);
+                Ok(())
             }
-            None
-        };
-        let verified = wal::verify(dir.log(), &mut on_event).map_err(|e| Error::from_wal(dir.log().path(), e))?;
-        visit_error.map_or(Ok(verified), Err)
+        })
+    }
+
+    /// Returns whether the kept entries and their checkpoint form a log that an agent can serve.
+    pub(super) fn is_usable(&self) -> bool {
+        let has_state = self.last.is_some() && (self.start == Start::default() || self.checkpoint.is_some());
+        has_state && self.retention.as_ref().is_none_or(|it| it.is_served_from(self.start.position.index))
     }
 
     /// Adds `entry` to the kept entries and returns its decoded control payload. Returns `None` if it cannot follow the
@@ -76,22 +101,27 @@ impl LogScan {
         let header = entry.header();
         let follows = match &self.last {
             Some(last) => entry.follows(last).is_ok(),
-            // The first kept entry must be the one at which the log starts, because no other entry provides the initial
-            // membership. That is the bootstrap entry or, in a trimmed log, a checkpoint marker (an entry at which the
-            // log can be trimmed).
             None => header.index == self.start.position.index.next() && entry.chains_to(self.start.chain).is_ok(),
         };
-        if self.broken || !follows {
-            return None;
-        }
-        let control = Control::decode(entry)?;
+        if follows { self.keep(entry) } else { None }
+    }
+
+    /// Like [`accept`](Self::accept), but `entry` may follow a gap.
+    pub(super) fn keep(&mut self, entry: &Entry) -> Option<Control> {
+        let header = entry.header();
+        let control = Control::decode(entry).filter(|_| !self.broken)?;
         match &control {
             Control::Bootstrap(bootstrap) => {
                 self.configuration = bootstrap.configuration.clone();
+                self.record_bytes_max = Some(bootstrap.record_bytes_max);
                 let initial_members = bootstrap.founders().cloned();
                 initial_members.for_each(|member| self.registry.command(Command::Register(member)));
             }
-            Control::Configuration(configuration) => self.configuration = configuration.clone(),
+            Control::Configuration(configuration) => {
+                self.configuration = configuration.clone();
+                let marker = CheckpointMarker::of(&entry.payload()).ok().flatten();
+                self.record_bytes_max = marker.map(|marker| marker.record_bytes_max).or(self.record_bytes_max);
+            }
             Control::Registry(command) => {
                 self.registry.command(command.clone());
                 self.access.apply_registry_command(header.time, self.registry.level(), command);
@@ -103,10 +133,8 @@ impl LogScan {
             .take_if(|retention| retention.apply(&ApplyContext { level: self.registry.level() }, entry).is_err());
         if let Some(at) = self.checkpoints.iter().position(|checkpoint| checkpoint.last == *header) {
             let checkpoint = self.checkpoints.swap_remove(at);
-            self.registry = checkpoint.state.registry.clone();
-            self.catalog = checkpoint.state.catalog.clone();
-            self.access = checkpoint.state.access.clone();
-            self.keys.observe_state(&checkpoint.state);
+            self.adopt_settings(&checkpoint);
+            self.adopt_state(&checkpoint.state);
             self.retention = Some(checkpoint.state.keep.clone());
             self.checkpoint = Some(Box::new(checkpoint));
         }
@@ -119,7 +147,21 @@ impl LogScan {
         Some(control)
     }
 
-    fn discard(&mut self, entry: &Entry) {
+    /// Takes the settings that `checkpoint` has in place of the trimmed entries.
+    pub(super) fn adopt_settings(&mut self, checkpoint: &Checkpoint) {
+        self.configuration = checkpoint.configuration.1.clone();
+        self.record_bytes_max = Some(checkpoint.record_bytes_max as u64);
+    }
+
+    /// Takes the tables of `state`, which includes all kept entries so far.
+    pub(super) fn adopt_state(&mut self, state: &State) {
+        self.registry = state.registry.clone();
+        self.catalog = state.catalog.clone();
+        self.access = state.access.clone();
+        self.keys.observe_state(state);
+    }
+
+    pub(super) fn discard(&mut self, entry: &Entry) {
         self.broken = true;
         self.keys.observe_entry(entry, true);
         self.entries_lost += 1;

@@ -2,7 +2,8 @@
 //! only voter.
 //!
 //! Recovery never guesses what other members stored. It drops everything after the first corrupt entry, because offsets
-//! cannot have gaps. The old log is archived, not deleted. No agent runs on the directory meanwhile.
+//! cannot have gaps. `salvage` handles the logs for which that does not work. The old log is archived, not deleted. No
+//! agent runs on the directory meanwhile.
 //!
 //! Every entry keeps its index, term, offset, time and payload. Its checksum and chain hash are recomputed for a new
 //! log id, so that no agent of the old log can exchange Raft messages with the new one. If the old log is trimmed, its
@@ -14,11 +15,15 @@
 
 use super::access::{self, AuthorityOutcome, SoleVoter};
 use super::key_losses::KeyLosses;
-use super::log_scan::{Control, LogScan};
+use super::log_scan::{Control, LogScan, each_entry};
+use super::losses::Losses;
 use super::newer_catalog;
 use super::rebuild::{LogBuilder, fields_of};
+use super::salvage::Salvage;
 use super::shard_target::{NewShardLog, ShardTarget};
+use super::shards::ShardFolder;
 use super::stopped_dir::{OfflineDataDir, save_staged_checkpoint};
+use super::survey::Survey;
 use crate::server::data_dir::archive::{IDENTITY, RECOVERING};
 use crate::server::error::Error;
 use crate::server::wall_clock::now_us;
@@ -31,7 +36,7 @@ use quorate_node::machine::retention::RetentionState;
 use quorate_node::node::Bootstrap;
 use quorate_node::node::level::FEATURE_LEVEL;
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_ACCESS;
+use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_TOPICS};
 use quorate_raft::wal::{Damage, Entry, EntryHeader, EntryKind, Meta, Start};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
 use std::collections::BTreeMap;
@@ -79,8 +84,12 @@ pub struct RecoveryPlan {
     pub damage: Option<Damage>,
     /// How the recovery affects keys and locks.
     pub keys: KeyLosses,
-    /// Whether the state refers to records before the start of the log, as after a reset that has not caught up.
-    lacks_oldest_records: bool,
+    /// The offsets and the state that are lost although the log continues after them. For a compacted shard, also the
+    /// offsets of a damaged end.
+    pub losses: Losses,
+    pub is_compacted: bool,
+    /// The plan for a log that cannot be copied entry by entry.
+    salvage: Option<Box<Salvage>>,
     /// The checkpoint that covers the trimmed entries, if the log is trimmed.
     checkpoint: Option<Box<Checkpoint>>,
 }
@@ -151,6 +160,16 @@ impl RecoveryPlan {
         }
     }
 
+    /// Returns whether this node is the only voter.
+    fn is_sole_voter(&self) -> bool {
+        voters(self).iter().all(|(node, _)| *node == self.meta.node)
+    }
+
+    /// Returns whether the agent could serve the log as it is, without any other.
+    pub fn is_unnecessary(&self) -> bool {
+        self.is_sole_voter() && self.damage.is_none() && self.salvage.is_none()
+    }
+
     /// Returns whether the other nodes stay registered, so that they can rejoin with their shards.
     pub fn has_topics(&self) -> bool {
         !self.catalog.content().topics.is_empty()
@@ -173,12 +192,45 @@ impl RecoveryPlan {
 /// Scans a data directory for recovery without changing it. Returns `None` if its log is empty. `progress` receives the
 /// bytes read and the total.
 pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -> Result<Option<RecoveryPlan>, Error> {
+    plan_log_recovery(dir, None, progress)
+}
+
+/// Like [`plan_recovery`], for any log. `shard` describes a folder that is a replica, with the agent's catalog.
+pub fn plan_log_recovery(
+    dir: &OfflineDataDir,
+    shard: Option<(&ShardFolder, &Catalog)>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Option<RecoveryPlan>, Error> {
     let mut scan = LogScan::new(dir)?;
     let verified = scan.run(dir, progress, &mut |_, _| Ok(()))?;
-    let (Some(last), Some(meta)) = (scan.last, verified.meta) else { return Ok(None) };
-    if scan.start != Start::default() && scan.checkpoint.is_none() {
-        let why = "none of them matches the readable part of the log".to_owned();
-        return Err(Error::StateLost { path: dir.path().to_path_buf(), why });
+    let Some(meta) = verified.meta.filter(|_| verified.last.is_some()) else { return Ok(None) };
+    let base = scan.retention.as_ref().and_then(RetentionState::base).map(|base| (base.size.records, base.boundary));
+    let mut is_compacted = base.is_some() || shard.is_some_and(|(folder, _)| folder.is_compacted);
+    let mut salvage = None;
+    if !scan.is_usable() || shard.is_some() && scan.entries_lost > 0 {
+        let mut survey = Survey::new(dir.path(), meta);
+        each_entry(dir, progress, &mut |entry| {
+            survey.observe(entry);
+            Ok(())
+        })?;
+        is_compacted |= !survey.rounds.is_empty();
+        if is_compacted || !scan.is_usable() {
+            let level = shard.map(|(_, catalog)| catalog.content().level.max(LEVEL_TOPICS));
+            match Salvage::plan(dir, &survey, is_compacted, level, progress)? {
+                Some((plan, kept)) => (salvage, scan) = (Some(Box::new(plan)), kept),
+                None if meta.start == Start::default() => {}
+                None => return Err(state_lost(dir, shard.is_some())),
+            }
+        }
+    }
+    let Some(last) = scan.last else { return Ok(None) };
+    let mut losses = salvage.as_ref().map(|salvage| salvage.losses.clone()).unwrap_or_default();
+    let mut damaged_entries = verified.damaged.iter().filter_map(|damage| damage.entries);
+    if is_compacted && verified.damaged.is_empty() && !losses.offsets.is_empty() {
+        return Err(base_missing(dir, &losses));
+    }
+    if is_compacted && (scan.entries_lost > 0 || damaged_entries.any(|(first, _)| first > last.index)) {
+        losses.offsets.add_rest(last.next_offset());
     }
 
     // The checkpoint of a newer log may have sections that this program would drop.
@@ -189,14 +241,15 @@ pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -
         return Err(Error::Foreign { path: dir.path().to_path_buf(), what, next });
     }
     let Some(log_id) = meta.log_id else { return Ok(None) };
-    let base = scan.retention.as_ref().and_then(RetentionState::base);
+    let records =
+        base.map_or(scan.records, |(carried, boundary)| carried + last.next_offset().saturating_sub(boundary));
     Ok(Some(RecoveryPlan {
         meta,
         log_id,
         entries: scan.entries,
-        records: base.map_or(scan.records, |base| base.size.records + last.next_offset() - base.boundary),
+        records: salvage.as_ref().map_or(records, |salvage| salvage.records),
         last,
-        last_record: scan.last_record.or(base.map(|_| last.time)),
+        last_record: scan.last_record.or((is_compacted && last.next_offset() > 0).then_some(last.time)),
         bytes: scan.bytes,
         configuration: scan.configuration,
         registry: scan.registry,
@@ -209,9 +262,28 @@ pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -
         records_after_damage: scan.records_lost,
         damage: verified.damaged.into_iter().next(),
         keys: scan.keys,
-        lacks_oldest_records: scan.retention.is_some_and(|it| !it.is_served_from(scan.start.position.index)),
+        losses,
+        is_compacted,
+        salvage,
         checkpoint: scan.checkpoint,
     }))
+}
+
+/// Describes a trimmed log from which no state can be built.
+fn state_lost(dir: &OfflineDataDir, is_shard: bool) -> Error {
+    let lacking = if is_shard { "members and settings" } else { "members, topics and keys" };
+    let why = format!("none matches the readable part of the log, so this disk lacks the {lacking}");
+    Error::StateLost { path: dir.path().into(), why }
+}
+
+/// Describes a replica of a compacted shard that was reset, and has not received its whole base.
+fn base_missing(dir: &OfflineDataDir, losses: &Losses) -> Error {
+    let path = dir.path().into();
+    let what = format!("had not yet copied the compacted records at {} from its leader", losses.offsets);
+    match losses.state {
+        Some(_) => Error::StateLost { path, why: format!("the replica {what}") },
+        None => Error::Foreign { path, what, next: "recover another replica, or restore a backup" },
+    }
 }
 
 /// Builds the new log in a staging directory, then swaps it in. Returns the directory where the old log is archived.
@@ -240,7 +312,7 @@ pub fn recover(
 }
 
 /// Builds a new log for each of `replicas`, which are the folders of shards with their plans. Returns the ids of the new
-/// logs. The old folders stay unchanged.
+/// logs. The files of the old logs stay unchanged.
 pub fn recover_shards(
     target: &ShardTarget<'_>,
     replicas: &[(OfflineDataDir, RecoveryPlan)],
@@ -253,15 +325,16 @@ pub fn recover_shards(
             let (what, next) = ("belongs to another node".into(), "recover it in the data directory that it came from");
             return Err(Error::Foreign { path: folder.path().into(), what, next });
         }
-        if plan.lacks_oldest_records && target.is_compacted(plan.last.shard) {
-            let (what, next) = ("lacks the compacted records".into(), "recover another replica, or restore a backup");
-            return Err(Error::Foreign { path: folder.path().into(), what, next });
-        }
         let log = NewShardLog::stage(target.path(), plan.last.shard, &plan.log_id)?;
         rebuild(folder, plan, log.folder.path(), (log.log_id, log.wal_seed), &[], progress)?;
         logs.push(log);
     }
-    logs.into_iter().map(|log| log.folder.install().map(|()| log.log_id)).collect()
+    let new_ids = logs.into_iter().map(|log| log.folder.install().map(|()| log.log_id)).collect::<Result<_, _>>()?;
+    // The only voter would elect itself despite its damage, and the cluster declines to replace a log that has a leader.
+    for (folder, _) in replicas.iter().filter(|(_, plan)| plan.is_sole_voter()) {
+        target.set_aside(folder.path())?;
+    }
+    Ok(new_ids)
 }
 
 /// Writes the new log and its checkpoint under their staging names in the directory `into`. `commands` follow the kept
@@ -280,7 +353,7 @@ fn rebuild(
         log_id: Some(new_id),
         boot_epoch: plan.meta.boot_epoch,
         hard_state: HardState { term, vote: None },
-        start: plan.meta.start,
+        start: plan.salvage.as_ref().map_or(plan.meta.start, |salvage| salvage.start()),
         ..Meta::new(plan.meta.cluster, plan.meta.node)
     };
     let mut copy = LogCopier {
@@ -288,13 +361,18 @@ fn rebuild(
         new_id,
         referenced_entries: referenced_entries(plan),
     };
+    if let Some(salvage) = &plan.salvage {
+        let checkpoint = salvage.write(dir, &mut copy.log, &meta, progress)?;
+        copy.finish(term, commands, &[])?;
+        return save_staged_checkpoint(into, &checkpoint);
+    }
     let mut scan = LogScan::new(dir)?;
     scan.run(dir, progress, &mut |entry, payload| copy.copy_entry(entry, payload))?;
     if scan.last != Some(plan.last) {
         let what = "was changed during the recovery".to_owned();
         return Err(Error::Foreign { path: staged, what, next: "run the command again" });
     }
-    copy.finish(term, plan, commands)?;
+    copy.finish(term, commands, &plan.configuration.steps_to_sole(plan.meta.node))?;
     plan.checkpoint.as_ref().map_or(Ok(()), |state| save_staged_checkpoint(into, &copy.resealed(state)))
 }
 
@@ -327,13 +405,13 @@ impl LogCopier {
         Ok(())
     }
 
-    /// Appends `commands` and the entries that make this node the only voter, in the new `term`.
-    fn finish(&mut self, term: Term, plan: &RecoveryPlan, commands: &[Command]) -> Result<(), Error> {
+    /// Appends `commands` and the `steps` that make this node the only voter, in the new `term`.
+    fn finish(&mut self, term: Term, commands: &[Command], steps: &[Configuration]) -> Result<(), Error> {
         for command in commands {
             self.control(term, EntryKind::Registry, codec::encode(command))?;
         }
-        for step in plan.configuration.steps_to_sole(plan.meta.node) {
-            self.control(term, EntryKind::Configuration, codec::encode(&step))?;
+        for step in steps {
+            self.control(term, EntryKind::Configuration, codec::encode(step))?;
         }
         self.log.flush()
     }

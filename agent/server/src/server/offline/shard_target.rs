@@ -34,9 +34,10 @@ impl<'a> ShardTarget<'a> {
         self.dir.path()
     }
 
-    /// Returns whether the agent's catalog has the shard `number` in a compacted topic.
-    pub(super) fn is_compacted(&self, number: u32) -> bool {
-        self.stored.catalog.content().topic_of(number).is_some_and(|(_, topic)| topic.options.compaction.is_some())
+    /// Sets the folder `path` aside if the catalog lists it, so that the agent does not open it.
+    pub(super) fn set_aside(&self, path: &Path) -> Result<(), Error> {
+        let mut listed = self.stored.folders.iter().filter(|it| it.path == path && it.state == FolderState::Listed);
+        listed.try_for_each(|folder| ShardFolders::new(self.path(), self.cluster, self.node).set_aside(folder.key))
     }
 
     /// Fails if a log that is made from the log `source` cannot become the shard `number` on this agent.
