@@ -107,6 +107,7 @@ pub(crate) fn run(_global: &Global, args: &VerifyArgs, ui: &Ui) -> Result<(), Cl
     }
     let files = offline_dir.bootstrap_record_error().map(|what| (FORMATION, what)).into_iter();
     let catalogs = stored.catalogs.iter().filter_map(|(file, version)| Some((*file, version.clone().err()?)));
+    let catalogs = catalogs.filter(|_| !stored.awaits_catalog);
     for (file, what) in files.chain(catalogs).chain(offline_dir.access_errors()) {
         log.verified.damaged.push(damaged_file(file, what));
     }

@@ -56,6 +56,18 @@ fn verify_counts_the_records_of_a_compacted_shard() {
 }
 
 #[test]
+fn restored_directory_passes_before_it_has_a_catalog() {
+    let mut cluster = stopped_agent();
+    cluster.restart("n1", &[]);
+    let (backup, restored) = (cluster.path("backup"), cluster.path("restored"));
+    let [backup, restored] = [&backup, &restored].map(|path| path.to_str().unwrap());
+    cluster.retry_on("n1", &["topic", "compact", "table", "--wait"]);
+    cluster.run(&["backup", backup, "--all", "--timeout", "60s"]).ok();
+    cluster.run(&["restore", backup, "--data", restored]).ok();
+    assert!(cluster.run(&["verify", "--data", restored]).ok().contains("shard 2   3 records"));
+}
+
+#[test]
 fn verify_and_doctor_report_what_keeps_an_agent_from_opening_a_log() {
     let (cluster, other) = (stopped_agent(), stopped_agent());
     let (data, foreign) = (cluster.data("n1"), other.data("n1"));

@@ -16,6 +16,8 @@ use std::path::{Path, PathBuf};
 pub struct StoredShards {
     /// The file name of each copy of the catalog, with its version or the reason why it is unusable.
     pub catalogs: Vec<(&'static str, Result<u64, String>)>,
+    /// Whether the directory has shards, but has never stored a catalog. A restored one does that at its first start.
+    pub awaits_catalog: bool,
     /// The catalog in the newer copy, and the main log that it belongs to.
     pub catalog: Catalog,
     pub main_log: Option<[u8; 16]>,
@@ -66,7 +68,8 @@ impl StoredShards {
         let (copies, keys) = (catalog_file::read_copies(data), shard_folders::list(data)?);
         let is_marked =
             || OsDisk::open_to_look(data.join(LOG)).is_ok_and(|log| wal::peek_has_shards(&log).unwrap_or(false));
-        if keys.is_empty() && copies.iter().all(|(_, copy)| *copy == Err(Unusable::Missing)) && !is_marked() {
+        let awaits_catalog = copies.iter().all(|(_, copy)| *copy == Err(Unusable::Missing)) && !is_marked();
+        if keys.is_empty() && awaits_catalog {
             return Ok(Self::default());
         }
         let stored = catalog_file::newest(&copies).map(|copy| copy.content.clone()).unwrap_or_default();
@@ -92,6 +95,7 @@ impl StoredShards {
             .map(|(name, copy)| (name, copy.map(|copy| copy.content.catalog.version()).map_err(|why| why.to_string())));
         Ok(Self {
             catalogs: versions.into(),
+            awaits_catalog,
             catalog: stored.catalog.clone(),
             main_log: stored.main_log,
             superseded: recovered_shards::list_superseded(data).into_iter().collect(),
