@@ -6,7 +6,7 @@ use crate::support::data::copy_dir;
 use crate::topics::fixture::{cluster_of, create_topic, create_topic_with, shard_client, shard_folders};
 use quorate::record::Record;
 use quorate::topics::{Compaction, TopicOptions};
-use quorate_raft::wal::{self, Batch, Disk, Meta, OsDisk, VerifyEvent};
+use quorate_raft::wal::{self, Batch, Disk, Meta, OsDisk, Start, VerifyEvent};
 use serde_json::{Value, json};
 use std::fs;
 use std::ops::Range;
@@ -86,19 +86,29 @@ fn entry_with(cluster: &Cluster, shard: u32, text: &str) -> StoredEntry {
 
 /// Leaves what a replica has that was reset, and has received the entries before `until`, but no snapshot.
 fn interrupt_copy(folder: &Path, until: u64) {
+    rewrite_log(folder, 0..until);
+    fs::remove_dir_all(folder.join("checkpoints")).unwrap();
+}
+
+/// Replaces the log in `folder` by one that has only the entries in `kept`.
+fn rewrite_log(folder: &Path, kept: Range<u64>) {
     let (log, mut append) = (folder.join("log"), Vec::new());
+    let disk = OsDisk::open_read_only(&log).unwrap();
+    let mut meta = Meta { tail: None, ..wal::peek(&disk).unwrap() };
     let mut on_event = |event: VerifyEvent<'_>| {
-        if let VerifyEvent::Entry { entry, in_force: true, .. } = event
-            && entry.header().index.0 < until
-        {
+        let VerifyEvent::Entry { entry, in_force: true, .. } = event else { return None };
+        let header = entry.header();
+        if header.index.0 < kept.start {
+            meta.start = Start { position: header.position(), chain: header.chain, next_offset: header.next_offset() };
+        } else if header.index.0 < kept.end {
             append.push(entry.clone());
         }
         None
     };
-    let meta = wal::verify(&OsDisk::open_read_only(&log).unwrap(), &mut on_event).unwrap().meta.unwrap();
-    ["log", "checkpoints"].iter().for_each(|name| fs::remove_dir_all(folder.join(name)).unwrap());
+    wal::verify(&disk, &mut on_event).unwrap();
+    fs::remove_dir_all(&log).unwrap();
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(&log).unwrap());
-    wal::create(&disk, Meta { tail: None, ..meta }).unwrap();
+    wal::create(&disk, meta).unwrap();
     let mut writer = wal::open(disk, wal::Options::default()).unwrap().writer;
     writer.write(&Batch { append, ..Batch::default() }).unwrap();
     writer.close().unwrap();
@@ -307,7 +317,8 @@ fn deleted_value_returns_if_its_tombstone_is_damaged_but_a_trimmed_one_does_not(
     run(&cluster, "log trim --shard 1 --before 1 --yes").ok();
     cluster.kill("n1");
     entries(&cluster, 1).iter().find(|entry| entry.offsets.contains(&2)).unwrap().flip_bit();
-    let (plan, _) = recover(&cluster, 1);
+    let (plan, asked) = recover(&cluster, 1);
+    assert!(warning(&asked, "records_lost").contains("at offset 2: "), "{}", asked.err);
     assert_eq!((&plan["lost_offsets"], &plan["records"]), (&json!([{ "first": 2, "last": 2 }]), &json!(2)));
     start_recovered(&mut cluster);
     assert_eq!(offsets(&read(&cluster, 1)), [1, 3]);
@@ -415,6 +426,23 @@ fn plain_shard_without_a_checkpoint_keeps_its_records() {
     start_recovered(&mut cluster);
     assert_eq!(read(&cluster, 1), records);
     assert_eq!(run(&cluster, "log keep --shard 1").json()["first"], 2);
+}
+
+#[test]
+fn log_that_begins_between_two_markers_is_recovered_with_or_without_its_checkpoints() {
+    for has_checkpoints in [true, false] {
+        let (mut cluster, records) = trimmed_log(1);
+        cluster.stop("n1");
+        rewrite_log(&folder(&cluster, 1), entry_with(&cluster, 1, "value-3").index..u64::MAX);
+        if !has_checkpoints {
+            fs::remove_dir_all(folder(&cluster, 1).join("checkpoints")).unwrap();
+        }
+        let (plan, _) = recover(&cluster, 1);
+        assert_eq!(plan["lost_state"].is_null(), has_checkpoints);
+        assert_eq!(plan["lost_offsets"][0]["last"], 2);
+        start_recovered(&mut cluster);
+        assert_eq!(read(&cluster, 1), records[1..]);
+    }
 }
 
 #[test]

@@ -57,7 +57,8 @@ impl fmt::Display for LostOffsets {
             Some(last) => format!("{first} to {last}"),
             None => format!("{first} and later"),
         };
-        write!(f, "offsets {}", Vec::from_iter(self.0.iter().take(RANGES_NAMED_MAX).map(describe)).join(", "))?;
+        let noun = if matches!(self.0[..], [only] if only.last == Some(only.first)) { "offset" } else { "offsets" };
+        write!(f, "{noun} {}", Vec::from_iter(self.0.iter().take(RANGES_NAMED_MAX).map(describe)).join(", "))?;
         match self.0.len().saturating_sub(RANGES_NAMED_MAX) {
             0 => Ok(()),
             more => write!(f, ", and {more} more ranges that `--format json` lists"),

@@ -218,7 +218,7 @@ pub fn plan_log_recovery(
             let level = shard.map(|(_, catalog)| catalog.content().level.max(LEVEL_TOPICS));
             match Salvage::plan(dir, &survey, is_compacted, level, progress)? {
                 Some((plan, kept)) => (salvage, scan) = (Some(Box::new(plan)), kept),
-                None if meta.start == Start::default() => {}
+                None if meta.start == Start::default() || scan.is_usable() => {}
                 None => return Err(state_lost(dir, shard.is_some())),
             }
         }

@@ -96,6 +96,10 @@ impl Salvage {
         else {
             return Ok(None);
         };
+        // An entry with valid checksums but a malformed payload ends the replay earlier than the survey.
+        if last.index < applied || is_compacted && Some(last) != survey.last {
+            return Ok(None);
+        }
         scan.adopt_state(&state);
 
         let old_first = state.keep.first();
@@ -104,7 +108,7 @@ impl Salvage {
             (old_first, lost, survey.records_with(&base, old_first))
         } else {
             let first = old_first.max(cut);
-            (first, Vec::from([old_first..first]), last.next_offset().saturating_sub(first))
+            (first, std::iter::once(old_first..first).collect(), last.next_offset().saturating_sub(first))
         };
         let is_current = state.keep.base().is_none_or(|current| current.plan.marker == base_marker);
         // Only the state knows which tombstones the rounds have purged, and only up to its own base.
