@@ -209,7 +209,10 @@ impl Raft {
     fn is_legal_chain(&self, first: LogIndex, entries: &[EntryShape]) -> bool {
         // An unreadable range may contain a configuration, in which case the predecessor is unknown.
         let may_hide_configuration = |at: LogIndex| self.unreadable.iter().any(|(from, to)| *to > at && *from < first);
-        let before = self.configurations.before(first).filter(|(at, _)| !may_hide_configuration(*at));
+        // So is that of the first configuration in a log that was reset, which may be a joint one.
+        let is_trimmed = |at: LogIndex| at == LogIndex::ZERO && self.log.start().index > LogIndex::ZERO;
+        let before =
+            self.configurations.before(first).filter(|(at, _)| !may_hide_configuration(*at) && !is_trimmed(*at));
         let mut before = before.map(|(_, configuration)| configuration);
         entries.iter().all(|entry| match &entry.kind {
             EntryKind::Configuration(next) => before.replace(next).is_none_or(|before| before.may_precede(next)),
