@@ -39,7 +39,7 @@ use quorate_protocol::consumers::ConsumerRequest;
 use quorate_protocol::record::dedup_header::ConsumerCommit;
 use quorate_protocol::retention::{DedupRetention, Policy};
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryHeader, EntryKind};
-use quorate_raft::{Position, Term, Wall};
+use quorate_raft::{LogIndex, Position, Term, Wall};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
@@ -291,6 +291,25 @@ pub fn decode_carry(entry: &Entry) -> Option<(Carry, Bytes)> {
     Some((carry, records.split_to(len as usize)))
 }
 
+/// Returns the payload of `entry` for a copy of its log whose chain hashes were recomputed. Only a trim point contains
+/// such hashes. `chain` looks up the new hash of an earlier entry, if the copy has that entry.
+///
+/// # Errors
+/// The errors of `chain`.
+#[doc(hidden)]
+pub fn resealed<E>(entry: &Entry, mut chain: impl FnMut(LogIndex) -> Result<Option<u64>, E>) -> Result<Bytes, E> {
+    let payload = entry.payload();
+    let is_command = entry.header().count == 0 && entry.header().kind == EntryKind::Normal;
+    let decoded = is_command.then(|| decode(&payload).ok()).flatten();
+    let Some((lease_clock_us, &[InternalCommand::SegmentEnd(end)])) = decoded.as_ref().map(|(us, all)| (*us, &all[..]))
+    else {
+        return Ok(payload);
+    };
+    let before_chain = chain(end.before.index)?.unwrap_or(end.before_chain);
+    let chain = chain(end.before.index.next())?.unwrap_or(end.chain);
+    Ok(encode(lease_clock_us, &[InternalCommand::SegmentEnd(SegmentEnd { before_chain, chain, ..end })]))
+}
+
 fn put_command(out: &mut BytesMut, kind: u16, body: &[u8]) {
     out.put_u16_le(kind);
     out.put_u16_le(0);
@@ -394,6 +413,40 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<InternalCommand>), String>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_of_a_log_gets_the_new_hashes_of_a_trim_point() {
+        use quorate_raft::wal::{CHAIN_GENESIS, EntryFields};
+        let (index, term, time, kind) = (LogIndex(9), Term(1), Wall(1), EntryKind::Normal);
+        let fields = EntryFields {
+            seed: 1,
+            index,
+            term,
+            kind,
+            base_offset: 2,
+            count: 0,
+            time,
+            lamport: 9,
+            shard: 0,
+            session: 0,
+            seq: 0,
+        };
+        let before = Position { index: LogIndex(4), term };
+        let point = |before_chain, chain| {
+            encode(
+                7,
+                &[InternalCommand::SegmentEnd(SegmentEnd { before, before_chain, next_offset: 2, term, chain, time })],
+            )
+        };
+        let copied = |payload: &Bytes, first: u64| {
+            let chain = |index: LogIndex| Ok::<_, ()>((index.0 >= first).then_some(100 * index.0));
+            resealed(&Entry::seal(fields, CHAIN_GENESIS, payload), chain).unwrap()
+        };
+        assert_eq!(copied(&point(4, 5), 1), point(400, 500));
+        assert_eq!(copied(&point(4, 5), 5), point(4, 500));
+        let other = encode(7, &[InternalCommand::Expire(4)]);
+        assert_eq!(copied(&other, 1), other);
+    }
 
     #[test]
     fn commands_round_trip_and_unknown_kinds_require_upgrade() {

@@ -1,7 +1,7 @@
 //! Tests `quorate recover`, which turns one data directory into a new cluster after quorum is permanently lost and
 //! first reports the possible data loss. Also tests `log dump`.
 
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::support::history::read;
 use serde_json::Value;
@@ -156,5 +156,36 @@ fn recover_truncates_single_agent_log_at_corruption() {
     fs::create_dir(&empty).unwrap();
     for subcommand in [&["recover"][..], &["log", "dump"]] {
         cluster.run(&[subcommand, &["--data", empty.to_str().unwrap()]].concat()).one_error(8);
+    }
+}
+
+#[test]
+fn log_that_starts_between_two_markers_is_recovered_and_copied() {
+    let mut cluster = Cluster::of(3);
+    cluster.run_via("n1", &["append", "deleted-value"]).ok();
+    // A restart ends the segment.
+    for name in ["n1", "n2", "n3"] {
+        cluster.wait_status(name, "it has the record", |status| status.next == 1);
+        cluster.stop(name);
+        cluster.restart(name, &[]);
+    }
+    cluster.leader();
+    cluster.run_via("n1", &["append", "retained", "--timeout", "60s"]).ok();
+    cluster.run_via("n1", &["log", "trim", "--before", "1", "--yes", "--timeout", "60s"]).ok();
+    wait_until("n1 has erased the segment", || {
+        let mut segments = fs::read_dir(cluster.data("n1").join("log")).ok()?.flatten();
+        let has_value = |bytes: Vec<u8>| memchr::memmem::find(&bytes, b"deleted-value").is_some();
+        (!segments.any(|file| fs::read(file.path()).is_ok_and(has_value))).then_some(())
+    });
+    let log_id = cluster.run_via("n1", &["status", "--format", "json"]).json()["log_id"].as_str().unwrap().to_owned();
+    ["n1", "n2", "n3"].iter().for_each(|name| cluster.kill(name));
+    cluster.run(&["recover", "--data", cluster.data("n1").to_str().unwrap(), "--confirm", &log_id]).ok();
+    cluster.start("n1", &[]);
+    let seed = cluster.addr("n1").to_string();
+    ["n4", "n5"].iter().for_each(|name| cluster.start(name, &["--join", &seed]));
+    cluster.wait_group(3, 0);
+    for name in cluster.running() {
+        let tail = cluster.run_via(&name, &["tail", "--read", "linear", "--print", "%value", "--timeout", "60s"]);
+        assert_eq!(tail.ok().trim(), "retained");
     }
 }

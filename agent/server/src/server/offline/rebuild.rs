@@ -60,6 +60,16 @@ impl LogBuilder {
         Ok(entry)
     }
 
+    /// Returns the chain hash of an appended entry, or `None` if the log does not have it.
+    pub(super) fn chain_of(&mut self, index: LogIndex) -> Result<Option<u64>, Error> {
+        if index < self.opened.reader.first_index() {
+            return Ok(None);
+        }
+        self.flush()?;
+        let header = self.opened.reader.header(index).map_err(|error| Error::from_wal(&self.path, error))?;
+        Ok(header.map(|header| header.chain))
+    }
+
     /// Appends a control entry, which has no records, after `last`.
     pub(super) fn push_control(
         &mut self,

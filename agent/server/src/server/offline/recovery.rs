@@ -31,6 +31,7 @@ use quorate_certs::{ClusterId, Identity};
 use quorate_node::checkpoint::Checkpoint;
 use quorate_node::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Delta};
 use quorate_node::machine::catalog::Catalog;
+use quorate_node::machine::internal_command;
 use quorate_node::machine::registry::{Command, Registration, Registry};
 use quorate_node::machine::retention::RetentionState;
 use quorate_node::node::Bootstrap;
@@ -396,7 +397,7 @@ impl LogCopier {
     fn copy_entry(&mut self, entry: &Entry, control: Control) -> Result<(), Error> {
         let payload = match control {
             Control::Bootstrap(bootstrap) => codec::encode(&Bootstrap { log_id: self.new_id, ..bootstrap }).into(),
-            _ => entry.payload(),
+            _ => internal_command::resealed(entry, |index| self.log.chain_of(index))?,
         };
         let copied = self.log.push(fields_of(entry.header()), &payload)?;
         if let Some(header) = self.referenced_entries.get_mut(&copied.header().index.0) {
