@@ -198,3 +198,21 @@ fn trim_within_a_gap_changes_nothing() {
     trial.ask(OperationKind::Trim { before: next });
     assert_eq!(trial.first_offset(), next);
 }
+
+#[test]
+fn log_whose_first_configuration_is_joint_is_copied() {
+    let mut trial = Trial::with_topic(None);
+    let shard = trial.w.shards_of(0)[0];
+    let before = trial.write_a_segment();
+    trial.write("", "retained");
+    // The first rebuild changes the voters, and the second copies the trimmed log.
+    trial.w.lose_and_report(1, shard);
+    trial.w.assert_rebuilt(1, shard);
+    trial.ask(OperationKind::Trim { before });
+    trial.idle_for(ERASE_WITHIN_US);
+    trial.w.lose_and_report(1, shard);
+    trial.w.assert_rebuilt(1, shard);
+    let (stored, open) = trial.w.machines[1].replica(trial.log).unwrap();
+    let (_, first) = stored.configurations.range(open.reader.first_index().0..).next().unwrap();
+    assert!(!first.outgoing.is_empty(), "{first:?}");
+}

@@ -10,13 +10,13 @@ use quorate_protocol::api::Effect;
 use quorate_protocol::topics::ReplicaProblemKind;
 
 impl World {
-    fn lose_and_report(&mut self, agent: usize, shard: ShardKey) {
+    pub(super) fn lose_and_report(&mut self, agent: usize, shard: ShardKey) {
         self.lose_replica(agent, shard);
         self.wait_for_problem((agent + 1) % 3, agent, shard, ReplicaProblemKind::Lost);
     }
 
     #[track_caller]
-    fn assert_rebuilt(&mut self, agent: usize, shard: ShardKey) {
+    pub(super) fn assert_rebuilt(&mut self, agent: usize, shard: ShardKey) {
         self.ask_main_leader(OperationKind::Rebuild { agent }).unwrap();
         assert_eq!(self.voters_of(shard), [0, 1, 2]);
         self.assert_shard_serves(shard, &[]);
