@@ -107,8 +107,9 @@ impl Salvage {
             let lost = survey.lost_offsets(&base, old_first);
             (old_first, lost, survey.records_with(&base, old_first))
         } else {
-            let first = old_first.max(cut);
-            (first, std::iter::once(old_first..first).collect(), last.next_offset().saturating_sub(first))
+            // The records before the start were deleted, even if no remaining marker says so.
+            let (first, lost_from) = (old_first.max(cut), old_first.max(start.next_offset));
+            (first, std::iter::once(lost_from..first).collect(), last.next_offset().saturating_sub(first))
         };
         let is_current = state.keep.base().is_none_or(|current| current.plan.marker == base_marker);
         // Only the state knows which tombstones the rounds have purged, and only up to its own base.
