@@ -439,7 +439,8 @@ fn log_that_begins_between_two_markers_is_recovered_with_or_without_its_checkpoi
         }
         let (plan, _) = recover(&cluster, 1);
         assert_eq!(plan["lost_state"].is_null(), has_checkpoints);
-        assert_eq!(plan["lost_offsets"][0]["last"], 2);
+        // Only a checkpoint shows that the offset 2 was not trimmed.
+        assert_eq!(plan["lost_offsets"][0]["last"], json!(has_checkpoints.then_some(2)));
         start_recovered(&mut cluster);
         assert_eq!(read(&cluster, 1), records[1..]);
     }

@@ -107,8 +107,9 @@ impl Salvage {
             let lost = survey.lost_offsets(&base, old_first);
             (old_first, lost, survey.records_with(&base, old_first))
         } else {
-            // The records before the start were deleted, even if no remaining marker says so.
-            let (first, lost_from) = (old_first.max(cut), old_first.max(start.next_offset));
+            // Without a checkpoint, no entry may tell of the trim that has deleted the records before the start.
+            let lost_from = if survey.checkpoint.is_some() { old_first } else { old_first.max(start.next_offset) };
+            let first = old_first.max(cut);
             (first, std::iter::once(lost_from..first).collect(), last.next_offset().saturating_sub(first))
         };
         let is_current = state.keep.base().is_none_or(|current| current.plan.marker == base_marker);
