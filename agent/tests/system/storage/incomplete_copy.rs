@@ -4,6 +4,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::own::OwnCluster;
 use crate::support::data::copy_dir;
 use crate::topics::fixture::{shard_folders, wait_for_level};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,12 @@ fn stopped_agent() -> OwnCluster {
     }
     ["a", "b", "a"].iter().for_each(|key| run(&format!("append value --topic table --key {key}")));
     run("topic compact table --wait --timeout 60s");
-    wait_until("all logs are trimmed", || (cluster.log("n1").matches("begins at entry").count() >= 3).then_some(()));
+    wait_until("all logs are trimmed", || {
+        let log = cluster.log("n1");
+        let trims = log.lines().filter(|line| line.contains("begins at entry"));
+        let shards = trims.map(|line| ["shard=1", "shard=2"].iter().position(|shard| line.contains(shard)));
+        (shards.collect::<BTreeSet<_>>().len() == 3).then_some(())
+    });
     run("append value --topic table --key c");
     cluster.stop("n1");
     cluster
