@@ -4,9 +4,9 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::{Global, confirm};
 use clap::Args;
-use quorate_client::client::Client;
+use quorate_client::client::{Client, ClientError};
 use quorate_protocol::limits::{check_name, printable};
-use quorate_protocol::topics::{ReplicaProblem, ReplicaProblemKind, TopicFilter};
+use quorate_protocol::topics::{ReplicaProblem, ReplicaProblemKind, TopicFilter, TopicInfo, TopicResponse};
 use serde::Serialize;
 
 /// Arguments of `quorate rebuild`.
@@ -56,11 +56,8 @@ async fn rebuild(client: &Client, args: &RebuildArgs, ui: &Ui) -> Result<(), Cli
             let what = format!("this deletes what remains of these replicas on {name}, and copies them again");
             confirm::deletion_with_details(&details, &what, args.yes, ui)?;
         }
-        // The first request rebuilds what it can. The second fails if that has left a shard without a majority.
-        for _ in 0..2 {
-            let rebuilt = client.rebuild_replicas(&args.name, args.shard).await;
-            ui.record_write(rebuilt.map_err(find::idempotent_error))?;
-        }
+        let rebuilt = client.rebuild_replicas(&args.name, args.shard).await;
+        ui.record_write(rebuilt.map_err(find::idempotent_error))?;
     }
     if ui.is_json() {
         let lost = lost.iter().map(|problem| problem.shard).collect();
@@ -79,8 +76,31 @@ async fn rebuild(client: &Client, args: &RebuildArgs, ui: &Ui) -> Result<(), Cli
 /// Returns the selected replicas that the agent has reported to the leader as lost.
 async fn lost_replicas(client: &Client, args: &RebuildArgs) -> Result<Vec<ReplicaProblem>, CliError> {
     let listed = client.list_topics(TopicFilter::All, true).await;
-    let mut problems = listed.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?.problems;
+    let TopicResponse { topics, mut problems, .. } = listed.map_err(read_error)?;
+    if args.dry_run {
+        check_selection(client, args, &topics).await?;
+    }
     let is_selected = |it: &ReplicaProblem| it.agent == args.name && args.shard.is_none_or(|shard| shard == it.shard);
     problems.retain(|problem| problem.kind == ReplicaProblemKind::Lost && is_selected(problem));
     Ok(problems)
+}
+
+/// Fails where the leader would refuse the request. A dry run would otherwise claim that nothing is lost.
+async fn check_selection(client: &Client, args: &RebuildArgs, topics: &[TopicInfo]) -> Result<(), CliError> {
+    let (name, members) = (printable(&args.name), client.members().await.map_err(read_error)?);
+    let mut states = members.iter().filter(|member| member.name == args.name).map(|member| &member.state).peekable();
+    let exists = |number: &u32| topics.iter().flat_map(|topic| &topic.shards).any(|shard| shard.shard == *number);
+    if states.peek().is_none() {
+        Err(CliError::new(Exit::NotFound, format!("no agent {name} is known"), "list all with `quorate members`"))
+    } else if let Some(number) = args.shard.filter(|number| !exists(number)) {
+        Err(CliError::new(Exit::NotFound, format!("there is no shard {number}"), "see `quorate topic list`"))
+    } else if !states.any(|state| state == "alive") {
+        Err(CliError::new(Exit::Refused, format!("{name} is not running"), "start that agent, and repeat the command"))
+    } else {
+        Ok(())
+    }
+}
+
+fn read_error(error: ClientError) -> CliError {
+    find::error(error, false).outcome(Outcome::NotApplied)
 }

@@ -119,6 +119,13 @@ fn lost_replica_is_rebuilt_in_place_unless_the_majority_is_lost() {
     };
     assert_eq!(rebuild(&cluster, "n3").json()["lost"], json!([]));
     rebuild(&cluster, "nobody").json_error(8);
+    cluster.run_via("n1", &["rebuild", "nobody", "--dry-run"]).one_error(8);
+    cluster.run_via("n1", &["rebuild", "n3", "--shard", "99", "--dry-run"]).one_error(8);
+    cluster.stop("n3");
+    wait_until("the dry run is refused for an agent that is down", || {
+        (cluster.run_via("n1", &["rebuild", "n3", "--dry-run"]).code == 10).then_some(())
+    });
+    cluster.restart("n3", &[]);
     lose_replica(&mut cluster, "n3");
     wait_until("doctor names the command", || {
         cluster.run_via("n1", &["doctor"]).out.contains("quorate rebuild").then_some(())

@@ -57,24 +57,29 @@ pub(in super::super) fn rebuild(
     let at = |stage: Stage| stages.iter().filter(|(_, it)| *it == stage).map(|(number, _)| *number).collect::<Vec<_>>();
     let [startable, removing, copying, blocked] =
         [Stage::Startable, Stage::Removing, Stage::Copying, Stage::Blocked].map(at);
-    if !startable.is_empty() {
+    // A refusal must come before any change. Later, a shard can only be waited for.
+    let is_refused = !blocked.is_empty() && !has_begun;
+    if is_refused && !is_early {
+        let what = format!("too few other replicas of {} work to remove that of {name}", describe(&blocked));
+        let hint = format!(
+            "start the agents that are down; if their replicas are lost too, run `quorate recover --shard {} --data DIR` where one remains, or restore a backup; `--shard` rebuilds another shard meanwhile",
+            blocked[0]
+        );
+        Verdict::refused(what, hint)
+    } else if !startable.is_empty() && !has_begun && group.state.registry.is_draining(node) {
+        let hint = format!("end the drain with `quorate drain {name} --undo`, and repeat the command");
+        Verdict::refused(format!("{name} is drained, so it gets no replicas"), hint)
+    } else if !startable.is_empty() && !is_refused {
         let why = format!("rebuilding the replicas of {name} in {}", describe(&startable));
         Verdict::Write(Command::Catalog(CatalogCommand::Rebuild { node, shards: startable }), why)
+    } else if !blocked.is_empty() {
+        Verdict::wait(format!("a majority of the other replicas of {}", describe(&blocked)))
     } else if !removing.is_empty() {
         Verdict::wait(format!("the other replicas of {} to commit the removal of {name}", describe(&removing)))
     } else if !copying.is_empty() {
         Verdict::wait(format!("{name} to copy {}", describe(&copying)))
-    } else if blocked.is_empty() || has_begun {
-        Verdict::Done(TopicResponse { version: catalog.version, ..TopicResponse::default() }.into())
-    } else if is_early {
-        Verdict::wait(format!("a leader of {}", describe(&blocked)))
     } else {
-        let what = format!("too few other replicas of {} work to remove that of {name}", describe(&blocked));
-        let hint = format!(
-            "start the agents that are down; if their replicas are lost too, run `quorate recover --shard {} --data DIR` where one remains, or restore a backup",
-            blocked[0]
-        );
-        Verdict::refused(what, hint)
+        Verdict::Done(TopicResponse { version: catalog.version, ..TopicResponse::default() }.into())
     }
 }
 

@@ -56,8 +56,9 @@ fn replicas_are_rebuilt_after_the_catalog_file_is_lost_too() {
 }
 
 #[test]
-fn rebuild_without_a_majority_is_refused_and_names_recover() {
-    let (mut w, shards) = cluster_with_topic(3, 1);
+fn rebuild_is_refused_and_names_recover_if_any_shard_has_no_majority() {
+    let (mut w, shards) = cluster_with_topic(3, 2);
+    w.lose_and_report(1, shards[1]);
     w.lose_and_report(1, shards[0]);
     w.lose_and_report(2, shards[0]);
     let version = w.checker.catalog().version;
@@ -65,6 +66,15 @@ fn rebuild_without_a_majority_is_refused_and_names_recover() {
     assert_eq!(failure.effect, Effect::NotApplied);
     assert!(failure.hint.contains("quorate recover --shard 1"), "{failure:?}");
     assert_eq!(w.checker.catalog().version, version);
+}
+
+#[test]
+fn rebuild_on_a_drained_agent_is_refused() {
+    let (mut w, shards) = cluster_with_topic(3, 1);
+    w.ask_main_leader(OperationKind::Drain { agent: 1, undo: false }).unwrap();
+    w.lose_and_report(1, shards[0]);
+    let failure = w.ask_main_leader(OperationKind::Rebuild { agent: 1 }).unwrap_err();
+    assert!(failure.effect == Effect::NotApplied && failure.hint.contains("--undo"), "{failure:?}");
 }
 
 /// The first readmission is still in the catalog when the folder is lost again, but no longer covers what it held.
