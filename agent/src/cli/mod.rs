@@ -500,7 +500,7 @@ mod tests {
                     || [("agent", "check"), ("export", "key"), ("backup", "all"), ("console", "port")]
                         .contains(&(command.get_name(), long))
                     || command.get_name() == "import" && long == "allow-repartition"
-                    || ["revoke", "grant", "names", "compact"].contains(&command.get_name())
+                    || ["revoke", "grant", "names", "compact", "rebuild"].contains(&command.get_name())
                     || command.get_name() == "drop" && ["idle", "dry-run"].contains(&long)
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)
                     || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)
