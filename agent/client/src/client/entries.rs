@@ -301,14 +301,12 @@ impl EntryTail {
                     self.ended = true;
                     self.disconnect();
                 }
-                Ok(Step::Retry(error)) if persistent => match self.client.shared.closing.error() {
-                    Some(closed) => {
-                        self.ended = true;
-                        self.disconnect();
-                        return Some(Err(closed));
-                    }
-                    None => self.schedule_retry(error),
-                },
+                Ok(Step::Retry(_)) if self.client.shared.closing.error().is_some() => {
+                    self.ended = true;
+                    self.disconnect();
+                    return self.client.shared.closing.error().map(Err);
+                }
+                Ok(Step::Retry(error)) if persistent => self.schedule_retry(error),
                 Ok(Step::Retry(error)) => {
                     self.disconnect();
                     let new_deadline = Instant::now() + self.client.timeout;

@@ -185,7 +185,8 @@ async fn close_ends_tails_opened_with_previous_identity() {
     let renewed = Subject::client(cluster.id, Role::Append, AgentName::new("ci").unwrap());
     client.set_identity(cluster.identity(&renewed)).unwrap();
     client.close().await;
-    assert!(matches!(tokio::time::timeout(TEST_TIMEOUT, tail.next()).await.unwrap(), Some(Err(_))));
+    let error = tokio::time::timeout(2 * TEST_TIMEOUT, tail.next()).await.unwrap().unwrap().unwrap_err();
+    assert!(error.to_string().contains("the client is closed"), "{error}");
 }
 
 #[test]
