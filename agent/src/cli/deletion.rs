@@ -50,7 +50,7 @@ pub(super) async fn young_since(client: &Client, age_us: u64, now_us: i64) -> Re
 }
 
 /// Returns the offset after the last record before `before`, or `log.first` if there is none. In a compacted shard that
-/// can be lower than `before`, and a trim to it disturbs no reader that stands in the gap between them.
+/// can be lower than `before`, and a trim to it disturbs no reader whose position is between the two.
 pub(super) async fn end_before(client: &Client, log: &RetentionStatus, before: u64) -> Result<u64, ClientError> {
     Ok(last_before(client, log, before).await?.map_or(log.first, |item| item.offset + 1))
 }

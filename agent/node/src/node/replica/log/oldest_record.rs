@@ -1,7 +1,7 @@
 //! On the leader of a compacted shard, finds the oldest record that a trim could delete.
 //!
 //! Offsets have gaps in a base. Moving the first offset within the gap before the oldest record would delete nothing, but
-//! would make every reader that stands in the gap fail, or skip to the end.
+//! would make every reader whose position is in the gap fail, or skip to the end.
 
 use crate::machine::internal_command::decode_carry;
 use crate::machine::retention::Base;

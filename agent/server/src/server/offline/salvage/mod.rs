@@ -107,7 +107,7 @@ impl Salvage {
             let lost = survey.lost_offsets(&base, old_first);
             (old_first, lost, survey.records_with(&base, old_first))
         } else {
-            // Without a checkpoint, no entry may tell of the trim that has deleted the records before the start.
+            // Without a checkpoint, the trim that deleted the records before the start may be unknown.
             let lost_from = if survey.checkpoint.is_some() { old_first } else { old_first.max(start.next_offset) };
             let first = old_first.max(cut);
             (first, std::iter::once(lost_from..first).collect(), last.next_offset().saturating_sub(first))
