@@ -312,7 +312,9 @@ impl EntryTail {
                     let new_deadline = Instant::now() + self.client.timeout;
                     let left =
                         self.retry_deadline.get_or_insert(new_deadline).saturating_duration_since(Instant::now());
-                    if left <= Backoff::TAIL.after(0) {
+                    if left.is_zero() && !matches!(error, ClientError::Failed(_)) {
+                        self.pending_error = self.last_failure.take().or(Some(error));
+                    } else if left <= Backoff::TAIL.after(0) {
                         self.pending_error = Some(error);
                     } else {
                         self.last_failure = (left < FINAL_ATTEMPTS_WINDOW).then_some(error);

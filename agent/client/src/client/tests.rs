@@ -10,7 +10,7 @@ use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{LogIndex, Term, Wall};
 use quorate_transport::{Endpoint, Event, Events, LocalNode, NodeKey, OpenGate, Options, Refused, Secrets};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 mod consumer;
 mod errors;
@@ -368,10 +368,10 @@ async fn client_fails_over_from_unresponsive_agent_that_is_still_connected() {
 }
 
 /// Forwards packets between one client and `agent` until the returned flag is set.
-async fn unpluggable(agent: &MockAgent) -> (MockAgent, Arc<std::sync::atomic::AtomicBool>) {
+async fn unpluggable(agent: &MockAgent) -> (MockAgent, Arc<AtomicBool>) {
     let socket = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (front, agent) = (MockAgent::at(&socket.local_addr().unwrap().to_string()), agent.addr.parse().unwrap());
-    let is_unplugged = Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let is_unplugged = Arc::new(AtomicBool::new(false));
     let flag = is_unplugged.clone();
     tokio::spawn(async move {
         let (mut packet, mut client) = (vec![0; 1 << 16], agent);
@@ -571,6 +571,27 @@ async fn repeatedly_rejected_tail_fails_at_client_timeout() {
         let result = offsets(&mut tail).await;
         assert!(matches!(result[..], [Err(ClientError::Failed(_))]), "{result:?}");
     }
+}
+
+/// The last attempt has almost no time left, so its timeout says nothing about the agent.
+#[tokio::test]
+async fn rejection_of_a_tail_is_reported_although_the_last_attempt_cannot_open_it_in_time() {
+    // Without an id in the handshake, each attempt first asks the agent for its log.
+    let cluster = MockCluster { log_id: None, ..MockCluster::new() };
+    let has_rejected = AtomicBool::new(false);
+    let agent = cluster.mock_agent("a", move |request| match request {
+        Request::Tail(_) => {
+            has_rejected.store(true, Ordering::Relaxed);
+            Reaction::RespondAndFinish(vec![failed(Code::NoQuorum, Effect::None)])
+        }
+        _ if has_rejected.load(Ordering::Relaxed) => Reaction::Silence,
+        _ => Reaction::Respond(status(0, 100)),
+    });
+    let client = cluster.client([&agent]);
+    client.status().await.unwrap();
+    let mut tail = client.with_timeout(Duration::from_millis(1_900)).of_log("07").tail(TailFrom::default());
+    let result = offsets(&mut tail).await;
+    assert!(matches!(result[..], [Err(ClientError::Failed(_))]), "{result:?}");
 }
 
 /// A record's Lamport time is derived from its index within the entry.

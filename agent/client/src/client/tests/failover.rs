@@ -1,7 +1,6 @@
 //! Tests of reader failover from agents that are reachable but have no leader.
 
 use super::*;
-use std::sync::atomic::AtomicBool;
 
 fn status_with_leader() -> Response {
     let Response::Answer(ResponseKind::Status(status)) = status(1, RECORD_BYTES_MAX_DEFAULT) else { unreachable!() };
