@@ -18,12 +18,16 @@ use super::writer::Writer;
 
 /// One of the older segments is measured in every this many checks.
 const CHECKS_PER_OLDER_SEGMENT: u64 = 4;
+/// If a file is shortened by less than this and then appended to, the gap may be filled with zeros instead of a hole.
+const GAP_WITHOUT_HOLE_BYTES: u64 = 8 << 10;
+/// A check reads back at most this much of the new entries in a segment.
+const READ_BACK_BYTES_MAX: u64 = 1 << 20;
 
 /// The progress of [`Reader::check_lengths`] through a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LengthCursor {
-    /// The sequence number of the newest segment at the last check.
-    newest: Option<u64>,
+    /// The sequence number of the newest segment at the last check, and the end of its entries.
+    newest: Option<(u64, u64)>,
     checks: u64,
 }
 
@@ -50,32 +54,37 @@ impl Reader {
     }
 
     /// Looks for shortened segments, and records the entries that they have lost. Measures those that were written since
-    /// the last call, and the others in turn.
+    /// the last call and reads back their newest entries, and measures the others in turn.
     #[doc(hidden)]
     pub fn check_lengths(&self, cursor: &mut LengthCursor) {
-        let due: Vec<(Arc<Segment>, u64)> = {
+        let (due, since) = {
             let view = self.shared.view();
-            let Some(newest) = view.extents.last().map(|extent| extent.segment.seq) else { return };
-            let since = cursor.newest.replace(newest).unwrap_or(newest);
-            let (older, recent) = view.extents.split_at(view.extents.partition_point(|it| it.segment.seq < since));
+            let Some(newest) = view.extents.last().map(|extent| (extent.segment.seq, extent.end)) else { return };
+            let since = cursor.newest.replace(newest).unwrap_or((newest.0, 0));
+            let (older, recent) = view.extents.split_at(view.extents.partition_point(|it| it.segment.seq < since.0));
             cursor.checks += 1;
             let turn = (cursor.checks / CHECKS_PER_OLDER_SEGMENT) as usize % older.len().max(1);
             let older = older.get(turn).filter(|_| cursor.checks.is_multiple_of(CHECKS_PER_OLDER_SEGMENT));
-            older.into_iter().chain(recent).map(|extent| (extent.segment.clone(), extent.end)).collect()
+            let due = older.into_iter().chain(recent).map(|extent| (extent.segment.clone(), extent.end));
+            (due.collect::<Vec<_>>(), since)
         };
         for (segment, end) in due {
             let file = self.shared.files.get(segment.seq).or_else(|| self.shared.disk().open(&segment.name).ok());
-            // An append to a shortened file restores its length, but leaves a hole.
+            // An append to a shortened file restores its length, but leaves a hole or zeros.
             if let Some(at) = file.and_then(|file| file.first_hole().ok()).filter(|at| *at < end) {
-                self.verify_at(segment.seq, at);
+                self.verify_bytes(segment.seq, at, at);
+            } else if (segment.seq, end) > since {
+                let checked = if segment.seq == since.0 { since.1 } else { 0 };
+                let from = checked.saturating_sub(GAP_WITHOUT_HOLE_BYTES).max(end.saturating_sub(READ_BACK_BYTES_MAX));
+                self.verify_bytes(segment.seq, from, end);
             }
         }
     }
 
-    /// Reads the entry at the byte `at` of the segment `seq`, which records any damage there.
-    fn verify_at(&self, seq: u64, at: u64) {
-        let Some(route) = self.locate(|view| view.route_to_byte(seq, at)) else { return };
-        let _ = self.walk_frames(&route, 0, |_, frame_at| frame_at <= at);
+    /// Reads the entries between the bytes `from` and `to` of the segment `seq`, which records any damage there.
+    fn verify_bytes(&self, seq: u64, from: u64, to: u64) {
+        let Some(route) = self.locate(|view| view.route_to_byte(seq, from)) else { return };
+        let _ = self.walk_frames(&route, (to - from) as usize, |_, frame_at| frame_at <= to);
     }
 }
 

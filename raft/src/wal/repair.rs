@@ -404,13 +404,19 @@ impl Repairer {
         before: Option<&SegmentCopy>,
     ) -> Result<(), Error> {
         // A file that was deleted may still be open.
-        match self.shared.files.get(hole.segment.seq).map_or_else(|| self.shared.disk().open(&hole.segment.name), Ok) {
-            Ok(old) => part.copy(&old, to_fill)?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let header = self.header_of(hole, before)?;
-                part.file.write_at(&header.encode(), 0).preparing(&part.tmp)?;
+        let old =
+            self.shared.files.get(hole.segment.seq).map_or_else(|| self.shared.disk().open(&hole.segment.name), Ok);
+        let has_header = match old {
+            Ok(old) => {
+                part.copy(&old, to_fill)?;
+                old.first_hole().preparing(&part.tmp)? >= SEGMENT_HEADER_BYTES as u64
             }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
             Err(error) => return Err(error).preparing(&part.tmp),
+        };
+        if !has_header {
+            let header = self.header_of(hole, before)?;
+            part.file.write_at(&header.encode(), 0).preparing(&part.tmp)?;
         }
         let len = part.file.len().context("measure", &part.tmp)?;
         // The file is truncated or missing. Restore the length recorded in the next segment's header.
@@ -420,7 +426,7 @@ impl Repairer {
         Ok(())
     }
 
-    /// Reconstructs the header block of a missing segment.
+    /// Reconstructs the header block of a missing or emptied segment.
     fn header_of(&self, hole: &Hole, before: Option<&SegmentCopy>) -> Result<SegmentHeader, Error> {
         let Segment { name, seq, uid } = hole.segment.as_ref();
         let names = self.shared.disk().list().context("list", "the data directory")?;

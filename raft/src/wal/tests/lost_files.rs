@@ -119,6 +119,7 @@ fn shortened_segment_is_found_without_a_read_and_repaired() {
         shorten(&fixture.segments()[segment], len);
         (0..20).for_each(|_| fixture.log.reader.check_lengths(&mut cursor));
         fixture.repair_all();
+        assert_eq!(fixture.log.reader.scrub(ScrubCursor::default(), u64::MAX).unwrap().other, [], "{segment}, {len}");
         fixture.assert_survives_a_restart();
     }
 }
@@ -131,6 +132,20 @@ fn active_segment_that_is_emptied_before_an_append_is_found() {
     shorten(&fixture.segments()[2], 0);
     fixture.append();
     fixture.log.reader.check_lengths(&mut LengthCursor::default());
+    fixture.repair_all();
+    fixture.assert_survives_a_restart();
+}
+
+/// A cut within the last block leaves no hole after an append, only zeros.
+#[test]
+fn active_segment_that_loses_a_few_bytes_before_an_append_is_found() {
+    let (mut fixture, mut cursor) = (Fixture::new(), LengthCursor::default());
+    fixture.log.reader.check_lengths(&mut cursor);
+    let active = &fixture.segments()[2];
+    let last_byte = fs::read(active).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
+    shorten(active, last_byte as u64 - 10);
+    fixture.append();
+    fixture.log.reader.check_lengths(&mut cursor);
     fixture.repair_all();
     fixture.assert_survives_a_restart();
 }
