@@ -19,6 +19,8 @@ pub struct Queue {
     writes: VecDeque<Write>,
     /// The request for the batch that is pushed next.
     next_begins_segment: BeginsSegment,
+    /// Whether a configuration entry could not start a segment, because the disk was full.
+    has_missed_segment: bool,
 }
 
 /// Where a write starts new segments, if the disk has space for them.
@@ -53,10 +55,17 @@ impl Queue {
     }
 
     /// Makes each configuration entry in the batch that is pushed next start a segment, so that a trim to that entry
-    /// erases all data before it. Does nothing if the disk has no space for another segment.
+    /// erases all data before it. If the disk has no space for another segment, the entry is written anyway, because it
+    /// may be the trim that frees space: see [`take_missed_segment`](Self::take_missed_segment).
     #[doc(hidden)]
     pub fn begin_segments_at_configurations(&mut self) {
         self.next_begins_segment = BeginsSegment::AtConfigurations { entries_written: 0 };
+    }
+
+    /// Returns whether a configuration entry had to share a segment with earlier data since the last call.
+    #[doc(hidden)]
+    pub fn take_missed_segment(&mut self) -> bool {
+        std::mem::take(&mut self.has_missed_segment)
     }
 
     /// Returns the next batch to be written.
@@ -84,7 +93,7 @@ impl Queue {
                 writer.begin_segment_if_worthwhile().and_then(|()| writer.write(batch))
             }
             BeginsSegment::AtConfigurations { entries_written } if !batch.append.is_empty() => {
-                write_in_segments(writer, batch, entries_written)
+                write_in_segments(writer, batch, entries_written, &mut self.has_missed_segment)
             }
             BeginsSegment::AtStart | BeginsSegment::AtConfigurations { .. } | BeginsSegment::Nowhere => {
                 writer.write(batch)
@@ -115,18 +124,25 @@ impl Queue {
 }
 
 /// Writes `batch` in parts that begin at its configuration entries, and starts a segment before each part that follows
-/// data. `written` counts the entries of the parts that are complete, so that a retry continues after them.
-fn write_in_segments(writer: &mut Writer, batch: &Batch, written: &mut usize) -> Result<(), Error> {
+/// data. `written` counts the entries of the parts that are complete, so that a retry continues after them. Sets
+/// `has_missed` if the disk has no space for a segment.
+fn write_in_segments(
+    writer: &mut Writer,
+    batch: &Batch,
+    written: &mut usize,
+    has_missed: &mut bool,
+) -> Result<(), Error> {
     let is_configuration = |entry: &Entry| entry.header().kind == EntryKind::Configuration;
     let rest = batch.append.get(*written..).unwrap_or_default();
     for entries in rest.chunk_by(|_, next| !is_configuration(next)) {
         let append = entries.to_vec();
         let part = if *written == 0 { Batch { append, ..*batch } } else { Batch { append, ..Batch::default() } };
         // A truncation starts a segment in any case.
-        if part.truncate_from.is_none() && writer.has_active_data() && entries.first().is_some_and(is_configuration) {
-            writer.try_begin_segment()?;
-        }
+        let is_wanted =
+            part.truncate_from.is_none() && writer.has_active_data() && entries.first().is_some_and(is_configuration);
+        let is_missed = is_wanted && !writer.try_begin_segment()?;
         writer.write(&part)?;
+        *has_missed |= is_missed;
         *written += entries.len();
     }
     Ok(())

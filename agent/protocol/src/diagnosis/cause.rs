@@ -220,7 +220,7 @@ causes! {
     /// A round of compaction is due in a shard, but cannot run.
     CannotCompact = 191, Warning, "a shard cannot be compacted";
     /// A file of an open log was deleted.
-    FileDeleted = 192, Warning, "a file of the log was deleted";
+    FileDeleted = 192, Warning, "a file in the data directory was deleted";
     /// A bounded table, or a team's share of it, is four fifths full or more.
     TableNearlyFull = 155, Warning, "a table is nearly full";
     /// An API token expires soon, and its owner has no later one.

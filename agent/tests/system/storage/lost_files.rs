@@ -73,6 +73,20 @@ fn file_that_is_deleted_just_before_a_shutdown_is_restored() {
     assert_values(&cluster, &["<first>", "<second>"]);
 }
 
+/// A job that cleans up old files finds these first.
+#[test]
+fn deleted_node_key_is_written_again() {
+    let mut cluster = cluster_with_records(1);
+    let files = ["node.key", "node.key.copy"].map(|name| cluster.data("n1").join(name));
+    files.iter().for_each(|file| fs::remove_file(file).unwrap());
+    wait_until("both files are back", || files.iter().all(|file| file.exists()).then_some(()));
+    fs::remove_file(&files[0]).unwrap();
+    fs::remove_file(&files[1]).unwrap();
+    cluster.stop("n1");
+    cluster.restart("n1", &[]);
+    assert_values(&cluster, &["<first>", "<second>"]);
+}
+
 #[test]
 fn shortened_segment_is_repaired_without_a_read_or_a_restart() {
     let cluster = cluster_with_records(3);

@@ -63,3 +63,18 @@ fn configuration_that_follows_data_starts_a_segment() {
     assert_eq!((segments(&disk).len(), read_all(&log.reader)), (3, entries));
     assert_eq!(log.writer.find_erasable(1).unwrap().last, Some(LogIndex(1)));
 }
+
+#[test]
+fn configuration_that_cannot_start_a_segment_on_a_full_disk_is_written_and_reported() {
+    let (disk, mut log) = new_log();
+    write(&mut log, 1);
+    let mut queue = Queue::default();
+    for is_full in [true, false] {
+        disk.set_capacity(is_full.then(|| disk.used()));
+        let entry = entry_after_with_kind(log.writer.last(), 1, EntryKind::Configuration, 0, &[1; 10]);
+        queue.begin_segments_at_configurations();
+        queue.push(PersistTicket::default(), append(vec![entry]));
+        queue.write_next(&mut log.writer).unwrap().unwrap();
+        assert_eq!((queue.take_missed_segment(), segments(&disk).len()), (is_full, if is_full { 1 } else { 2 }));
+    }
+}

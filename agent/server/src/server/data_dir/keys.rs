@@ -3,13 +3,14 @@
 //!
 //! A directory that contains a log is never given a new node key.
 
+use super::archive::LOG;
 use super::files::{read, write};
 use crate::server::error::Error;
 use quorate_node::bootstrap::{Keys, PublicKey, Signature};
 use quorate_protocol::log;
 use quorate_transport::{NodeKey, Secrets};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(in crate::server) const NODE_KEY: &str = "node.key";
 /// File name of the redundant copy of the node key.
@@ -65,6 +66,36 @@ pub(in crate::server) fn node_key(dir: &Path, has_log: bool) -> Result<NodeKey, 
 pub(in crate::server) fn stored_node(dir: &Path) -> Option<u64> {
     let load = |name: &str| NodeKey::load(&read(&dir.join(name)).ok()??).ok();
     load(NODE_KEY).or_else(|| load(NODE_KEY_COPY)).map(|key| key.node())
+}
+
+/// The node key of a running agent, from which its files are restored if another program deletes them.
+#[derive(Clone)]
+pub(in crate::server) struct HeldNodeKey {
+    dir: PathBuf,
+    pkcs8: Vec<u8>,
+}
+
+impl HeldNodeKey {
+    /// Reads the key in the data directory `dir`, if it is intact.
+    pub(in crate::server) fn read(dir: &Path) -> Option<Self> {
+        let pkcs8 = read(&dir.join(NODE_KEY)).ok()??;
+        NodeKey::load(&pkcs8).is_ok().then(|| Self { dir: dir.into(), pkcs8 })
+    }
+
+    pub(in crate::server) fn is_deleted(&self) -> bool {
+        self.deleted_files().next().is_some()
+    }
+
+    /// Writes each deleted file again, and yields its name.
+    pub(in crate::server) fn restore(&self) -> impl Iterator<Item = Result<&'static str, Error>> {
+        self.deleted_files().map(|name| write(&self.dir, name, &self.pkcs8).map(|()| name))
+    }
+
+    /// Yields nothing if the log is gone too: the directory was then wiped, and its next agent must be a new node.
+    fn deleted_files(&self) -> impl Iterator<Item = &'static str> {
+        let is_deleted = |name: &&str| !self.dir.join(name).exists() && self.dir.join(LOG).exists();
+        [NODE_KEY, NODE_KEY_COPY].into_iter().filter(is_deleted)
+    }
 }
 
 /// Writes a file that the agent can start without. A failure is only logged.
@@ -124,6 +155,18 @@ mod tests {
     use std::fs;
 
     /// After a bit flip in either key file, the node id is unchanged and the file is repaired.
+    #[test]
+    fn held_node_key_is_restored_only_beside_its_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = node_key(dir.path(), false).unwrap().node();
+        let held = HeldNodeKey::read(dir.path()).unwrap();
+        [NODE_KEY, NODE_KEY_COPY].iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        assert_eq!((held.restore().count(), stored_node(dir.path())), (0, None));
+        fs::create_dir(dir.path().join(LOG)).unwrap();
+        assert_eq!((held.restore().flatten().count(), stored_node(dir.path())), (2, Some(id)));
+        assert!(!held.is_deleted());
+    }
+
     #[test]
     fn node_key_survives_bit_flip_in_either_copy() {
         let dir = tempfile::tempdir().unwrap();

@@ -3,7 +3,6 @@
 
 use super::archive::{BEGUN, CHECKPOINTS, LOG, LOG_RESET_STAGING, STREAMS, finish_log_reset, remove_dir};
 use super::files::{at, write};
-use super::keys::NODE_KEY;
 use crate::server::disk::file_check::LogPaths;
 use crate::server::disk::index::{BLOCK_BYTES, StreamIndex};
 use crate::server::error::Error;
@@ -36,7 +35,7 @@ pub(in crate::server) fn checkpoint_store(folder: &Path) -> Result<Store, Reject
 
 /// Returns the paths of the log in `folder`, which belongs to the data directory `data`.
 pub(in crate::server) fn paths(data: &Path, folder: &Path) -> LogPaths {
-    LogPaths { log: folder.join(LOG), checkpoints: folder.join(CHECKPOINTS), node_key: data.join(NODE_KEY) }
+    LogPaths { log: folder.join(LOG), checkpoints: folder.join(CHECKPOINTS), data: data.into() }
 }
 
 pub(in crate::server) fn stream_index(folder: &Path) -> StreamIndex {

@@ -5,6 +5,7 @@
 
 use super::checkpoints::Checkpoints;
 use super::open_log::OpenLog;
+use crate::server::data_dir::keys::{HeldNodeKey, NODE_KEY};
 use quorate_protocol::log;
 use quorate_raft::wal::{LengthCursor, OsDisk};
 use std::path::{Path, PathBuf};
@@ -19,16 +20,17 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(15);
 pub(in crate::server) struct LogPaths {
     pub(in crate::server) log: PathBuf,
     pub(in crate::server) checkpoints: PathBuf,
-    /// A file that identifies the data directory. Without it, no directory is created again: the whole data directory
-    /// was moved or wiped, and a part of it would keep the next agent from starting.
-    pub(in crate::server) node_key: PathBuf,
+    /// The data directory that contains both.
+    pub(in crate::server) data: PathBuf,
 }
 
 /// The checks of one log.
 pub(super) struct FileCheck {
     log: Directory,
     checkpoints: Directory,
-    node_key: PathBuf,
+    data: PathBuf,
+    /// The node key is checked together with the main log.
+    node_key: Option<HeldNodeKey>,
     lengths: LengthCursor,
     store: Weak<Checkpoints>,
     /// Asks the writer to restore the deleted files that are still open.
@@ -36,16 +38,24 @@ pub(super) struct FileCheck {
 }
 
 impl FileCheck {
-    pub(super) fn new(paths: LogPaths, store: Weak<Checkpoints>, restore_files: Box<dyn Fn() + Send>) -> Self {
-        let LogPaths { log, checkpoints, node_key } = paths;
+    pub(super) fn new(
+        paths: LogPaths,
+        node_key: Option<HeldNodeKey>,
+        store: Weak<Checkpoints>,
+        restore_files: Box<dyn Fn() + Send>,
+    ) -> Self {
+        let LogPaths { log, checkpoints, data } = paths;
         let (log, checkpoints) = (Directory::new(log), Directory::new(checkpoints));
-        Self { log, checkpoints, node_key, lengths: LengthCursor::default(), store, restore_files }
+        Self { log, checkpoints, data, node_key, lengths: LengthCursor::default(), store, restore_files }
     }
 
     /// Reports lost entries and checkpoints to the node, and has the writer restore the files that are still open.
     pub(super) fn run(&mut self, log: &OpenLog) {
+        if self.node_key.as_ref().is_some_and(HeldNodeKey::is_deleted) {
+            (self.restore_files)();
+        }
         log.reader.check_lengths(&mut self.lengths);
-        if self.log.may_have_changed(&self.node_key) {
+        if self.log.may_have_changed(&self.data) {
             match log.reader.check_names() {
                 Ok(false) => {}
                 Ok(true) => {
@@ -56,7 +66,7 @@ impl FileCheck {
             }
         }
         log.report_damage();
-        if self.checkpoints.may_have_changed(&self.node_key) {
+        if self.checkpoints.may_have_changed(&self.data) {
             self.store.upgrade().inspect(|store| store.report_deleted());
         }
     }
@@ -74,11 +84,12 @@ impl Directory {
         Self { path, seen: [None; 2] }
     }
 
-    /// Returns whether a file may have been deleted since the last call. Creates the directory if it was deleted, and the
-    /// file `node_key` exists.
-    fn may_have_changed(&mut self, node_key: &Path) -> bool {
+    /// Returns whether a file may have been deleted since the last call. Creates the directory if it was deleted.
+    fn may_have_changed(&mut self, data: &Path) -> bool {
         let modified = std::fs::metadata(&self.path).and_then(|metadata| metadata.modified()).ok();
-        if modified.is_none() && node_key.exists() {
+        // Without its node key, the whole data directory was moved or wiped. A part of it would keep the next agent from
+        // starting.
+        if modified.is_none() && data.join(NODE_KEY).exists() {
             // If this fails, so does the restoration of the files, which is reported.
             let _ = OsDisk::open(&self.path);
         }

@@ -24,6 +24,7 @@ mod thread_priority;
 pub(super) mod workers;
 pub(super) mod writer;
 
+use super::data_dir::keys::HeldNodeKey;
 use checkpoints::{CheckpointCommand, CheckpointJob, Checkpoints};
 use completion::Completions;
 use file_check::{FileCheck, LogPaths};
@@ -121,14 +122,16 @@ impl Disk {
         let log = Arc::new(OpenLog::new(reader, streams, done, workers.pace.scrub_rate));
         let pace = Arc::clone(&workers.pace);
         let repairer = writer.repairer().with_pause(move |bytes| pace.repair.record_and_wait(bytes));
-        let (writer, commands, ended) = LogWriter::new(writer, shard, Arc::clone(&log), &workers, space);
+        let node_key = if shard.is_none() { HeldNodeKey::read(&paths.data) } else { None };
+        let (writer, commands, ended) =
+            LogWriter::new(writer, shard, Arc::clone(&log), &workers, space, node_key.clone());
         let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&log), store));
         let _ = workers.checkpoints.send(CheckpointJob::Maintain(Arc::downgrade(&checkpoints)));
         let writer = Arc::new(CommandSender { commands, registration: start(writer) });
         // The check must not keep the log open.
         let sender = Arc::downgrade(&writer);
         let restore_files = move || sender.upgrade().into_iter().for_each(|it| it.send(WriterCommand::RestoreFiles));
-        let check = FileCheck::new(paths, Arc::downgrade(&checkpoints), Box::new(restore_files));
+        let check = FileCheck::new(paths, node_key, Arc::downgrade(&checkpoints), Box::new(restore_files));
         let _ = workers.scrubs.send((Arc::downgrade(&log), check));
         (Self { log, writer, workers, checkpoints, repairer: Arc::new(Mutex::new(repairer)) }, ended)
     }

@@ -6,6 +6,7 @@ use super::open_log::OpenLog;
 use super::space::{self, SpaceMonitor};
 use super::workers::{JobQueue, Pace, Workers};
 use super::{segment_removal, segment_repair};
+use crate::server::data_dir::keys::HeldNodeKey;
 use quorate_node::machine::internal_command::is_carry;
 use quorate_node::node::{Input, RepairFailed};
 use quorate_protocol::log;
@@ -114,6 +115,8 @@ pub(super) struct LogWriter {
     reported_waits: Option<bool>,
     /// For a shard, the last reported size and the earliest time for the next report.
     size: Option<(u64, Instant)>,
+    /// For the main log, the key that is restored together with its files.
+    node_key: Option<HeldNodeKey>,
     /// Dropped after the log's files, which ends a wait for the [`Ended`] of this writer.
     _running: mpsc::Sender<()>,
 }
@@ -136,6 +139,7 @@ impl LogWriter {
         log: Arc<OpenLog>,
         workers: &Workers,
         space: Arc<SpaceMonitor>,
+        node_key: Option<HeldNodeKey>,
     ) -> (Self, mpsc::Sender<WriterCommand>, Ended) {
         let (sender, commands) = mpsc::channel();
         let (running, ended) = mpsc::channel();
@@ -155,6 +159,7 @@ impl LogWriter {
             idle_at: None,
             reported_waits: None,
             size: shard.map(|_| (0, Instant::now())),
+            node_key,
             _running: running,
         };
         (writer, sender, Ended(ended))
@@ -194,7 +199,8 @@ impl LogWriter {
     /// and not an interrupted write. If closing fails, the next start recovers as after a crash.
     pub(super) fn close(mut self) {
         // A file that was deleted since the last check would be lost for good.
-        if self.log.reader.check_names().unwrap_or(false) {
+        if self.log.reader.check_names().unwrap_or(false) || self.node_key.as_ref().is_some_and(HeldNodeKey::is_deleted)
+        {
             self.restore_files();
         }
         if let Err(error) = self.writer.close() {
@@ -274,6 +280,12 @@ impl LogWriter {
         let group = self.queue.write_group(&mut self.writer);
         if let Some(WriteBlocked::Failed(error)) = &group.held {
             fatal("write the log", error);
+        }
+        if let Some(shard) = self.shard.filter(|_| self.queue.take_missed_segment()) {
+            log::warn!(
+                "the disk is full, so the next round of compaction may leave replaced records of shard {shard} on it; \
+                 to erase them, free space and run `quorate topic compact` once more"
+            );
         }
         // If a write is blocked or rejected, sync the writes before it now, so that they do not have to wait.
         self.make_durable(group.newest());
@@ -377,6 +389,9 @@ impl LogWriter {
 
     /// Restores the files that were deleted while they were open. A failure is retried after the next check of the files.
     fn restore_files(&mut self) {
+        for restored in self.node_key.iter().flat_map(HeldNodeKey::restore) {
+            self.log.done.input(Input::FileRestored(restored.map(str::to_owned).map_err(|error| error.to_string())));
+        }
         loop {
             match self.writer.restore_file() {
                 Ok(Some(name)) => self.log.done.input(Input::FileRestored(Ok(name))),

@@ -22,9 +22,9 @@ impl LostFiles {
     pub(crate) fn report(&mut self, cx: &mut Context, now: Mono, result: Result<String, String>) {
         self.until = result.is_ok().then(|| now.after(REPORTED_FOR));
         let text = match result {
-            Ok(file) => format!("the file {file} of the log was deleted, and this agent has restored it; {ADVICE}"),
+            Ok(file) => format!("the file {file} was deleted, and this agent has restored it; {ADVICE}"),
             Err(why) => format!(
-                "a file of the log was deleted, and cannot be restored ({why}); it exists only while this agent runs, so make a backup before a restart"
+                "a file of this agent was deleted, and cannot be restored ({why}); it exists only while this agent runs, so make a backup before a restart"
             ),
         };
         if self.problem.as_ref() != Some(&text) {
