@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+const CA: &str = "identity/ca.pem";
+
 /// Returns a stopped agent whose main log, plain shard 1 and compacted shard 2 are all trimmed.
 fn stopped_agent() -> OwnCluster {
     let mut cluster = OwnCluster::of(1);
@@ -62,6 +64,21 @@ fn verify_counts_the_records_of_a_compacted_shard() {
 }
 
 #[test]
+fn shard_that_has_moved_to_another_agent_is_not_missing() {
+    let mut cluster = OwnCluster::of(1);
+    wait_for_level(&cluster);
+    cluster.retry_on("n1", &["autopilot", "config", "--set", "stabilization=0s"]);
+    cluster.retry_on("n1", &["topic", "create", "t", "--shards", "2"]);
+    cluster.add("n2", &[]);
+    wait_until("a shard has moved", || (shard_folders(&cluster, "n1").len() == 1).then_some(()));
+    cluster.stop("n1");
+    let (code, text) = check(&cluster, "verify");
+    assert_eq!(code, 0, "{text}");
+    let (_, text) = check(&cluster, "doctor");
+    assert!(!text.contains("E0173"), "{text}");
+}
+
+#[test]
 fn restored_directory_passes_before_it_has_a_catalog() {
     let mut cluster = stopped_agent();
     cluster.restart("n1", &[]);
@@ -83,7 +100,7 @@ fn verify_and_doctor_report_what_keeps_an_agent_from_opening_a_log() {
     let no_checkpoint = "it has no checkpoint";
     let unusable = "none of its checkpoints is usable";
     // The fault, the shard that it affects, what `verify` says, and what `doctor` says.
-    let faults: [(&dyn Fn(), u32, &str, &str); 14] = [
+    let faults: [(&dyn Fn(), u32, &str, &str); 15] = [
         (&|| remove(&data.join("checkpoints")), 0, no_checkpoint, no_checkpoint),
         (&|| remove(&checkpoints(1)), 1, no_checkpoint, no_checkpoint),
         (&|| files(&checkpoints(2)).iter().for_each(|file| remove(file)), 2, no_checkpoint, no_checkpoint),
@@ -97,6 +114,7 @@ fn verify_and_doctor_report_what_keeps_an_agent_from_opening_a_log() {
         (&|| remove(&data.join("identity")), 0, "certificate", "certificate"),
         (&|| remove(&data.join("identity/key.pem")), 0, "key.pem", "key.pem"),
         (&|| replace(&data.join("identity"), &foreign.join("identity")), 0, "another cluster", "belongs to cluster"),
+        (&|| _ = fs::copy(foreign.join(CA), data.join(CA)).unwrap(), 0, "ca.pem", "ca.pem"),
         (&|| fs::write(data.join("rejoin"), "x").unwrap(), 0, "log id", "log id"),
     ];
     let intact = cluster.path("intact");

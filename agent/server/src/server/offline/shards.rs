@@ -90,7 +90,11 @@ impl StoredShards {
         };
         let is_replaced =
             |old: &ShardKey| keys.iter().any(|&it| it.number == old.number && state(it) == FolderState::Offered);
-        let live = content.live_shards().map(|(number, shard)| ShardKey { number, seed: shard.seed() });
+        let live =
+            content.live_shards().filter(|(_, shard)| meta.is_none_or(|it| shard.holders.contains(&it.node.get())));
+        let live = live.map(|(number, shard)| ShardKey { number, seed: shard.seed() });
+        // A replica that has moved away has left its vote, with which a new folder can be created.
+        let is_needed = |key: &ShardKey| stored.created.contains(&key.seed) && !stored.kept.contains_key(&key.seed);
         let versions = copies
             .map(|(name, copy)| (name, copy.map(|copy| copy.content.catalog.version()).map_err(|why| why.to_string())));
         Ok(Self {
@@ -100,9 +104,7 @@ impl StoredShards {
             main_log: stored.main_log,
             superseded: recovered_shards::list_superseded(data).into_iter().collect(),
             folders: keys.iter().map(folder).collect(),
-            missing: live
-                .filter(|key| stored.created.contains(&key.seed) && !keys.contains(key) && !is_replaced(key))
-                .collect(),
+            missing: live.filter(|key| is_needed(key) && !keys.contains(key) && !is_replaced(key)).collect(),
         })
     }
 

@@ -104,13 +104,16 @@ impl VerifiedLog {
 
 fn unusable_certificate(data: &Path, meta: &Meta) -> Option<String> {
     let dir = data.join(IDENTITY);
-    match dir.join("cert.pem").exists().then(|| Identity::load_for_renewal(&dir))? {
-        Ok(it) => {
-            (it.cluster().to_bytes() != meta.cluster).then(|| "its certificate belongs to another cluster".into())
-        }
+    let identity = dir.join("cert.pem").exists().then(|| Identity::load_for_renewal(&dir))?;
+    if identity.as_ref().is_ok_and(|it| it.cluster().to_bytes() != meta.cluster) {
+        return Some("its certificate belongs to another cluster".into());
+    }
+    match Identity::load(&dir).err()? {
         // The agent corrects the permissions.
-        Err(CertsError::Loose { .. } | CertsError::LooseToOthers { .. }) => None,
-        Err(error) => error.what_and_next().into_iter().next(),
+        CertsError::Loose { .. } | CertsError::LooseToOthers { .. } => None,
+        // The agent renews its certificate, and the clock of this machine may be wrong.
+        CertsError::Expired { .. } | CertsError::NotYetValid { .. } | CertsError::AuthorityExpired { .. } => None,
+        error => error.what_and_next().into_iter().next(),
     }
 }
 
