@@ -415,6 +415,30 @@ fn trimmed_log_with_damage_before_its_checkpoints_continues_after_the_damage() {
     }
 }
 
+/// The trim has not deleted the first segment, so the log on the disk still begins with its first entry.
+#[test]
+fn damage_in_a_trimmed_record_loses_no_other() {
+    for shard in [0, 1] {
+        let mut cluster = cluster_of(1);
+        create_topic(&cluster, "t", 1);
+        (0..6).for_each(|n| _ = put(&cluster, shard, ("main", ""), &format!("value-{n}"), 0));
+        run(&cluster, &format!("log trim --shard {shard} --before 3 --yes")).ok();
+        [100, 200].into_iter().for_each(|days| take_checkpoint(&cluster, shard, days));
+        let records = read(&cluster, shard);
+        cluster.stop("n1");
+        entry_with(&cluster, shard, "value-1").flip_bit();
+        let (plan, _) = recover(&cluster, shard);
+        assert_eq!((&plan["lost_offsets"], &plan["records"]), (&Value::Null, &json!(3)));
+        if shard == 0 {
+            cluster.restart("n1", &[])
+        } else {
+            start_recovered(&mut cluster)
+        }
+        assert_eq!((offsets(&records), read(&cluster, shard)), (vec![3, 4, 5], records));
+        run(&cluster, "topic show t").ok();
+    }
+}
+
 #[test]
 fn plain_shard_without_a_checkpoint_keeps_its_records() {
     let (mut cluster, records) = trimmed_log(1);

@@ -208,14 +208,17 @@ pub fn plan_log_recovery(
     let base = scan.retention.as_ref().and_then(RetentionState::base).map(|base| (base.size.records, base.boundary));
     let mut is_compacted = base.is_some() || shard.is_some_and(|(folder, _)| folder.is_compacted);
     let mut salvage = None;
-    if !scan.is_usable() || shard.is_some() && scan.entries_lost > 0 {
+    if !scan.is_usable() || scan.entries_lost > 0 {
         let mut survey = Survey::new(dir.path(), meta);
         each_entry(dir, progress, &mut |entry| {
             survey.observe(entry);
             Ok(())
         })?;
         is_compacted |= !survey.rounds.is_empty();
-        if is_compacted || !scan.is_usable() {
+        // A trimmed record stays on the disk while its segment has retained ones.
+        let readable_end = scan.last.map_or(0, |last| last.next_offset());
+        let has_only_trimmed = survey.retention.as_ref().is_some_and(|it| it.first() >= readable_end.max(1));
+        if is_compacted || !scan.is_usable() || has_only_trimmed {
             let level = shard.map(|(_, catalog)| catalog.content().level.max(LEVEL_TOPICS));
             match Salvage::plan(dir, &survey, is_compacted, level, progress)? {
                 Some((plan, kept)) => (salvage, scan) = (Some(Box::new(plan)), kept),
