@@ -7,10 +7,14 @@ use crate::output::{CliError, Exit, Outcome};
 use quorate_client::client::Client;
 use quorate_gateway::json::partition::Partition;
 use quorate_gateway::json::record_input::Decoded;
+use quorate_protocol::limits::STREAM_DEFAULT;
 
 const MOVED: &str = "each Kafka key goes to one shard, but later Kafka writes may choose another";
 const MAYBE_MOVED: &str = "in a topic of one partition, Kafka's keys look like native ones: if Kafka producers wrote \
                            these records, their updates and tombstones may miss the copies";
+const OTHER_STREAM: &str = "these records keep their stream, but Kafka's producers write to the stream `default`, so \
+                            their updates and tombstones do not replace them; for Kafka clients, set the field `stream` \
+                            of each line to `default`";
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KafkaKeys {
@@ -36,11 +40,14 @@ impl KafkaKeys {
         route: Route,
         index: usize,
     ) -> Result<Option<&'static str>, CliError> {
-        let Some(first) = self.first else { return Ok(None) };
+        // Such a line may come from a Kafka topic that is a stream of the main log.
+        let is_of_other_stream = self.is_compacted && line.partition.is_none() && line.record.stream != STREAM_DEFAULT;
+        let other_stream = is_of_other_stream.then_some(OTHER_STREAM);
+        let Some(first) = self.first else { return Ok(other_stream) };
         let to = Partition { index: first.index + index as u32, ..first };
         let Some(why) = to.mismatch(&line.record, line.partition) else {
             let is_in_doubt = self.is_compacted && line.partition.is_some_and(|origin| origin.count == 1);
-            return Ok(is_in_doubt.then_some(MAYBE_MOVED));
+            return Ok(is_in_doubt.then_some(MAYBE_MOVED).or(other_stream));
         };
         let what = format!("the Kafka key of line {number} cannot keep its partition ({why})");
         let refusal = |what, hint: &str| CliError::new(Exit::Refused, what, hint).outcome(Outcome::NotApplied);

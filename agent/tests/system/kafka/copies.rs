@@ -252,9 +252,22 @@ fn keys_of_a_single_partition_are_refused_if_their_writer_is_known() {
     }
 }
 
+/// Kafka's producers write to the stream `default` of a topic, and compaction keeps the keys of each stream apart.
+#[test]
+fn keys_of_another_stream_are_imported_into_a_compacted_topic_with_a_warning() {
+    let copies = Copies::new();
+    copies.create("copy", 1, true);
+    copies.run("append value --stream users --key k", "").ok();
+    let export = copies.run("export - --stream users", "");
+    let imported = copies.import(export.ok(), "--topic copy");
+    assert!(imported.code == 0 && imported.err.contains("keep their stream"), "{}", imported.err);
+    let renamed = copies.import(&export.ok().replace(r#""users""#, r#""default""#), "--topic copy");
+    assert_eq!((renamed.code, renamed.err.as_str()), (0, ""));
+}
+
 #[test]
 fn batch_of_exported_records_keeps_their_partition() {
-    let copies = Copies::new();
+    let mut copies = Copies::new();
     let api = Api::new(addr_in(&copies.cluster.log("n1")).unwrap(), None);
     copies.create("copy", PARTITIONS, true);
     copies.create("more", PARTITIONS + 1, true);
@@ -265,4 +278,12 @@ fn batch_of_exported_records_keeps_their_partition() {
         api.post("/v1/records/batch?topic=more", head(export.ok(), 1)).problem(409, "refused");
     }
     assert_eq!(copies.layout("copy"), copies.layout("source"));
+
+    copies.create("keyless", PARTITIONS, false);
+    copies.create("keyless-copy", PARTITIONS, false);
+    (0..2).for_each(|n| _ = copies.kafka.produce(("keyless", 1), &Batch::new(&[Message::of(n.to_string())])).unwrap());
+    for line in copies.run("export - --topic keyless", "").ok().lines() {
+        api.post("/v1/records/batch?topic=keyless-copy", line).ok();
+    }
+    assert_eq!(copies.layout("keyless-copy"), copies.layout("keyless"));
 }

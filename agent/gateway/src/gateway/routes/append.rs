@@ -286,7 +286,7 @@ fn choose_log(
 }
 
 /// Returns the shard for a batch with exported records, in which Kafka's keys keep their partitions if they can.
-/// Returns `None` if no record has a key.
+/// Records without keys keep theirs if all have the same. Otherwise, returns `None` if no record has a key.
 fn shard_of_copies<'a>(
     topic: &'a Topic,
     batch: &Bytes,
@@ -311,7 +311,8 @@ fn shard_of_copies<'a>(
             return Err(Problem::usage(what, "send a batch for each partition of the export"));
         }
     }
-    Ok(chosen.map(|index| &topic.shards()[index as usize]))
+    let common = origins[0].filter(|first| first.count == count && origins.iter().all(|it| *it == Some(*first)));
+    Ok(chosen.or(common.map(|origin| origin.index)).map(|index| &topic.shards()[index as usize]))
 }
 
 #[derive(Deserialize)]
