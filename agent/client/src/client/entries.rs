@@ -39,6 +39,9 @@ const FINAL_ATTEMPTS_WINDOW: Duration = Duration::from_secs(2);
 /// After a rejection, a tail tries another agent only if at least this much time remains. With less time, connecting
 /// could time out, and the timeout error would hide the rejection.
 const FAILOVER_TIME_MIN: Duration = Duration::from_secs(1);
+/// The advice for a reader of a compacted shard that a trim has passed.
+const TRIMMED_TOMBSTONES_HINT: &str =
+    "a trim deletes tombstones too: discard the state that was built from this shard, and read from the start";
 
 /// Reads raw log entries from a position on. Created by [`Client::entries`].
 pub struct EntryTail {
@@ -468,7 +471,10 @@ impl EntryTail {
                 Box::pin(self.switch_agent_after(&session, failure.code)).await;
                 Ok(Step::Retry(error_from_failure(failure)))
             }
-            Response::Failed(failure) if failure.code == Code::NotFound => {
+            Response::Failed(mut failure) if failure.code == Code::NotFound => {
+                if self.client.is_compacted() && self.client.is_trim(&ClientError::Failed(failure.clone())) {
+                    failure.hint = TRIMMED_TOMBSTONES_HINT.into();
+                }
                 Box::pin(self.skip_trimmed_range(failure)).await
             }
             Response::Failed(failure) => Err(error_from_failure(failure)),

@@ -178,7 +178,8 @@ impl ViewError {
             }
             Self::Trimmed { offset, first } => (
                 format!("records between the offsets {offset} and {first} were trimmed before the view applied them"),
-                "continue without them (--skip-trimmed), and prevent it with a pin (--pin)",
+                "continue without them (--skip-trimmed), and prevent it with a pin (--pin); if they may include tombstones, \
+                 also give --rebuild, or deleted keys stay in the tables",
             ),
             Self::Incomplete { first } => (
                 format!(

@@ -153,6 +153,10 @@ fn readers_whose_tombstone_is_purged_or_trimmed_are_told_to_discard_their_state(
             let seek = if is_trimmed { "seek NAME start --shard 1`" } else { "seek NAME start --topic TOPIC`" };
             assert!(failed.err.contains("discard the state") && failed.err.contains(seek), "{}", failed.err);
         }
+        for command in ["tail --topic t -o 1", "export - --topic t -o 1", "consume late --topic t -o 1 --until-end"] {
+            let failed = run(&cluster, command);
+            assert!(failed.code != 0 && failed.err.contains("discard the state"), "{command}: {}", failed.err);
+        }
         let opened = post("open?name=c&lease=1m").ok();
         for (way, reply) in [
             ("poll", post(&format!("poll?{}", owner(&opened)))),
