@@ -68,9 +68,19 @@ impl Program {
         Self { stdin, stdout, stderr, child, what }
     }
 
+    /// Sends a signal to the process. Panics if the process has exited.
+    #[track_caller]
     pub(crate) fn signal(&self, signal: Signal) {
-        // The lock keeps other threads from reaping the child, so its PID cannot be reused.
-        kill_process(Pid::from_child(&lock(&self.child)), signal).unwrap();
+        // The lock keeps other threads from reaping the child, so its PID cannot be reused after the check.
+        let mut child = lock(&self.child);
+        assert_eq!(child.try_wait().unwrap(), None, "it exited before the signal: {}", self.what);
+        kill_process(Pid::from_child(&child), signal).unwrap();
+    }
+
+    /// Kills the process unless it has already exited, and returns its exit status.
+    pub(crate) fn kill(self) -> ExitStatus {
+        kill(&self.child);
+        self.wait()
     }
 
     /// Returns the exit status if the process has exited.

@@ -1,6 +1,7 @@
 //! Tests online backups, restoring them after all agents are lost, and export and import.
 
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::program::Program;
 use crate::replication::catchup::fill;
 use std::path::{Path, PathBuf};
 
@@ -129,34 +130,41 @@ fn export_writes_one_json_line_per_record() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), tailed.ok());
 }
 
+/// Starts a cluster and kills two imports of a file of `records` records, one early and one later. Returns the cluster,
+/// the file and the importer's certificates, or `None` if an import finished before the signal arrived.
+fn kill_two_imports(records: usize) -> Option<(Cluster, PathBuf, PathBuf)> {
+    let cluster = Cluster::of(3);
+    let file = path(&cluster, "records.json");
+    let line = |n: usize| format!("{{\"stream\":\"s{}\",\"key\":\"k\",\"headers\":{{}},\"value\":{n}}}\n", n % 3);
+    std::fs::write(&file, (0..records).map(line).collect::<String>()).unwrap();
+    let certs = cluster.client_certs("writer", quorate_certs::Role::Append);
+    for kill_at in [1, 5_000] {
+        let import = Program::start(&mut cluster.command_via("n1", &certs, &["import", path_str(&file)]));
+        wait_until("it is under way", || (next_offset(&cluster, "n2") >= kill_at).then_some(()));
+        if let Some(code) = import.kill().code() {
+            assert_eq!(code, 0, "the import failed");
+            return None;
+        }
+    }
+    Some((cluster, file, certs))
+}
+
 /// An import that is killed and rerun appends each record exactly once. A file with an invalid line appends nothing.
 #[test]
 fn killed_import_resumes_without_duplicates() {
-    const RECORDS: usize = 20_000;
-    let mut cluster = Cluster::of(3);
-    let file = path(&cluster, "records.json");
-    let line = |n: usize| format!("{{\"stream\":\"s{}\",\"key\":\"k\",\"headers\":{{}},\"value\":{n}}}\n", n % 3);
-    std::fs::write(&file, (0..RECORDS).map(line).collect::<String>()).unwrap();
-    let certs = cluster.client_certs("writer", quorate_certs::Role::Append);
-    for kill_at in [1, 5_000] {
-        let import = crate::harness::program::Program::start(&mut cluster.command_via(
-            "n1",
-            &certs,
-            &["import", path_str(&file)],
-        ));
-        wait_until("it is under way", || (next_offset(&cluster, "n2") >= kill_at).then_some(()));
-        import.signal(rustix::process::Signal::KILL);
-        drop(import.wait_with_output());
-    }
+    let (records, (mut cluster, file, certs)) = [20_000, 60_000, 180_000]
+        .into_iter()
+        .find_map(|records| Some((records, kill_two_imports(records)?)))
+        .expect("every import finished before it could be killed");
     let leader = cluster.leader();
     cluster.kill(&leader);
     let other = cluster.other_than(&leader);
     let output = cluster.run_via_as(&other, &certs, &["import", path_str(&file)]);
     assert!(output.ok().contains(" before"), "{}", output.out);
     let again = cluster.run_via_as(&other, &certs, &["--format", "json", "import", path_str(&file)]).json();
-    assert_eq!((&again["records"], &again["skipped"]), (&0.into(), &RECORDS.into()));
+    assert_eq!((&again["records"], &again["skipped"]), (&0.into(), &records.into()));
     let values = cluster.run_via(&other, &["tail", "--read", "linear", "--print", "%stream %value\n"]);
-    let expected = (0..RECORDS).map(|n| format!("s{} {n}", n % 3));
+    let expected = (0..records).map(|n| format!("s{} {n}", n % 3));
     assert!(values.ok().lines().eq(expected), "{} records", values.out.lines().count());
 
     std::fs::write(&file, "{\"value\":1}\nhello\n").unwrap();
@@ -164,7 +172,7 @@ fn killed_import_resumes_without_duplicates() {
     assert!(wrong.one_error(1).contains("line 2 is not a valid record"), "{}", wrong.err);
     let stdin = cluster.run_via_as(&other, &certs, &["import", "-"]);
     assert!(stdin.one_error(2).contains("--id"), "{}", stdin.err);
-    assert_eq!(next_offset(&cluster, &other), RECORDS as u64);
+    assert_eq!(next_offset(&cluster, &other), records as u64);
     let lines = ["a", "b", "quorate/events"].map(|stream| format!("{{\"stream\":\"{stream}\",\"value\":1}}\r\n"));
     std::fs::write(&file, lines.concat()).unwrap();
     assert_eq!(cluster.run_via_as(&other, &certs, &["import", path_str(&file)]).ok(), "2 records appended\n");
