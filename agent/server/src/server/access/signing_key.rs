@@ -10,8 +10,8 @@
 //! first is also in `ca.pem` of the agent that created it. A file without the heading may be the key of an outside
 //! authority, and is neither read nor removed.
 
+use crate::server::data_dir::archive::SIGNING_KEY;
 use crate::server::data_dir::files;
-use crate::server::data_dir::keys::SIGNING_KEY;
 use crate::server::error::Error;
 use quorate_certs::{KeyHash, OwnAuthority, PrivateKey};
 use quorate_protocol::log;

@@ -3,8 +3,8 @@
 //! It is renewed after half of its lifetime, after a rotation, and when the addresses or names change. `DATA/api.pem`
 //! holds the key and the chain in PEM, so that a restarted agent serves without a leader.
 
+use crate::server::data_dir::archive::API_CERTIFICATE;
 use crate::server::data_dir::files;
-use crate::server::data_dir::keys::API_CERTIFICATE;
 use crate::server::rpc::context::Context;
 use quorate_certs::{ApiCertificate, ApiHost, ClusterId, Date, PrivateKey, Validity, certificates_to_pem};
 use quorate_client::client::enrol::time_until;

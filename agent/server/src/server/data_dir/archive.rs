@@ -5,7 +5,6 @@
 
 use super::files::{at, create_dir, sync_dir};
 use super::gossip_state::{PEERS, TAGS};
-use super::keys::{API_CERTIFICATE, NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
 use crate::server::error::Error;
 use quorate_certs::Identity;
 use std::fs;
@@ -14,6 +13,15 @@ use std::path::{Path, PathBuf};
 
 /// Lock file, held while the agent runs.
 pub(in crate::server) const LOCK: &str = "LOCK";
+/// File with the key that identifies the node, and its redundant copy.
+pub(in crate::server) const NODE_KEY: &str = "node.key";
+pub(in crate::server) const NODE_KEY_COPY: &str = "node.key.copy";
+/// File with the secrets of the QUIC endpoint.
+pub(in crate::server) const QUIC_KEY: &str = "quic.key";
+/// File with the signing key of the cluster's own authority.
+pub(in crate::server) const SIGNING_KEY: &str = "ca.key";
+/// File with the key and the certificate chain of the HTTP API, if the cluster's own authority has issued them.
+pub(in crate::server) const API_CERTIFICATE: &str = "api.pem";
 /// Directory of the write-ahead log.
 pub(in crate::server) const LOG: &str = "log";
 /// Directory of checkpoints. With a checkpoint, startup need not replay the whole log.

@@ -3,7 +3,7 @@
 //!
 //! A directory that contains a log is never given a new node key.
 
-use super::archive::LOG;
+use super::archive::{LOG, NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
 use super::files::{read, write};
 use crate::server::error::Error;
 use quorate_node::bootstrap::{Keys, PublicKey, Signature};
@@ -12,14 +12,6 @@ use quorate_transport::{NodeKey, Secrets};
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub(in crate::server) const NODE_KEY: &str = "node.key";
-/// File name of the redundant copy of the node key.
-pub(in crate::server) const NODE_KEY_COPY: &str = "node.key.copy";
-pub(in crate::server) const QUIC_KEY: &str = "quic.key";
-/// File name of the signing key of the cluster's own authority.
-pub(in crate::server) const SIGNING_KEY: &str = "ca.key";
-/// The key and the certificate chain of the HTTP API, if the cluster's own authority has issued them.
-pub(in crate::server) const API_CERTIFICATE: &str = "api.pem";
 const QUIC_KEY_BYTES: usize = 40;
 
 /// Loads the node key. A corrupt key is restored from its copy, and a missing copy is recreated. A directory with

@@ -49,11 +49,10 @@ pub(super) mod shard_folders;
 use super::access::signing_key;
 use super::error::Error;
 use archive::{
-    BEGUN, FORMATION, LEFT, LOCK, LOG, RECOVERED, finish_leaving, finish_log_reset, finish_recovery,
+    BEGUN, FORMATION, LEFT, LOCK, LOG, NODE_KEY, RECOVERED, finish_leaving, finish_log_reset, finish_recovery,
     refuse_unfinished_restore,
 };
 use files::{at, create_dir, private_open_options, read, write};
-use keys::NODE_KEY;
 use quorate_certs::ClusterId;
 use quorate_node::bootstrap::Record;
 use quorate_node::checkpoint::{RejectedCheckpoint, Store};

@@ -5,11 +5,11 @@
 //! keeps its mode. It is not used on platforms without Unix permissions.
 
 use super::archive::{
-    CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, NAMESAKE, PEER_STARTS, SERVICES, SHARDS, STARTS, STREAMS,
+    API_CERTIFICATE, CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, NAMESAKE, NODE_KEY, NODE_KEY_COPY,
+    PEER_STARTS, QUIC_KEY, SERVICES, SHARDS, SIGNING_KEY, STARTS, STREAMS,
 };
 use super::files::{at, read, write};
 use super::gossip_state::{FACTS, PEERS, TAGS};
-use super::keys::{API_CERTIFICATE, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY};
 use super::ownership::{has_key, is_shared};
 use crate::server::error::Error;
 use quorate_protocol::log;

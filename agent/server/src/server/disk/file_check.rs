@@ -5,7 +5,8 @@
 
 use super::checkpoints::Checkpoints;
 use super::open_log::OpenLog;
-use crate::server::data_dir::keys::{HeldNodeKey, NODE_KEY};
+use crate::server::data_dir::archive::NODE_KEY;
+use crate::server::data_dir::keys::HeldNodeKey;
 use quorate_protocol::log;
 use quorate_raft::wal::{LengthCursor, OsDisk};
 use std::path::{Path, PathBuf};

@@ -12,9 +12,9 @@
 use super::shards::{FolderState, ShardFolder, StoredShards};
 use super::verification::{Obstacle, missing_files, no_checkpoint, verify_log};
 use crate::descriptor::{self, Descriptor};
-use crate::server::data_dir::archive::{IDENTITY, LOCK, is_vacated};
+use crate::server::data_dir::archive::{IDENTITY, LOCK, NODE_KEY, is_vacated};
 use crate::server::data_dir::gossip_state;
-use crate::server::data_dir::keys::{self, NODE_KEY};
+use crate::server::data_dir::keys;
 use crate::server::rpc::diagnostics::facts;
 use quorate_certs::{CertsError, ClusterId, Identity};
 use quorate_node::node::ShardKey;

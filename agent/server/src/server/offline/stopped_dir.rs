@@ -3,11 +3,10 @@
 use crate::server::access::signing_key;
 use crate::server::data_dir::access_file;
 use crate::server::data_dir::archive::{
-    ACCESS, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LOCK, LOG, RECOVERED, RECOVERING, SHARDS, finish_recovery,
-    refuse_unfinished_restore, remove_dir,
+    ACCESS, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LOCK, LOG, RECOVERED, RECOVERING, SHARDS, SIGNING_KEY,
+    finish_recovery, refuse_unfinished_restore, remove_dir,
 };
 use crate::server::data_dir::files::{at, read, sync_dir, write};
-use crate::server::data_dir::keys::SIGNING_KEY;
 use crate::server::error::Error;
 use quorate_node::bootstrap::Record;
 use quorate_node::checkpoint::{Checkpoint, Store};

@@ -6,12 +6,12 @@
 
 use crate::server::data_dir;
 use crate::server::data_dir::archive::{
-    ACCESS, CHECKPOINTS_RECOVERING, IDENTITY, LOCK, LOG, RECOVERED, RECOVERING, RESTORING, SHARDS, finish_recovery,
-    is_restore_unfinished, remove_dir,
+    ACCESS, CHECKPOINTS_RECOVERING, IDENTITY, LOCK, LOG, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, RECOVERED, RECOVERING,
+    RESTORING, SHARDS, SIGNING_KEY, finish_recovery, is_restore_unfinished, remove_dir,
 };
 use crate::server::data_dir::files::{at, private_open_options, sync_dir, write};
 use crate::server::data_dir::gossip_state::FACTS;
-use crate::server::data_dir::keys::{self, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY};
+use crate::server::data_dir::keys;
 use crate::server::error::Error;
 use quorate_raft::NodeId;
 use std::fs::{self, File};
