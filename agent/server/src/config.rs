@@ -118,6 +118,8 @@ pub struct Config {
     /// A file with a join token, which is exchanged for a certificate at one of the `join` addresses. Ignored if the
     /// agent already has a certificate.
     pub token_file: Option<PathBuf>,
+    /// Whether this is a light agent: a member that never stores a log or a shard, votes or gets the signing key.
+    pub light: bool,
     /// The directory with `ca.pem`, `cert.pem` and `key.pem`. Not needed in a cluster with its own authority.
     pub certs: Option<PathBuf>,
     /// A log filter: `info`, or e.g. `info,quorate::server=debug`.
@@ -207,6 +209,7 @@ impl Default for Config {
             init: false,
             cert_ttl: None,
             token_file: None,
+            light: false,
             certs: None,
             log: "info".into(),
             log_format: LogFormat::Text,

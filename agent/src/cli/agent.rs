@@ -68,6 +68,9 @@ pub(crate) struct AgentArgs {
     /// token in the variable QUORATE_TOKEN]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Join as a light agent, which never stores a log or a shard, votes or gets the signing key
+    #[arg(long, env = "QUORATE_LIGHT", optional_switch())]
+    light: Option<bool>,
     /// A tag visible to all members, or several separated by commas; may be repeated. Write a comma in a value as \,
     #[arg(long, env = "QUORATE_TAG", value_name = "KEY=VALUE", value_parser = tag_list::parse)]
     tag: Vec<tag_list::TagList>,
@@ -305,6 +308,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.init = args.init.unwrap_or(config.init);
     config.cert_ttl = args.cert_ttl.or(config.cert_ttl);
     config.token_file = args.token_file.or(config.token_file);
+    config.light = args.light.unwrap_or(config.light);
     config.dev = args.dev.unwrap_or(config.dev);
     config.certs = global.certs.clone().or(config.certs);
     if !args.event_handler.is_empty() {

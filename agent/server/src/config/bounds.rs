@@ -123,8 +123,23 @@ impl Config {
                 "omit --feature-level-max",
             );
         }
+        self.validate_light()?;
         self.validate_own_authority()?;
         self.validate_tunables()
+    }
+
+    fn validate_light(&self) -> Result<(), InvalidKey> {
+        let conflicts = [
+            (self.init, "--init"),
+            (self.bootstrap, "--bootstrap"),
+            (self.expect > 0, "--expect"),
+            (self.dev, "--dev"),
+        ];
+        if let Some((_, flag)) = conflicts.into_iter().find(|(is_set, _)| self.light && *is_set) {
+            let next = format!("a light agent stores no log and only joins a cluster; omit {flag} or --light");
+            return bad("light", format!("it cannot be used together with {flag}"), next);
+        }
+        Ok(())
     }
 
     fn validate_discovery(&self) -> Result<(), InvalidKey> {

@@ -74,7 +74,7 @@ impl AgentOptions {
     /// Builds the options from a configuration. The data and certificate directories must be set, and the name is taken
     /// from the certificate.
     ///
-    /// The options do not include `http`, `dns`, `api`, `service`, `handler`, `feature_level_max` and
+    /// The options do not include `http`, `dns`, `api`, `service`, `handler`, `light`, `feature_level_max` and
     /// `shard_replicas_max`; use `Agent::from_config`
     /// to apply those too. If one of them is set, a warning is logged through `tracing`, or to stderr if the program
     /// has no subscriber.
@@ -167,6 +167,7 @@ impl AgentOptions {
 fn ignored_fields_warning(config: &Config) -> Option<String> {
     let fields = [
         ("`token_file`", config.token_file.is_some()),
+        ("`light`", config.light),
         ("`http`", config.http.is_some()),
         ("`dns`", config.dns.is_some()),
         ("`api`", config.api.is_some()),

@@ -88,6 +88,15 @@ fn values_at_limit_are_accepted_and_beyond_limit_rejected() {
 }
 
 #[test]
+fn light_agent_cannot_create_a_cluster() {
+    assert!(Config::parse("light = true\njoin = 'a:1'", "q.toml").unwrap().light);
+    for (key, value) in [("init", "true"), ("bootstrap", "true"), ("expect", "3"), ("dev", "true")] {
+        let message = parse_error(&format!("light = true\n{key} = {value}"));
+        assert!(message.contains(&format!("line 1: light (it cannot be used together with --{key})")), "{message}");
+    }
+}
+
+#[test]
 fn loopback_advertise_with_remote_seed_is_rejected() {
     let config = |advertise: Option<&str>, bind: &str, seed: &str| Config {
         advertise: advertise.map(str::to_owned),

@@ -48,6 +48,8 @@ pub struct Extras {
     pub feature_level_max: Option<u32>,
     /// The maximum number of replicas of shards that the agent holds. Defaults to 1,024, and is at most 4,096.
     pub shard_replicas_max: Option<u32>,
+    /// Whether this is a light agent: a member that never stores a log or a shard, votes or gets the signing key.
+    pub light: bool,
     /// The join token. The agent reports a problem if it is of another cluster.
     pub(crate) token: Option<Arc<TokenSource>>,
     pub(super) reload_refusals: ReloadRefusals,
@@ -75,6 +77,7 @@ impl Extras {
             consul_token_file: config.consul_token_file.clone(),
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
+            light: config.light,
             token: (!config.dev).then(|| Arc::clone(token)),
             reload_refusals: ReloadRefusals::default(),
             init_responder: ResponderSlot::default(),
