@@ -146,6 +146,8 @@ pub const LEVEL_POSTPONED_ROUNDS: u32 = 13;
 pub const LEVEL_STORED_OFFSETS: u32 = 13;
 /// An agent can get a shard again after it has lost its replica.
 pub const LEVEL_REBUILDS: u32 = 13;
+/// The access table lists cluster tokens, and agents can found a cluster with one.
+pub const LEVEL_CLUSTER_TOKENS: u32 = 13;
 
 /// The position of the level within the feature bits of a handshake.
 const SHIFT: u32 = 8;

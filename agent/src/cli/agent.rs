@@ -212,10 +212,10 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         let _ = level.set("warn");
     }
     args.environment.near_misses.iter().chain(&warnings).for_each(|warning| tracing::warn!("{warning}"));
-    if config.cert_ttl.is_some() && !config.init {
-        tracing::warn!("--cert-ttl has no effect without --init");
-    }
     let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
+    if config.cert_ttl.is_some() && !config.init && (config.expect == 0 || !token.is_given()) {
+        tracing::warn!("--cert-ttl has no effect without --init, or a cluster token and --expect");
+    }
     if args.check {
         return check(config, &token, &Ui::new(global.format));
     }

@@ -98,7 +98,8 @@ pub use shard_message::{CatalogDigest, Pulse, ReplicaReport, ReportChanges, Shar
 pub use signing_io::Signer;
 #[doc(hidden)]
 pub use signing_io::{
-    Certified, EnrolCall, InitialAuthority, JoiningAgent, KeyMessage, Secret, SigningBoot, SigningInput, SigningKey,
+    Certified, EnrolCall, Founding, InitialAuthority, JoiningAgent, KeyMessage, Secret, SigningBoot, SigningInput,
+    SigningKey,
 };
 #[doc(hidden)]
 pub use starts::{Rank, Start, Starts};
@@ -537,9 +538,15 @@ impl Node {
         if !self.autopilot.can_change_group(&self.replica.cx, now) {
             return;
         }
-        let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
-        let requested = requested.or_else(|| self.access.next_command(&self.host, &mut self.replica.cx, now));
-        let requested = requested.or_else(|| self.planner.next_command(&self.host, &self.replica.cx, now));
+        let (host, cx) = (&self.host, &mut self.replica.cx);
+        let founders = self.formation.voted_proposal().map_or(&[][..], |proposal| proposal.founders());
+        let requested = if host.is_founding(&cx.state.access) {
+            self.access.next_command(host, cx, now, founders)
+        } else {
+            let requested = self.operations.next_command(host, cx, now);
+            let requested = requested.or_else(|| self.access.next_command(host, cx, now, founders));
+            requested.or_else(|| self.planner.next_command(host, cx, now))
+        };
         let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
             return self.replica.propose_marker(&self.host, now);
         };

@@ -202,7 +202,10 @@ impl Node {
 
     pub(super) fn signing_input(&mut self, now: Now, input: SigningInput) {
         match input {
-            SigningInput::Start(boot) => self.access.start_signing(*boot),
+            SigningInput::Start(boot) => {
+                self.host.is_provisional = boot.founding.is_some();
+                self.access.start_signing(*boot);
+            }
             SigningInput::Saved(result) => {
                 self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
             }

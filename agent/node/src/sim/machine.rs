@@ -354,10 +354,10 @@ impl Machine {
         self.process.as_ref()?.node.access_table()
     }
 
-    /// Whether this agent's table revokes the key of `other`.
+    /// Whether this agent's table revokes the key of `other`, or does not list its provisional certificate.
     pub(super) fn refuses(&self, other: &Self) -> bool {
         let known = self.access_table().zip(other.identity.certified);
-        known.is_some_and(|(table, (key, _))| table.is_revoked(&key, &other.name))
+        known.is_some_and(|(table, (key, _))| table.is_revoked(&key, &other.name)) || self.refuses_provisional(other)
     }
 
     pub(super) fn is_up(&self) -> bool {

@@ -206,7 +206,10 @@ impl World {
             self.push(self.plan.knobs.topics_us, Event::TopicClient { client });
         }
         if self.has_own_authority() {
-            self.create_authority();
+            match self.plan.knobs.has_cluster_token {
+                true => self.checker.on_token_requested(super::cluster_token::TOKEN, u32::MAX),
+                false => self.create_authority(),
+            }
             self.push(self.plan.knobs.access_us, Event::Access);
         }
         if self.plan.knobs.fences_us > 0 {

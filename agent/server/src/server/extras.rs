@@ -8,6 +8,7 @@ use quorate_protocol::kafka_settings::KafkaTopics;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// Optional features of an agent: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API. All are
@@ -50,8 +51,10 @@ pub struct Extras {
     pub shard_replicas_max: Option<u32>,
     /// Whether this is a light agent: a member that never stores a log or a shard, votes or gets the signing key.
     pub light: bool,
-    /// The join token. The agent reports a problem if it is of another cluster.
+    /// The agent's tokens. It reports a problem if a join token is of another cluster.
     pub(crate) token: Option<Arc<TokenSource>>,
+    /// The lifetime of agents' certificates in a cluster that this agent founds with a token.
+    pub(super) cert_ttl: Option<Duration>,
     pub(super) reload_refusals: ReloadRefusals,
     /// Answers the searches of other agents with `--init`, until this one listens.
     pub(super) init_responder: ResponderSlot,
@@ -79,6 +82,7 @@ impl Extras {
             shard_replicas_max: Some(config.shard_replicas_max),
             light: config.light,
             token: (!config.dev).then(|| Arc::clone(token)),
+            cert_ttl: config.cert_ttl,
             reload_refusals: ReloadRefusals::default(),
             init_responder: ResponderSlot::default(),
         }

@@ -46,6 +46,7 @@ pub use rpc::watch::Events;
 
 use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config};
+use access::cluster_token;
 #[cfg(unix)]
 use data_dir::ownership::blame_owner;
 use lifecycle::instance::{AcrossBoots, AgentHandles, BootOutcome, RunningAgent};
@@ -115,22 +116,31 @@ impl Agent {
         let (exit_sender, ended) = oneshot::channel();
         let name = options.name.clone();
         let body = move || {
-            let mut across_boots = AcrossBoots::new(stopped, identities);
+            let mut across_boots = AcrossBoots::new(stopped.clone(), identities);
             let first =
                 run_one_boot(options.clone(), &extras, &mut across_boots, |handles| drop(started.send(Ok(handles))));
-            let handles = match first {
-                Ok((handles, BootOutcome::RestartAfterReset)) => handles,
-                Ok(_) => return drop(exit_sender.send(Ok(()))),
+            let (handles, mut outcome) = match first {
+                Ok(first) => first,
                 Err((error, true)) => return drop(exit_sender.send(Err(error))),
                 Err((error, false)) => return drop(started.send(Err(error))),
             };
             // Restart on the same ports, so that peers and clients can still reach the agent.
-            let options = AgentOptions { bind: handles.addr, ..options };
+            let mut options = AgentOptions { bind: handles.addr, ..options };
             extras.keep_ports(&handles.ports);
             let ended = loop {
+                let restarts = match (outcome, &extras.token) {
+                    (BootOutcome::RestartAfterReset, _) => Ok(true),
+                    (BootOutcome::JoinInstead, Some(tokens)) => {
+                        cluster_token::join_instead(&mut options, tokens, &stopped)
+                    }
+                    (BootOutcome::Exit | BootOutcome::JoinInstead, _) => Ok(false),
+                };
+                if !matches!(restarts, Ok(true)) {
+                    break restarts.map(drop);
+                }
                 match run_one_boot(options.clone(), &extras, &mut across_boots, |_| {}) {
-                    Ok((_, BootOutcome::RestartAfterReset)) => {}
-                    ended => break ended.map(drop).map_err(|(error, _)| error),
+                    Ok((_, next)) => outcome = next,
+                    Err((error, _)) => break Err(error),
                 }
             };
             drop(across_boots);

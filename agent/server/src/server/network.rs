@@ -280,7 +280,14 @@ async fn dial_address(endpoint: &Endpoint, addr: SocketAddr, seed: String, diagn
         Err(error) => {
             let why = error.to_string();
             diagnostics.dial_failed(&seed, ConnectFailure { text: why.clone(), ..facts::trouble(&error) });
-            return Input::SeedFailed { seed, why, refusal: refusal(&error) };
+            // An established cluster rejects a provisional certificate, and that must keep the agent from founding another.
+            let is_rejected = matches!(
+                error,
+                DialError::NotTrusted { .. } | DialError::TheyRefused { .. } | DialError::Version { .. }
+            );
+            let refusal =
+                refusal(&error).or_else(|| (is_rejected && diagnostics.is_provisional()).then(|| why.clone()));
+            return Input::SeedFailed { seed, why, refusal };
         }
     };
     diagnostics.dial_succeeded(&seed);

@@ -16,7 +16,7 @@ use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-const TEN_YEARS_SECS: u64 = 3_650 * 86_400;
+pub(super) const TEN_YEARS_SECS: u64 = 3_650 * 86_400;
 const TOKEN_TTL_SECS: RangeInclusive<u64> = 1..=TEN_YEARS_SECS;
 const CERT_TTL_SECS: RangeInclusive<u64> = 10..=TEN_YEARS_SECS;
 
@@ -110,6 +110,11 @@ impl AccessTable {
                 self.add(Credential { id: *key, owner, by: by.clone(), created: *now, expires: *expires, detail });
             }
             AccessCommand::AddToken(token) => self.add_token(token, by, *now)?,
+            AccessCommand::Found { authority, cert_ttl_secs, founders, tokens } => {
+                self.found(authority, *cert_ttl_secs, founders, *now)?;
+                tokens.iter().try_for_each(|token| self.add_cluster_token(*token, *now))?;
+            }
+            AccessCommand::AddClusterToken(token) => self.add_cluster_token(*token, *now)?,
             AccessCommand::Issue(issue) => self.issue(issue, *now, level)?,
             AccessCommand::Reused(id) => {
                 // The mark must outlive the copied key, so it is set on the successors too.
@@ -215,16 +220,18 @@ impl AccessTable {
             Detail::ApiToken => return Err(Rejection::Unknown),
             Detail::JoinToken { uses_left: 0, .. } => return Err(Rejection::Used),
             &Detail::JoinToken { uses_left, cert_ttl_secs } => {
-                let owner =
-                    if origin.owner.is_agent() { Owner::new(name, OwnerRole::Agent) } else { origin.owner.clone() };
-                owner.check().map_err(Rejection::Invalid)?;
-                if owner.is_agent() {
-                    self.revoke_all(&origin.by, Field::Owner(&owner.name), Credential::is_agent_key);
-                }
+                let owner = self.admit_owner(&origin, name)?;
                 let detail =
                     Detail::JoinToken { uses_left: uses_left - u32::from(!mutant!(TokenUseNotCounted)), cert_ttl_secs };
                 self.add(Credential { detail, ..origin.clone() });
                 (owner, new_key(generation, cert_ttl_secs, Some(*proof)))
+            }
+            &Detail::ClusterToken { is_light } => {
+                if is_light && self.keys_of_agent(name).any(|it| !it.is_light()) {
+                    return Err(invalid("a light token cannot take the name of an agent that may store data"));
+                }
+                let issued = IssuedKey { is_light, ..new_key(generation, self.head().cert_ttl_secs, Some(*proof)) };
+                (self.admit_owner(&origin, name)?, issued)
             }
             Detail::Key(IssuedKey { successor: Some(_), .. }) if !mutant!(KeyRenewedTwice) => {
                 return Err(Rejection::AlreadyRenewed);
@@ -250,6 +257,16 @@ impl AccessTable {
         }
         self.add(Credential { id: *key, owner, by: origin.by, created: now, expires, detail: Detail::Key(issued) });
         Ok(())
+    }
+
+    /// Returns the owner of a key that `token` enrols. An agent chooses its `name`, whose earlier keys are revoked.
+    fn admit_owner(&mut self, token: &Credential, name: &str) -> Result<Owner, Rejection> {
+        let owner = if token.owner.is_agent() { Owner::new(name, OwnerRole::Agent) } else { token.owner.clone() };
+        owner.check().map_err(Rejection::Invalid)?;
+        if owner.is_agent() {
+            self.revoke_all(&token.by, Field::Owner(&owner.name), Credential::is_agent_key);
+        }
+        Ok(owner)
     }
 
     /// Repeats the issue of a listed key, whose owner has not received a usable certificate.
@@ -279,7 +296,9 @@ impl AccessTable {
         if !holders.values().all(|name| self.has_agent_key(name)) {
             return Err(Rejection::Revoked);
         }
-        for id in self.ids(|it| it.kind() == CredentialKind::JoinToken) {
+        // An ordinary join token pins the authority that is being closed.
+        let survives = |it: &Credential| it.is_cluster_token() && !mutant!(RotationVoidsClusterTokens);
+        for id in self.ids(|it| it.kind() == CredentialKind::JoinToken && !survives(it)) {
             self.remove(&RowKey::Credential(id));
         }
         let head = self.head_mut();
@@ -307,10 +326,10 @@ impl AccessTable {
 }
 
 pub(super) fn new_key(generation: u32, cert_ttl_secs: u64, origin: Option<CredentialId>) -> IssuedKey {
-    IssuedKey { generation, cert_ttl_secs, origin, successor: None, is_reused: false, node: None }
+    IssuedKey { generation, cert_ttl_secs, origin, successor: None, is_reused: false, node: None, is_light: false }
 }
 
-fn later(time: i64, secs: u64) -> i64 {
+pub(super) fn later(time: i64, secs: u64) -> i64 {
     time.saturating_add_unsigned(secs)
 }
 
@@ -318,7 +337,7 @@ fn invalid(why: &str) -> Rejection {
     Rejection::Invalid(why.into())
 }
 
-fn check_cert_ttl(secs: u64) -> Result<(), Rejection> {
+pub(super) fn check_cert_ttl(secs: u64) -> Result<(), Rejection> {
     if CERT_TTL_SECS.contains(&secs) {
         Ok(())
     } else {

@@ -4,6 +4,7 @@
 //! its changes as a [`Delta`]. Its commands are registry entries, which full disks accept.
 
 mod apply;
+mod cluster_tokens;
 mod delta;
 mod expiring;
 mod handover;
@@ -15,7 +16,7 @@ mod revoke;
 mod rows;
 mod table;
 
-pub use super::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
+pub use super::access_command::{AccessChange, AccessCommand, Authority, Founder, Issue, Rejection};
 pub use delta::Delta;
 pub(crate) use index::Field;
 pub use rows::{Credential, Detail, IssuedKey, Revocation, Row};

@@ -163,9 +163,14 @@ impl AccessTable {
 
     /// Returns the links that accompany a certificate of the open authority, newest first.
     pub fn links(&self) -> impl Iterator<Item = &[u8]> {
-        // The link of the oldest authority leads to one that the table has dropped.
-        let links = self.head.authorities.iter().skip(1).rev().map(|authority| authority.link.as_slice());
-        links.take_while(|link| !link.is_empty())
+        let authorities = &self.head.authorities;
+        links_between(&authorities[authorities.partition_point(Authority::is_provisional)..])
+    }
+
+    /// Like [`links`](Self::links), but includes the link from the provisional authority. Only a founder that has missed
+    /// the first rotation needs it, and browsers do not support its signature.
+    pub fn agent_links(&self) -> impl Iterator<Item = &[u8]> {
+        links_between(&self.head.authorities)
     }
 
     pub(crate) fn has_grant(&self, grant: &Grant) -> bool {
@@ -304,6 +309,12 @@ impl AccessTable {
         }
         self.credential_expiries = expiries;
     }
+}
+
+fn links_between(authorities: &[Authority]) -> impl Iterator<Item = &[u8]> {
+    // The link of the oldest authority leads to one that is not among them.
+    let links = authorities.iter().skip(1).rev().map(|authority| authority.link.as_slice());
+    links.take_while(|link| !link.is_empty())
 }
 
 fn search(grants: &TeamGrants, grant: &Grant) -> Result<usize, usize> {

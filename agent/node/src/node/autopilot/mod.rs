@@ -221,6 +221,9 @@ impl Plan {
         refused: &mut Option<(registration::Rejections, bool)>,
     ) -> Option<(Rule, Step)> {
         self.absences.observe_level(group.state.registry.level());
+        if group.host.is_founding(&group.state.access) && !mutant!(MembersChangeWhileFounding) {
+            return Some(("level", rebalance::raise_level(group)?));
+        }
         if let Some(step) = removal::removal(group, &mut self.leaving) {
             return Some(("removal", step));
         }

@@ -43,6 +43,8 @@ pub(crate) struct Host {
     pub(crate) liveness: LivenessTracker,
     /// Whether this agent has ever met an agent that belongs to a log. Written by the bootstrap code.
     pub(crate) has_seen_log: bool,
+    /// Whether this agent has started with a certificate that it has made from a cluster token.
+    pub(crate) is_provisional: bool,
     /// This machine's own IP address. It is used until a peer reports the address from which this agent connects.
     pub(crate) local_address: Option<IpAddr>,
     /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
@@ -86,6 +88,7 @@ impl Host {
             last_known: LastKnown::of(boot),
             liveness: LivenessTracker::default(),
             has_seen_log: boot.has_seen_log(),
+            is_provisional: false,
             local_address: None,
             lifecycle: Lifecycle::default(),
             completeness: Completeness::Incomplete,
@@ -94,6 +97,11 @@ impl Host {
             access: None,
             options,
         })
+    }
+
+    /// Returns whether every holder of the cluster token can still make a certificate that `table` accepts.
+    pub(crate) fn is_founding(&self, table: &AccessTable) -> bool {
+        self.is_provisional && !table.is_founded()
     }
 
     /// Passes an input to the gossip core. `links` handles the resulting outputs.

@@ -332,7 +332,7 @@ fn cause_of_waiting(parts: ReportSources<'_>, waiting: &WaitReason) -> Option<Ca
     let diagnostics = formation.diagnostics(host, cx);
     if formation.will_bootstrap() {
         None
-    } else if diagnostics.expect.is_some() && cx.view.is_none() {
+    } else if diagnostics.expect.is_some() && cx.view.is_none() || host.is_founding(&cx.state.access) {
         Some(Cause::WaitingForExpected)
     } else if cx.log_id.is_some() || cx.view.is_some() || host.peers.up().any(|peer| peer.log_id.is_some()) {
         Some(Cause::NotAdmitted)

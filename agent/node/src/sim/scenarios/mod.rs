@@ -8,6 +8,7 @@ mod bootstrap_expect;
 mod catch_up;
 mod checkpoints;
 mod clones;
+mod cluster_token;
 mod commands;
 mod consumers;
 mod corruption;

@@ -15,6 +15,6 @@ pub(super) mod process;
 mod sd_notify;
 pub(super) mod shutdown;
 mod signals;
-mod start_retry;
+pub(super) mod start_retry;
 mod stored_state;
 mod supervisor;

@@ -42,7 +42,7 @@ pub(super) async fn start(
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
     let refusals = &extras.reload_refusals;
     let started_at = Instant::now();
-    let (mut backoff, mut last_logged) = (BACKOFF_MIN, None::<(String, Instant)>);
+    let (mut backoff, mut log) = (BACKOFF_MIN, WaitLog::default());
     loop {
         let (options, extras) = (Arc::clone(&options), extras.clone());
         let attempt = move || {
@@ -67,16 +67,30 @@ pub(super) async fn start(
             Err(error) => error,
         };
         let Some(what) = wait_reason(&error, started_at.elapsed()) else { return Err(error) };
-        if last_logged.as_ref().is_none_or(|(last, at)| *last != what || at.elapsed() >= LOG_INTERVAL) {
+        if log.report(&what) {
             waiting(&what);
-            log::warn!("the agent is waiting: {what}");
-            sd_notify::waiting(&what);
-            last_logged = Some((what, Instant::now()));
         }
         tokio::select! {
             () = tokio::time::sleep(backoff) => backoff = (backoff * 2).min(BACKOFF_MAX),
             action = signals.next() => if cancels_start(&action, hooks, refusals) { return Ok(None) },
         }
+    }
+}
+
+/// The last reason for waiting that was logged, and when.
+#[derive(Default)]
+pub(in crate::server) struct WaitLog(Option<(String, Instant)>);
+
+impl WaitLog {
+    /// Reports why the agent cannot start yet, unless it has done so recently. Returns whether it has.
+    pub(in crate::server) fn report(&mut self, what: &str) -> bool {
+        let is_due = self.0.as_ref().is_none_or(|(last, at)| last != what || at.elapsed() >= LOG_INTERVAL);
+        if is_due {
+            log::warn!("the agent is waiting: {what}");
+            sd_notify::waiting(what);
+            self.0 = Some((what.to_owned(), Instant::now()));
+        }
+        is_due
     }
 }
 
