@@ -136,6 +136,8 @@ pub const LEVEL_APPENDED_FACTS: u32 = 12;
 
 /// Agents understand a peer's counts of failures and graceful stops.
 pub const LEVEL_STABILITY_REPORTS: u32 = 13;
+/// A client can make an agent join others, or reload its configuration.
+pub const LEVEL_CONTROL: u32 = 13;
 /// Agents do not return a shard to a preferred leader that has a broken link.
 pub const LEVEL_BROKEN_LINKS: u32 = 13;
 /// A member can request a trim point at the end of a segment, which need not precede a checkpoint marker.

@@ -287,6 +287,7 @@ impl Node {
             // a request if it arrives anyway.
             RequestKind::Watch { .. }
             | RequestKind::Monitor { .. }
+            | RequestKind::Control { .. }
             | RequestKind::Services { .. }
             | RequestKind::ServiceListing { .. }
             | RequestKind::ChangeServices { .. }

@@ -2,6 +2,7 @@
 
 use super::init_probe::ResponderSlot;
 use super::reload_refusals::ReloadRefusals;
+use super::reload_requests::ReloadRequests;
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
 use quorate_protocol::kafka_settings::KafkaTopics;
@@ -55,6 +56,9 @@ pub struct Extras {
     pub(crate) token: Option<Arc<TokenSource>>,
     /// The lifetime of agents' certificates in a cluster that this agent founds with a token.
     pub(super) cert_ttl: Option<Duration>,
+    /// The interface or the subnet whose address the agent advertises.
+    pub(super) advertise_interface: Option<String>,
+    pub(super) reload_requests: ReloadRequests,
     pub(super) reload_refusals: ReloadRefusals,
     /// Answers the searches of other agents with `--init`, until this one listens.
     pub(super) init_responder: ResponderSlot,
@@ -83,6 +87,8 @@ impl Extras {
             light: config.light,
             token: (!config.dev).then(|| Arc::clone(token)),
             cert_ttl: config.cert_ttl,
+            advertise_interface: config.advertise_interface.clone(),
+            reload_requests: ReloadRequests::default(),
             reload_refusals: ReloadRefusals::default(),
             init_responder: ResponderSlot::default(),
         }

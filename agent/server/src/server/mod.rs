@@ -25,6 +25,7 @@ pub mod offline;
 mod open_files;
 mod port_kind;
 mod reload_refusals;
+mod reload_requests;
 mod replica;
 #[doc(hidden)]
 pub mod rpc;
@@ -294,6 +295,8 @@ impl Drop for Agent {
 /// Obtains the agent's certificate if its cluster has its own authority, and completes `config` with it. The agent must then
 /// be started with `extras`, which may hold its port.
 pub fn prepare(config: Config, token: &TokenSource, extras: &Extras) -> Result<access::identity::Prepared, Error> {
+    config.check()?;
+    let config = config.with_addresses().map_err(Error::NoAddress)?;
     let data = config.data.clone().unwrap_or_default();
     access::identity::prepare(config, token, &extras.init_responder).map_err(|error| blame_owner(error, &data))
 }

@@ -143,7 +143,7 @@ pub(in crate::server) struct RunningAgent {
     /// Passes on the request to stop. It also makes that request itself, and then returns `true`.
     stop_relay: tokio::task::JoinHandle<bool>,
     /// The value of `--advertise`.
-    advertise: Option<String>,
+    advertise: Option<address_watch::Advertised>,
 }
 
 impl RunningAgent {
@@ -204,7 +204,10 @@ impl RunningAgent {
         };
         let running = Self {
             descriptor,
-            advertise: boot.options.advertise.clone(),
+            advertise: address_watch::Advertised::new(
+                boot.options.advertise.as_ref(),
+                extras.advertise_interface.as_ref(),
+            ),
             follower: record_follower(&event_loop, extras),
             renewal: renewal(&boot, &event_loop, across_boots),
             stop_relay,
@@ -359,6 +362,7 @@ fn wire(
         stopped_services: watch::Sender::default(),
         name: boot.options.name.as_str().into(),
         checks,
+        reload_requests: extras.reload_requests.clone(),
         watchers_changed: Arc::default(),
         #[cfg(feature = "kafka")]
         kafka: Arc::default(),

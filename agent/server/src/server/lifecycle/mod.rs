@@ -7,7 +7,6 @@ mod certificate_files;
 pub mod children;
 pub(super) mod descriptor;
 pub(super) mod instance;
-mod local_address;
 mod parts;
 mod ports;
 pub(super) mod preflight;

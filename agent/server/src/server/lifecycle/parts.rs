@@ -1,8 +1,8 @@
 //! Starts the parts of an agent that its event loop connects: the network, the node and the disks.
 
 use super::boot::{self, Boot};
-use super::local_address;
 use super::stored_state::{StoredState, Stores};
+use crate::config::local_address;
 use crate::server::access::{Access, policy, signer};
 use crate::server::data_dir::{DataDir, keys, log_folder};
 use crate::server::disk::completion::Completions;

@@ -21,6 +21,7 @@ use std::sync::Arc;
 /// Validates `config` and the files that it names, and logs warnings. It writes nothing, takes no lock and binds none of
 /// the configured ports, so the agent may be running.
 pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
+    let config = &config.with_addresses().map_err(Error::NoAddress)?;
     if let Some(data) = &config.data {
         check_readable(data).map_err(|error| blame_owner(error, data))?;
     }

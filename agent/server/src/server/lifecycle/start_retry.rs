@@ -4,8 +4,8 @@
 //! Errors that an operator must fix end the startup immediately.
 
 use super::sd_notify;
-use super::signals::{SignalAction, Signals, reload_configuration};
-use crate::config::{AgentHooks, AgentOptions};
+use super::signals::{ReloadHook, SignalAction, Signals, reload_configuration};
+use crate::config::AgentOptions;
 use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::{Agent, Error, Extras};
 use quorate_certs::CertsError;
@@ -36,7 +36,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn start(
     signals: &mut Signals,
     options: OptionsResolver,
-    hooks: &AgentHooks,
+    hook: ReloadHook<'_>,
     extras: &Extras,
     waiting: impl Fn(&str),
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
@@ -55,7 +55,7 @@ pub(super) async fn start(
             tokio::select! {
                 biased;
                 outcome = &mut attempt => break outcome,
-                action = signals.next() => if cancels_start(&action, hooks, refusals) {
+                action = signals.next() => if cancels_start(&action, hook, refusals) {
                     // Dropping a started agent stops it.
                     drop(tokio::time::timeout(CANCEL_TIMEOUT, attempt).await);
                     return Ok(None);
@@ -72,7 +72,7 @@ pub(super) async fn start(
         }
         tokio::select! {
             () = tokio::time::sleep(backoff) => backoff = (backoff * 2).min(BACKOFF_MAX),
-            action = signals.next() => if cancels_start(&action, hooks, refusals) { return Ok(None) },
+            action = signals.next() => if cancels_start(&action, hook, refusals) { return Ok(None) },
         }
     }
 }
@@ -96,14 +96,14 @@ impl WaitLog {
 
 /// Handles a signal during startup, and returns whether it cancels the start. A reload signal does not: it reloads the
 /// configuration and ends the wait before the next start attempt.
-fn cancels_start(action: &SignalAction, hooks: &AgentHooks, refusals: &ReloadRefusals) -> bool {
+fn cancels_start(action: &SignalAction, hook: ReloadHook<'_>, refusals: &ReloadRefusals) -> bool {
     match action {
         SignalAction::Stop(signal) => {
             log::info!(signal, "{signal}: stopping; the agent had not started yet");
             true
         }
         SignalAction::Reload => {
-            reload_configuration(hooks, refusals);
+            reload_configuration(hook, refusals, "SIGHUP");
             false
         }
     }
@@ -128,9 +128,9 @@ fn wait_reason(error: &Error, waited: Duration) -> Option<String> {
             addr.ip()
         )),
         Error::Certs(error) | Error::Bind(BindError::Identity(error)) => clock(error),
-        Error::Unresolved { name, why } => {
-            Some(format!("--advertise {name} does not resolve yet ({why}); correct it if the name is wrong"))
-        }
+        Error::Unresolved { name, why } => Some(format!(
+            "--advertise {name} does not resolve yet ({why}); correct it if the name is wrong, and omit the port if it is an interface"
+        )),
         Error::Listen { source, .. }
             if source.kind() == std::io::ErrorKind::AddrInUse && waited < PORT_RELEASE_TIMEOUT =>
         {

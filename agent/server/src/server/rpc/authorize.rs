@@ -209,6 +209,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             }
             RequestKind::Event { .. }
             | RequestKind::Monitor { .. }
+            | RequestKind::Control { .. }
             | RequestKind::Autopilot { .. }
             | RequestKind::Query { .. }
             | RequestKind::QueryWithFailures { .. }

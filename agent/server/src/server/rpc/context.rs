@@ -11,6 +11,7 @@ use crate::server::checks::Checks;
 use crate::server::disk::Disk;
 use crate::server::feed::Feed;
 pub(in crate::server) use crate::server::lifecycle::shutdown::stopped;
+use crate::server::reload_requests::ReloadRequests;
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::{Published, RequestBody};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
@@ -59,6 +60,7 @@ pub(in crate::server) struct Context {
     /// The name of this agent.
     pub(in crate::server) name: Arc<str>,
     pub(in crate::server) checks: Checks,
+    pub(in crate::server) reload_requests: ReloadRequests,
     /// Notified when a client starts or stops watching this agent.
     pub(in crate::server) watchers_changed: Arc<Notify>,
     /// The Kafka port, for its metrics.

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use quorate_certs::{ClusterToken, Joiner, Refusal};
+use quorate_client::resolver;
 use quorate_protocol::limits::shown;
 use quorate_protocol::wire::enrol::{INQUIRY, Standing};
 use quorate_transport::{DialError, join};
@@ -88,8 +89,9 @@ impl Answers {
 }
 
 async fn resolve(host: String) -> Result<Vec<SocketAddr>, String> {
-    let found = tokio::net::lookup_host(host.as_str()).await;
-    Ok(found.map_err(|error| format!("{} does not resolve: {error}", shown(&host)))?.take(ADDRESSES_MAX).collect())
+    let found = resolver::resolve(&host).await;
+    let found = found.map_err(|error| format!("{} does not resolve: {error}", shown(&host)))?;
+    Ok(found.into_iter().take(ADDRESSES_MAX).collect())
 }
 
 async fn ask(addr: SocketAddr, token: ClusterToken, timeout: Duration) -> Result<Answer, String> {

@@ -497,7 +497,7 @@ fn unresolved(addr: &str, why: &dyn std::fmt::Display) -> ConnectFailure {
 
 /// Resolves the address of a member. It is empty if this agent has never learned it.
 async fn resolve(addr: &str) -> Result<impl Iterator<Item = SocketAddr>, ConnectFailure> {
-    tokio::net::lookup_host(addr).await.map_err(|error| unresolved(addr, &error))
+    quorate_client::resolver::resolve(addr).await.map(Vec::into_iter).map_err(|error| unresolved(addr, &error))
 }
 
 /// Fetches the diagnostics of the agent at `addr`.
