@@ -5,6 +5,7 @@ use super::reload_refusals::ReloadRefusals;
 use super::reload_requests::ReloadRequests;
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
+use quorate_certs::ClusterToken;
 use quorate_protocol::kafka_settings::KafkaTopics;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -92,6 +93,15 @@ impl Extras {
             reload_refusals: ReloadRefusals::default(),
             init_responder: ResponderSlot::default(),
         }
+    }
+
+    /// Makes the agent light if it has light tokens and no others.
+    pub(super) fn follow_token_kind(mut self) -> Self {
+        if let Some(tokens) = &self.token {
+            tokens.read_without_blocking();
+            self.light |= tokens.own_cluster_tokens().first().is_some_and(ClusterToken::is_light);
+        }
+        self
     }
 }
 

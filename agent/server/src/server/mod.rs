@@ -109,7 +109,7 @@ impl Agent {
     /// Fails in the same cases as [`start`](Self::start).
     pub fn start_with(options: AgentOptions, extras: &Extras) -> Result<Self, Error> {
         options.check_timing()?;
-        let mut extras = extras.clone();
+        let mut extras = extras.clone().follow_token_kind();
         let (stop, stopped) = watch::channel(false);
         let identity = watch::Sender::new(None);
         let identities = identity.clone();

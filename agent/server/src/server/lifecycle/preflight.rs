@@ -33,7 +33,7 @@ pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
     }
     config.reject_loopback_advertise()?;
     network::resolve_advertised(config.advertise.as_deref())?;
-    let extras = Extras::from_config(config, token);
+    let extras = Extras::from_config(config, token).follow_token_kind();
     extras.refuse_missing_features()?;
     #[cfg(feature = "gateway")]
     crate::server::api::ApiPorts::validate(&extras, config.dev, identity.as_deref(), &mut None)?;
