@@ -122,7 +122,10 @@ fn survivor_without_the_token_keeps_new_machines_from_founding() {
     });
     for machine in 1..4 {
         fleet.wait_status(machine, "not admitted");
-        assert!(!fleet.cluster.log(&name(machine)).contains("agreed to bootstrap"));
+        fleet.wait_log(machine, "does not have this token");
+        // The output of a wiped machine still has its first founding.
+        let foundings = fleet.cluster.log(&name(machine)).matches("agreed to bootstrap log").count();
+        assert_eq!(foundings, usize::from(machine < 3));
     }
 }
 
@@ -136,7 +139,8 @@ fn fleet_that_is_wiped_founds_an_empty_cluster_that_old_clients_refuse() {
     (0..3).for_each(|machine| fleet.start(machine));
     assert_ne!(fleet.one_log(0..3), before["log_id"]);
     let after = fleet.wait_member(0);
-    assert_eq!((&after["cluster"], &after["next"]), (&before["cluster"], &0.into()));
+    assert_eq!(after["cluster"], before["cluster"]);
+    assert_eq!(fleet.run(0, "tail -o start --read linear --timeout 60s").ok(), "");
     let (addr, certs) = (fleet.addrs[0].to_string(), old_certs.display().to_string());
     fleet.cluster.run(&["status", "--addr", &addr, "--certs", &certs]).one_error(4);
 }
@@ -149,8 +153,12 @@ fn machines_wait_while_most_of_a_cluster_could_be_silent_or_a_name_does_not_reso
     fleet.start(3);
     fleet.one_log(0..4);
 
-    let mut fleet = Fleet::new(3, 3);
-    (0..3).for_each(|machine| fleet.start_with(machine, "token", &["--expect", "3", "--join", "absent.invalid:7373"]));
+    // An agent on a loopback address refuses a remote join address.
+    let mut fleet = Fleet::new(1, 1);
+    let mut command = fleet.cluster.command(&["agent", "--name", "n0", "--bind", "0.0.0.0:0", "--expect", "3"]);
+    command.args(["--join", "absent.invalid:7373", "--data"]).arg(fleet.cluster.data("n0"));
+    command.env("QUORATE_TOKEN", fleet.token());
+    fleet.cluster.spawn_without_waiting("n0", command);
     fleet.wait_status(0, "founds no cluster while one may run at a join address: absent.invalid");
 }
 

@@ -7,12 +7,13 @@ mod mistakes;
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
-use crate::membership::bootstrap_expect::{free_addresses, list};
+use crate::membership::bootstrap_expect::list;
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::process::Command;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 /// The machines `n0`, `n1` and so on. Each has a fixed address, and they share the file `token`.
 struct Fleet {
@@ -26,10 +27,19 @@ fn name(machine: usize) -> String {
     format!("n{machine}")
 }
 
+/// Returns addresses at which no agent of another test ever answers, because that would block the founding. The IP
+/// address belongs to this process, and the ports are below those that the kernel assigns.
+fn private_addresses(count: usize) -> Vec<SocketAddr> {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(21_000);
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let address = |_| ([127, 128 | high, middle, low], NEXT_PORT.fetch_add(1, Ordering::Relaxed)).into();
+    (0..count).map(address).collect()
+}
+
 impl Fleet {
     /// Prepares `machines` machines, of which the first `joined` are the join addresses.
     fn new(machines: usize, joined: usize) -> Self {
-        let fleet = Self { cluster: OwnCluster(Cluster::new()), addrs: free_addresses(machines), join: 0..joined };
+        let fleet = Self { cluster: OwnCluster(Cluster::new()), addrs: private_addresses(machines), join: 0..joined };
         fs::create_dir_all(fleet.cluster.path("data")).unwrap();
         fleet.write_tokens("token", &[&fleet.generate(&[])]);
         fleet

@@ -74,8 +74,17 @@ impl Answers {
         self.all.iter().filter(|it| matches!(it.reply, Reply::Standing(Standing::Member { .. })))
     }
 
+    /// Returns whether an agent belongs to a cluster. Only a cluster can have revoked a token.
     pub(super) fn has_member(&self) -> bool {
-        self.members().next().is_some()
+        self.members().next().is_some() || self.all.iter().any(|it| matches!(it.reply, Reply::Revoked))
+    }
+
+    /// Returns the address of an agent that has answered, but has proved none of the tokens.
+    pub(super) fn stranger(&self) -> Option<SocketAddr> {
+        let lacks_all = |addr: &SocketAddr| {
+            self.all.iter().filter(|it| it.addr == *addr).all(|it| matches!(it.reply, Reply::LacksToken))
+        };
+        self.all.iter().map(|it| it.addr).find(lacks_all)
     }
 
     /// Returns the main logs of the agents that have answered, each with the addresses of its agents.

@@ -75,13 +75,19 @@ impl Watch {
     }
 
     async fn inquire(&self) {
-        let mut interval = FOUNDING_INTERVAL_MIN;
+        let (mut interval, mut has_warned) = (FOUNDING_INTERVAL_MIN, false);
         while self.is_founding && self.log_id.borrow().is_none() {
             let next = Instant::now() + interval;
             let answers = Answers::collect(&self.hosts, &self.tokens.own_cluster_tokens(), interval).await;
             if self.log_id.borrow().is_none() && self.is_of_others(&answers) {
                 return log::info!(
                     "a join address belongs to a cluster, so this agent joins it instead of founding one"
+                );
+            }
+            if let Some(addr) = answers.stranger().filter(|_| !has_warned) {
+                has_warned = true;
+                log::warn!(
+                    "the agent at the join address {addr} does not have this token, and may belong to a cluster, so this agent founds none; give both the same token, or correct --join"
                 );
             }
             sleep_until(next).await;
