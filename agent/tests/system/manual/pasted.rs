@@ -27,6 +27,7 @@ const WITH_AGENT: BlockTest =
     Pasted { before: "quorate agent --dev & quorate append hello --stream orders", after: "" };
 const BUILDS: BlockTest = Skipped("it builds the program");
 const THREE_MACHINES: BlockTest = Skipped("it needs three machines: `.ci/three-machines` has them");
+const FLEET: BlockTest = Skipped("it needs several machines: `access/cluster_token` runs these commands");
 const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `topics/recovery.rs` runs it");
 const HTTP_CLIENTS: BlockTest = Skipped("`.ci/http` runs it, also over TLS and behind nginx");
 const KAFKA_CLIENTS: BlockTest = Skipped("it needs kcat: `.ci/kafka/run` runs it");
@@ -80,6 +81,8 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/views.md", "quorate append", WITH_AGENT),
     ("docs/views.md", "quorate view", Pasted { before: MAPPING_SETUP, after: "" }),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
+    ("docs/cluster-tokens.md", "quorate token generate >", FLEET),
+    ("docs/cluster-tokens.md", "quorate token generate --light", FLEET),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
     ("docs/deploy.md", "# on 10.73.0.1", THREE_MACHINES),
     ("docs/deploy.md", "quorate --addr 10.73.0.2:7373", THREE_MACHINES),
