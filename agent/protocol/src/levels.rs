@@ -150,6 +150,8 @@ pub const LEVEL_STORED_OFFSETS: u32 = 13;
 pub const LEVEL_REBUILDS: u32 = 13;
 /// The access table lists cluster tokens, and agents can found a cluster with one.
 pub const LEVEL_CLUSTER_TOKENS: u32 = 13;
+/// The registry lists light agents, and drops those that stay away.
+pub const LEVEL_LIGHT_AGENTS: u32 = 13;
 
 /// The position of the level within the feature bits of a handshake.
 const SHIFT: u32 = 8;

@@ -131,6 +131,8 @@ impl Node {
     pub(super) fn peer_message(&mut self, now: Now, node: u64, message: PeerMessage) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match message {
+            // A leader may have added this agent to its group before the agent restarted as a light one.
+            PeerMessage::Raft(_) if host.is_light => {}
             // An agent that has voted for a bootstrap proposal ignores Raft messages from any log until that proposal
             // is decided.
             PeerMessage::Raft(_) if self.formation.is_bound() && cx.log_id.is_none() => {}

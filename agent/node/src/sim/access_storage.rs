@@ -67,7 +67,9 @@ impl World {
         if self.machines[machine].foreign {
             return;
         }
-        self.checker.on_table_enforced(&self.machines[machine], table, self.at);
+        if !self.skips_access_tables {
+            self.checker.on_table_enforced(&self.machines[machine], table, self.at);
+        }
         self.machines[machine].promises.enforced = table.version();
         let run_id = self.machines[machine].start_count;
         if table.version() > 0 {
@@ -95,7 +97,11 @@ impl World {
     }
 
     pub(super) fn save_access_table(&mut self, machine: usize, copy: &AccessCopy) {
-        let saved = access_files::save_table(&self.machines[machine].disk, copy);
+        let saved = if self.skips_access_tables {
+            Ok(())
+        } else {
+            access_files::save_table(&self.machines[machine].disk, copy)
+        };
         if saved.is_ok() {
             self.machines[machine].promises.saved = copy.table.version();
         }

@@ -42,6 +42,8 @@ pub(super) struct Machine {
     pub(super) clock_rate: u64,
     pub(super) bootstrap: bool,
     pub(super) expect: usize,
+    /// Whether the agent runs with `--light`.
+    pub(super) is_light: bool,
     pub(super) join: Vec<String>,
     pub(super) known: Vec<KnownPeer>,
     pub(super) lineage: DiskLineage,
@@ -199,6 +201,7 @@ impl Machine {
             clock_rate: plan.pace,
             bootstrap: plan.bootstrap,
             expect: plan.expect,
+            is_light: false,
             join: plan.join.iter().map(|j| host(*j)).collect(),
             known: Vec::new(),
             lineage: DiskLineage::default(),

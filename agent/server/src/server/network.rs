@@ -136,9 +136,11 @@ fn refused(denied: Denied) -> Refused {
         | Denied::Duplicate { .. }
         | Denied::Superseded { .. }
         | Denied::Forgotten => Code::StaleInstance,
-        Denied::NameHeld { .. } | Denied::NameKept { .. } | Denied::Namesake { .. } | Denied::Level { .. } => {
-            Code::NotAdmitted
-        }
+        Denied::NameHeld { .. }
+        | Denied::NameKept { .. }
+        | Denied::Namesake { .. }
+        | Denied::Level { .. }
+        | Denied::LightTooEarly => Code::NotAdmitted,
     };
     Refused::new(code, denied.to_string())
 }

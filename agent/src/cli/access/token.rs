@@ -159,7 +159,7 @@ pub(crate) async fn run(global: &Global, command: &TokenCommand, ui: &Ui) -> Res
 /// Returns the addresses of some live agents, separated by commas, or a placeholder.
 pub(in crate::cli) async fn addresses(client: &Client) -> String {
     let members = client.members().await.unwrap_or_default();
-    let live = members.iter().filter(|member| member.state == "alive" && !member.draining);
+    let live = members.iter().filter(|member| member.state == "alive" && !member.draining && !member.is_light());
     // The result is pasted into a shell, so it must not contain text that a member has chosen.
     let addresses = live.filter_map(|member| member.addr.parse::<SocketAddr>().ok()).take(ADDRESSES_MAX);
     match addresses.map(|addr| addr.to_string()).collect::<Vec<_>>().join(",") {

@@ -155,6 +155,11 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
         "quorate service add",
         Pasted { before: "quorate agent --dev &", after: "quorate services worker" },
     ),
+    (
+        "docs/services.md",
+        "quorate grant shop",
+        Pasted { before: OWN_AUTHORITY, after: "! quorate service add db 10.73.0.9:5432 --ttl 30s" },
+    ),
     ("docs/services.md", "quorate services", Pasted { before: SERVICE_SETUP, after: "" }),
     ("docs/state-machines.md", "quorate append", WITH_AGENT),
     ("docs/state-machines.md", "quorate machine", WITH_AGENT),

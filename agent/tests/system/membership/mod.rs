@@ -10,6 +10,7 @@ mod identity;
 mod join_command;
 mod joining;
 mod leave;
+mod light;
 mod namesakes;
 mod operate;
 mod renumbering;

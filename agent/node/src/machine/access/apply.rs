@@ -30,7 +30,14 @@ impl AccessTable {
     pub fn apply_registry_command(&mut self, time: Wall, level: u32, command: &Command) {
         match command {
             Command::Access(change) => self.apply_change(time, level, change),
-            Command::Register(registration) => self.apply_registration(time, &registration.name, registration.node),
+            Command::Register(new) | Command::RegisterLight(new) => self.apply_registration(time, &new.name, new.node),
+            Command::DropLight(nodes) => {
+                for node in nodes {
+                    if self.drop_keys(Field::Node(*node), Credential::is_agent_key) {
+                        self.raise_version(time);
+                    }
+                }
+            }
             Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. } => {
                 self.apply_departure(time, *node);
             }
@@ -50,10 +57,14 @@ impl AccessTable {
     /// a new node proves one of them.
     fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
         let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
-        let keys = self.keys_of_agent(name).filter(|it| it.key().is_some_and(is_unbound));
-        let ids: Vec<_> = keys.map(|it| it.id).collect();
+        // Earlier holders of the name may have left any number of dropped keys, which must still expire.
+        let needs_binding = |it: &&Credential| match it.key() {
+            Some(key) if key.is_dropped => key.node == Some(node) && it.expires >= time.0 / 1_000_000,
+            key => key.is_some_and(is_unbound),
+        };
+        let ids: Vec<_> = self.keys_of_agent(name).filter(needs_binding).map(|it| it.id).collect();
         for id in &ids {
-            self.update_key(id, |key| key.node = Some(node));
+            self.update_key(id, |key| (key.node, key.is_dropped) = (Some(node), false));
         }
         if !ids.is_empty() {
             self.raise_version(time);
@@ -226,12 +237,13 @@ impl AccessTable {
                 self.add(Credential { detail, ..origin.clone() });
                 (owner, new_key(generation, cert_ttl_secs, Some(*proof)))
             }
-            &Detail::ClusterToken { is_light } => {
-                if is_light && self.keys_of_agent(name).any(|it| !it.is_light()) {
-                    return Err(invalid("a light token cannot take the name of an agent that may store data"));
-                }
-                let issued = IssuedKey { is_light, ..new_key(generation, self.head().cert_ttl_secs, Some(*proof)) };
-                (self.admit_owner(&origin, name)?, issued)
+            Detail::ClusterToken { is_light: false } => {
+                (self.admit_owner(&origin, name)?, new_key(generation, self.head().cert_ttl_secs, Some(*proof)))
+            }
+            Detail::ClusterToken { is_light: true } => {
+                let issued =
+                    IssuedKey { is_light: true, ..new_key(generation, self.head().cert_ttl_secs, Some(*proof)) };
+                (self.admit_light_owner(name, now)?, issued)
             }
             Detail::Key(IssuedKey { successor: Some(_), .. }) if !mutant!(KeyRenewedTwice) => {
                 return Err(Rejection::AlreadyRenewed);
@@ -316,7 +328,7 @@ impl AccessTable {
         self.insert(Row::Credential(credential));
     }
 
-    fn update_key(&mut self, id: &CredentialId, change: impl FnOnce(&mut IssuedKey)) {
+    pub(super) fn update_key(&mut self, id: &CredentialId, change: impl FnOnce(&mut IssuedKey)) {
         let Some(mut credential) = self.credential(id).cloned() else { return };
         if let Some(key) = credential.key_mut() {
             change(key);
@@ -326,7 +338,16 @@ impl AccessTable {
 }
 
 pub(super) fn new_key(generation: u32, cert_ttl_secs: u64, origin: Option<CredentialId>) -> IssuedKey {
-    IssuedKey { generation, cert_ttl_secs, origin, successor: None, is_reused: false, node: None, is_light: false }
+    IssuedKey {
+        generation,
+        cert_ttl_secs,
+        origin,
+        successor: None,
+        is_reused: false,
+        node: None,
+        is_light: false,
+        is_dropped: false,
+    }
 }
 
 pub(super) fn later(time: i64, secs: u64) -> i64 {

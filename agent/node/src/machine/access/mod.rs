@@ -6,6 +6,7 @@
 mod apply;
 mod cluster_tokens;
 mod delta;
+mod dropped;
 mod expiring;
 mod handover;
 mod index;

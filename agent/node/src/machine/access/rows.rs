@@ -77,6 +77,9 @@ pub struct IssuedKey {
     /// Whether a light token has enrolled this key or a predecessor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_light: bool,
+    /// Whether the key belongs to a light agent that was dropped from the registry, or that has lost its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dropped: bool,
 }
 
 #[doc(hidden)]

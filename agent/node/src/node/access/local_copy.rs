@@ -240,6 +240,7 @@ mod tests {
             is_reused: true,
             node,
             is_light: true,
+            is_dropped: true,
         };
         let key = Credential {
             id,

@@ -84,7 +84,7 @@ impl Access {
             AccessMessage::Probe { .. } | AccessMessage::Chunk { .. } => {
                 self.copy.on_message(host, cx, now.mono, node, message);
             }
-            AccessMessage::Report { .. } => self.distribution.on_report(cx, now.mono, node, &message),
+            AccessMessage::Report { .. } => self.distribution.on_report(host, cx, now.mono, node, &message),
         }
         if !self.requests.is_empty() {
             cx.request_tick_for(host, now, node);

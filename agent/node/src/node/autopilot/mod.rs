@@ -136,7 +136,9 @@ impl Autopilot {
         }
         match decided {
             Ok((rule, step, inputs, about)) => {
-                if let Step::Registry(Command::Register(registration), _) = &step {
+                if let Step::Registry(command, _) = &step
+                    && let Some(registration) = command.registration()
+                {
                     cx.leading.disputed.remove(&registration.node);
                 }
                 let (ticket, description) = (cx.token(), step.why().to_owned());

@@ -6,6 +6,7 @@ use crate::bootstrap::{self, Bootstrapper, InitialMember, Input, Member, PeerVie
 use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
+use crate::node::light;
 use crate::node::message::PeerMessage;
 use crate::node::options::{Boot, Options};
 use quorate_membership::State;
@@ -150,7 +151,7 @@ fn silent(host: &Host, cx: &Context, seeds: &Seeds) -> Vec<String> {
     let names: BTreeSet<&str> = host.peers.up().map(|p| &*p.name).chain([&*host.options.name]).collect();
     let is_missing = |m: &quorate_membership::Member| {
         let is_present = m.node == host.me.get() || host.peers.is_up(m.node) || here.contains(&m.addr);
-        m.state != State::Left && !is_present && !names.contains(&*m.name)
+        m.state != State::Left && !is_present && !names.contains(&*m.name) && !light::has_tag(m)
     };
     let text = |m: &quorate_membership::Member| {
         format!("{} ({}) is {} and not connected", cx.name_of(host, m.node), m.addr, m.state)

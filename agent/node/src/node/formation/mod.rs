@@ -319,7 +319,7 @@ impl Formation {
             founding: self.will_bootstrap(),
             expect: expect.filter(|n| *n > 0 && cx.log_id.is_none()),
             seen: std::iter::once(host.me.get())
-                .chain(host.peers.up().map(|p| p.node))
+                .chain(host.peers.up().map(|p| p.node).filter(|node| !cx.boots.is_light(*node)))
                 .map(|n| cx.name_of(host, n))
                 .collect(),
             waiting: waiting.or_else(|| self.joint_bootstrap.protocol.status().waits),

@@ -36,6 +36,8 @@ pub(crate) struct Host {
     pub(crate) cluster: [u8; 16],
     /// The boot epoch: the number of times that an agent has been started on this data directory.
     pub(crate) epoch: u64,
+    /// Whether this is a light agent. Written by `light`.
+    pub(crate) is_light: bool,
     /// The gossip core.
     pub(crate) members: Membership,
     pub(crate) peers: Peers,
@@ -83,6 +85,7 @@ impl Host {
             me,
             cluster: boot.meta.cluster,
             epoch,
+            is_light: false,
             members: gossip::gossip_core(&options, local, &boot.meta.cluster, now)?,
             peers: Peers::default(),
             last_known: LastKnown::of(boot),

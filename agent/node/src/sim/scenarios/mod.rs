@@ -33,6 +33,8 @@ mod keys;
 mod large_clusters;
 mod leadership_transfer;
 mod leave_command;
+mod light_agents;
+mod light_fleet;
 mod locks;
 mod log_reset;
 mod majority_progress;

@@ -24,6 +24,7 @@ pub(super) struct Boot {
     pub(super) advertise: Option<SocketAddr>,
     /// The highest feature level that the agent offers.
     pub(super) feature_level: u32,
+    pub(super) is_light: bool,
     pub(super) kafka_topics: Option<KafkaTopics>,
     pub(super) entropy: Entropy,
     pub(super) tokens: Option<Arc<TokenSource>>,

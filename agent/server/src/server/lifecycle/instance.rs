@@ -4,6 +4,7 @@ use super::address_watch;
 use super::boot::{self, Boot, Entropy};
 use super::certificate;
 use super::descriptor::{self, DescriptorPublisher};
+use super::light;
 use super::parts::{Core, Network, thread_failed};
 use super::ports::{PortState, Ports};
 use super::shutdown::stopped;
@@ -156,6 +157,7 @@ impl RunningAgent {
         let mut identities = across_boots.identity.subscribe();
         let identity = boot::load_identity(&options, identities.borrow_and_update().clone())?;
         let data = DataDir::open(&options.data)?;
+        light::check(data.path(), extras)?;
 
         let founding = cluster_token::founding_token(data.path(), &identity, extras.token.as_deref())?;
 
@@ -166,7 +168,7 @@ impl RunningAgent {
             network::check_bindable(options.bind)?;
         }
         let replicas_max = extras.shard_replicas_max.unwrap_or(ShardLimits::MANY.replicas_default);
-        let replicas_max = replicas_max.min(ShardLimits::MANY.replicas_ceiling);
+        let replicas_max = if extras.light { 0 } else { replicas_max.min(ShardLimits::MANY.replicas_ceiling) };
         let ports = Ports::bind(extras, &options, &identity, replicas_max, &mut across_boots.port_state)?;
         options.tags.extend(ports.tags.iter().cloned());
 
@@ -176,6 +178,7 @@ impl RunningAgent {
             identity,
             advertise,
             feature_level,
+            is_light: extras.light,
             kafka_topics: extras.kafka_topics,
             entropy: Entropy::new()?,
             tokens: extras.token.clone(),

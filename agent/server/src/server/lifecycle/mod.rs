@@ -7,6 +7,7 @@ mod certificate_files;
 pub mod children;
 pub(super) mod descriptor;
 pub(super) mod instance;
+mod light;
 mod parts;
 mod ports;
 pub(super) mod preflight;

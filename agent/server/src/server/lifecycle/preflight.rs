@@ -1,6 +1,6 @@
 //! Finds the mistakes in a configuration that would prevent a start, for `quorate agent --check`.
 
-use super::boot;
+use super::{boot, light};
 use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config, ConfigError, Handler};
 use crate::server::access::identity;
@@ -35,6 +35,9 @@ pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
     network::resolve_advertised(config.advertise.as_deref())?;
     let extras = Extras::from_config(config, token).follow_token_kind();
     extras.refuse_missing_features()?;
+    if let Some(data) = &config.data {
+        light::check(data, &extras)?;
+    }
     #[cfg(feature = "gateway")]
     crate::server::api::ApiPorts::validate(&extras, config.dev, identity.as_deref(), &mut None)?;
     check_ports(config.bind, &extras)?;
