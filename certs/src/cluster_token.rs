@@ -20,7 +20,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
 
 use crate::entropy::entropy;
-use crate::joining::nameless;
+use crate::nameless::nameless;
 use crate::token::{CHECKSUM_BYTES, body, checksum, decode, ed25519_key, trimmed};
 use crate::{CertsError, ClusterId, KeyHash, TokenError};
 

@@ -247,7 +247,7 @@ impl Identity {
     /// Returns whether the agent has signed this certificate itself, with a cluster token.
     #[doc(hidden)]
     pub fn is_provisional(&self) -> bool {
-        self.is_renewable && crate::provisional::has_provisional_dates(&self.chain[0])
+        self.is_renewable && crate::certificates::has_provisional_dates(&self.chain[0])
     }
 
     /// Returns the cluster that this identity belongs to.

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use rcgen::KeyPair;
 
+use crate::certificates::has_provisional_dates;
 use crate::files::{self, Privacy, io_error};
 use crate::identity::Paths;
 use crate::pem::{certificates, keys, malformed};
-use crate::provisional::has_provisional_dates;
 use crate::{CertsError, Identity, Issued, PrivateKey};
 
 /// The file of the key for which a certificate is being requested.

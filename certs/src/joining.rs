@@ -15,7 +15,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rcgen::{CertificateParams, KeyPair};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -25,11 +24,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::anchors::Anchors;
 use crate::certificates::is_link;
 use crate::dialling::dialling_config;
+use crate::nameless::nameless;
 use crate::trust::{Expected, Trust};
 use crate::verifier::{Chain, Verifier};
 use crate::{
     CertsError, ClusterToken, Date, Identity, JoinToken, KeyHash, KeyStatus, Policy, Principal, Refusal, Verdict,
-    provider,
 };
 
 /// The ALPN protocol id for joining and renewal.
@@ -148,14 +147,6 @@ impl Joiner {
         };
         dialling_config(Arc::new(Verifier { check, verdict: verdict.clone() }), self.nameless.clone(), JOIN_ALPN)
     }
-}
-
-/// Returns `key` with a self-signed certificate that names nobody.
-pub(crate) fn nameless(key: PrivateKeyDer<'static>) -> Result<Arc<CertifiedKey>, CertsError> {
-    let failed = |e: &dyn fmt::Display| CertsError::crypto("prove a key", e);
-    let pair = KeyPair::try_from(&key).map_err(|e| failed(&e))?;
-    let certificate = CertificateParams::default().self_signed(&pair).map_err(|e| failed(&e))?;
-    CertifiedKey::from_der(vec![certificate.into()], key, &provider()).map(Arc::new).map_err(|e| failed(&e))
 }
 
 impl TrustedAgents {

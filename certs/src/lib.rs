@@ -62,6 +62,7 @@ mod inspect;
 mod joining;
 mod key;
 mod name;
+mod nameless;
 mod own_authority;
 mod peer;
 mod pem;

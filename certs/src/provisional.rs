@@ -6,16 +6,12 @@
 use std::fmt;
 
 use rcgen::{Issuer, KeyPair};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::authority::leaf_params;
+use crate::certificates::PROVISIONAL_NOT_AFTER;
 use crate::own_authority::{link_params, params};
-use crate::{
-    AgentName, CertsError, ClusterId, ClusterToken, Date, Issued, OwnAuthority, Subject, Validity, not_after, pem,
-};
-
-/// The last second of the year 9998. Agents may wait for each other for any time, and with clocks that are not set.
-const NOT_AFTER: i64 = 253_370_764_799;
+use crate::{AgentName, CertsError, ClusterId, ClusterToken, Date, Issued, OwnAuthority, Subject, Validity, pem};
 
 /// The authority that a cluster token determines.
 pub struct ProvisionalAuthority {
@@ -65,13 +61,8 @@ impl fmt::Debug for ProvisionalAuthority {
     }
 }
 
-/// Returns whether `certificate` has the fixed expiry of the provisional authority and of what it signs.
-pub(crate) fn has_provisional_dates(certificate: &CertificateDer<'_>) -> bool {
-    not_after(certificate) == Some(Date::from_unix(NOT_AFTER))
-}
-
 fn validity() -> Validity {
-    Validity { not_before: Date::from_unix(0), not_after: Date::from_unix(NOT_AFTER) }
+    Validity { not_before: Date::from_unix(0), not_after: Date::from_unix(PROVISIONAL_NOT_AFTER) }
 }
 
 fn failed(error: rcgen::Error) -> CertsError {

@@ -102,7 +102,7 @@ impl World {
             return;
         }
         let proof = match (identity.certified, identity.token) {
-            (None, None) if self.plan.knobs.has_cluster_token => super::cluster_token::TOKEN,
+            (None, None) if self.plan.knobs.has_cluster_token => super::fake_signer::CLUSTER_TOKEN,
             (None, None) => {
                 let (token, operation) = self.create_token(Owner::new("", OwnerRole::Agent), generation);
                 let identity = &mut self.machines[agent].identity;

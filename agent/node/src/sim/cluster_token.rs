@@ -13,8 +13,6 @@ use crate::machine::access::Authority;
 use crate::node::{AccessFile, Founding};
 use quorate_protocol::access::{CredentialId, NewClusterToken};
 
-/// The join key of the token that all machines have.
-pub(super) const TOKEN: CredentialId = CredentialId([0xc1; 32]);
 const PROVISIONAL_KEY: CredentialId = CredentialId([0xc0; 32]);
 
 impl Machine {
@@ -56,7 +54,7 @@ impl World {
         (machine.is_provisional() && !is_founded).then(|| Founding {
             authority: fake_signer::authority(Authority::PROVISIONAL_GENERATION, PROVISIONAL_KEY, false).0,
             cert_ttl_secs: self.plan.knobs.cert_ttl_secs,
-            tokens: vec![NewClusterToken { id: TOKEN, is_light: false }],
+            tokens: vec![NewClusterToken { id: fake_signer::CLUSTER_TOKEN, is_light: false }],
         })
     }
 

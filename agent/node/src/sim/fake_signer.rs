@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The join key of the cluster token that all machines have.
+pub(super) const CLUSTER_TOKEN: CredentialId = CredentialId([0xc1; 32]);
+
 /// The content of a certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Certificate {

@@ -211,7 +211,7 @@ impl World {
         }
         if self.has_own_authority() {
             match self.plan.knobs.has_cluster_token {
-                true => self.checker.on_token_requested(super::cluster_token::TOKEN, u32::MAX),
+                true => self.checker.on_token_requested(super::fake_signer::CLUSTER_TOKEN, u32::MAX),
                 false => self.create_authority(),
             }
             self.push(self.plan.knobs.access_us, Event::Access);

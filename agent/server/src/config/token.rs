@@ -120,7 +120,7 @@ impl TokenSource {
                 return Err(ConfigError::new("the token is missing", "it is exchanged for a certificate", next));
             }
         };
-        let text = unquoted(text.trim());
+        let text = unquoted(text.trim_start_matches('\u{feff}').trim());
         if words(text).any(ClusterToken::has_prefix) {
             let tokens = parse_cluster_tokens(text, &origin)?;
             *self.cluster_tokens.lock().unwrap_or_else(PoisonError::into_inner) = tokens;

@@ -4,23 +4,22 @@
 //! `cert.pem` is written last. A start that was interrupted before it begins again, and one after it ignores `init` and
 //! the token.
 
+use super::identity_files::{block_on, enrol_agent, failure, lock_identity, unusable};
 use super::identity_renewal::{ClockWait, enrol_again, known_addrs, renewal_request, sign_own_certificate};
 use super::signing_key;
 use super::{cluster_token, existing_cluster};
-use crate::config::issued::dir_to_enrol;
 use crate::config::token::TokenSource;
 use crate::config::{CERT_TTL_DEFAULT, Config, ConfigError, host_name};
-use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
-use crate::server::data_dir::{DataDir, access_file, files, lineage_files};
+use crate::server::data_dir::archive::{IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
+use crate::server::data_dir::{DataDir, access_file, files};
 use crate::server::error::Error;
 use crate::server::init_probe::ResponderSlot;
 use quorate_certs::{
-    AgentName, CertsError, ClusterId, Date, Identity, IdentityDir, Issued, Joiner, OwnAuthority, Subject, Validity,
+    AgentName, CertsError, ClusterId, Date, Identity, Issued, Joiner, OwnAuthority, Subject, Validity,
 };
-use quorate_client::client::enrol::{self, EnrolError, Enrolment};
+use quorate_client::client::enrol::{EnrolError, Enrolment};
 use quorate_node::node::AccessFile;
 use quorate_protocol::log;
-use quorate_protocol::wire::enrol::{Applicant, NAMESAKE_PHRASE};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -177,8 +176,6 @@ fn outside_authority(path: PathBuf) -> Error {
     Error::Foreign { path, what, next: OUTSIDE_HINT }
 }
 
-const AUTHORITY_EXPIRED_HINT: &str =
-    "check the clock; if it is right, delete ca.key and run `quorate recover`, which creates a new authority";
 const OUTSIDE_HINT: &str = "start this agent as before, with --certs or --dev; for a new cluster, use an empty --data";
 
 /// Fails if the directory has a log. Its cluster would not know a new authority, or a new key for the same node.
@@ -206,29 +203,11 @@ fn refuse_departed(data: &Path) -> Result<(), Error> {
     })
 }
 
-/// Converts an error in `DATA/identity`, with the remedy for the cluster's own authority.
-pub(super) fn unusable(error: CertsError) -> Error {
-    let next = match &error {
-        CertsError::AuthorityExpired { .. } => AUTHORITY_EXPIRED_HINT,
-        _ if dir_to_enrol(&error).is_none() => return error.into(),
-        CertsError::Expired { .. } => "start the agent again",
-        _ => {
-            "if the other voters have a quorum, join again with an empty data directory on this machine and a token; if this is the only voter, delete its directory `identity` and run `quorate recover`"
-        }
-    };
-    let [what, _] = error.what_and_next();
-    Error::Enrolment { what, next: next.into(), is_temporary: matches!(error, CertsError::Expired { .. }) }
-}
-
 fn agent_name(config: &Config) -> Result<AgentName, Error> {
     let name = config.name.clone().or_else(host_name).ok_or_else(|| {
         ConfigError::new("--name is missing", "the name of this host cannot be that of an agent", "add --name NAME")
     })?;
     Ok(AgentName::new(&name).map_err(CertsError::from)?)
-}
-
-pub(super) fn lock_identity(data: &Path, certs: &Path) -> Result<IdentityDir, Error> {
-    IdentityDir::try_lock(certs)?.ok_or_else(|| Error::InUse { path: data.into() })
 }
 
 fn create_cluster(data: &Path, name: AgentName, cert_ttl: Duration) -> Result<(), Error> {
@@ -254,29 +233,6 @@ fn join(config: &Config, data: &DataDir, name: &AgentName, token: &TokenSource) 
         block_on(enrolment.join(ATTEMPT_TIMEOUT))?.map_err(|error| failure("cannot join", error))
     })?;
     log::info!("the token is not needed again");
-    Ok(())
-}
-
-/// Prepares the directory for an agent's first certificate, which `request` obtains.
-pub(super) fn enrol_agent(
-    dir: &DataDir,
-    name: &AgentName,
-    request: impl FnOnce(Arc<IdentityDir>, Applicant) -> Result<Identity, Error>,
-) -> Result<(), Error> {
-    let (data, node) = (dir.path(), dir.node()?.get());
-    // An interrupted `init` must not make this agent bootstrap.
-    signing_key::remove(data)?;
-    files::remove(data, INIT)?;
-    // The table of a previous authority would refuse the agents of the token's.
-    files::remove(data, ACCESS)?;
-    let identity_dir = lock_identity(data, &data.join(IDENTITY))?;
-    files::sync_dir(data).map_err(files::at("sync", data))?;
-    let is_namesake = lineage_files::is_namesake(data, node, name.as_str());
-    let result = request(identity_dir.into(), Applicant { node, is_namesake });
-    if !is_namesake && matches!(&result, Err(Error::Enrolment { what, .. }) if what.contains(NAMESAKE_PHRASE)) {
-        lineage_files::write_namesake(data, node, name.as_str());
-    }
-    log::info!("received a certificate of the cluster {}", result?.cluster());
     Ok(())
 }
 
@@ -340,17 +296,4 @@ fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity, toke
         Error::Enrolment { what, .. } => Error::Enrolment { what, next: next.into(), is_temporary },
         other => other,
     })
-}
-
-pub(super) fn failure(context: &str, error: EnrolError) -> Error {
-    let ([what, next], is_temporary) = (error.what_and_next(), error.is_temporary());
-    match error {
-        EnrolError::Files(CertsError::Io { path, doing, source }) => Error::Data { action: doing, path, source },
-        EnrolError::Files(error) => error.into(),
-        _ => Error::Enrolment { what: format!("{context}: {what}"), next, is_temporary },
-    }
-}
-
-pub(super) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> Result<T, Error> {
-    enrol::block_on(future).map_err(|source| Error::System { what: "a thread", source })
 }

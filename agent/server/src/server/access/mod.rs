@@ -4,6 +4,7 @@ pub(super) mod cluster_token;
 pub(super) mod enrolment;
 mod existing_cluster;
 pub(super) mod identity;
+mod identity_files;
 pub(super) mod identity_renewal;
 pub(super) mod policy;
 pub(super) mod rights;

@@ -15,6 +15,7 @@ pub(super) mod process;
 mod sd_notify;
 pub(super) mod shutdown;
 mod signals;
-pub(super) mod start_retry;
+mod start_retry;
 mod stored_state;
 mod supervisor;
+pub(super) mod wait_log;

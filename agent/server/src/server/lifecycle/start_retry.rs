@@ -3,8 +3,8 @@
 //!
 //! Errors that an operator must fix end the startup immediately.
 
-use super::sd_notify;
 use super::signals::{ReloadHook, SignalAction, Signals, reload_configuration};
+use super::wait_log::WaitLog;
 use crate::config::AgentOptions;
 use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::{Agent, Error, Extras};
@@ -22,8 +22,6 @@ pub(crate) type OptionsResolver = Arc<dyn Fn() -> Result<AgentOptions, Error> + 
 /// machine.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
-/// Interval at which the reason for waiting is logged again.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for a port that is in use. A stopping agent holds its port only briefly. Any other process is
 /// assumed to keep the port.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,23 +72,6 @@ pub(super) async fn start(
             () = tokio::time::sleep(backoff) => backoff = (backoff * 2).min(BACKOFF_MAX),
             action = signals.next() => if cancels_start(&action, hook, refusals) { return Ok(None) },
         }
-    }
-}
-
-/// The last reason for waiting that was logged, and when.
-#[derive(Default)]
-pub(in crate::server) struct WaitLog(Option<(String, Instant)>);
-
-impl WaitLog {
-    /// Reports why the agent cannot start yet, unless it has done so recently. Returns whether it has.
-    pub(in crate::server) fn report(&mut self, what: &str) -> bool {
-        let is_due = self.0.as_ref().is_none_or(|(last, at)| last != what || at.elapsed() >= LOG_INTERVAL);
-        if is_due {
-            log::warn!("the agent is waiting: {what}");
-            sd_notify::waiting(what);
-            self.0 = Some((what.to_owned(), Instant::now()));
-        }
-        is_due
     }
 }
 

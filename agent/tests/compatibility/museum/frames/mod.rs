@@ -140,15 +140,16 @@ const LEVEL_12: [&str; 20] = [
 ];
 /// Enum variants that no release knows. They need feature level 13. `Join` is sent only to a leader that offers
 /// `lineage` in its greeting, which no release does.
-const LEVEL_13: [&str; 10] = [
+const LEVEL_13: [&str; 11] = [
     "AddClusterToken",
-    "ClusterToken",
     "Control",
+    "DropLight",
     "Found",
     "Join",
     "Postpone",
     "Readmit",
     "Rebuild",
+    "RegisterLight",
     "Reload",
     "WantsTrim",
 ];

@@ -1,18 +1,19 @@
 //! Exchanges a cluster token for a certificate, at the join addresses that have proved the token.
 
 use super::inquiry::{Answer, Answers, Reply};
-use super::main_log_id;
 use crate::config::AgentOptions;
 use crate::config::token::TokenSource;
-use crate::server::access::identity::{block_on, enrol_agent, failure};
-use crate::server::data_dir::archive::{JOINING, discard_provisional_node};
+use crate::server::access::identity_files::{block_on, enrol_agent, failure};
+use crate::server::data_dir::archive::{JOINING, LOG, discard_provisional_node};
 use crate::server::data_dir::{DataDir, files};
 use crate::server::error::Error;
-use crate::server::lifecycle::start_retry::WaitLog;
+use crate::server::lifecycle::wait_log::WaitLog;
 use quorate_certs::{AgentName, CertsError, ClusterToken, Identity, IdentityDir, Joiner};
 use quorate_client::client::enrol::{EnrolError, Enrolment};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::wire::enrol::Applicant;
+use quorate_raft::wal::{self, OsDisk};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -130,4 +131,15 @@ fn why_no_member(answers: &Answers) -> Error {
 
 fn waiting(what: String, next: &str) -> Error {
     Error::Enrolment { what: format!("cannot join: {what}"), next: next.into(), is_temporary: true }
+}
+
+/// Returns the id of the main log in `data`. A log that cannot be read counts as one with an unknown id.
+pub(in crate::server) fn main_log_id(data: &Path) -> Option<[u8; 16]> {
+    let disk = OsDisk::open_to_look(data.join(LOG)).ok()?;
+    match wal::peek(&disk) {
+        Ok(meta) => meta.log_id,
+        Err(_) => {
+            wal::Disk::list(&disk).is_ok_and(|names| names.iter().any(|it| it.ends_with(".wal"))).then_some([0; 16])
+        }
+    }
 }

@@ -11,10 +11,10 @@ mod inquiry;
 mod join;
 mod watch;
 
-pub(in crate::server) use join::{enrol, join_instead};
+pub(in crate::server) use join::{enrol, join_instead, main_log_id};
 pub(in crate::server) use watch::{TokenFindings, Watch};
 
-use super::identity::{block_on, lock_identity, unusable};
+use super::identity_files::{block_on, lock_identity, unusable};
 use crate::config::token::TokenSource;
 use crate::config::{Config, ConfigError};
 use crate::server::data_dir::archive::{
@@ -28,7 +28,6 @@ use quorate_certs::{AgentName, ClusterToken, Identity, KeyHash, ProvisionalAutho
 use quorate_node::node::AccessFile;
 use quorate_protocol::levels::LEVEL_CLUSTER_TOKENS;
 use quorate_protocol::log;
-use quorate_raft::wal::{self, OsDisk};
 use std::path::Path;
 use std::time::Duration;
 
@@ -159,15 +158,4 @@ fn is_founding(data: &Path, identity: &Identity) -> bool {
 
 fn token_of(identity: &Identity, tokens: &TokenSource) -> Option<ClusterToken> {
     tokens.own_cluster_tokens().into_iter().find(|token| token.cluster() == identity.cluster())
-}
-
-/// Returns the id of the main log in `data`. A log that cannot be read counts as one with an unknown id.
-pub(super) fn main_log_id(data: &Path) -> Option<[u8; 16]> {
-    let disk = OsDisk::open_to_look(data.join(LOG)).ok()?;
-    match wal::peek(&disk) {
-        Ok(meta) => meta.log_id,
-        Err(_) => {
-            wal::Disk::list(&disk).is_ok_and(|names| names.iter().any(|it| it.ends_with(".wal"))).then_some([0; 16])
-        }
-    }
 }
