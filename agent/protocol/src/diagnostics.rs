@@ -90,9 +90,6 @@ pub struct AgentDiagnostics {
     pub level: LevelDiagnostics,
     /// The relevant autopilot settings.
     pub autopilot: AutopilotDiagnostics,
-    /// The ids of the cluster's valid cluster tokens that this agent does not have.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub lacking_tokens: Vec<String>,
 }
 
 /// The feature levels (cluster-wide format versions) that an agent supports and that its log uses.

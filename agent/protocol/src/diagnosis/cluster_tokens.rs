@@ -1,4 +1,6 @@
 //! The rule for a cluster token with which no machine can join, because no agent has it.
+//!
+//! Each agent with the log reports the valid tokens that it lacks, as problems whose text is the token's id.
 
 use super::case::CaseView;
 use super::{Cause, Finding};
@@ -8,8 +10,9 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let members = Vec::from_iter(view.in_same_log().filter(|diagnostics| diagnostics.raft.member));
     // An agent that has not answered may have the token.
     let Some(first) = members.first().filter(|_| view.silent.is_empty()) else { return };
-    for id in first.lacking_tokens.iter().filter(|id| members.iter().all(|it| it.lacking_tokens.contains(id))) {
-        let id = printable(id);
+    let lacking = first.problems.iter().filter(|problem| problem.code == Some(Cause::TokenNotHeld.code()));
+    for problem in lacking.filter(|problem| members.iter().all(|it| it.problems.contains(problem))) {
+        let id = printable(&problem.text);
         let finding = Finding::new(Cause::TokenNotHeld, id.clone(), format!("no agent has the cluster token {id}"))
             .evidence("a machine can join with a token only through an agent that has it too".to_owned())
             .next("add it to the --token-file of the agents at the join addresses")

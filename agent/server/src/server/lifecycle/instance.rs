@@ -441,6 +441,7 @@ fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Wat
         data: event_loop.data.clone(),
         hosts: boot.options.join.clone(),
         tokens: boot.tokens.clone().filter(|tokens| tokens.is_given() && tokens.get().is_none())?,
+        endpoint: event_loop.endpoint.clone(),
         is_founding: boot.founding.is_some(),
         log_id: event_loop.log_id.subscribe(),
         findings: event_loop.diagnostics.token_findings(),

@@ -43,6 +43,18 @@ pub(super) struct Answers {
 impl Answers {
     /// Asks each address of `hosts` with each of `tokens`. Returns when all have answered, or after `timeout`.
     pub(super) async fn collect(hosts: &[String], tokens: &[ClusterToken], timeout: Duration) -> Self {
+        Self::collect_except(&[], hosts, tokens, timeout).await
+    }
+
+    /// Like [`collect`](Self::collect), but does not ask the `skipped` addresses.
+    pub(super) async fn collect_except(
+        skipped: &[SocketAddr],
+        hosts: &[String],
+        tokens: &[ClusterToken],
+        timeout: Duration,
+    ) -> Self {
+        let canonical = |addr: &SocketAddr| (addr.ip().to_canonical(), addr.port());
+        let skipped = BTreeSet::from_iter(skipped.iter().map(canonical));
         let (deadline, mut answers) = (Instant::now() + timeout, Self::default());
         let mut lookups: JoinSet<_> = hosts.iter().cloned().map(resolve).collect();
         let mut inquiries = JoinSet::new();
@@ -51,7 +63,7 @@ impl Answers {
                 tokio::select! {
                     Some(Ok(resolved)) = lookups.join_next() => match resolved {
                         Ok(addrs) => {
-                            for addr in addrs {
+                            for addr in addrs.into_iter().filter(|addr| !skipped.contains(&canonical(addr))) {
                                 inquiries.extend(tokens.iter().map(|token| ask(addr, token.clone(), timeout)));
                             }
                         }

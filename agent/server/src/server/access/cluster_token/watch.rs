@@ -11,6 +11,7 @@ use quorate_node::bootstrap::Record;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::Problem;
 use quorate_protocol::log;
+use quorate_transport::Endpoint;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -45,6 +46,7 @@ pub(in crate::server) struct Watch {
     pub(in crate::server) data: PathBuf,
     pub(in crate::server) hosts: Vec<String>,
     pub(in crate::server) tokens: Arc<TokenSource>,
+    pub(in crate::server) endpoint: Endpoint,
     pub(in crate::server) is_founding: bool,
     pub(in crate::server) log_id: watch::Receiver<Option<[u8; 16]>>,
     pub(in crate::server) findings: TokenFindings,
@@ -94,14 +96,18 @@ impl Watch {
             interval = (interval * 2).min(FOUNDING_INTERVAL_MAX);
         }
         loop {
+            // The first wait lets the agent connect to its peers.
+            sleep(MEMBER_INTERVAL).await;
             // Only the few agents with the log ask, so a large fleet adds no load.
             let own = *self.log_id.borrow();
             if let Some(own) = own {
-                let answers = Answers::collect(&self.hosts, &self.tokens.own_cluster_tokens(), MEMBER_TIMEOUT).await;
+                // A member without the token would report the inquiry as a call from another cluster.
+                let peers = self.endpoint.peers().into_iter().flat_map(|it| [Some(it.remote), it.advertised]);
+                let (peers, tokens) = (Vec::from_iter(peers.flatten()), self.tokens.own_cluster_tokens());
+                let answers = Answers::collect_except(&peers, &self.hosts, &tokens, MEMBER_TIMEOUT).await;
                 let other = answers.logs().into_iter().find(|(log, _)| *log != own).map(|(_, addr)| addr);
                 *self.findings.0.lock().unwrap_or_else(PoisonError::into_inner) = other;
             }
-            sleep(MEMBER_INTERVAL).await;
         }
     }
 

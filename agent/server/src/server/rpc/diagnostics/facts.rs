@@ -307,7 +307,10 @@ impl DiagnosticsRecorder {
         let held = self.state().token.as_deref().map(TokenSource::cluster_tokens).unwrap_or_default();
         let listed = table.into_iter().flat_map(AccessTable::cluster_tokens).map(|token| token.id);
         let lacking = listed.filter(|id| held.iter().all(|token| token.key_hash().to_bytes() != id.0));
-        diagnostics.lacking_tokens = lacking.map(|id| id.to_string()).collect();
+        if diagnostics.raft.member {
+            let code = || Some(Cause::TokenNotHeld.code());
+            diagnostics.problems.extend(lacking.map(|id| Problem { code: code(), text: id.to_string() }));
+        }
         let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
         match table {
             Some(table) => diagnostics.problems.extend(access::reused_keys(table)),
