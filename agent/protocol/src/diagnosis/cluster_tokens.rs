@@ -4,7 +4,6 @@
 
 use super::case::CaseView;
 use super::{Cause, Finding};
-use crate::limits::printable;
 
 pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let members = Vec::from_iter(view.in_same_log().filter(|diagnostics| diagnostics.raft.member));
@@ -12,7 +11,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let Some(first) = members.first().filter(|_| view.silent.is_empty()) else { return };
     let lacking = first.problems.iter().filter(|problem| problem.code == Some(Cause::TokenNotHeld.code()));
     for problem in lacking.filter(|problem| members.iter().all(|it| it.problems.contains(problem))) {
-        let id = printable(&problem.text);
+        // The text goes into a command, and another agent has sent it.
+        let Ok(id) = hex::decode(&problem.text).map(hex::encode) else { continue };
         let finding = Finding::new(Cause::TokenNotHeld, id.clone(), format!("no agent has the cluster token {id}"))
             .evidence("a machine can join with a token only through an agent that has it too".to_owned())
             .next("add it to the --token-file of the agents at the join addresses")
