@@ -146,7 +146,8 @@ pub(in crate::server) fn refuse_unfounded(data: &Path) -> Result<(), Error> {
 
 /// Removes the provisional authority from the files of an agent that has renewed its certificate.
 pub(super) fn distrust_provisional(data: &Path, identity: &Identity) -> Result<(), Error> {
-    if identity.is_provisional() {
+    // A start normally needs no lock on the directory, which a command may hold.
+    if identity.is_provisional() || identity.roots().len() < 2 {
         return Ok(());
     }
     lock_identity(data, &data.join(IDENTITY))?.drop_provisional_authority().map_err(unusable)
