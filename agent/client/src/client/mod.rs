@@ -14,7 +14,6 @@ mod compaction;
 mod connect;
 mod connection;
 mod consumer;
-mod control;
 mod discovery;
 pub mod enrol;
 mod entries;

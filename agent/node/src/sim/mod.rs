@@ -94,7 +94,6 @@ mod checkpoints;
 mod churn;
 mod client;
 mod clock;
-mod cluster_token;
 mod compacting;
 mod consumer;
 mod convergence;

@@ -130,9 +130,9 @@ impl ShardCase {
         }
     }
 
-    /// Sets the number of agents that run and can hold shards.
+    /// Sets the number of agents that run.
     pub fn count_agents(&mut self, members: &[Member]) {
-        self.agents = members.iter().filter(|member| member.state == "alive" && !member.is_light()).count();
+        self.agents = members.iter().filter(|member| member.state == "alive").count();
     }
 
     /// Returns whether a shard has fewer replicas than its topic asks for, and is not getting another.

@@ -48,15 +48,8 @@ pub struct Credential {
 #[doc(hidden)]
 pub enum Detail {
     Key(IssuedKey),
-    JoinToken {
-        uses_left: u32,
-        cert_ttl_secs: u64,
-    },
+    JoinToken { uses_left: u32, cert_ttl_secs: u64 },
     ApiToken,
-    /// A join token for any number of agents. Needs feature level 13.
-    ClusterToken {
-        is_light: bool,
-    },
 }
 
 /// A key for which the cluster's own authority has signed a certificate.
@@ -74,12 +67,6 @@ pub struct IssuedKey {
     pub is_reused: bool,
     /// The node of an agent, once it is registered.
     pub node: Option<u64>,
-    /// Whether a light token has enrolled this key or a predecessor.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_light: bool,
-    /// Whether the key belongs to a light agent that was dropped from the registry, or that has lost its name.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_dropped: bool,
 }
 
 #[doc(hidden)]
@@ -100,15 +87,6 @@ impl Credential {
         self.owner.is_agent() && self.key().is_some()
     }
 
-    pub fn is_cluster_token(&self) -> bool {
-        matches!(self.detail, Detail::ClusterToken { .. })
-    }
-
-    /// Returns whether this is a token for light agents, or a key that such a token has enrolled.
-    pub fn is_light(&self) -> bool {
-        matches!(self.detail, Detail::ClusterToken { is_light: true } | Detail::Key(IssuedKey { is_light: true, .. }))
-    }
-
     pub(crate) fn is_used_up(&self) -> bool {
         matches!(self.detail, Detail::JoinToken { uses_left: 0, .. })
     }
@@ -116,7 +94,7 @@ impl Credential {
     pub(super) fn kind(&self) -> CredentialKind {
         match self.detail {
             Detail::Key(_) => CredentialKind::Key,
-            Detail::JoinToken { .. } | Detail::ClusterToken { .. } => CredentialKind::JoinToken,
+            Detail::JoinToken { .. } => CredentialKind::JoinToken,
             Detail::ApiToken => CredentialKind::ApiToken,
         }
     }
@@ -139,8 +117,6 @@ impl Credential {
             is_reused: self.key().is_some_and(|key| key.is_reused),
             generation: self.key().map(|key| key.generation),
             is_locked_out: false,
-            is_cluster_token: self.is_cluster_token(),
-            is_light: self.is_light(),
         }
         .build()
     }
@@ -178,8 +154,6 @@ impl Revocation {
             is_reused: false,
             generation: None,
             is_locked_out: false,
-            is_cluster_token: false,
-            is_light: false,
         }
         .build()
     }
@@ -230,8 +204,6 @@ impl Row {
                     is_reused: false,
                     generation: None,
                     is_locked_out: false,
-                    is_cluster_token: false,
-                    is_light: false,
                 }
                 .build(),
             ),

@@ -9,17 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub(super) enum Shown {
     /// The agent with this name enforces the table.
-    Table {
-        name: String,
-        table: AccessTable,
-        is_light: bool,
-    },
+    Table(String, AccessTable),
     Certificate(Certificate),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct AccessObservations {
-    /// The committed table, and its recent versions.
+    /// The committed table, and all its earlier versions.
     pub(super) table: AccessTable,
     pub(super) versions: BTreeMap<u64, AccessTable>,
     /// The committed feature level.

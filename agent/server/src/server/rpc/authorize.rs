@@ -161,7 +161,6 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 AccessRequest::Authority => (Role::Read, Target::Public),
                 AccessRequest::List { .. }
                 | AccessRequest::CreateToken(_)
-                | AccessRequest::AddClusterToken(_)
                 | AccessRequest::Revoke(_)
                 | AccessRequest::Rotate { .. }
                 | AccessRequest::Grant(_)
@@ -209,7 +208,6 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             }
             RequestKind::Event { .. }
             | RequestKind::Monitor { .. }
-            | RequestKind::Control { .. }
             | RequestKind::Autopilot { .. }
             | RequestKind::Query { .. }
             | RequestKind::QueryWithFailures { .. }
