@@ -146,7 +146,6 @@ mod tests {
     use super::*;
     use std::fs;
 
-    /// After a bit flip in either key file, the node id is unchanged and the file is repaired.
     #[test]
     fn held_node_key_is_restored_only_beside_its_log() {
         let dir = tempfile::tempdir().unwrap();
@@ -159,6 +158,7 @@ mod tests {
         assert!(!held.is_deleted());
     }
 
+    /// After a bit flip in either key file, the node id is unchanged and the file is repaired.
     #[test]
     fn node_key_survives_bit_flip_in_either_copy() {
         let dir = tempfile::tempdir().unwrap();
