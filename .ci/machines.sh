@@ -12,7 +12,8 @@ isolated() {
 commands_of() {
     awk '/^## /{on=0} /^## (Three machines|Replace or remove a machine|Quick start)/{on=1}
         on && /^```sh/{block=1; where="here"; next} /^```/{block=0}
-        on && block && /^# on /{where=($3 ~ /^10/ ? $3 " " $5 : "here"); next}
+        on && block && /^# on 10/{where=$0; gsub(/# on |,|and /, "", where); next}
+        on && block && /^# on /{where="here"; next}
         on && block && NF {print where "\t" $0}' "$@"
 }
 
@@ -42,7 +43,7 @@ start() { # machine, command line
         </dev/null >>"$home/m$n.log" 2>&1 &
     pid[$n]=$!
     # Commands for this machine need its own /run.
-    for try in $(seq 600); do [ "$(cat "/proc/$!/comm")" = quorate ] || [ "$(cat "/proc/$!/comm")" = script ] && break; sleep 0.05; done
+    for try in $(seq 600); do [ "$(cat "/proc/$!/comm")" = quorate ] && break; sleep 0.05; done
 }
 # Types a command on a machine, beside the agent that runs there.
 on() { local n=$1; shift; nsenter --target "${pid[$n]}" --mount --net "$@" </dev/null; }

@@ -92,8 +92,9 @@ spec:
             - --name=$(POD_NAME)
             - --data=/var/lib/quorate/data
             - --join=quorate:7373
+            - --expect=3
             - --api=0.0.0.0:7381 # EDIT: [::]:7381 if the pods have IPv6 addresses
-          # Holds QUORATE_TOKEN, with which a pod that has an empty volume gets a certificate for a key of its own.
+          # Holds QUORATE_TOKEN, with which the first pods found the cluster, and a pod with an empty volume joins it.
           envFrom:
             - secretRef:
                 name: quorate

@@ -116,3 +116,11 @@ pub(crate) fn may_have_issued(upper: &X509Certificate<'_>, lower: &X509Certifica
             .zip(authority_key_id)
             .is_none_or(|(subject_key_id, authority_key_id)| subject_key_id == authority_key_id)
 }
+
+/// The last second of the year 9998. Agents may wait for each other for any time, and with clocks that are not set.
+pub(crate) const PROVISIONAL_NOT_AFTER: i64 = 253_370_764_799;
+
+/// Returns whether `certificate` has the fixed expiry of the provisional authority and of what it signs.
+pub(crate) fn has_provisional_dates(certificate: &CertificateDer<'_>) -> bool {
+    not_after(certificate) == Some(Date::from_unix(PROVISIONAL_NOT_AFTER))
+}

@@ -17,7 +17,7 @@ pub(crate) fn dialling_config(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| CertsError::crypto("prepare TLS", e))?
         // Despite `dangerous()`, verification is not weakened: every verifier of this crate has webpki verify the
-        // chain, and adds checks.
+        // chain and adds checks, or pins the peer's key.
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(certified);

@@ -244,6 +244,12 @@ impl Identity {
         (if self.is_renewable { begin.plus_seconds(BACKDATE_SECONDS).min(end) } else { begin }, end)
     }
 
+    /// Returns whether the agent has signed this certificate itself, with a cluster token.
+    #[doc(hidden)]
+    pub fn is_provisional(&self) -> bool {
+        self.is_renewable && crate::certificates::has_provisional_dates(&self.chain[0])
+    }
+
     /// Returns the cluster that this identity belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.subject().cluster

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rcgen::KeyPair;
 
+use crate::certificates::has_provisional_dates;
 use crate::files::{self, Privacy, io_error};
 use crate::identity::Paths;
 use crate::pem::{certificates, keys, malformed};
@@ -93,6 +94,19 @@ impl IdentityDir {
             let _ = fs::remove_file(pending);
         }
         Ok(identity)
+    }
+
+    /// Removes the provisional authority from `ca.pem`, where an interrupted [`install`](Self::install) may have left it
+    /// beside its successor. Every holder of the cluster token has its key.
+    #[doc(hidden)]
+    pub fn drop_provisional_authority(&self) -> Result<(), CertsError> {
+        let path = Paths::of(&self.dir).ca;
+        let pem = fs::read(&path).map_err(|source| io_error(&path, "read", source))?;
+        let (dropped, kept): (Vec<_>, Vec<_>) = certificates(&path, &pem)?.into_iter().partition(has_provisional_dates);
+        if dropped.is_empty() || kept.is_empty() {
+            return Ok(());
+        }
+        files::write(&path, &path, Privacy::Public, crate::pem::write(&kept).as_bytes())
     }
 
     /// Returns the writes that replace the identity. The new key and authority are first added to the old ones, so the

@@ -5,16 +5,16 @@
 //!
 //! 1. the requester offers no protocol but [`JOIN_ALPN`],
 //! 2. the certificate has no subject alternative name, so that no code can read a principal from it, and
-//! 3. the policy lists the key.
+//! 3. the policy lists the key, or it is the join key of one of the agent's own cluster tokens and not revoked.
 //!
 //! Nothing else in that certificate is read, so its dates and its own signature do not matter. The requester accepts
-//! only an agent whose certificate chains to the token's authority or, for a renewal, to the one that it trusts.
+//! only an agent whose certificate chains to the token's authority or, for a renewal, to the one that it trusts. With
+//! a cluster token, it instead accepts only an agent that proves a key from that token.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rcgen::{CertificateParams, KeyPair};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -24,9 +24,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::anchors::Anchors;
 use crate::certificates::is_link;
 use crate::dialling::dialling_config;
+use crate::nameless::nameless;
 use crate::trust::{Expected, Trust};
 use crate::verifier::{Chain, Verifier};
-use crate::{CertsError, Date, Identity, JoinToken, KeyHash, KeyStatus, Policy, Principal, Refusal, Verdict, provider};
+use crate::{
+    CertsError, ClusterToken, Date, Identity, JoinToken, KeyHash, KeyStatus, Policy, Principal, Refusal, Verdict,
+};
 
 /// The ALPN protocol id for joining and renewal.
 pub const JOIN_ALPN: &[u8] = b"quorate-join/1";
@@ -42,6 +45,8 @@ pub(crate) fn admit(trust: &Trust, leaf: &[u8], intermediates: &[CertificateDer<
     match trust.joining_status(&key) {
         KeyStatus::Listed => Ok(key),
         KeyStatus::Revoked => Err(Refusal::Revoked),
+        // An agent without a table must be able to say that it has no cluster yet. Only the leader enrols.
+        KeyStatus::Unknown if trust.cluster_tokens().iter().any(|token| token.key_hash() == key) => Ok(key),
         KeyStatus::Unknown => Err(Refusal::UnknownKey),
     }
 }
@@ -73,6 +78,10 @@ impl ResolvesServerCert for Acceptor {
         if !is_joining {
             return Some(self.certified.clone());
         }
+        let is_named = |token: &ClusterToken| hello.server_name() == Some(token.server_name());
+        if let Some(token) = self.trust.cluster_tokens().into_iter().find(is_named) {
+            return Some(token.agent());
+        }
         // A token contains only the hash of the authority's key, so its holder needs the certificate.
         let chain = [self.certified.cert.as_slice(), self.trust.own_authorities().unwrap_or_default()].concat();
         Some(Arc::new(CertifiedKey::new(chain, self.certified.key.clone())))
@@ -92,12 +101,19 @@ enum TrustedAgents {
     Pinned(KeyHash),
     /// Agents of a known cluster.
     Known(Trust),
+    /// Agents that have this token.
+    Holding(ClusterToken),
 }
 
 impl Joiner {
     /// Proves the key of `token`, to agents of the authority that the token names.
     pub fn with_token(token: &JoinToken) -> Result<Self, CertsError> {
         Self::new(token.private_key(), TrustedAgents::Pinned(token.authority()))
+    }
+
+    /// Proves the join key of `token`, to agents that have the same token.
+    pub fn with_cluster_token(token: &ClusterToken) -> Self {
+        Self { nameless: Arc::new(token.joiner().into()), agents: TrustedAgents::Holding(token.clone()) }
     }
 
     /// Proves the key of `identity`, whose certificate may have expired, to agents of its cluster. An agent should pass
@@ -111,11 +127,16 @@ impl Joiner {
     }
 
     fn new(key: PrivateKeyDer<'static>, agents: TrustedAgents) -> Result<Self, CertsError> {
-        let failed = |e: &dyn fmt::Display| CertsError::crypto("prove a key", e);
-        let pair = KeyPair::try_from(&key).map_err(|e| failed(&e))?;
-        let certificate = CertificateParams::default().self_signed(&pair).map_err(|e| failed(&e))?;
-        let certified = CertifiedKey::from_der(vec![certificate.into()], key, &provider()).map_err(|e| failed(&e))?;
-        Ok(Self { nameless: Arc::new(certified.into()), agents })
+        Ok(Self { nameless: Arc::new(nameless(key)?.into()), agents })
+    }
+
+    /// Returns the TLS server name to connect to. Unless it selects a cluster token, it is a placeholder, because the
+    /// holder of a token does not know the cluster id.
+    pub fn server_name(&self) -> &str {
+        match &self.agents {
+            TrustedAgents::Holding(token) => token.server_name(),
+            TrustedAgents::Pinned(_) | TrustedAgents::Known(_) => "join.quorate.internal",
+        }
     }
 
     /// Builds the client configuration for one handshake. It ignores the server name.
@@ -134,6 +155,11 @@ impl TrustedAgents {
         let links: Vec<_> = others.iter().filter(|der| is_link(der)).cloned().collect();
         match self {
             Self::Known(trust) => trust.verify(leaf, &links, now, Expected::Agent),
+            // The signature of the handshake proves the key, so nothing else in the certificate matters.
+            Self::Holding(token) => match KeyHash::of_certificate(leaf) {
+                Some(key) if Some(key) == KeyHash::of_certificate(&token.agent().cert[0]) => Ok(()),
+                _ => Err(Refusal::OtherAuthority),
+            },
             Self::Pinned(pin) => {
                 // The agent may have forged everything in this anchor but its key, which must have signed the chain.
                 let anchor = others.iter().find(|der| KeyHash::of_certificate(der) == Some(*pin));

@@ -19,6 +19,8 @@ const CSR_BYTES_MAX: usize = 2_048;
 /// The DER of a P-256 SubjectPublicKeyInfo up to its coordinates, which are uncompressed (RFC 5480 §2).
 const P256_PREFIX: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00\x04";
+/// The DER of an Ed25519 SubjectPublicKeyInfo, up to the key (RFC 8410 §4).
+const ED25519_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 /// The SHA-256 hash of a public key's SubjectPublicKeyInfo, or of an API token's secret. Displayed in hexadecimal.
 ///
@@ -43,6 +45,12 @@ impl KeyHash {
         // Use the parser that also extracts the key for the handshake signature, so that both see the same key.
         let der = CertificateDer::from(certificate);
         EndEntityCert::try_from(&der).ok().map(|parsed| Self::digest(&parsed.subject_public_key_info()))
+    }
+
+    /// Returns the hash of an Ed25519 public key.
+    #[doc(hidden)]
+    pub fn of_ed25519(public: &[u8; 32]) -> Self {
+        Self::digest(&[ED25519_PREFIX, public].concat())
     }
 
     pub(crate) fn digest(bytes: &[u8]) -> Self {

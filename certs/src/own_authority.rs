@@ -104,9 +104,7 @@ impl OwnAuthority {
     pub fn successor(&self) -> Result<(Self, Vec<u8>), CertsError> {
         let validity = validity_after(&self.certificate);
         let successor = Self::generate(self.cluster, validity)?;
-        let mut link = params(self.cluster, validity)?;
-        link.use_authority_key_identifier_extension = true;
-        let link = self.sign_params(&link, successor.key.public())?;
+        let link = self.sign_params(&link_params(self.cluster, validity)?, successor.key.public())?;
         Ok((successor, link))
     }
 
@@ -132,7 +130,13 @@ fn validity_after(predecessor: &[u8]) -> Validity {
     Validity { not_before: own.not_before.min(not_before), not_after: own.not_after.max(not_after) }
 }
 
-fn params(cluster: ClusterId, validity: Validity) -> Result<CertificateParams, CertsError> {
+pub(crate) fn link_params(cluster: ClusterId, validity: Validity) -> Result<CertificateParams, CertsError> {
+    let mut link = params(cluster, validity)?;
+    link.use_authority_key_identifier_extension = true;
+    Ok(link)
+}
+
+pub(crate) fn params(cluster: ClusterId, validity: Validity) -> Result<CertificateParams, CertsError> {
     let name = format!("{OWN_AUTHORITY_PREFIX}{cluster}");
     let mut params = authority_params(Scope::Cluster(cluster), &name, validity)?;
     // RFC 5280 does not count links towards a path length, but Go does.

@@ -1,6 +1,6 @@
 //! The interface through which certificate verification consults the cluster's access table.
 
-use crate::{KeyHash, Principal};
+use crate::{ClusterToken, KeyHash, Principal};
 
 /// What the cluster knows about a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,4 +39,9 @@ pub trait Policy: Send + Sync {
 
     /// Returns whether `key` is listed as that of an agent, or of a join token for agents.
     fn is_for_agent(&self, key: &KeyHash) -> bool;
+
+    /// Returns the cluster tokens that this agent has, and proves to agents that join with them.
+    fn cluster_tokens(&self) -> Vec<ClusterToken> {
+        Vec::new()
+    }
 }

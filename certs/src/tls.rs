@@ -60,11 +60,12 @@ impl Tls {
 
     /// Builds the server configuration for one handshake, offering `alpns` in order of preference.
     ///
-    /// [`JOIN_ALPN`] is offered only if the policy has authorities. A configuration that offers it must not be used for
+    /// [`JOIN_ALPN`] is offered only if the policy has authorities or cluster tokens. A configuration that offers it must not be used for
     /// a second handshake, and the caller must pass the peer's chain to [`joining_key`](Self::joining_key) if that
     /// protocol is negotiated.
     pub fn server(&self, alpns: &[&[u8]], verdict: &Verdict) -> Result<rustls::ServerConfig, CertsError> {
-        let offers_joining = alpns.contains(&JOIN_ALPN) && self.trust.own_authorities().is_some();
+        let has_joiners = || self.trust.own_authorities().is_some() || !self.trust.cluster_tokens().is_empty();
+        let offers_joining = alpns.contains(&JOIN_ALPN) && has_joiners();
         let acceptor = offers_joining.then(|| Arc::new(Acceptor::new(self.certified.clone(), self.trust.clone())));
         let resolver: Arc<dyn ResolvesServerCert> = match &acceptor {
             Some(acceptor) => acceptor.clone(),

@@ -22,7 +22,7 @@ use crate::{CertsError, ClusterId, KeyHash};
 
 const JOIN_PREFIX: &str = "qj1_";
 const API_PREFIX: &str = "qa1_";
-const CHECKSUM_BYTES: usize = 4;
+pub(crate) const CHECKSUM_BYTES: usize = 4;
 /// The random part of a seed that names a cluster. Its 192 bits exceed the 128-bit strength of Ed25519.
 const SEED_RANDOM_BYTES: usize = 24;
 const CLUSTER_MARKER: &[u8] = b"QCL1";
@@ -30,8 +30,6 @@ const CLUSTER_PREFIX_BYTES: usize = 4;
 const API_ID_BYTES: usize = 8;
 /// The DER of an Ed25519 private key in PKCS #8, up to the seed (RFC 8410 §7).
 const ED25519_PRIVATE_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// The DER of an Ed25519 SubjectPublicKeyInfo, up to the key (RFC 8410 §4).
-const ED25519_PUBLIC_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 /// The reason why a text is not a token. The message never quotes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -129,7 +127,7 @@ impl JoinToken {
 
     fn new(seed: [u8; 32], authority: KeyHash) -> Option<Self> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
-        let key = KeyHash::digest(&[ED25519_PUBLIC_PREFIX, pair.public_key().as_ref()].concat());
+        let key = KeyHash::of_ed25519(pair.public_key().as_ref().try_into().ok()?);
         Some(Self { seed, authority, key })
     }
 
@@ -150,7 +148,7 @@ impl JoinToken {
     }
 
     pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {
-        PrivatePkcs8KeyDer::from([ED25519_PRIVATE_PREFIX, &self.seed[..]].concat()).into()
+        ed25519_key(&self.seed)
     }
 }
 
@@ -223,9 +221,18 @@ impl fmt::Debug for ApiToken {
     }
 }
 
+/// Returns `text` without surrounding whitespace and a byte order mark.
+pub(crate) fn trimmed(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+}
+
+pub(crate) fn ed25519_key(seed: &[u8; 32]) -> PrivateKeyDer<'static> {
+    PrivatePkcs8KeyDer::from([ED25519_PRIVATE_PREFIX, seed].concat()).into()
+}
+
 /// Returns the `length` bytes that follow `prefix` in `text`.
-fn body<'a>(text: &'a str, prefix: &'static str, length: usize) -> Result<&'a [u8], TokenError> {
-    let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+pub(crate) fn body<'a>(text: &'a str, prefix: &'static str, length: usize) -> Result<&'a [u8], TokenError> {
+    let text = trimmed(text);
     match text.strip_prefix(prefix) {
         Some(body) if !body.is_ascii() => Err(TokenError::Damaged),
         Some(body) if body.len() == length => Ok(body.as_bytes()),
@@ -237,13 +244,13 @@ fn body<'a>(text: &'a str, prefix: &'static str, length: usize) -> Result<&'a [u
     }
 }
 
-fn decode<const N: usize>(digits: &[u8]) -> Result<[u8; N], TokenError> {
+pub(crate) fn decode<const N: usize>(digits: &[u8]) -> Result<[u8; N], TokenError> {
     let mut bytes = [0; N];
     hex::decode_to_slice(digits, &mut bytes).map_err(|_| TokenError::Damaged)?;
     Ok(bytes)
 }
 
-fn checksum(body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+pub(crate) fn checksum(body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let [a, b, c, d, ..] = KeyHash::digest(body).to_bytes();
     [a, b, c, d]
 }

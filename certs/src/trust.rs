@@ -6,7 +6,7 @@ use rustls_pki_types::CertificateDer;
 use webpki::KeyUsage;
 
 use crate::anchors::Anchors;
-use crate::{ClusterId, Date, KeyHash, KeyStatus, Peer, Policy, Principal, Refusal, SubjectError};
+use crate::{ClusterId, ClusterToken, Date, KeyHash, KeyStatus, Peer, Policy, Principal, Refusal, SubjectError};
 
 /// What a peer must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,10 @@ impl Trust {
 
     pub(crate) fn joining_status(&self, key: &KeyHash) -> KeyStatus {
         self.policy.as_ref().map_or(KeyStatus::Unknown, |policy| policy.joining_status(key))
+    }
+
+    pub(crate) fn cluster_tokens(&self) -> Vec<ClusterToken> {
+        self.policy.as_ref().map(|policy| policy.cluster_tokens()).unwrap_or_default()
     }
 
     pub(crate) fn is_for_agent(&self, key: &KeyHash) -> bool {

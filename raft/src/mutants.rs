@@ -545,6 +545,16 @@ mutants! {
     ExpiredCredentialsRemoved,
     /// Revoking a key spares the keys that it was renewed from or to.
     RenewalsNotRevoked,
+    /// The founding lists only the keys of the founders that are connected to the leader.
+    AbsentFounderNotListed,
+    /// The leader registers and adds agents while the provisional authority is open.
+    MembersChangeWhileFounding,
+    /// The founding makes no rotation due, so certificates from the token stay valid.
+    ProvisionalAuthorityKept,
+    /// An agent with a cluster token treats a refusal at a join address like silence.
+    RefusalIsSilence,
+    /// A rotation voids the cluster tokens.
+    RotationVoidsClusterTokens,
 
     // Deliberate bugs in the bootstrap protocol (`agent/node/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.

@@ -18,9 +18,6 @@ pub const REQUEST_BYTES_MAX: usize = 4 * 1024;
 /// Maximum size of a response, in bytes.
 pub const RESPONSE_BYTES_MAX: usize = 32 * 1024;
 
-/// The TLS server name. It is a placeholder, because the holder of a token does not know the cluster id.
-const SERVER_NAME: &str = "join.quorate.internal";
-
 /// Makes one attempt to send `request` to the agent at `addr`, from an ephemeral UDP port, and returns the response.
 /// Must be called inside a tokio runtime.
 ///
@@ -43,7 +40,7 @@ pub async fn request(addr: SocketAddr, joiner: &Joiner, request: Bytes, timeout:
     let tls = joiner.client(&verdict).map_err(|e| local(e.to_string()))?;
     let dialler = Dialler::on_ephemeral_port(&limits, None).map_err(|e| local(e.to_string()))?;
     let (started, waited) = (tokio::time::Instant::now(), timeout.min(limits.dial_deadline));
-    let connecting = dialler.connect(addr, (tls, SERVER_NAME), &verdict, &refusal);
+    let connecting = dialler.connect(addr, (tls, joiner.server_name()), &verdict, &refusal);
     let conn = tokio::time::timeout(waited, connecting).await.map_err(|_| DialError::NoAnswer { addr, waited })??;
     let response = tokio::time::timeout(timeout.saturating_sub(started.elapsed()), exchange(&conn, &request)).await;
     let response = match response {

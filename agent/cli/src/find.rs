@@ -11,7 +11,6 @@ use quorate_client::client::{Class, Client, ClientError, ConnectOptions, Repeat}
 use quorate_protocol::access::team_of;
 use quorate_protocol::api::{Code, Effect, Reason};
 use quorate_protocol::limits::printable;
-use quorate_server::config::addresses;
 use quorate_server::config::issued;
 use quorate_server::config::{is_loopback, reject_wrong_certs_path};
 use quorate_server::descriptor::{self, Descriptor};
@@ -109,7 +108,7 @@ fn listens_at(agent: &Descriptor, addr: &str) -> bool {
     let is_same = |found: SocketAddr| agent.addr.parse() == Ok(found);
     agent.addr == addr
         || agent.advertise.as_deref() == Some(addr)
-        || (is_loopback(addr) && addresses::resolve_host(addr).is_ok_and(|mut found| found.any(is_same)))
+        || (is_loopback(addr) && quorate_client::resolver::resolve_host(addr).is_ok_and(|mut found| found.any(is_same)))
 }
 
 /// Polls for local agents until one satisfies `is_target`. Waits up to `--timeout` while an agent is starting,

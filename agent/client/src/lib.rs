@@ -9,6 +9,7 @@ pub mod client;
 pub mod id_map;
 pub mod mutex;
 pub mod named_file;
+pub mod resolver;
 pub mod state;
 #[cfg(feature = "trust")]
 pub mod trust;

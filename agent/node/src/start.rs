@@ -42,6 +42,8 @@ pub struct PersistedState {
     pub shards: ShardBoot,
     pub access: AccessFile,
     pub lineage: StoredLineage,
+    /// Whether the agent is configured as a light agent.
+    pub is_light: bool,
 }
 
 impl RecoveredStorage {
@@ -72,10 +74,10 @@ impl RecoveredStorage {
         options: Options,
         now: Now,
     ) -> Result<(Node, Writer, Reader), quorate_membership::Error> {
-        let PersistedState { known, tags, record, facts, shards, access, lineage } = remembered;
+        let PersistedState { known, tags, record, facts, shards, access, lineage, is_light } = remembered;
         let (OpenedShard { boot, measured, is_unconfirmed }, writer, reader) = self.into_shard();
         let boot = Boot { known, tags, record, facts, ..boot };
-        let mut node = Node::restore_with(options, boot, measured, (shards, access), lineage, now)?;
+        let mut node = Node::restore_with(options, boot, measured, (shards, access), lineage, is_light, now)?;
         if is_unconfirmed {
             node.resume_unconfirmed_state();
         }

@@ -136,6 +136,8 @@ pub const LEVEL_APPENDED_FACTS: u32 = 12;
 
 /// Agents understand a peer's counts of failures and graceful stops.
 pub const LEVEL_STABILITY_REPORTS: u32 = 13;
+/// A client can make an agent join others, or reload its configuration.
+pub const LEVEL_CONTROL: u32 = 13;
 /// Agents do not return a shard to a preferred leader that has a broken link.
 pub const LEVEL_BROKEN_LINKS: u32 = 13;
 /// A member can request a trim point at the end of a segment, which need not precede a checkpoint marker.
@@ -146,6 +148,10 @@ pub const LEVEL_POSTPONED_ROUNDS: u32 = 13;
 pub const LEVEL_STORED_OFFSETS: u32 = 13;
 /// An agent can get a shard again after it has lost its replica.
 pub const LEVEL_REBUILDS: u32 = 13;
+/// The access table lists cluster tokens, and agents can found a cluster with one.
+pub const LEVEL_CLUSTER_TOKENS: u32 = 13;
+/// The registry lists light agents, and drops those that stay away.
+pub const LEVEL_LIGHT_AGENTS: u32 = 13;
 
 /// The position of the level within the feature bits of a handshake.
 const SHIFT: u32 = 8;

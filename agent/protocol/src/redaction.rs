@@ -1,7 +1,7 @@
 //! Keeps tokens out of messages.
 
-/// The beginnings of join tokens and API tokens.
-const PREFIXES: [&str; 2] = ["qj1_", "qa1_"];
+/// The beginnings of join tokens, API tokens and both kinds of cluster token.
+pub const PREFIXES: [&str; 4] = ["qj1_", "qa1_", "qs1_", "ql1_"];
 /// A prefix that is followed by fewer digits is not taken for a token.
 const SECRET_DIGITS_MIN: usize = 16;
 

@@ -7,10 +7,13 @@ pub mod addresses;
 pub mod api;
 mod bounds;
 pub(crate) mod checks;
+pub mod directory;
 mod file;
 mod handlers;
+pub mod interface;
 pub mod issued;
 pub mod keys;
+pub(crate) mod local_address;
 mod options;
 pub mod paths;
 mod services;
@@ -98,10 +101,19 @@ pub struct Config {
     /// The UDP address to listen on.
     #[serde(deserialize_with = "addresses::deserialize_socket")]
     pub bind: SocketAddr,
+    /// An interface or a subnet, such as `eth0` or `10.0.0.0/8`, whose address on this machine replaces that of `bind`.
+    /// `:PORT` may follow. In a file, write it as the value of `bind`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bind_interface: Option<String>,
     /// The `HOST:PORT` at which other agents reach this one. Defaults to this agent's source address, as observed by a
     /// seed (an agent that this one joins through).
     pub advertise: Option<String>,
-    /// Seed addresses (`HOST:PORT`) of existing members to join.
+    /// Like `bind_interface`, instead of `advertise`. The port defaults to that of `bind`. The agent follows a change of
+    /// the address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advertise_interface: Option<String>,
+    /// Seed addresses of existing members to join: `HOST:PORT`, `HOST` with the default port, or `srv:NAME` for the
+    /// targets of SRV records.
     #[serde(deserialize_with = "addresses::deserialize_list")]
     pub join: Vec<String>,
     /// Whether to bootstrap a new cluster if no seed responds. Ignored if the data directory already contains a log.
@@ -118,6 +130,8 @@ pub struct Config {
     /// A file with a join token, which is exchanged for a certificate at one of the `join` addresses. Ignored if the
     /// agent already has a certificate.
     pub token_file: Option<PathBuf>,
+    /// Whether this is a light agent: a member that never stores a log or a shard, votes or gets the signing key.
+    pub light: bool,
     /// The directory with `ca.pem`, `cert.pem` and `key.pem`. Not needed in a cluster with its own authority.
     pub certs: Option<PathBuf>,
     /// A log filter: `info`, or e.g. `info,quorate::server=debug`.
@@ -191,22 +205,22 @@ pub struct Config {
     pub tags: BTreeMap<String, String>,
 }
 
-/// The former name of the `profile` key, which is still accepted.
-const PROFILE_LEGACY_KEY: &str = "gossip_profile";
-
 impl Default for Config {
     fn default() -> Self {
         Self {
             name: None,
             data: None,
             bind: SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, PORT_DEFAULT)),
+            bind_interface: None,
             advertise: None,
+            advertise_interface: None,
             join: Vec::new(),
             bootstrap: false,
             expect: 0,
             init: false,
             cert_ttl: None,
             token_file: None,
+            light: false,
             certs: None,
             log: "info".into(),
             log_format: LogFormat::Text,

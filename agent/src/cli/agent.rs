@@ -8,17 +8,21 @@ use super::output::{CliError, Exit, Format, Ui};
 use super::starting::StartupMarker;
 use super::unquoted::unquoted;
 use super::{Global, address, dev, logging, next_machine, switch};
+use AddressOrInterface::{Address, Interface};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
+use quorate_protocol::api::control::ReloadReport;
 use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::quotes;
 use quorate_protocol::tag_list;
 use quorate_server::config::addresses::{self, Addresses};
+use quorate_server::config::directory::{self, Contents};
 use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
 use quorate_server::config::{
-    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, keys, paths,
+    AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, interface, keys, paths,
 };
 use quorate_server::server::{self, Error, Extras};
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,11 +30,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// The settings that a running agent can change.
+const RELOADED_KEYS: [&str; 3] = ["handler", "log", "service"];
+
 /// Arguments of `quorate agent`. Other settings are only available in the configuration file.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AgentArgs {
-    /// The configuration file; flags and environment variables take precedence over it
-    #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
+    /// The configuration file, or a directory of files *.toml; flags and environment variables take precedence
+    #[arg(long, env = "QUORATE_CONFIG", value_name = "PATH")]
     config: Option<PathBuf>,
     /// Validate the settings and certificates, and exit; changes nothing, and works while the agent runs
     #[arg(long)]
@@ -41,14 +48,16 @@ pub(crate) struct AgentArgs {
     /// The data directory, which holds the log and the node key; required without --dev
     #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The UDP address to listen on [default: [::]:7373]
-    #[arg(long, env = "QUORATE_BIND", value_name = "ADDR", value_parser = unquoted(addresses::socket))]
-    bind: Option<SocketAddr>,
-    /// The address at which other agents reach this one [default: the address that they observe]
-    #[arg(long, env = "QUORATE_ADVERTISE", value_name = "HOST:PORT", value_parser = unquoted(address))]
-    advertise: Option<String>,
-    /// Comma-separated addresses of agents to join. A host name expands to all its addresses; the agent skips its own
-    #[arg(long, env = "QUORATE_JOIN", value_name = "HOST:PORT", value_parser = unquoted(str::parse::<Addresses>))]
+    /// The UDP address to listen on, or an interface or a subnet: eth0, eth0:7373, 10.0.0.0/8 [default: [::]:7373]
+    #[arg(long, env = "QUORATE_BIND", value_name = "ADDR", value_parser = unquoted(bind))]
+    bind: Option<AddressOrInterface<SocketAddr>>,
+    /// The HOST:PORT at which other agents reach this one, or an interface or a subnet: eth0, 10.0.0.0/8 [default: the
+    /// address that they observe]
+    #[arg(long, env = "QUORATE_ADVERTISE", value_name = "ADDR", value_parser = unquoted(advertise))]
+    advertise: Option<AddressOrInterface<String>>,
+    /// Comma-separated agents to join: HOST with port 7373, HOST:PORT, or srv:NAME for SRV records. A name expands to all
+    /// its addresses; the agent skips its own
+    #[arg(long, env = "QUORATE_JOIN", value_name = "ADDR", value_parser = unquoted(Addresses::to_join))]
     join: Vec<Addresses>,
     /// Bootstrap a new cluster if no agent responds at the --join addresses; ignored once the agent has a log
     #[arg(long, env = "QUORATE_BOOTSTRAP", optional_switch())]
@@ -68,6 +77,9 @@ pub(crate) struct AgentArgs {
     /// token in the variable QUORATE_TOKEN]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Join as a light agent, which never stores a log or a shard, votes or gets the signing key
+    #[arg(long, env = "QUORATE_LIGHT", optional_switch())]
+    light: Option<bool>,
     /// A tag visible to all members, or several separated by commas; may be repeated. Write a comma in a value as \,
     #[arg(long, env = "QUORATE_TAG", value_name = "KEY=VALUE", value_parser = tag_list::parse)]
     tag: Vec<tag_list::TagList>,
@@ -155,6 +167,28 @@ pub(crate) struct AgentArgs {
     pub(super) environment: warnings::Environment,
 }
 
+/// The value of `--bind` or `--advertise`.
+#[derive(Clone, Debug)]
+enum AddressOrInterface<T> {
+    Address(T),
+    /// An interface or a subnet.
+    Interface(String),
+}
+
+fn bind(text: &str) -> Result<AddressOrInterface<SocketAddr>, String> {
+    match interface::is_selected_by_bind(text)? {
+        true => Ok(Interface(text.into())),
+        false => addresses::socket(text).map(Address),
+    }
+}
+
+fn advertise(text: &str) -> Result<AddressOrInterface<String>, String> {
+    match interface::is_selected_by_advertise(text)? {
+        true => Ok(Interface(text.into())),
+        false => address(text).map(Address),
+    }
+}
+
 trait OptionalSwitch {
     /// Accepts both `--flag` and `--flag=false`, so that the flag can override the file in either direction.
     fn optional_switch(self) -> Self;
@@ -209,10 +243,10 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         let _ = level.set("warn");
     }
     args.environment.near_misses.iter().chain(&warnings).for_each(|warning| tracing::warn!("{warning}"));
-    if config.cert_ttl.is_some() && !config.init {
-        tracing::warn!("--cert-ttl has no effect without --init");
-    }
     let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
+    if config.cert_ttl.is_some() && !config.init && (config.expect == 0 || !token.is_given()) {
+        tracing::warn!("--cert-ttl has no effect without --init, or a cluster token and --expect");
+    }
     if args.check {
         return check(config, &token, &Ui::new(global.format));
     }
@@ -224,28 +258,32 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         config.profile = profile.into();
     }
     let reload_args = (global.clone(), args.clone());
-    let current_level = std::sync::Mutex::new(config.log.clone());
+    let applied = RefCell::new(initial.clone());
     let extras = Extras::from_config(&config, &token);
     let (handlers, services) = (extras.handlers.clone(), extras.services.clone());
     let reload = move || {
         let (config, warnings) = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        for key in keys::changed(&initial, &config).iter().filter(|key| !["log", "handler", "service"].contains(key)) {
+        let mut needs_restart = keys::changed(&initial, &config);
+        needs_restart.retain(|key| !RELOADED_KEYS.contains(key));
+        for key in &needs_restart {
             tracing::warn!("the change of `{key}` takes effect only after a restart");
         }
-        let mut current_level = current_level.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        // This can fail, and a refused reload must change nothing.
-        if *current_level != config.log {
+        let mut changed = keys::changed(&applied.borrow(), &config);
+        changed.retain(|key| RELOADED_KEYS.contains(key));
+        let old_level = applied.borrow().log.clone();
+        let message = if old_level == config.log {
+            format!("the log level stays {old_level}")
+        } else {
+            // This can fail, and a refused reload must change nothing.
             level.set(&config.log)?;
-        }
-        handlers.set(config.handler);
-        services.set(config.service);
-        if *current_level == config.log {
-            return Ok(format!("the log level stays {}", config.log));
-        }
-        let message = format!("the log level changes from {} to {}", *current_level, config.log);
-        *current_level = config.log;
-        Ok(message)
+            format!("the log level changes from {old_level} to {}", config.log)
+        };
+        handlers.set(config.handler.clone());
+        services.set(config.service.clone());
+        applied.replace(config);
+        let [changed, needs_restart] = [changed, needs_restart].map(|keys| keys.into_iter().map(Into::into).collect());
+        Ok((message, ReloadReport { changed, needs_restart, warnings, errors: Vec::new() }))
     };
     let port = home.as_ref().and_then(|home| home.port.clone());
     let is_new_cluster = Arc::new(AtomicBool::new(false));
@@ -268,8 +306,7 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         logging::set_agent_name(&options.name);
         Ok(options)
     };
-    let hooks = AgentHooks { reload: Box::new(reload) };
-    let result = server::run_resolved(Arc::new(options), &hooks, &extras, |reason| describe(Some(reason)), started);
+    let result = server::run_resolved(Arc::new(options), &reload, &extras, |reason| describe(Some(reason)), started);
     drop(home);
     result.map_err(|error| agent_error(&error))
 }
@@ -290,13 +327,21 @@ fn check(mut config: Config, token: &Arc<TokenSource>, ui: &Ui) -> Result<(), Cl
 
 /// Builds the configuration and its warnings. Flags override the environment (clap does this), which overrides the file.
 fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), ConfigError> {
-    let (file, text) = args.config.as_deref().map(load).transpose()?.unwrap_or_default();
+    let (file, contents) = args.config.as_deref().map(load).transpose()?.unwrap_or_default();
     let mut config = file.clone();
     let args = args.clone();
     config.name = args.name.or(config.name);
     config.data = args.data.or(config.data);
-    config.bind = args.bind.unwrap_or(config.bind);
-    config.advertise = args.advertise.or(config.advertise);
+    (config.bind, config.bind_interface) = match args.bind {
+        Some(Address(addr)) => (addr, None),
+        Some(Interface(text)) => (Config::default().bind, Some(text)),
+        None => (config.bind, config.bind_interface),
+    };
+    (config.advertise, config.advertise_interface) = match args.advertise {
+        Some(Address(address)) => (Some(address), None),
+        Some(Interface(text)) => (None, Some(text)),
+        None => (config.advertise, config.advertise_interface),
+    };
     if !args.join.is_empty() {
         config.join = args.join.into_iter().flatten().collect();
     }
@@ -305,6 +350,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.init = args.init.unwrap_or(config.init);
     config.cert_ttl = args.cert_ttl.or(config.cert_ttl);
     config.token_file = args.token_file.or(config.token_file);
+    config.light = args.light.unwrap_or(config.light);
     config.dev = args.dev.unwrap_or(config.dev);
     config.certs = global.certs.clone().or(config.certs);
     if !args.event_handler.is_empty() {
@@ -340,15 +386,16 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     };
     config.profile = args.profile.map_or(config.profile, GossipProfile::from);
     config.check()?;
-    let warnings = args.environment.file_warnings(&text, &file, &config);
+    let mut warnings = contents.warnings;
+    warnings.extend(args.environment.file_warnings(&contents.sources, &file, &config));
     Ok((config, warnings))
 }
 
 /// Loads the configuration file and expands the paths in it. Unlike command-line arguments, these paths have not been
-/// expanded by a shell. Also returns the text, because the file may be a pipe, which cannot be read again.
-fn load(path: &Path) -> Result<(Config, String), ConfigError> {
-    let text = Config::read(path)?;
-    let mut config = Config::parse(&text, &path.display().to_string())?;
+/// expanded by a shell. Also returns the texts, because the file may be a pipe, which cannot be read again.
+fn load(path: &Path) -> Result<(Config, Contents), ConfigError> {
+    let contents = directory::read(path)?;
+    let mut config = Config::merge(&contents.sources)?;
     let paths = [
         ("data", &mut config.data),
         ("certs", &mut config.certs),
@@ -362,7 +409,7 @@ fn load(path: &Path) -> Result<(Config, String), ConfigError> {
             *configured = paths::expand_path(configured.as_os_str()).map_err(refused)?;
         }
     }
-    Ok((config, text))
+    Ok((config, contents))
 }
 
 /// Returns whether a command line that failed to parse (`args`) was meant to start an agent with JSON log output.
@@ -383,8 +430,8 @@ pub(super) fn logs_json(args: &[OsString], commands: &clap::Command) -> bool {
 }
 
 /// Returns whether a rejected configuration file asks for JSON logs. Works even if the file is not valid TOML.
-fn wants_json(file: &Path) -> bool {
-    let text = if file.is_file() { std::fs::read(file).unwrap_or_default() } else { Vec::new() };
+fn wants_json(path: &Path) -> bool {
+    let text = directory::files(path).iter().flat_map(std::fs::read).collect::<Vec<_>>().join(&b'\n');
     let log_format_of =
         |line: &str| Some(line.trim_start().strip_prefix("log_format")?.split('#').next()?.to_ascii_lowercase());
     String::from_utf8_lossy(&text).lines().filter_map(log_format_of).any(|format| format.contains("json"))
@@ -392,8 +439,8 @@ fn wants_json(file: &Path) -> bool {
 
 /// Converts a configuration error into a CLI error. Two causes may be temporary: a transient disk error, and a network
 /// interface that does not exist yet. They get the generic exit code, so that a supervisor may restart the agent.
-fn config_error(error: ConfigError, file: Option<&Path>) -> CliError {
-    let is_transient = file.filter(|path| path.is_file()).is_some_and(|path| match std::fs::read(path) {
+fn config_error(error: ConfigError, path: Option<&Path>) -> CliError {
+    let is_transient = path.into_iter().flat_map(directory::files).any(|file| match std::fs::read(file) {
         Ok(text) => Config::lacks_interface(&String::from_utf8_lossy(&text)),
         Err(error) => !server::needs_operator(&error),
     });

@@ -9,9 +9,7 @@ mod renewal;
 use super::output::{CliError, Exit, Ui};
 use authority::{authority, certs_error};
 use quorate_certs::{AgentName, ClusterId, Identity, Subject, Validity};
-use quorate_server::config::{
-    Config, ConfigError, GossipProfile, PORT_DEFAULT, SEEDS_MAX, addresses, host_name, is_loopback,
-};
+use quorate_server::config::{Config, ConfigError, GossipProfile, PORT_DEFAULT, SEEDS_MAX, host_name, is_loopback};
 use quorate_server::descriptor::{self, Descriptor};
 use quorate_server::server;
 use quorate_server::server::dev::{IDENTITY_DIR, has_identity, temporary_dir};
@@ -37,6 +35,7 @@ pub(crate) struct DevHome {
 
 /// Rejects the settings that conflict with `--dev`. Writes no file.
 pub(super) fn validate(config: &mut Config) -> Result<(), CliError> {
+    *config = config.with_addresses()?;
     require_loopback(config)?;
     if config.certs.is_some() {
         let why = "--dev makes its own certificates";
@@ -234,7 +233,8 @@ fn cluster_at(seeds: &[String]) -> Result<Result<ClusterId, String>, CliError> {
     let found = descriptor::find();
     let mut problem = None;
     for seed in seeds {
-        let addresses: Vec<SocketAddr> = addresses::resolve_host(seed).map(Iterator::collect).unwrap_or_default();
+        let addresses: Vec<SocketAddr> =
+            quorate_client::resolver::resolve_host(seed).map(Iterator::collect).unwrap_or_default();
         // All dev agents listen on loopback, so `[::1]:7373` and `localhost:7373` also match an agent at
         // 127.0.0.1:7373.
         let is_same = |a: &SocketAddr, b: SocketAddr| {

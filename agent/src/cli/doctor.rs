@@ -49,7 +49,7 @@ pub(crate) struct DoctorArgs {
     #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
     /// Another address to query if the agent does not respond; may be repeated
-    #[arg(long, env = "QUORATE_JOIN", value_name = "HOST:PORT", value_parser = super::unquoted::unquoted(str::parse::<Addresses>))]
+    #[arg(long, env = "QUORATE_JOIN", value_name = "ADDR", value_parser = super::unquoted::unquoted(Addresses::to_join))]
     join: Vec<Addresses>,
     /// With --data: check every checksum of the main log and the shards; this reads them completely
     #[arg(long, env = "QUORATE_VERIFY", value_parser = super::switch())]

@@ -6,10 +6,6 @@ use std::ffi::OsString;
 
 /// Commands of other programs, and what to do instead.
 const HINTS: &[(&str, &str)] = &[
-    (
-        "join",
-        "an agent joins when it starts: `quorate agent --join HOST:PORT`, with a token from `quorate token create agent`",
-    ),
     ("force-leave", "`quorate forget NAME` removes a failed agent, and `quorate remove NAME` any agent"),
     ("info endpoint leader health", "`quorate status` shows the agent and the cluster"),
     (
@@ -25,7 +21,12 @@ const HINTS: &[(&str, &str)] = &[
     ("elect", "use `quorate lock NAME -- COMMAND`"),
     ("move-leader", "use `quorate transfer NAME`"),
     ("acl auth role user", "see `quorate token --help` and `quorate grant --help`"),
-    ("reload", "send SIGHUP to the agent, for example with `systemctl reload quorate`"),
+    ("maint", "use `quorate service maintenance NAME`, or --whole-agent instead of a name; --undo ends it"),
+    ("catalog", "`quorate services` lists the services, and `quorate members` the nodes"),
+    (
+        "operator",
+        "`quorate status` lists the voters; see also `quorate autopilot state`, `quorate transfer` and `quorate remove`",
+    ),
     ("version", "use `quorate --version`"),
     ("produce publish", "use `quorate append VALUE`"),
     ("read subscribe", "use `quorate tail`, with -f to wait for new records"),
@@ -33,6 +34,23 @@ const HINTS: &[(&str, &str)] = &[
     ("start serve server", "use `quorate agent`"),
     ("validate check config", CHECK_HINT),
     ("logs", "`quorate monitor` shows what an agent logs, and `quorate tail` reads records"),
+];
+
+/// Flags of Serf's and Consul's agents, and what to do instead.
+const AGENT_FLAGS: &[(&str, &str)] = &[
+    ("--retry-join --start-join", "use `--join`, which is always retried"),
+    (
+        "--retry-interval --retry-max --rejoin --snapshot",
+        "omit it: an agent always retries `--join`, and remembers the members",
+    ),
+    ("--node", "use `--name`"),
+    ("--node-meta", "use `--tag`"),
+    ("--data-dir", "use `--data`"),
+    ("--config-dir --config-file", "use `--config`, which takes a TOML file or a directory"),
+    ("--bootstrap-expect", "use `--expect`"),
+    ("--server", "omit it: every agent without `--light` may store the log and vote"),
+    ("--iface", "give the interface to `--bind` or `--advertise`"),
+    ("--log-level", "use `--log`"),
 ];
 
 const CHECK_HINT: &str = "use `quorate agent --check` with the agent's flags, such as --config FILE";
@@ -87,6 +105,12 @@ fn hint(error: &clap::Error, args: &[OsString], root: &Command) -> Option<String
         (ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument, Some(ContextValue::String(word))) => word.as_str(),
         _ => return None,
     };
+    let flag = with_two_dashes(word, args);
+    let word = flag.as_deref().unwrap_or(word);
+    let mut flags = command.get_arguments().chain(root.get_arguments()).filter_map(clap::Arg::get_long);
+    if flag.is_some() && flags.any(|long| word.strip_prefix("--") == Some(long)) {
+        return Some(format!("use `{word}`, with two dashes"));
+    }
     let has_word = |known: &str| known.split(' ').any(|known| known == word);
     if let Some((.., other)) = ELSEWHERE.iter().find(|(name, verbs, _)| *name == path && has_word(verbs)) {
         return Some(format!("use `quorate {other}`"));
@@ -96,6 +120,8 @@ fn hint(error: &clap::Error, args: &[OsString], root: &Command) -> Option<String
         _ if has_word("--endpoints --http-addr --rpc-addr --bootstrap-server") => Some("use `--addr HOST:PORT`".into()),
         "" => HINTS.iter().find(|(known, _)| has_word(known)).map(|(_, hint)| (*hint).to_owned()),
         "agent" if has_word("validate check --validate --dry-run --test -t") => Some(CHECK_HINT.into()),
+        "agent" => AGENT_FLAGS.iter().find(|(known, _)| has_word(known)).map(|(_, hint)| (*hint).to_owned()),
+        "monitor" if word == "--log-level" => Some("use `--level`".into()),
         "append" if !word.starts_with('-') => {
             Some("quote a value that has spaces; select a stream with `--stream NAME`".into())
         }
@@ -108,6 +134,13 @@ fn hint(error: &clap::Error, args: &[OsString], root: &Command) -> Option<String
             Some(format!("use `quorate {path} {verb}`"))
         }
     }
+}
+
+/// Returns `--join` if the rejected `word` is `-j`, and comes from `-join`, as programs in Go spell their flags.
+fn with_two_dashes(word: &str, args: &[OsString]) -> Option<String> {
+    let is_short = word.len() == 2 && word.starts_with('-') && word != "--";
+    let mut names = args.iter().filter_map(|arg| arg.to_str()?.split('=').next());
+    names.find(|name| is_short && name.starts_with(word)).filter(|name| *name != word).map(|name| format!("-{name}"))
 }
 
 /// Returns the arguments without flags and their values. It assumes that each flag has a value, as the global ones do.
@@ -130,6 +163,13 @@ mod tests {
             let command = root.find_subcommand(name).unwrap();
             assert!(verbs.split(' ').all(|verb| command.find_subcommand(verb).is_none()), "{name}");
             assert!(root.find_subcommand(other.split(' ').next().unwrap()).is_some(), "{other}");
+        }
+        let agent = root.find_subcommand("agent").unwrap();
+        let longs = agent.get_arguments().chain(root.get_arguments()).filter_map(clap::Arg::get_long);
+        let flags: Vec<String> = longs.map(|long| format!("--{long}")).collect();
+        for (words, hint) in AGENT_FLAGS {
+            assert!(words.split(' ').all(|word| !flags.contains(&word.to_owned())), "{words}");
+            assert!(hint.split('`').skip(1).step_by(2).all(|flag| flags.contains(&flag.to_owned())), "{hint}");
         }
         for (words, hint) in HINTS {
             assert!(words.split(' ').all(|word| root.find_subcommand(word).is_none()), "{words}");

@@ -9,7 +9,7 @@ const WIDTH_MAX: usize = 110;
 
 /// The commands by group, in the order in which a new user needs them.
 const GROUPS: [(&str, &str); 7] = [
-    ("cluster", "agent token members status doctor explain leave remove forget tags top console"),
+    ("cluster", "agent token members status doctor explain join leave remove forget reload tags top console"),
     ("records", "append tail consume consumer stream topic view machine export import"),
     ("keys and locks", "kv lock locks unlock"),
     ("services and events", "services service event query watch facts"),

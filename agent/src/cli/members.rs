@@ -25,8 +25,9 @@ const SYNC_WAIT: Duration = Duration::from_secs(1);
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of characters of a tag value shown in the table.
 const VALUE_SHOWN_MAX: usize = 64;
-/// The Raft roles that a member can have.
-const ROLES: [&str; 4] = ["leader", "voter", "learner", "none"];
+/// The roles that a member can have. A light agent also has the Raft role `none`.
+const ROLES: [&str; 5] = ["leader", "voter", "learner", "none", LIGHT];
+const LIGHT: &str = "light";
 
 /// The environment variable of the `--tag` filter. `quorate agent` uses the same variable to set the agent's own tags.
 const TAG_VARIABLE: &str = "QUORATE_TAG";
@@ -112,8 +113,9 @@ impl Condition {
             Self::Learners(n) => count(&|m| m.raft == "learner") == *n,
             Self::Leader => count(&|m| m.raft == "leader") > 0,
             Self::Is(name, expected) => {
-                let has =
-                    |m: &Member| m.state == *expected || m.raft == *expected || (m.draining && expected == DRAINING);
+                let has = |m: &Member| {
+                    [&*m.state, &*m.raft, role(m)].contains(&&**expected) || (m.draining && expected == DRAINING)
+                };
                 count(&|m| m.name == *name && has(m)) > 0
             }
         }
@@ -305,9 +307,14 @@ fn table(members: &[Member], detailed: bool) -> String {
     table.trim_fmt()
 }
 
-/// Formats the member's Raft role for the table: `voter` or `voter,draining`.
+/// Returns the member's Raft role, or `light` for a light agent.
+pub(super) fn role(member: &Member) -> &str {
+    if member.is_light() { LIGHT } else { &member.raft }
+}
+
+/// Formats the member's role for the table: `voter` or `voter,draining`.
 fn role_cell(member: &Member) -> String {
-    if member.draining { format!("{},draining", member.raft) } else { member.raft.clone() }
+    if member.draining { format!("{},draining", role(member)) } else { role(member).into() }
 }
 
 #[cfg(test)]

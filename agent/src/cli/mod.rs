@@ -28,6 +28,7 @@ mod idle_consumers;
 mod inherited;
 #[cfg(unix)]
 mod init;
+mod join;
 mod kafka;
 mod keep;
 mod kv;
@@ -51,6 +52,7 @@ mod query;
 mod reachability;
 mod rebuild;
 mod recover;
+mod reload;
 mod remember;
 mod remove;
 mod restore;
@@ -188,6 +190,10 @@ enum Command {
     Reachability(reachability::ReachabilityArgs),
     /// Show the round trip time between two agents
     Rtt(rtt::RttArgs),
+    /// Make a running agent connect to other agents of its cluster
+    Join(join::JoinArgs),
+    /// Make an agent reload its configuration and certificates, and show the result
+    Reload,
     /// Make a running agent leave the cluster permanently
     #[command(after_help = departure::HELP)]
     Leave,
@@ -372,6 +378,8 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Reachability(args) => reachability::run(&global, &args, ui).await,
                 Command::Rtt(args) => rtt::run(&global, &args, ui).await,
                 Command::Backup(args) => backup::run(&global, &args, ui).await,
+                Command::Join(args) => join::run(&global, args, ui).await,
+                Command::Reload => reload::run(&global, ui).await,
                 Command::Leave => leave::run(&global, ui).await,
                 Command::Rebuild(args) => rebuild::run(&global, &args, ui).await,
                 Command::Forget(args) => forget::run(&global, &args, ui).await,
@@ -565,6 +573,8 @@ mod tests {
                 "monitor",
                 "reachability",
                 "rtt",
+                "join",
+                "reload",
                 "leave",
                 "forget",
                 "rebuild",

@@ -66,8 +66,8 @@ pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Re
     let is_large = live > MESH_MAX;
     let (seen, silent) = measure(&client.with_timeout(query_timeout(global, live)), Vec::new()).await?;
     client.close().await;
-    let names: BTreeSet<&str> =
-        members.iter().filter(|member| member.state != "left").map(|member| member.name.as_str()).collect();
+    let expected = members.iter().filter(|it| it.state != "left" && !(it.is_light() && it.state == "failed"));
+    let names: BTreeSet<&str> = expected.map(|member| member.name.as_str()).collect();
     if let Some(name) = args.name.as_deref().filter(|name| !names.contains(name)) {
         let what = format!("no agent {} is known", printable(name));
         return Err(CliError::new(Exit::NotFound, what, "list all with `quorate members`"));

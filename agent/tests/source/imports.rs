@@ -43,7 +43,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
         ],
     ),
     ("agent/node", &["bootstrap sizes", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
-    ("agent/client", &["id_map mutex named_file", "trust", "client", "state"]),
+    ("agent/client", &["id_map mutex named_file resolver", "trust", "client", "state"]),
     ("agent/gateway", &["accept", "json", "gateway"]),
     ("agent/server", &["config", "descriptor", "server", "backup"]),
 ];

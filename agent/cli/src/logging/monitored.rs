@@ -7,7 +7,7 @@ use quorate_protocol::fields;
 use quorate_server::server::rpc::monitor::LINES;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
-use tracing::{Event, Metadata, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::{Context, Filter, Layer};
@@ -32,14 +32,21 @@ impl<S: Subscriber> Layer<S> for MonitorLayer {
 
 impl<S> Filter<S> for MonitorFilter {
     fn enabled(&self, meta: &Metadata<'_>, _context: &Context<'_, S>) -> bool {
-        *meta.level() <= LINES.level()
+        is_monitored(meta)
     }
 
     fn callsite_enabled(&self, meta: &'static Metadata<'static>) -> Interest {
-        if *meta.level() <= LINES.level() { Interest::always() } else { Interest::never() }
+        if is_monitored(meta) { Interest::always() } else { Interest::never() }
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(LINES.level())
     }
+}
+
+/// Returns whether a monitor wants this line. The QUIC library traces every packet, including those that carry lines to a
+/// monitor, so each such line would cause further ones.
+fn is_monitored(meta: &Metadata<'_>) -> bool {
+    let is_about_packets = *meta.level() == Level::TRACE && meta.target().starts_with("quinn");
+    *meta.level() <= LINES.level() && !is_about_packets
 }

@@ -5,9 +5,10 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
+use quorate_certs::ClusterToken;
 use quorate_protocol::access::{
-    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialInfo, DnsNameChange, Grant, NewToken, Resource,
-    RevokeTarget, Revoked,
+    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialId, CredentialInfo, DnsNameChange, Grant,
+    NewClusterToken, NewToken, Resource, RevokeTarget, Revoked,
 };
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec;
@@ -142,7 +143,21 @@ impl Client {
 
     /// Lists a token, and returns its last second of validity.
     pub(crate) async fn add_token(&self, token: NewToken) -> Result<i64, ClientError> {
-        match self.access(&AccessRequest::CreateToken(token)).await? {
+        self.list_token(&AccessRequest::CreateToken(token)).await
+    }
+
+    /// Lets agents join with `token`, and returns its last second of validity in Unix time. Only the hash of its join key
+    /// is sent. Needs the role `admin`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the token may still be added. The request is idempotent.
+    pub async fn add_cluster_token(&self, token: &ClusterToken) -> Result<i64, ClientError> {
+        let token = NewClusterToken { id: CredentialId(token.key_hash().to_bytes()), is_light: token.is_light() };
+        self.list_token(&AccessRequest::AddClusterToken(token)).await
+    }
+
+    async fn list_token(&self, request: &AccessRequest) -> Result<i64, ClientError> {
+        match self.access(request).await? {
             AccessResponse::Token { expires } => Ok(expires),
             _ => Err(unexpected("token")),
         }
@@ -152,7 +167,11 @@ impl Client {
     pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
         let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
         let kind = |timeout_ms| RequestKind::Access { call: call.clone(), timeout_ms };
-        let what = if matches!(request, AccessRequest::DnsNames(_)) { "manage DNS names" } else { "manage access" };
+        let what = match request {
+            AccessRequest::DnsNames(_) => "manage DNS names",
+            AccessRequest::AddClusterToken(_) => "add cluster tokens",
+            _ => "manage access",
+        };
         let level = RequiredLevel { level: request.level(), what };
         let retries = Retries::repeatable(request.is_query(), deadline).at_level(level);
         match self.request(retries.expecting(Expectation::Delayed), kind).await? {

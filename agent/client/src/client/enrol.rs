@@ -4,6 +4,7 @@
 //! so a lost response would otherwise be final.
 
 use super::backoff::Backoff;
+use crate::resolver;
 use bytes::Bytes;
 use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Refusal};
 use quorate_protocol::api::WriteEffect;
@@ -161,7 +162,7 @@ pub struct Enrolment<'a> {
     pub agent_name: Option<String>,
     /// `None` unless an agent joins.
     pub applicant: Option<Applicant>,
-    /// The agents to ask, as `HOST:PORT`, in order of preference.
+    /// The agents to ask, as `HOST:PORT` or `srv:NAME`, in order of preference.
     pub addrs: &'a [String],
 }
 
@@ -308,10 +309,10 @@ fn more_informative(known: Option<EnrolError>, new: EnrolError) -> EnrolError {
 /// Sends the request to the addresses of `host`. Each starts after a delay, unless an earlier one has succeeded.
 async fn ask_host(host: String, joiner: Joiner, request: Bytes, deadline: Instant) -> Result<Enrolled, EnrolError> {
     let unresolved = |why: String| EnrolError::Unreachable(format!("{} does not resolve: {why}", shown(&host)));
-    let found = timeout_at(deadline, tokio::net::lookup_host(host.as_str())).await;
+    let found = timeout_at(deadline, resolver::resolve(&host)).await;
     let found = found.map_err(|_| unresolved("timed out".into()))?.map_err(|error| unresolved(error.to_string()))?;
     let mut requests = JoinSet::new();
-    for (position, addr) in (0..).zip(found.take(ADDRESSES_MAX)) {
+    for (position, addr) in (0..).zip(found.into_iter().take(ADDRESSES_MAX)) {
         let (joiner, request) = (joiner.clone(), request.clone());
         requests.spawn(async move {
             tokio::time::sleep_until(deadline.min(Instant::now() + STAGGER * position)).await;

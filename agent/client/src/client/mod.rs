@@ -14,6 +14,7 @@ mod compaction;
 mod connect;
 mod connection;
 mod consumer;
+mod control;
 mod discovery;
 pub mod enrol;
 mod entries;

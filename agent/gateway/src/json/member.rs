@@ -65,6 +65,10 @@ pub struct MemberObject<'a> {
     /// The role that an operator has pinned, if any: `voter` or `learner`.
     #[cfg_attr(test, schema(required))]
     pinned: Option<&'a str>,
+    /// `true` for a light agent, which stores no log or shard and never votes. Absent otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[cfg_attr(test, schema(required = false))]
+    light: bool,
 }
 
 #[doc(hidden)]
@@ -81,6 +85,7 @@ pub fn object(member: &Member) -> MemberObject<'_> {
         tags: &member.tags,
         draining: member.draining,
         pinned: member.pinned.as_deref(),
+        light: member.is_light(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The commands that change the access table, and the reasons for rejecting them.
 
-use quorate_protocol::access::{CredentialId, DnsNameChange, Grant, NewToken, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget};
+use quorate_protocol::access::{
+    CredentialId, DnsNameChange, Grant, NewClusterToken, NewToken, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -59,7 +61,7 @@ pub enum AccessCommand {
         node: u64,
         name: String,
     },
-    /// Switches to the next authority, closes the open one and voids the join tokens. `holders` must include every node
+    /// Switches to the next authority, closes the open one and voids the join tokens other than cluster tokens. `holders` must include every node
     /// that the new key was sent to.
     Rotate {
         authority: Authority,
@@ -72,6 +74,24 @@ pub enum AccessCommand {
     },
     /// Needs feature level 11.
     ChangeDnsNames(DnsNameChange),
+    /// Records the provisional authority of a cluster token, and makes its rotation due. Needs feature level 13.
+    Found {
+        authority: Authority,
+        cert_ttl_secs: u64,
+        founders: Vec<Founder>,
+        tokens: Vec<NewClusterToken>,
+    },
+    /// Needs feature level 13.
+    AddClusterToken(NewClusterToken),
+}
+
+/// An initial member of a cluster that a token founds, with the key of its provisional certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Founder {
+    pub(crate) node: u64,
+    pub(crate) name: String,
+    pub(crate) key: CredentialId,
 }
 
 /// One generation of the cluster's own certificate authority.
@@ -88,6 +108,15 @@ pub struct Authority {
     #[serde(with = "serde_bytes")]
     pub link: Vec<u8>,
     pub expires: i64,
+}
+
+impl Authority {
+    /// The generation of the authority that every holder of the cluster token can derive.
+    pub const PROVISIONAL_GENERATION: u32 = 0;
+
+    pub fn is_provisional(&self) -> bool {
+        self.generation == Self::PROVISIONAL_GENERATION
+    }
 }
 
 /// Lists a key, so that the leader may sign a certificate for it.

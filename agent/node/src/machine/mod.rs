@@ -139,6 +139,7 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8018, ExtraSection, consumers.fences), // the notes of commits
     section!(0x8019, ExtraSection, consumers),        // their boundaries
     section!(0x801A, ExtraSection, keep.compaction),  // a postponed round
+    section!(0x801B, ExtraSection, registry),         // the light agents
     section!(0x80FF, ExtraSection, registry),         // see `unlisted_level.rs`
     section!(0x8100, ExtraSection, registry),
     section!(0x8101, ExtraSection, registry),

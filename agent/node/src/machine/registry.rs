@@ -11,6 +11,7 @@ use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
 use super::catalog_command::{CatalogCommand, Placement};
 use super::kafka_command::KafkaCommand;
+use super::sections::ExtraSection;
 use super::settings::{AllSettings, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
@@ -94,9 +95,23 @@ pub enum Command {
     /// Changes what Kafka clients see, and leaves the registry as it is. Requires feature level 12.
     #[doc(hidden)]
     Kafka(KafkaCommand),
+    /// Like `Register`, for a light agent. Requires feature level 13.
+    #[doc(hidden)]
+    RegisterLight(Registration),
+    /// Deletes the registrations of absent light agents, which may register again. Requires feature level 13.
+    #[doc(hidden)]
+    DropLight(Vec<u64>),
 }
 
 impl Command {
+    /// Returns the registration that this command records.
+    pub(crate) fn registration(&self) -> Option<&Registration> {
+        match self {
+            Self::Register(registration) | Self::RegisterLight(registration) => Some(registration),
+            _ => None,
+        }
+    }
+
     /// Returns what this command changes in the catalog.
     #[doc(hidden)]
     pub fn into_catalog_change(self) -> Option<CatalogCommand> {
@@ -136,8 +151,8 @@ impl PinnedRole {
     }
 }
 
-/// One item of the registry's checkpoint section. Together, they describe all but `replace_urgent_after` and
-/// the absences.
+/// One item of the registry's checkpoint section. Together, they describe all but `replace_urgent_after`, the
+/// absences and which nodes are light.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistryItem {
     /// A registered node, with its member name.
@@ -184,6 +199,8 @@ pub struct Registry {
     pub replace_urgent_after_ms: Option<u64>,
     /// Checkpoints store these in a section of their own.
     pub(crate) absences: Absences,
+    /// The registered nodes that are light agents. Checkpoints store these in a section of their own.
+    light: BTreeSet<u64>,
     /// The feature level (cluster-wide format version), or zero if it was never raised.
     level: u32,
     /// The true feature level, after [`list_level_at_most`](Self::list_level_at_most) has lowered `level`.
@@ -228,6 +245,22 @@ impl Machine for Registry {
     }
 }
 
+/// An item is the node id of a light agent (8 bytes, little-endian).
+impl ExtraSection<0x801B> for Registry {
+    fn items(&self) -> usize {
+        self.light.len()
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.light.iter().try_for_each(|node| sink(&node.to_le_bytes()))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        self.light.insert(u64::from_le_bytes(item.try_into().ok()?));
+        Some(())
+    }
+}
+
 impl Registry {
     /// Returns the items of the registry's checkpoint section, in a deterministic order.
     pub fn facts(&self) -> impl Iterator<Item = RegistryItem> {
@@ -264,22 +297,14 @@ impl Registry {
     /// Applies one command.
     pub fn command(&mut self, command: Command) {
         match command {
-            // The leader proposed this registration before learning that the node had left. Ignore the registration,
-            // because a departed node never returns.
-            Command::Register(new) if self.departed.contains(&new.node) && !mutant!(DepartedAdmitted) => drop(new),
-            Command::Register(new) => {
-                let former = self.holder(&new.name).filter(|r| r.node != new.node).map(|r| r.node);
-                if let Some(former) = former {
-                    self.nodes.remove(&former);
-                    self.clear_marks(former);
-                    self.superseded.insert(former, new.node);
-                }
-                // The node holds a member name again, so it no longer counts as replaced by another node. Removing the
-                // entry also prevents a cycle in the `superseded` map.
-                self.superseded.remove(&new.node);
-                self.absences.remove(new.node);
-                if self.nodes.get(&new.node).is_none_or(|known| known.epoch <= new.epoch) {
-                    self.nodes.insert(new.node, new);
+            Command::Register(new) => self.register(new, false),
+            Command::RegisterLight(new) => self.register(new, true),
+            Command::DropLight(nodes) => {
+                for node in nodes {
+                    if self.is_light(node) {
+                        self.nodes.remove(&node);
+                        self.clear_marks(node);
+                    }
                 }
             }
             Command::Depart { node } => {
@@ -331,6 +356,35 @@ impl Registry {
         }
     }
 
+    fn register(&mut self, new: Registration, is_light: bool) {
+        // The leader proposed this registration before learning that the node had left. Ignore the registration,
+        // because a departed node never returns.
+        if self.departed.contains(&new.node) && !mutant!(DepartedAdmitted) {
+            return;
+        }
+        let former = self.holder(&new.name).filter(|r| r.node != new.node).map(|r| r.node);
+        if let Some(former) = former {
+            // A light agent has no vote or replica to pass on, and a fleet may reuse its name without end.
+            if !self.is_light(former) {
+                self.superseded.insert(former, new.node);
+            }
+            self.nodes.remove(&former);
+            self.clear_marks(former);
+        }
+        // The node holds a member name again, so it no longer counts as replaced by another node. Removing the
+        // entry also prevents a cycle in the `superseded` map.
+        self.superseded.remove(&new.node);
+        self.absences.remove(new.node);
+        if is_light {
+            self.light.insert(new.node);
+        } else {
+            self.light.remove(&new.node);
+        }
+        if self.nodes.get(&new.node).is_none_or(|known| known.epoch <= new.epoch) {
+            self.nodes.insert(new.node, new);
+        }
+    }
+
     fn forget(&mut self, node: u64, name: String) {
         self.nodes.remove(&node);
         self.clear_marks(node);
@@ -338,12 +392,18 @@ impl Registry {
         self.forgotten.insert(node, name);
     }
 
-    /// Clears the node's drain flag, its pinned Raft role and its absence. A new node that takes over the member name
-    /// does not inherit them.
+    /// Clears the node's drain flag, its pinned Raft role, its absence and its mark as a light agent. A new node that
+    /// takes over the member name does not inherit them.
     fn clear_marks(&mut self, node: u64) {
         self.draining.remove(&node);
         self.pinned.remove(&node);
         self.absences.remove(node);
+        self.light.remove(&node);
+    }
+
+    /// Returns whether `node` is registered as a light agent.
+    pub(crate) fn is_light(&self, node: u64) -> bool {
+        self.light.contains(&node)
     }
 
     /// Returns whether an operator has requested a drain of this node.
@@ -487,6 +547,25 @@ mod tests {
         assert_eq!((registry.superseded_by(1), registry.superseded_by(2)), (Some(3), Some(3)));
         registry.command(register(1, "a", 5));
         assert_eq!((registry.superseded_by(1), registry.superseded_by(3)), (None, Some(1)));
+    }
+
+    #[test]
+    fn light_node_leaves_no_trace_when_dropped_or_replaced() {
+        let light =
+            |node, name: &str| Command::RegisterLight(Registration { node, name: name.into(), epoch: 1, boot: 1 });
+        let mut registry = Registry::default();
+        registry.command(register(1, "server", 1));
+        let before = registry.clone();
+        for command in [light(2, "web"), light(3, "web"), Command::Drain { node: 3, on: true }] {
+            registry.command(command);
+        }
+        assert_eq!([1, 2, 3].map(|node| registry.is_light(node)), [false, false, true]);
+        registry.command(Command::DropLight(vec![1, 3]));
+        assert_eq!(registry, before);
+        registry.command(light(3, "web"));
+        assert!(registry.is_light(3));
+        registry.command(register(3, "web", 2));
+        assert!(!registry.is_light(3), "it has restarted without the flag");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The table of the known starts of each node. `references.rs` has the rule that uses them.
 //!
-//! The table is filled before any connection is accepted, and evicts no node while the agent runs. Its sources are its own
-//! file, the log's entries, committed or not, and the saved peer addresses, which earlier versions write too.
+//! The table is filled before any connection is accepted, and evicts only light agents while the agent runs. Its sources are
+//! its own file, the log's entries, committed or not, and the saved peer addresses, which earlier versions write too.
 
 use super::options::Boot;
 use super::references::{Answer, References};
@@ -29,6 +29,9 @@ struct KnownNode {
     references: References,
     /// The start that the registry lists, or has listed last. The registry ignores a registration with a lower epoch.
     listed: Option<Start>,
+    /// Whether the node was a light agent at its last handshake or registration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_light: bool,
 }
 
 impl KnownNode {
@@ -60,19 +63,20 @@ pub(crate) struct Boots {
     changed: BTreeSet<u64>,
 }
 
-/// Returns the node registrations in a log entry: one for a `Register` command, or those of the initial members for a
-/// bootstrap entry.
-pub(crate) fn registrations(entry: &Entry) -> Vec<Registration> {
+/// Returns the node registrations in a log entry, and whether they are of light agents: one for a command, or those of the
+/// initial members for a bootstrap entry.
+pub(crate) fn registrations(entry: &Entry) -> (Vec<Registration>, bool) {
     match entry.header().kind {
         EntryKind::Registry => match quorate_protocol::codec::decode(&entry.payload(), "control entry") {
-            Ok(Command::Register(registration)) => vec![registration],
-            _ => Vec::new(),
+            Ok(Command::Register(registration)) => (vec![registration], false),
+            Ok(Command::RegisterLight(registration)) => (vec![registration], true),
+            _ => (Vec::new(), false),
         },
         EntryKind::Founding => {
             let bootstrap_entry = quorate_protocol::codec::decode::<Bootstrap>(&entry.payload(), "bootstrap entry");
-            bootstrap_entry.map_or_else(|_| Vec::new(), |bootstrap_entry| bootstrap_entry.founders().cloned().collect())
+            (bootstrap_entry.iter().flat_map(Bootstrap::founders).cloned().collect(), false)
         }
-        _ => Vec::new(),
+        _ => (Vec::new(), false),
     }
 }
 
@@ -105,8 +109,12 @@ impl Boots {
 
     /// Changes the references of `node`, unless it is new and the table is full.
     pub(crate) fn update(&mut self, node: u64, change: impl FnOnce(&mut References)) {
+        self.update_known(node, |known| change(&mut known.references));
+    }
+
+    fn update_known(&mut self, node: u64, change: impl FnOnce(&mut KnownNode)) {
         if self.known.len() < NODES_MAX || self.known.0.contains_key(&node) {
-            self.update_unbounded(node, |known| change(&mut known.references));
+            self.update_unbounded(node, change);
         }
     }
 
@@ -122,20 +130,25 @@ impl Boots {
 
     /// Records the registrations of an entry that may not be committed.
     pub(crate) fn observe_entry(&mut self, log_id: Option<[u8; 16]>, entry: &Entry) {
-        for registration in registrations(entry) {
-            if let Some(rank) = rank_of(&registration, log_id, entry.header().position()) {
-                self.update_unbounded(registration.node, |known| known.references.register(rank));
-            }
+        let (registrations, is_light) = registrations(entry);
+        for registration in registrations {
+            let Some(rank) = rank_of(&registration, log_id, entry.header().position()) else { continue };
+            self.update_unbounded(registration.node, |known| {
+                known.references.register(rank);
+                known.is_light |= is_light;
+            });
         }
     }
 
     /// Records the registrations of a committed entry.
     pub(crate) fn apply_entry(&mut self, log_id: Option<[u8; 16]>, entry: &Entry) {
-        for registration in registrations(entry) {
+        let (registrations, is_light) = registrations(entry);
+        for registration in registrations {
             let Some(rank) = rank_of(&registration, log_id, entry.header().position()) else { continue };
             self.update_unbounded(registration.node, |known| {
                 known.references.register(rank);
                 known.list(rank.start);
+                known.is_light |= is_light;
             });
         }
     }
@@ -152,6 +165,7 @@ impl Boots {
                     known.references.register(rank);
                 }
                 known.list(rank.start);
+                known.is_light |= checkpoint.state.registry.is_light(registration.node);
             });
         }
         for &(node, epoch, boot) in &checkpoint.boots {
@@ -170,6 +184,31 @@ impl Boots {
         for node in Vec::from_iter(self.known.0.keys().copied()) {
             self.update(node, |references| references.forget_other_logs(log));
         }
+    }
+
+    /// Evicts the light agents that `is_gone` selects. Returns whether there were any.
+    pub(crate) fn evict_light(&mut self, is_gone: impl Fn(u64) -> bool) -> bool {
+        let light = self.known.0.iter().filter(|(_, known)| known.is_light).map(|(node, _)| *node);
+        let gone: BTreeSet<u64> = light.filter(|node| is_gone(*node)).collect();
+        if !gone.is_empty() {
+            Arc::make_mut(&mut self.known).retain(|node| !gone.contains(&node));
+            self.answers.retain(|node, _| !gone.contains(node));
+        }
+        !gone.is_empty()
+    }
+
+    /// Returns whether `node` is a light agent, by the answer of its connected process if there is one.
+    pub(crate) fn is_light(&self, node: u64) -> bool {
+        let is_marked = || self.known.0.get(&node).is_some_and(|known| known.is_light);
+        self.answers.get(&node).map_or_else(is_marked, |answer| answer.is_light)
+    }
+
+    /// Records a caller that has passed the check.
+    pub(crate) fn admit(&mut self, node: u64, answer: &Answer) {
+        self.update_known(node, |known| {
+            known.references.admit(answer);
+            known.is_light = answer.is_light;
+        });
     }
 
     pub(crate) fn set_answer(&mut self, node: u64, answer: Answer) {
@@ -201,8 +240,10 @@ impl Boots {
     }
 
     /// Returns the start with the highest count of each node as `(node id, epoch, boot id)`, ordered by node id.
+    ///
+    /// Light agents are omitted, because the reader of a checkpoint could not tell that it may evict them.
     pub(crate) fn all(&self) -> impl Iterator<Item = (u64, u64, u64)> {
-        self.known.0.iter().filter_map(|(node, known)| {
+        self.known.0.iter().filter(|(_, known)| !known.is_light).filter_map(|(node, known)| {
             let start = known.listed.into_iter().chain(known.references.newest()).max_by_key(|start| start.epoch)?;
             Some((*node, start.epoch, start.boot))
         })

@@ -10,7 +10,8 @@
 use super::context::Context;
 use super::host::Host;
 use super::io::Input;
-use quorate_membership::State;
+use super::light;
+use quorate_membership::{Member, State};
 use quorate_protocol::listing::Completeness;
 use quorate_raft::Mono;
 use std::collections::BTreeSet;
@@ -113,7 +114,8 @@ impl ContactWatch {
 /// Returns this agent and all members that may be running. An agent without a log knows no voters after its start, and
 /// relies on the peers that it had before.
 fn expected_members(host: &Host, voters: &BTreeSet<u64>, learners: &BTreeSet<u64>) -> BTreeSet<u64> {
-    let mut members: BTreeSet<u64> = host.members.members().map(|member| member.node).collect();
+    let is_expected = |member: &Member| member.state.is_present() || !light::has_tag(member);
+    let mut members: BTreeSet<u64> = host.members.members().filter(is_expected).map(|member| member.node).collect();
     members.extend(voters.union(learners));
     if voters.is_empty() {
         members.extend(host.last_known.peers());

@@ -10,6 +10,7 @@ use super::message::PeerMessage;
 use super::references::Answer;
 use super::starts::{Rank, Start, Starts};
 use crate::checkpoint;
+use quorate_protocol::listing::Completeness;
 use quorate_raft::{Mono, Now};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use std::time::Duration;
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// A table with more nodes is stored without those that are no longer members.
 const PRUNE_ABOVE_NODES: usize = 1_024;
+/// The interval between the searches for light agents that are gone.
+const EVICT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The component that owns this directory's record of its starts, and writes `Context::boots`.
 #[derive(Debug)]
@@ -29,6 +32,7 @@ pub(crate) struct Lineage {
     notice: Option<(u64, Rank)>,
     is_unsaved: bool,
     save_at: Mono,
+    evict_at: Mono,
 }
 
 impl Lineage {
@@ -41,6 +45,7 @@ impl Lineage {
             notice: None,
             is_unsaved: false,
             save_at: Mono(0),
+            evict_at: Mono(0),
         }
     }
 
@@ -106,6 +111,12 @@ impl Lineage {
                 self.save_at = now.mono;
             }
         }
+        // A restarted agent with an incomplete list of members would also evict running ones.
+        if now.mono >= self.evict_at && host.completeness == Completeness::Complete {
+            self.evict_at = now.mono.after(EVICT_INTERVAL);
+            let is_listed = |node| cx.state.registry.node(node).is_some() || host.members.state_of(node).is_some();
+            self.is_unsaved |= cx.boots.evict_light(|node| !is_listed(node) && !host.peers.is_up(node));
+        }
         if self.is_unsaved && now.mono >= self.save_at {
             self.is_unsaved = false;
             self.save_at = now.mono.after(SAVE_INTERVAL);
@@ -136,7 +147,7 @@ pub(crate) fn peer_up(cx: &mut Context, peer: &Peer) {
 /// Repeats the check of the handshake, which has used a published copy of the references.
 fn admit(cx: &mut Context, node: u64, answer: &Answer) {
     if cx.boots.admits(node, answer.start) {
-        cx.boots.update(node, |references| references.admit(answer));
+        cx.boots.admit(node, answer);
     } else {
         disconnect(cx, node, answer.start);
     }
@@ -159,7 +170,7 @@ fn decide_duplicate(host: &Host, cx: &mut Context, node: u64, running: Start, ca
     // The caller's registration may never be committed. If it is, the log will bring it here.
     let is_registered = cx.in_raft(host) && cx.boots.registered(node).is_some_and(|rank| rank.start == running);
     if overruled == Some(running) && !is_registered {
-        cx.boots.update(node, |references| references.admit(caller));
+        cx.boots.admit(node, caller);
     } else if caller.start.epoch > running.epoch {
         // With a lower epoch, this could be a delayed handshake from before an ordinary restart.
         cx.boots.update(node, |references| references.refuse(caller.start));

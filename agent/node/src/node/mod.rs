@@ -12,6 +12,7 @@
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
 //! | `broken_links` | moving a leader that cannot reach a running voter |
 //! | `lineage`, `namesakes` | recognizing copies of data directories, and two machines with one name |
+//! | `light` | which agents are light, and so store nothing |
 //! | `broadcast` | broadcast of events, queries, key-value facts and services |
 //! | `completeness` | whether the lists of members and services are complete, incomplete or stale |
 //! | `formation` | bootstrapping a log, or finding the one to join |
@@ -42,6 +43,7 @@ mod host;
 mod io;
 mod known;
 pub mod level;
+mod light;
 mod lineage;
 mod lineage_io;
 mod links;
@@ -98,7 +100,8 @@ pub use shard_message::{CatalogDigest, Pulse, ReplicaReport, ReportChanges, Shar
 pub use signing_io::Signer;
 #[doc(hidden)]
 pub use signing_io::{
-    Certified, EnrolCall, InitialAuthority, JoiningAgent, KeyMessage, Secret, SigningBoot, SigningInput, SigningKey,
+    Certified, EnrolCall, Founding, InitialAuthority, JoiningAgent, KeyMessage, Secret, SigningBoot, SigningInput,
+    SigningKey,
 };
 #[doc(hidden)]
 pub use starts::{Rank, Start, Starts};
@@ -162,6 +165,7 @@ impl Node {
             None,
             (ShardBoot::default(), AccessFile::Missing),
             StoredLineage::default(),
+            false,
             now,
         )
     }
@@ -174,6 +178,7 @@ impl Node {
         measured: Option<Written>,
         (shards, access): (ShardBoot, AccessFile),
         lineage: StoredLineage,
+        is_light: bool,
         now: Now,
     ) -> Result<Self, quorate_membership::Error> {
         let (own_tags, tags, tags_check) = OwnTags::begin(&options.tags, boot.tags.clone());
@@ -206,6 +211,7 @@ impl Node {
             broadcast,
             shards,
         };
+        light::update_own(&mut node.host, now, is_light, node.access.table());
         node.pump(now);
         Ok(node)
     }
@@ -345,6 +351,11 @@ impl Node {
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn member_report(&self, now: Now) -> (Vec<quorate_protocol::api::Member>, Vec<u64>) {
         (report::members(self.parts(now)), self.replica.cx.state.registry.nodes().map(|it| it.node).collect())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn registry(&self) -> &crate::machine::registry::Registry {
+        &self.replica.cx.state.registry
     }
 
     /// Returns whether this node may have lost entries that it acknowledged, and so votes as if it still had them.
@@ -491,6 +502,7 @@ impl Node {
         let is_idle = is_ending && self.replica.is_idle() && self.shards.is_idle(&self.host, now);
         self.access.tick(&self.host, &mut self.replica.cx, now);
         self.host.access = self.access.table().cloned();
+        light::update_own(&mut self.host, now, false, self.access.table());
         self.host.known_level = self.replica.cx.state.registry.level().max(self.access.level_of_leader());
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
         self.replica.tick_commands(&self.host, now);
@@ -507,6 +519,7 @@ impl Node {
     fn tick_identities(&mut self, now: Now) {
         let (host, cx) = (&self.host, &mut self.replica.cx);
         self.lineage.tick(host, cx, now);
+        light::disconnect_if_too_early(host, cx);
         for namesakes::Report { node, name, addr, why } in namesakes::tick(host, cx, now.mono) {
             self.links.rejected_peers.record_rejection(host, cx, now, (node, name), addr, why.to_string());
         }
@@ -537,9 +550,15 @@ impl Node {
         if !self.autopilot.can_change_group(&self.replica.cx, now) {
             return;
         }
-        let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
-        let requested = requested.or_else(|| self.access.next_command(&self.host, &mut self.replica.cx, now));
-        let requested = requested.or_else(|| self.planner.next_command(&self.host, &self.replica.cx, now));
+        let (host, cx) = (&self.host, &mut self.replica.cx);
+        let founders = self.formation.voted_proposal().map_or(&[][..], |proposal| proposal.founders());
+        let requested = if host.is_founding(&cx.state.access) {
+            self.access.next_command(host, cx, now, founders)
+        } else {
+            let requested = self.operations.next_command(host, cx, now);
+            let requested = requested.or_else(|| self.access.next_command(host, cx, now, founders));
+            requested.or_else(|| self.planner.next_command(host, cx, now))
+        };
         let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
             return self.replica.propose_marker(&self.host, now);
         };

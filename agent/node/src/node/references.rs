@@ -39,12 +39,15 @@ pub struct Answer {
     owned: Vec<(Start, Option<bool>)>,
     /// Whether the caller has run beside another holder of its name.
     pub(crate) is_namesake: bool,
+    /// Whether the caller runs as a light agent.
+    #[serde(default)]
+    pub(crate) is_light: bool,
 }
 
 impl Answer {
     /// Returns what is known about a caller that cannot be asked.
     pub(crate) fn unknown(start: Start) -> Self {
-        Self { start, rank: None, owned: Vec::new(), is_namesake: false }
+        Self { start, rank: None, owned: Vec::new(), is_namesake: false, is_light: false }
     }
 
     /// Answers for the directory with these `starts`.
@@ -52,7 +55,7 @@ impl Answer {
         let refused = references.refused.iter().copied().take(REFUSED_MAX);
         let asked = references.both().map(|reference| reference.start).chain(refused);
         let owned = asked.map(|start| (start, starts.owns(start))).collect();
-        Self { start: starts.current(), rank: starts.rank(), owned, is_namesake }
+        Self { start: starts.current(), rank: starts.rank(), owned, is_namesake, is_light: false }
     }
 
     fn owns(&self, start: Start) -> Option<bool> {

@@ -131,6 +131,8 @@ impl Node {
     pub(super) fn peer_message(&mut self, now: Now, node: u64, message: PeerMessage) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match message {
+            // A leader may have added this agent to its group before the agent restarted as a light one.
+            PeerMessage::Raft(_) if host.is_light => {}
             // An agent that has voted for a bootstrap proposal ignores Raft messages from any log until that proposal
             // is decided.
             PeerMessage::Raft(_) if self.formation.is_bound() && cx.log_id.is_none() => {}
@@ -202,7 +204,10 @@ impl Node {
 
     pub(super) fn signing_input(&mut self, now: Now, input: SigningInput) {
         match input {
-            SigningInput::Start(boot) => self.access.start_signing(*boot),
+            SigningInput::Start(boot) => {
+                self.host.is_provisional = boot.founding.is_some();
+                self.access.start_signing(*boot);
+            }
             SigningInput::Saved(result) => {
                 self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
             }
@@ -284,6 +289,7 @@ impl Node {
             // a request if it arrives anyway.
             RequestKind::Watch { .. }
             | RequestKind::Monitor { .. }
+            | RequestKind::Control { .. }
             | RequestKind::Services { .. }
             | RequestKind::ServiceListing { .. }
             | RequestKind::ChangeServices { .. }

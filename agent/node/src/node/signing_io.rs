@@ -1,8 +1,9 @@
 //! The interface of the node for the cluster's own authority: its cryptography, its key file, and the messages that
 //! carry signing keys and requests for certificates.
 
+use crate::bootstrap::PublicKey;
 use crate::machine::access::Authority;
-use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner};
+use quorate_protocol::access::{ApiCertificateRequest, CredentialId, NewClusterToken, Owner};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,6 +14,9 @@ use std::sync::Arc;
 pub trait Signer: fmt::Debug + Send + Sync {
     /// Returns the hash of the public key that belongs to `secret`, or `None` if that is not a key.
     fn id_of(&self, secret: &Secret) -> Option<CredentialId>;
+
+    /// Returns the hash of a node key, as the key of a provisional certificate.
+    fn id_of_node_key(&self, key: &PublicKey) -> CredentialId;
 
     /// Verifies a certificate signing request (CSR), and returns the hash of its key.
     fn requested_key(&self, csr: &[u8]) -> Result<CredentialId, String>;
@@ -36,7 +40,8 @@ pub trait Signer: fmt::Debug + Send + Sync {
         validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String>;
 
-    /// Generates the authority that follows `open`, and its key. It has a link only if the key of `open` is given.
+    /// Generates the authority that follows `open`, and its key. It has a link only if the key of `open` is given, or
+    /// if `open` is the provisional authority, whose key the signer derives from the cluster token.
     fn successor(&self, open: &Authority, secret: Option<&Secret>) -> Result<(Authority, Secret), String>;
 }
 
@@ -68,6 +73,18 @@ pub struct SigningBoot {
     /// The content of the key file.
     pub keys: Vec<SigningKey>,
     pub initial: Option<InitialAuthority>,
+    /// Set if the agent has a provisional certificate, and has not seen its authority replaced.
+    pub founding: Option<Founding>,
+}
+
+/// What the first leader records about a cluster that a token founds.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Founding {
+    /// The provisional authority.
+    pub authority: Authority,
+    pub cert_ttl_secs: u64,
+    pub tokens: Vec<NewClusterToken>,
 }
 
 /// The authority that has signed this agent's certificate, and whose key this agent has. A leader records it if the

@@ -38,6 +38,7 @@ impl World {
         let pause = self.streams.access.between(MS, self.plan.knobs.access_us);
         self.push(self.at + pause, Event::Access);
         self.checker.check_access(&self.machines, self.at);
+        self.inquire();
         let Some(generation) = self.checker.access_table().authority().map(|open| open.generation) else { return };
         (0..self.machines.len()).for_each(|agent| self.step_identity(agent, generation));
         if self.clients_run {
@@ -101,6 +102,7 @@ impl World {
             return;
         }
         let proof = match (identity.certified, identity.token) {
+            (None, None) if self.plan.knobs.has_cluster_token => super::fake_signer::CLUSTER_TOKEN,
             (None, None) => {
                 let (token, operation) = self.create_token(Owner::new("", OwnerRole::Agent), generation);
                 let identity = &mut self.machines[agent].identity;

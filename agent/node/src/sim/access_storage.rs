@@ -35,13 +35,14 @@ impl World {
 
     /// Passes the signing keys to a process that has just started, and checks the table that it begins with.
     pub(super) fn start_access(&mut self, machine: usize) {
+        let founding = self.founding_of(machine);
         let (has_own_authority, m) = (self.has_own_authority(), &mut self.machines[machine]);
         let now = m.clock(self.at);
         let Some(process) = &mut m.process else { return };
         if has_own_authority {
             let (signer, keys) = (Arc::new(FakeSigner(process.boot.into())), access_files::load_keys(&m.disk));
             let initial = m.identity.initial.clone().filter(|it| keys.iter().any(|key| key.id == it.authority.key));
-            let boot = SigningBoot { signer, keys, initial };
+            let boot = SigningBoot { signer, keys, initial, founding };
             process.node.handle(now, Input::Signing(SigningInput::Start(Box::new(boot))));
         }
         m.promises.enforced = m.promises.saved;
@@ -66,7 +67,9 @@ impl World {
         if self.machines[machine].foreign {
             return;
         }
-        self.checker.on_table_enforced(&self.machines[machine], table, self.at);
+        if !self.skips_access_tables {
+            self.checker.on_table_enforced(&self.machines[machine], table, self.at);
+        }
         self.machines[machine].promises.enforced = table.version();
         let run_id = self.machines[machine].start_count;
         if table.version() > 0 {
@@ -94,7 +97,11 @@ impl World {
     }
 
     pub(super) fn save_access_table(&mut self, machine: usize, copy: &AccessCopy) {
-        let saved = access_files::save_table(&self.machines[machine].disk, copy);
+        let saved = if self.skips_access_tables {
+            Ok(())
+        } else {
+            access_files::save_table(&self.machines[machine].disk, copy)
+        };
         if saved.is_ok() {
             self.machines[machine].promises.saved = copy.table.version();
         }

@@ -20,6 +20,10 @@ pub(super) struct AgentIdentity {
     pub(super) renew_at_us: u64,
     /// The authority that this agent has created.
     pub(super) initial: Option<InitialAuthority>,
+    /// Whether it has met an established cluster, and so founds none with its cluster token.
+    pub(super) has_met_cluster: bool,
+    /// Whether its file no longer has the cluster token, so that it cannot answer inquiries.
+    pub(super) lacks_token: bool,
 }
 
 /// The lower bounds for the access table of one machine. A fault that destroys the file resets them.

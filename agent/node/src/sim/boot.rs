@@ -65,6 +65,7 @@ impl Machine {
             facts,
             shards: self.read_shards(),
             access: access_files::load_table(&self.disk),
+            is_light: self.is_light,
         };
         let restored = found.restore(remembered, node_options, now);
         let (mut node, writer, reader) = restored.map_err(|e| ExitReason::Options(e.to_string()))?;

@@ -37,7 +37,7 @@ use crate::machine::registry::{Command, PinnedRole};
 use crate::machine::settings::Settings;
 use crate::node::{Bootstrap, RaftMessage};
 use quorate_protocol::codec;
-use quorate_protocol::levels::{LEVEL_ABSENCES, LEVEL_URGENT};
+use quorate_protocol::levels::{LEVEL_ABSENCES, LEVEL_LIGHT_AGENTS, LEVEL_URGENT};
 use quorate_protocol::record;
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
@@ -452,6 +452,12 @@ impl InvariantChecker {
                 let level = self.level.map_or(0, |(level, _)| level);
                 self.check(level >= LEVEL_ABSENCES, Invariant::LevelForAll, || {
                     format!("level {level} has no absences")
+                });
+            }
+            Ok(Command::RegisterLight(_) | Command::DropLight(_)) => {
+                let level = self.level.map_or(0, |(level, _)| level);
+                self.check(level >= LEVEL_LIGHT_AGENTS, Invariant::LevelForAll, || {
+                    format!("level {level} has no light agents")
                 });
             }
             Ok(Command::RaiseLevel { level }) => {

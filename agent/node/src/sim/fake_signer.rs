@@ -1,6 +1,7 @@
 //! An authority without cryptography. A private key and a CSR are the bytes of their key's id.
 
 use super::random::Random;
+use crate::bootstrap::PublicKey;
 use crate::machine::access::Authority;
 use crate::node::{Secret, Signer};
 use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner};
@@ -9,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The join key of the cluster token that all machines have.
+pub(super) const CLUSTER_TOKEN: CredentialId = CredentialId([0xc1; 32]);
 
 /// The content of a certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +49,10 @@ impl Signer for FakeSigner {
         key_of(&secret.0)
     }
 
+    fn id_of_node_key(&self, key: &PublicKey) -> CredentialId {
+        CredentialId(*key)
+    }
+
     fn requested_key(&self, csr: &[u8]) -> Result<CredentialId, String> {
         key_of(csr).ok_or_else(|| "this is not a CSR".into())
     }
@@ -73,6 +81,6 @@ impl Signer for FakeSigner {
 
     fn successor(&self, open: &Authority, secret: Option<&Secret>) -> Result<(Authority, Secret), String> {
         let key = new_key(&mut Random::new(self.0.fetch_add(1, Ordering::Relaxed)));
-        Ok(authority(open.generation + 1, key, secret.is_some()))
+        Ok(authority(open.generation + 1, key, secret.is_some() || open.is_provisional()))
     }
 }

@@ -25,6 +25,9 @@ impl World {
             // The node has left the cluster and its data directory was archived, so the agent starts as a new node.
             self.empty_disk(machine);
         }
+        if self.plan.knobs.has_cluster_token {
+            self.prepare_with_token(machine);
+        }
         // The agent starts once it has joined.
         if self.has_own_authority() && self.machines[machine].identity.certified.is_none() {
             return;

@@ -178,7 +178,13 @@ impl World {
             return self.dial_failed(machine, run_id, dial, "the certificate is of another cluster");
         }
         if self.machines[to].refuses(&self.machines[machine]) || self.machines[machine].refuses(&self.machines[to]) {
-            return self.dial_failed(machine, run_id, dial, "the key of a certificate is revoked");
+            let why = "the key of a certificate is revoked";
+            return match dial {
+                Dial::Seed(seed) if self.machines[machine].is_provisional() => {
+                    self.feed(machine, Input::SeedFailed { seed, why: why.into(), refusal: Some(why.into()) });
+                }
+                dial => self.dial_failed(machine, run_id, dial, why),
+            };
         }
         let node = self.machines[to].node.get();
         if node == self.machines[machine].node.get() {

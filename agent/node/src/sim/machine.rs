@@ -42,6 +42,8 @@ pub(super) struct Machine {
     pub(super) clock_rate: u64,
     pub(super) bootstrap: bool,
     pub(super) expect: usize,
+    /// Whether the agent runs with `--light`.
+    pub(super) is_light: bool,
     pub(super) join: Vec<String>,
     pub(super) known: Vec<KnownPeer>,
     pub(super) lineage: DiskLineage,
@@ -199,6 +201,7 @@ impl Machine {
             clock_rate: plan.pace,
             bootstrap: plan.bootstrap,
             expect: plan.expect,
+            is_light: false,
             join: plan.join.iter().map(|j| host(*j)).collect(),
             known: Vec::new(),
             lineage: DiskLineage::default(),
@@ -354,10 +357,10 @@ impl Machine {
         self.process.as_ref()?.node.access_table()
     }
 
-    /// Whether this agent's table revokes the key of `other`.
+    /// Whether this agent's table revokes the key of `other`, or does not list its provisional certificate.
     pub(super) fn refuses(&self, other: &Self) -> bool {
         let known = self.access_table().zip(other.identity.certified);
-        known.is_some_and(|(table, (key, _))| table.is_revoked(&key, &other.name))
+        known.is_some_and(|(table, (key, _))| table.is_revoked(&key, &other.name)) || self.refuses_provisional(other)
     }
 
     pub(super) fn is_up(&self) -> bool {

@@ -94,6 +94,7 @@ mod checkpoints;
 mod churn;
 mod client;
 mod clock;
+mod cluster_token;
 mod compacting;
 mod consumer;
 mod convergence;

@@ -211,6 +211,9 @@ pub struct Knobs {
     /// With 0, the cluster has an outside authority.
     #[serde(default)]
     pub access_us: u64,
+    /// Whether the agents found and join the cluster with a cluster token. It needs `access_us` and `--expect`.
+    #[serde(default)]
+    pub has_cluster_token: bool,
     /// The lifetime of the certificates that the own authority signs, in seconds.
     #[serde(default)]
     pub cert_ttl_secs: u64,
@@ -297,6 +300,7 @@ impl Knobs {
             ends_once_settled: false,
             access_us: 0,
             cert_ttl_secs: 0,
+            has_cluster_token: false,
             mesh_max: 0,
             cuts_links: false,
             fences_us: 0,

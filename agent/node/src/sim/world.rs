@@ -108,7 +108,10 @@ pub(super) struct World {
     busy: (u64, u64),
     pub(super) inbox: VecDeque<(usize, Input)>,
     /// Makes all agents use small pages and small steps of compaction.
-    _small_sizes: sizes::reduced::Guard,
+    _small_sizes: Option<sizes::reduced::Guard>,
+    /// Whether agents only pretend to store their access tables, and no checker compares those. Both take time in
+    /// proportion to the table at each change.
+    pub(super) skips_access_tables: bool,
 }
 
 impl World {
@@ -163,7 +166,8 @@ impl World {
             events: 0,
             busy: (0, 0),
             inbox: VecDeque::new(),
-            _small_sizes: small_sizes,
+            _small_sizes: Some(small_sizes),
+            skips_access_tables: false,
             machines,
             plan,
         };
@@ -206,7 +210,10 @@ impl World {
             self.push(self.plan.knobs.topics_us, Event::TopicClient { client });
         }
         if self.has_own_authority() {
-            self.create_authority();
+            match self.plan.knobs.has_cluster_token {
+                true => self.checker.on_token_requested(super::fake_signer::CLUSTER_TOKEN, u32::MAX),
+                false => self.create_authority(),
+            }
             self.push(self.plan.knobs.access_us, Event::Access);
         }
         if self.plan.knobs.fences_us > 0 {
@@ -287,6 +294,20 @@ impl World {
             self.step();
         }
         self.at = self.at.max(until);
+    }
+
+    /// Lets `us` pass on all clocks without any event, as if every machine were suspended.
+    #[cfg(test)]
+    pub(super) fn skip(&mut self, us: u64) {
+        self.at += us;
+        let postpone = |Reverse((at, sequence, slot))| Reverse((at + us, sequence, slot));
+        self.queue = std::mem::take(&mut self.queue).into_iter().map(postpone).collect();
+    }
+
+    /// Makes the agents use pages of the real size. Must be called before they start.
+    #[cfg(test)]
+    pub(super) fn use_real_sizes(&mut self) {
+        self._small_sizes = None;
     }
 
     /// Runs until `condition` is true. Returns `false` after `within` microseconds or on an invariant violation.

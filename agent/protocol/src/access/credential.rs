@@ -185,5 +185,12 @@ with_fields!(
         /// again. Agents up to version 0.1.3 do not report it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub is_locked_out: bool,
+        /// Whether this join token is a cluster token, which has unlimited uses and survives rotations. It is `false`
+        /// once the token is revoked.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub is_cluster_token: bool,
+        /// Whether this is a cluster token for light agents, or a key that such a token has enrolled.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub is_light: bool,
     }
 );

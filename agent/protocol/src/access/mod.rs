@@ -13,7 +13,7 @@ pub use grant::{Grant, Resource, Right, SERVICE_GRANTS};
 #[doc(hidden)]
 pub use request::AccessCall;
 pub use request::JoinTerms;
-pub use request::{AccessRequest, AccessResponse, NewToken};
+pub use request::{AccessRequest, AccessResponse, NewClusterToken, NewToken};
 pub use request::{ApiCertificateRequest, ListPage, RowKey};
 pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 pub use teams::{share_of, team_of};

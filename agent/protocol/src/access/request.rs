@@ -5,7 +5,7 @@ use super::dns_names::DnsNameChange;
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_ACCESS, LEVEL_DNS_NAMES};
+use crate::levels::{LEVEL_ACCESS, LEVEL_CLUSTER_TOKENS, LEVEL_DNS_NAMES};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -61,6 +61,7 @@ pub enum AccessRequest {
     ApiCertificate(ApiCertificateRequest),
     /// Changes the DNS names of API certificates, and returns them. An empty change is a query.
     DnsNames(DnsNameChange),
+    AddClusterToken(NewClusterToken),
 }
 
 #[doc(hidden)]
@@ -72,7 +73,11 @@ impl AccessRequest {
 
     /// Returns the feature level that introduces this request.
     pub fn level(&self) -> u32 {
-        if matches!(self, Self::DnsNames(_)) { LEVEL_DNS_NAMES } else { LEVEL_ACCESS }
+        match self {
+            Self::DnsNames(_) => LEVEL_DNS_NAMES,
+            Self::AddClusterToken(_) => LEVEL_CLUSTER_TOKENS,
+            _ => LEVEL_ACCESS,
+        }
     }
 }
 
@@ -99,6 +104,16 @@ pub struct NewToken {
     pub ttl_secs: u64,
     /// `None` for an API token.
     pub join: Option<JoinTerms>,
+}
+
+/// The public part of a cluster token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct NewClusterToken {
+    /// The hash of its join key.
+    pub id: CredentialId,
+    /// Whether it enrols only light agents.
+    pub is_light: bool,
 }
 
 /// What a join token can be exchanged for.

@@ -35,6 +35,17 @@ pub struct Member {
     pub pinned: Option<String>,
 }
 
+impl Member {
+    /// The tag that a light agent sets to `true`.
+    pub const LIGHT_TAG: &str = "quorate.light";
+
+    /// Returns whether the member is a light agent, which never stores a log or a shard, and never votes.
+    #[must_use]
+    pub fn is_light(&self) -> bool {
+        self.raft == "none" && self.tags.get(Self::LIGHT_TAG).is_some_and(|value| value == "true")
+    }
+}
+
 /// A change to the tags of one agent. An empty change has no effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TagsChange {

@@ -8,6 +8,7 @@ mod append;
 mod autopilot;
 pub mod brokers;
 mod conflict;
+pub mod control;
 pub mod deletions;
 pub(crate) mod failure;
 pub mod group_admission;

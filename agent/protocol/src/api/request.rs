@@ -1,6 +1,7 @@
 //! All requests other than appends and tails.
 
 use super::autopilot::AutopilotRequest;
+use super::control::ControlRequest;
 use super::machine::MachineRequest;
 use super::members::{TagsChange, Verb};
 use super::progress::ProducerLookup;
@@ -256,6 +257,15 @@ pub enum RequestKind {
         /// A `ServiceRequest`, encoded as MessagePack with field names.
         #[serde(with = "serde_bytes")]
         request: Vec<u8>,
+    },
+    /// Makes the receiving agent join others or reload its files. The request uses a dedicated stream. Requires an agent
+    /// that supports feature level 13.
+    #[doc(hidden)]
+    Control {
+        /// The request.
+        request: ControlRequest,
+        /// The client's timeout, in milliseconds.
+        timeout_ms: u32,
     },
 }
 

@@ -272,6 +272,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 | Cause::NoLeader
                 | Cause::BackupsRestored
                 | Cause::CertificateEndsSoon
+                | Cause::TokenNotHeld
         );
         // An agent that is about to bootstrap its log is healthy.
         let is_bootstrapping =

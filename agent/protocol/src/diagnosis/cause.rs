@@ -221,6 +221,8 @@ causes! {
     CannotCompact = 191, Warning, "a shard cannot be compacted";
     /// A file of an open log was deleted.
     FileDeleted = 192, Warning, "a file in the data directory was deleted";
+    /// The cluster accepts a cluster token that none of its agents can prove to a joining machine.
+    TokenNotHeld = 193, Warning, "no agent has a cluster token";
     /// A bounded table, or a team's share of it, is four fifths full or more.
     TableNearlyFull = 155, Warning, "a table is nearly full";
     /// An API token expires soon, and its owner has no later one.

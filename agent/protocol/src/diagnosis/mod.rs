@@ -11,6 +11,7 @@ mod advice;
 mod agents;
 mod case;
 mod cause;
+mod cluster_tokens;
 mod disks;
 mod explain;
 mod finding;
@@ -63,6 +64,7 @@ pub fn diagnose_under(case: &Case, authority: AuthorityKind) -> Diagnosis {
     disks::check(&view, &mut found);
     links::check(&view, &mut found);
     levels::check(&view, &mut found);
+    cluster_tokens::check(&view, &mut found);
     unfinished::check(&view, &mut found);
     formation::check(&view, &mut found);
     restored::check(&view, &mut found);

@@ -130,9 +130,9 @@ impl ShardCase {
         }
     }
 
-    /// Sets the number of agents that run.
+    /// Sets the number of agents that run and can hold shards.
     pub fn count_agents(&mut self, members: &[Member]) {
-        self.agents = members.iter().filter(|member| member.state == "alive").count();
+        self.agents = members.iter().filter(|member| member.state == "alive" && !member.is_light()).count();
     }
 
     /// Returns whether a shard has fewer replicas than its topic asks for, and is not getting another.

@@ -1,8 +1,10 @@
-//! The two frames of the ALPN `quorate-join/1`, with which an agent or a client obtains or renews its certificate.
+//! The frames of the ALPN `quorate-join/1`, with which an agent or a client obtains or renews its certificate.
 //!
 //! ```text
 //! request    u8 version (1), then `EnrolRequest` as MessagePack with field names; a joining agent adds `applicant`
 //! response   u8 version (1), then `Result<Enrolled, Failure>` as MessagePack with field names
+//! inquiry    u8 2; only the holder of a cluster token sends it
+//! standing   u8 version (1), then `Standing` as MessagePack with field names
 //! ```
 //!
 //! The request names no credential. The handshake has proven a key: that of a join token, or the requester's present
@@ -70,6 +72,34 @@ pub struct Enrolled {
     pub cert_pem: String,
     /// `ca.pem`: the certificate of the authority that has signed the new certificate.
     pub ca_pem: String,
+}
+
+/// The frame that asks an agent for its [`Standing`].
+#[doc(hidden)]
+pub const INQUIRY: &[u8] = &[2];
+
+/// Whether an agent belongs to a cluster.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// It waits to found one, and has no log.
+    NotFounded,
+    /// It belongs to a cluster.
+    Member {
+        /// The id of the main log, if the agent stores that.
+        log_id: Option<[u8; 16]>,
+    },
+}
+
+#[doc(hidden)]
+impl Standing {
+    pub fn encode(&self) -> Bytes {
+        encode_frame(self)
+    }
+
+    pub fn decode(frame: &[u8]) -> Result<Self, Malformed> {
+        decode_frame(frame, RESPONSE_BYTES_MAX, "response to an inquiry")
+    }
 }
 
 /// Encodes a request frame.

@@ -39,7 +39,8 @@
 //! 76 CONSUMERS     MessagePack array of `ConsumerInfo` with field names
 //! 77 STREAMS       MessagePack array of `StreamInfo` with field names
 //! 80 PRODUCERS     MessagePack array with a `ProducerState` or nil for each name that was looked up
-//! 81 MACHINE       the encoded response of a replicated state machine, the key-value store or the access table
+//! 81 MACHINE       the encoded response of a replicated state machine, the key-value store or the access table, or
+//!                  to a `ControlRequest`
 //! 82 TOPICS        MessagePack `TopicResponse` with field names
 //! 83 BOUND         u8 1 if the agent has no replica of the shard and relays the stream, else 0
 //! 84 MEMBERS       MessagePack `Listing` of `Member` with field names

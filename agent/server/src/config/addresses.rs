@@ -1,12 +1,12 @@
 //! Parsing of `HOST:PORT` addresses and address lists. The host is a name, an IPv4 address or a bracketed IPv6 address.
 //!
-//! This module never assumes a default port, and never chooses among the addresses that a name resolves to.
+//! Only join addresses have a default port.
 
-use quorate_protocol::address::host_and_port;
+use quorate_client::resolver::resolve_host;
+use quorate_protocol::address::{host_and_port, join_address};
 use quorate_protocol::limits::shown;
 use serde::{Deserialize, Deserializer, de};
-use std::io;
-use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr};
 
 /// A deduplicated list of addresses, separated by commas, semicolons, spaces or newlines. A trailing separator is
 /// allowed.
@@ -17,11 +17,22 @@ impl std::str::FromStr for Addresses {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, |one| host_and_port(one).map(|()| one.to_owned()))
+    }
+}
+
+impl Addresses {
+    /// Parses a list of join addresses, which may also be `HOST` or `srv:NAME`.
+    pub fn to_join(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, join_address)
+    }
+
+    fn parse_with(text: &str, parse: impl Fn(&str) -> Result<String, String>) -> Result<Self, String> {
         let mut all: Vec<String> = Vec::new();
         for one in text.split(|c: char| matches!(c, ',' | ';') || c.is_whitespace()).filter(|one| !one.is_empty()) {
-            host_and_port(one)?;
-            if !all.iter().any(|known| known == one) {
-                all.push(one.to_owned());
+            let address = parse(one)?;
+            if !all.contains(&address) {
+                all.push(address);
             }
         }
         if all.is_empty() { Err(format!("{} contains no address", shown(text))) } else { Ok(Self(all)) }
@@ -37,7 +48,7 @@ impl IntoIterator for Addresses {
     }
 }
 
-/// Deserializes an address list from a string or an array of strings. Each string may contain several addresses.
+/// Deserializes join addresses from a string or an array of strings. Each string may contain several addresses.
 pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "addresses are a string or a list of strings, such as [\"10.0.0.1:7373\"]")]
@@ -51,8 +62,7 @@ pub(super) fn deserialize_list<'de, D: Deserializer<'de>>(deserializer: D) -> Re
     };
     let mut all = Vec::new();
     for text in texts.iter().filter(|text| !text.trim().is_empty()) {
-        let read: Addresses = text.parse().map_err(de::Error::custom)?;
-        all.extend(read);
+        all.extend(Addresses::to_join(text).map_err(de::Error::custom)?);
     }
     Ok(all)
 }
@@ -96,32 +106,6 @@ pub(super) fn deserialize_optional_socket<'de, D: Deserializer<'de>>(
         Some(text) if !text.trim().is_empty() => socket(&text).map(Some).map_err(de::Error::custom),
         _ => Ok(None),
     }
-}
-
-/// Resolves `HOST:PORT` to a deduplicated list of socket addresses. Blocks until the system resolver returns.
-pub fn resolve_host(text: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
-    if let Ok(addr) = text.parse::<SocketAddr>() {
-        return Ok(vec![addr].into_iter());
-    }
-    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "it is not HOST:PORT");
-    let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
-    let port: u16 = port.parse().map_err(|_| invalid())?;
-    // A plain IPv6 address was parsed above, so a bracketed host here includes an interface name. The resolver
-    // translates that name to its index.
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    let mut resolved: Vec<SocketAddr> = Vec::new();
-    for addr in (host, port).to_socket_addrs()? {
-        let addr = match addr {
-            SocketAddr::V6(addr) if addr.ip().to_ipv4_mapped().is_none() => {
-                SocketAddrV6::new(*addr.ip(), addr.port(), 0, addr.scope_id()).into()
-            }
-            addr => SocketAddr::new(addr.ip().to_canonical(), addr.port()),
-        };
-        if !resolved.contains(&addr) {
-            resolved.push(addr);
-        }
-    }
-    Ok(resolved.into_iter())
 }
 
 #[cfg(test)]
@@ -168,7 +152,8 @@ mod tests {
             assert!(read(&format!("join = {text}")).unwrap().is_empty(), "{text}");
         }
         assert!(read("join = 7").unwrap_err().to_string().contains("10.0.0.1:7373"));
-        assert!(read("join = \"a\"").unwrap_err().to_string().contains("has no port"));
+        assert_eq!(read("join = 'a, a:7373, srv:b'").unwrap(), ["a:7373", "srv:b"]);
+        assert!(read("join = 'a:b'").unwrap_err().to_string().contains("invalid port"));
     }
 
     #[test]
@@ -213,14 +198,5 @@ mod tests {
         }
         assert_eq!(toml::from_str::<File>("bind = \":1\"").unwrap().bind.port(), 1);
         assert!(toml::from_str::<File>("bind = \"n1:1\"").unwrap_err().to_string().contains("a name"));
-    }
-
-    #[test]
-    fn host_name_resolves_to_unique_addresses() {
-        let found: Vec<_> = resolve_host("localhost:7373").unwrap().collect();
-        assert!(!found.is_empty() && found.iter().all(|addr| addr.ip().is_loopback() && addr.port() == 7373));
-        let unique: std::collections::BTreeSet<_> = found.iter().collect();
-        assert_eq!(unique.len(), found.len());
-        assert_eq!(resolve_host("127.0.0.1:1").unwrap().collect::<Vec<_>>(), ["127.0.0.1:1".parse().unwrap()]);
     }
 }

@@ -1,10 +1,12 @@
 //! Validation of configuration values, individually and in combination.
 
 use super::handlers::HANDLERS_MAX;
+use super::interface::Selector;
 use super::{
     Config, ConfigError, DISK_RESERVE_BYTES_MAX, ELECTION_TIMEOUT_MS_MAX, HEARTBEAT_MS, HEARTBEATS_PER_ELECTION_MIN,
     SCRUB_MIB_PER_SECOND_MAX, SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port,
 };
+use quorate_protocol::address::join_address;
 use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_FIRST_RELEASE, LEVEL_KAFKA_TOPICS};
@@ -73,6 +75,7 @@ impl Config {
                 );
             }
         }
+        self.validate_interfaces()?;
         if self.join.len() > SEEDS_MAX {
             return bad(
                 "join",
@@ -81,8 +84,8 @@ impl Config {
             );
         }
         for seed in &self.join {
-            if let Err(why) = host_and_port(seed) {
-                return bad("join", why, "write each as HOST:PORT, such as 10.0.0.1:7373");
+            if let Err(why) = join_address(seed) {
+                return bad("join", why, "write each as HOST, HOST:PORT or srv:NAME");
             }
         }
         if self.expect > 0 && !quorate_node::bootstrap::is_expectable(self.expect as usize) {
@@ -123,8 +126,42 @@ impl Config {
                 "omit --feature-level-max",
             );
         }
+        self.validate_light()?;
         self.validate_own_authority()?;
         self.validate_tunables()
+    }
+
+    fn validate_interfaces(&self) -> Result<(), InvalidKey> {
+        let parse = |key, text: &Option<String>| {
+            text.as_deref().map(Selector::parse).transpose().or_else(|why| bad(key, why, "correct it"))
+        };
+        let mut bind = self.bind;
+        if let Some(selector) = parse("bind", &self.bind_interface)? {
+            bind.set_port(selector.port(bind));
+        }
+        match parse("advertise", &self.advertise_interface)? {
+            Some(_) if self.advertise.is_some() => {
+                bad("advertise", "it has an address and an interface", "give only one")
+            }
+            Some(selector) if selector.port(bind) == 0 => {
+                bad("advertise", "an interface or a subnet needs a fixed port", "give --bind a port other than 0")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn validate_light(&self) -> Result<(), InvalidKey> {
+        let conflicts = [
+            (self.init, "--init"),
+            (self.bootstrap, "--bootstrap"),
+            (self.expect > 0, "--expect"),
+            (self.dev, "--dev"),
+        ];
+        if let Some((_, flag)) = conflicts.into_iter().find(|(is_set, _)| self.light && *is_set) {
+            let next = format!("a light agent stores no log and only joins a cluster; omit {flag} or --light");
+            return bad("light", format!("it cannot be used together with {flag}"), next);
+        }
+        Ok(())
     }
 
     fn validate_discovery(&self) -> Result<(), InvalidKey> {

@@ -1,8 +1,12 @@
 //! The keys of the configuration file, which are derived from the fields of [`Config`].
 
-use super::{Config, PROFILE_LEGACY_KEY};
+use super::Config;
 use serde_json::{Value, to_value};
 use std::sync::LazyLock;
+
+/// Other names of keys: the former name of `profile`, and the fields that hold other forms of a key's value.
+const ALIASES: [(&str, &str); 3] =
+    [("gossip_profile", "profile"), ("bind_interface", "bind"), ("advertise_interface", "advertise")];
 
 /// Returns all keys, in alphabetical order.
 pub fn all() -> impl Iterator<Item = &'static str> {
@@ -12,7 +16,7 @@ pub fn all() -> impl Iterator<Item = &'static str> {
 
 /// Returns the key that `name` is, or is an alias of.
 pub fn find(name: &str) -> Option<&'static str> {
-    all().find(|key| *key == if name == PROFILE_LEGACY_KEY { "profile" } else { name })
+    all().find(|key| *key == name || ALIASES.contains(&(name, key)))
 }
 
 /// Returns the keys that the file contents `text` set.
@@ -23,7 +27,8 @@ pub fn set_in(text: &str) -> Vec<&'static str> {
 /// Returns the keys whose values differ, or none if a path is not UTF-8.
 pub fn changed(old: &Config, new: &Config) -> Vec<&'static str> {
     let (Ok(old), Ok(new)) = (to_value(old), to_value(new)) else { return Vec::new() };
-    all().filter(|key| old[key] != new[key]).collect()
+    let differs = |name: &str| old[name] != new[name];
+    all().filter(|key| differs(key) || ALIASES.iter().any(|(alias, of)| of == key && differs(alias))).collect()
 }
 
 /// Returns the name, in snake case, of the flag and the variable that override `key`.

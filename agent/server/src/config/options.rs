@@ -1,8 +1,11 @@
 //! The options for running an agent, derived from a validated configuration and the agent's certificate.
 
+use super::interface::Selector;
 use super::{Config, ConfigError, GossipProfile};
 use quorate_certs::{CertsError, Identity};
+use quorate_protocol::address::join_address;
 use quorate_protocol::duration::{DURATION_MAX, written};
+use quorate_protocol::limits::NAME_BYTES_MAX;
 use quorate_protocol::log;
 use quorate_protocol::topics::ShardLimits;
 use std::collections::BTreeMap;
@@ -24,7 +27,7 @@ pub struct AgentOptions {
     /// The `HOST:PORT` at which other agents reach this one. If `None`, the agent uses the address at which a seed sees
     /// it. A seed is a member listed in `join`.
     pub advertise: Option<String>,
-    /// Seed addresses (`HOST:PORT`) of members to join. Names are resolved again on every attempt.
+    /// Seed addresses (`HOST:PORT` or `srv:NAME`) of members to join. Names are resolved again on every attempt.
     pub join: Vec<String>,
     /// Whether to bootstrap a new cluster if no seed responds.
     pub bootstrap: bool,
@@ -58,7 +61,7 @@ pub struct AgentOptions {
 
 /// Callbacks from the server into the program that embeds it.
 pub struct AgentHooks {
-    /// Called on SIGHUP to reread the configuration file and apply the settings that can change at run time (the log
+    /// Called on SIGHUP and `quorate reload` to reread the configuration file and apply the settings that can change at run time (the log
     /// level). Returns a description of what changed, or of why the reload failed.
     pub reload: Box<dyn Fn() -> Result<String, String> + Send + Sync>,
 }
@@ -72,9 +75,9 @@ impl Default for AgentHooks {
 
 impl AgentOptions {
     /// Builds the options from a configuration. The data and certificate directories must be set, and the name is taken
-    /// from the certificate.
+    /// from the certificate. An interface or a subnet is replaced by its present address.
     ///
-    /// The options do not include `http`, `dns`, `api`, `service`, `handler`, `feature_level_max` and
+    /// The options do not include `http`, `dns`, `api`, `service`, `handler`, `light`, `feature_level_max` and
     /// `shard_replicas_max`; use `Agent::from_config`
     /// to apply those too. If one of them is set, a warning is logged through `tracing`, or to stderr if the program
     /// has no subscriber.
@@ -108,6 +111,7 @@ impl AgentOptions {
     #[doc(hidden)]
     pub fn resolve_as<E: From<ConfigError> + From<CertsError>>(config: &Config) -> Result<Self, E> {
         config.check()?;
+        let config = &config.with_addresses()?;
         let data = config.data.clone().ok_or_else(|| {
             ConfigError::new(
                 "--data is missing",
@@ -167,6 +171,7 @@ impl AgentOptions {
 fn ignored_fields_warning(config: &Config) -> Option<String> {
     let fields = [
         ("`token_file`", config.token_file.is_some()),
+        ("`light`", config.light),
         ("`http`", config.http.is_some()),
         ("`dns`", config.dns.is_some()),
         ("`api`", config.api.is_some()),
@@ -184,6 +189,29 @@ fn ignored_fields_warning(config: &Config) -> Option<String> {
 }
 
 impl Config {
+    /// Returns this valid configuration with the present addresses in place of interfaces and subnets, and with the
+    /// default port in `join`. Fails if this machine has no such address yet.
+    #[doc(hidden)]
+    pub fn with_addresses(&self) -> Result<Self, ConfigError> {
+        let select = |flag: &str, text: &str, bind, next: &str| {
+            let found = Selector::parse(text).and_then(|selector| selector.addresses(bind));
+            found
+                .map(|addrs| addrs[0])
+                .map_err(|why| ConfigError::new(format!("{flag} {text} has no address"), why, next))
+        };
+        let mut config = self.clone();
+        if let Some(text) = config.bind_interface.take() {
+            let next = "if the network is up, give an interface, a subnet or an IP address of this machine";
+            config.bind = select("--bind", &text, config.bind, next)?;
+        }
+        if let Some(text) = config.advertise_interface.take() {
+            let next = "if the network is up, give an interface or a subnet of this machine, or HOST:PORT";
+            config.advertise = Some(select("--advertise", &text, config.bind, next)?.to_string());
+        }
+        config.join = config.join.into_iter().map(|seed| join_address(&seed).unwrap_or(seed)).collect();
+        Ok(config)
+    }
+
     /// Rejects a loopback address for this agent if one of the `join` addresses is remote. Remote agents that dialled
     /// the loopback address would connect to their own machine.
     pub(crate) fn reject_loopback_advertise(&self) -> Result<(), ConfigError> {
@@ -223,14 +251,22 @@ pub fn reject_wrong_certs_path(certs: &Path) -> Result<(), ConfigError> {
     ))
 }
 
-/// Returns the first label of this machine's name, if that is a valid name for an agent.
+/// Returns the default name of an agent on this machine, if the machine's name gives one.
 pub fn host_name() -> Option<String> {
     #[cfg(unix)]
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     #[cfg(not(unix))]
     let host = std::env::var("COMPUTERNAME").unwrap_or_default();
-    let short = host.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    quorate_certs::AgentName::new(&short).is_ok().then_some(short)
+    name_of_host(&host)
+}
+
+/// Returns the first label of `host` in lower case, with hyphens in place of other punctuation: `Web_01` gives `web-01`.
+/// A name in another script gives none, because many such hosts would get the same one.
+pub(super) fn name_of_host(host: &str) -> Option<String> {
+    let label = host.split('.').next().filter(|label| label.is_ascii() && *label != "(none)")?;
+    let name = label.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let name = name.trim_matches('-');
+    (1..=NAME_BYTES_MAX).contains(&name.len()).then(|| name.to_owned())
 }
 
 /// Returns whether this `HOST:PORT` is certain to refer to the local machine. Names other than `localhost` are not

@@ -1,6 +1,7 @@
 //! Tests for the parsing and validation of `config.toml`.
 
 use super::*;
+use std::fs;
 
 fn parse_error(text: &str) -> String {
     Config::parse(text, "q.toml").unwrap_err().to_string()
@@ -74,7 +75,9 @@ fn values_at_limit_are_accepted_and_beyond_limit_rejected() {
         ("feature_level_max = 2", "feature_level_max = 1"),
         ("disk_reserve_bytes = 1099511627776", "disk_reserve_bytes = 1099511627777"),
         ("name = \"a\"", "name = \"A\""),
-        ("advertise = \"h:1\"", "advertise = \"h\""),
+        ("advertise = \"h:1\"", "advertise = \"h.example\""),
+        ("advertise = \"10.0.0.0/32\"", "advertise = \"10.0.0.0/33\""),
+        ("advertise = \"eth0\"\nbind = \"eth0:1\"", "advertise = \"eth0\"\nbind = \"eth0:0\""),
         ("advertise = \"1.2.3.4:1\"", "advertise = \"0.0.0.0:1\""),
         ("join = [\"[::1]:1\"]", "join = [\"::1:1\"]"),
         ("bind = \"[fe80::1%1]:1\"", "bind = \"[fe80::1]:1\""),
@@ -84,6 +87,15 @@ fn values_at_limit_are_accepted_and_beyond_limit_rejected() {
     ] {
         assert!(Config::parse(good, "q").is_ok(), "{good}: {:?}", Config::parse(good, "q"));
         assert!(Config::parse(past, "q").is_err(), "{past}");
+    }
+}
+
+#[test]
+fn light_agent_cannot_create_a_cluster() {
+    assert!(Config::parse("light = true\njoin = 'a:1'", "q.toml").unwrap().light);
+    for (key, value) in [("init", "true"), ("bootstrap", "true"), ("expect", "3"), ("dev", "true")] {
+        let message = parse_error(&format!("light = true\n{key} = {value}"));
+        assert!(message.contains(&format!("line 1: light (it cannot be used together with --{key})")), "{message}");
     }
 }
 
@@ -203,4 +215,108 @@ fn no_line_is_advised_if_it_would_be_refused_or_mean_something_else() {
         let message = parse_error(&format!("{before}\n{mistake}\n"));
         assert!(message.contains("; correct the line"), "{mistake}: {message}");
     }
+}
+
+#[test]
+fn host_name_gives_a_valid_agent_name_or_none() {
+    for (host, name) in [("db1.example.com", "db1"), ("Web_01", "web-01"), ("_a b_.lan", "a-b"), ("a--b", "a--b")] {
+        assert_eq!(options::name_of_host(host).as_deref(), Some(name));
+        assert_eq!(limits::check_name(name), Ok(()));
+    }
+    for host in ["", "_", "(none)", "сервер1", &"a".repeat(64)] {
+        assert_eq!(options::name_of_host(host), None, "{host}");
+    }
+}
+
+#[test]
+fn interface_in_a_file_fills_its_own_field_and_survives_serialization() {
+    let config = Config::parse("bind = 'eth0:7000'\nadvertise = '10.0.0.0/8'", "q.toml").unwrap();
+    let (bind_interface, advertise_interface) = (Some("eth0:7000".into()), Some("10.0.0.0/8".into()));
+    assert_eq!(config, Config { bind_interface, advertise_interface, ..Config::default() });
+    assert_eq!(keys::changed(&Config::default(), &config), ["advertise", "bind"]);
+    assert_eq!(Config::parse(&toml::to_string(&config).unwrap(), "q.toml"), Ok(config));
+    assert_eq!(Config::parse("advertise = 'eth0:7000'", "q.toml").unwrap().advertise.as_deref(), Some("eth0:7000"));
+    assert!(parse_error("\nbind = '10.0/8'").starts_with("q.toml line 2: bind ("));
+}
+
+#[test]
+fn subnets_and_hosts_without_a_port_become_addresses() {
+    let config = Config {
+        bind_interface: Some("127.0.0.0/24:7000".into()),
+        advertise_interface: Some("127.0.0.1/32".into()),
+        join: vec!["localhost".into(), "srv:seeds".into()],
+        ..Config::default()
+    };
+    let expected = "bind = '127.0.0.1:7000'\nadvertise = '127.0.0.1:7000'\njoin = 'localhost:7373 srv:seeds'";
+    assert_eq!(config.with_addresses(), Config::parse(expected, "q.toml"));
+    let both = Config { advertise: Some("a:1".into()), ..config };
+    assert!(both.check().unwrap_err().message.contains("an address and an interface"));
+}
+
+/// Loads a directory with these files. Errors omit the path of the directory.
+fn load_directory(files: &[(&str, &str)]) -> Result<Config, String> {
+    let dir = tempfile::tempdir().unwrap();
+    files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
+    Config::load(dir.path()).map_err(|error| error.to_string().replace(&format!("{}/", dir.path().display()), ""))
+}
+
+#[test]
+fn files_of_a_directory_add_services_handlers_and_tags_in_the_order_of_their_names() {
+    let first = format!("heartbeat_ms = 100\nprofile = 'wan'\ntags = {{ a = '1', b = '2' }}\n{SERVICE}\n{HANDLER}");
+    // Alone, the first file has too long a heartbeat.
+    let second = "\u{feff}election_timeout_ms_min = 300\r\ngossip_profile = 'wan'\r\n[tags]\r\nb = '2'\r\nc = '3'\r\n";
+    let third = "service = [{ name = 'db', address = ':1' }]\n[[handler]]\ncommand = 'false'";
+    let skipped = [".#a.toml", "a.toml~", "a.toml.dpkg-old", "handler.sh"].map(|name| (name, "not TOML"));
+    let files = [("c.toml", third), ("a.toml", &first), ("b.TOML", second), ("empty.toml", "")];
+    let whole = format!(
+        "heartbeat_ms = 100\nelection_timeout_ms_min = 300\nprofile = 'wan'\ntags = {{ a = '1', b = '2', c = '3' }}\n\
+         {SERVICE}\n[[service]]\nname = 'db'\naddress = ':1'\n{HANDLER}\n[[handler]]\ncommand = 'false'"
+    );
+    assert_eq!(load_directory(&[files, skipped].concat()).unwrap(), Config::parse(&whole, "q.toml").unwrap());
+    assert_eq!(load_directory(&[]), Ok(Config::default()));
+}
+
+#[test]
+fn two_values_for_one_setting_are_an_error_that_names_both_files() {
+    for (first, second, what) in [
+        ("log = 'info'", "log = 'debug'", "`log`"),
+        ("join = ['a']", "join = ['b']", "`join`"),
+        ("profile = 'lan'", "gossip_profile = 'wan'", "`profile`"),
+        ("bind = 'eth0'", "bind = ':7373'", "`bind`"),
+        ("tags = { a = '1' }", "[tags]\na = '2'", "the tag \"a\""),
+        (SERVICE, SERVICE, "the service \"web"),
+    ] {
+        let message = load_directory(&[("a.toml", first), ("b.toml", "init = false"), ("c.toml", second)]).unwrap_err();
+        assert!(message.starts_with(&format!("a.toml and c.toml (both set {what}")), "{message}");
+    }
+}
+
+#[test]
+fn error_in_a_directory_names_the_file_and_the_line() {
+    for (text, start) in [("\nlogg = 1", "b.toml line 2 ("), ("\nexpect = 3", "b.toml line 2: expect (")] {
+        let message = load_directory(&[("a.toml", "bootstrap = true"), ("b.toml", text)]).unwrap_err();
+        assert!(message.starts_with(start), "{message}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn config_map_is_read_once_and_in_its_current_version() {
+    use std::os::unix::fs::symlink;
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    for (version, file, text) in [("..1", "old.toml", "log = 'warn'"), ("..2", "new.toml", HANDLER)] {
+        fs::create_dir(path(version)).unwrap();
+        fs::write(path(version).join(file), text).unwrap();
+    }
+    symlink("..1", path("..data")).unwrap();
+    symlink("..data/old.toml", path("old.toml")).unwrap();
+    assert_eq!(Config::load(dir.path()), Config::parse("log = 'warn'", "q.toml"));
+    // Kubernetes replaces `..data` first, and the visible links afterwards.
+    fs::remove_file(path("..data")).unwrap();
+    symlink("..2", path("..data")).unwrap();
+    assert_eq!(Config::load(dir.path()), Config::parse(HANDLER, "q.toml"));
+    // Elsewhere, a broken link must not silently drop its settings.
+    fs::remove_file(path("..data")).unwrap();
+    assert!(Config::load(dir.path()).unwrap_err().message.contains("old.toml"));
 }

@@ -115,6 +115,8 @@ pub enum Error {
         /// The resolver's error message.
         why: String,
     },
+    /// The interface or the subnet in `bind_interface` or `advertise_interface` has no address yet.
+    NoAddress(ConfigError),
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -228,7 +230,7 @@ impl Error {
                 format!("--advertise {name} does not resolve ({why})"),
                 "correct it, or give an address that other agents can reach".into(),
             ],
-            Self::Config(error) => error.what_and_next(),
+            Self::Config(error) | Self::NoAddress(error) => error.what_and_next(),
             Self::Certs(error) => error.what_and_next(),
             Self::Enrolment { what, next, .. } => [what.clone(), next.clone()],
             Self::Key(why) => [
@@ -279,6 +281,7 @@ impl Error {
             | Self::Loose { .. }
             | Self::Owner { .. }
             | Self::Unresolved { .. }
+            | Self::NoAddress(_)
             | Self::Revoked { .. }
             | Self::BeingRead { .. } => 78,
             Self::Log { .. } | Self::System { .. } | Self::Stopped(_) => 1,
@@ -293,7 +296,7 @@ impl Error {
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {
-            Self::BeingRead { .. } | Self::Unresolved { .. } => true,
+            Self::BeingRead { .. } | Self::Unresolved { .. } | Self::NoAddress(_) => true,
             Self::Certs(error) | Self::Bind(BindError::Identity(error)) => {
                 matches!(error, CertsError::NotYetValid { .. })
             }

@@ -31,6 +31,7 @@ use quorate_protocol::log;
 use quorate_protocol::services::Service;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::shared_facts::Facts;
+use quorate_protocol::wire::enrol::{INQUIRY, Standing};
 use quorate_protocol::wire::rpc::Response;
 use quorate_raft::{Mono, Now, Wall};
 use quorate_transport::{Endpoint, Event as Heard, Events, PeerInfo};
@@ -385,6 +386,13 @@ impl EventLoop {
 
     /// Passes a request to join or to renew to the node. Its sender has proven `key`.
     fn enrol(&mut self, key: KeyHash, from: SocketAddr, frame: &[u8], reply: oneshot::Sender<Bytes>) {
+        if frame == INQUIRY {
+            let log_id = *self.log_id.borrow();
+            let is_member = log_id.is_some() || !self.context.is_provisional;
+            return drop(
+                reply.send(if is_member { Standing::Member { log_id } } else { Standing::NotFounded }.encode()),
+            );
+        }
         let (call, agent) = match enrolment::call(key, from, frame) {
             Ok(call) => call,
             Err(refusal) => return drop(reply.send(refusal)),

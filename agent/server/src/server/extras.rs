@@ -2,12 +2,15 @@
 
 use super::init_probe::ResponderSlot;
 use super::reload_refusals::ReloadRefusals;
+use super::reload_requests::ReloadRequests;
 use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
+use quorate_certs::ClusterToken;
 use quorate_protocol::kafka_settings::KafkaTopics;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// Optional features of an agent: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API. All are
@@ -48,8 +51,15 @@ pub struct Extras {
     pub feature_level_max: Option<u32>,
     /// The maximum number of replicas of shards that the agent holds. Defaults to 1,024, and is at most 4,096.
     pub shard_replicas_max: Option<u32>,
-    /// The join token. The agent reports a problem if it is of another cluster.
+    /// Whether this is a light agent: a member that never stores a log or a shard, votes or gets the signing key.
+    pub light: bool,
+    /// The agent's tokens. It reports a problem if a join token is of another cluster.
     pub(crate) token: Option<Arc<TokenSource>>,
+    /// The lifetime of agents' certificates in a cluster that this agent founds with a token.
+    pub(super) cert_ttl: Option<Duration>,
+    /// The interface or the subnet whose address the agent advertises.
+    pub(super) advertise_interface: Option<String>,
+    pub(super) reload_requests: ReloadRequests,
     pub(super) reload_refusals: ReloadRefusals,
     /// Answers the searches of other agents with `--init`, until this one listens.
     pub(super) init_responder: ResponderSlot,
@@ -75,10 +85,23 @@ impl Extras {
             consul_token_file: config.consul_token_file.clone(),
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
+            light: config.light,
             token: (!config.dev).then(|| Arc::clone(token)),
+            cert_ttl: config.cert_ttl,
+            advertise_interface: config.advertise_interface.clone(),
+            reload_requests: ReloadRequests::default(),
             reload_refusals: ReloadRefusals::default(),
             init_responder: ResponderSlot::default(),
         }
+    }
+
+    /// Makes the agent light if it has light tokens and no others.
+    pub(super) fn follow_token_kind(mut self) -> Self {
+        if let Some(tokens) = &self.token {
+            tokens.read_without_blocking();
+            self.light |= tokens.own_cluster_tokens().first().is_some_and(ClusterToken::is_light);
+        }
+        self
     }
 }
 

@@ -25,6 +25,7 @@ pub mod offline;
 mod open_files;
 mod port_kind;
 mod reload_refusals;
+mod reload_requests;
 mod replica;
 #[doc(hidden)]
 pub mod rpc;
@@ -46,6 +47,7 @@ pub use rpc::watch::Events;
 
 use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config};
+use access::cluster_token;
 #[cfg(unix)]
 use data_dir::ownership::blame_owner;
 use lifecycle::instance::{AcrossBoots, AgentHandles, BootOutcome, RunningAgent};
@@ -107,7 +109,7 @@ impl Agent {
     /// Fails in the same cases as [`start`](Self::start).
     pub fn start_with(options: AgentOptions, extras: &Extras) -> Result<Self, Error> {
         options.check_timing()?;
-        let mut extras = extras.clone();
+        let mut extras = extras.clone().follow_token_kind();
         let (stop, stopped) = watch::channel(false);
         let identity = watch::Sender::new(None);
         let identities = identity.clone();
@@ -115,22 +117,31 @@ impl Agent {
         let (exit_sender, ended) = oneshot::channel();
         let name = options.name.clone();
         let body = move || {
-            let mut across_boots = AcrossBoots::new(stopped, identities);
+            let mut across_boots = AcrossBoots::new(stopped.clone(), identities);
             let first =
                 run_one_boot(options.clone(), &extras, &mut across_boots, |handles| drop(started.send(Ok(handles))));
-            let handles = match first {
-                Ok((handles, BootOutcome::RestartAfterReset)) => handles,
-                Ok(_) => return drop(exit_sender.send(Ok(()))),
+            let (handles, mut outcome) = match first {
+                Ok(first) => first,
                 Err((error, true)) => return drop(exit_sender.send(Err(error))),
                 Err((error, false)) => return drop(started.send(Err(error))),
             };
             // Restart on the same ports, so that peers and clients can still reach the agent.
-            let options = AgentOptions { bind: handles.addr, ..options };
+            let mut options = AgentOptions { bind: handles.addr, ..options };
             extras.keep_ports(&handles.ports);
             let ended = loop {
+                let restarts = match (outcome, &extras.token) {
+                    (BootOutcome::RestartAfterReset, _) => Ok(true),
+                    (BootOutcome::JoinInstead, Some(tokens)) => {
+                        cluster_token::join_instead(&mut options, tokens, &stopped)
+                    }
+                    (BootOutcome::Exit | BootOutcome::JoinInstead, _) => Ok(false),
+                };
+                if !matches!(restarts, Ok(true)) {
+                    break restarts.map(drop);
+                }
                 match run_one_boot(options.clone(), &extras, &mut across_boots, |_| {}) {
-                    Ok((_, BootOutcome::RestartAfterReset)) => {}
-                    ended => break ended.map(drop).map_err(|(error, _)| error),
+                    Ok((_, next)) => outcome = next,
+                    Err((error, _)) => break Err(error),
                 }
             };
             drop(across_boots);
@@ -284,6 +295,8 @@ impl Drop for Agent {
 /// Obtains the agent's certificate if its cluster has its own authority, and completes `config` with it. The agent must then
 /// be started with `extras`, which may hold its port.
 pub fn prepare(config: Config, token: &TokenSource, extras: &Extras) -> Result<access::identity::Prepared, Error> {
+    config.check()?;
+    let config = config.with_addresses().map_err(Error::NoAddress)?;
     let data = config.data.clone().unwrap_or_default();
     access::identity::prepare(config, token, &extras.init_responder).map_err(|error| blame_owner(error, &data))
 }

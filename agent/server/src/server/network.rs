@@ -2,9 +2,9 @@
 
 use super::error::Error;
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
-use crate::config::addresses;
 use bytes::Bytes;
 use quorate_certs::KeyHash;
+use quorate_client::resolver;
 use quorate_node::node::{
     AddressInput, Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Peer, PeerMessage,
     Published, Start, level,
@@ -17,13 +17,8 @@ use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, LineageGate,
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Mutex, PoisonError, RwLock};
-use std::thread;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
-
-/// Maximum number of addresses tried for one host name. The limit is higher than the number that fits into one DNS
-/// response.
-const ADDRESSES_MAX: usize = 4096;
+use tokio::sync::mpsc;
 
 /// Maximum number of refused peers reported to the node per second. The transport only counts the rest.
 const REFUSAL_REPORTS_PER_SECOND: u32 = 16;
@@ -141,9 +136,11 @@ fn refused(denied: Denied) -> Refused {
         | Denied::Duplicate { .. }
         | Denied::Superseded { .. }
         | Denied::Forgotten => Code::StaleInstance,
-        Denied::NameHeld { .. } | Denied::NameKept { .. } | Denied::Namesake { .. } | Denied::Level { .. } => {
-            Code::NotAdmitted
-        }
+        Denied::NameHeld { .. }
+        | Denied::NameKept { .. }
+        | Denied::Namesake { .. }
+        | Denied::Level { .. }
+        | Denied::LightTooEarly => Code::NotAdmitted,
     };
     Refused::new(code, denied.to_string())
 }
@@ -280,26 +277,23 @@ async fn dial_address(endpoint: &Endpoint, addr: SocketAddr, seed: String, diagn
         Err(error) => {
             let why = error.to_string();
             diagnostics.dial_failed(&seed, ConnectFailure { text: why.clone(), ..facts::trouble(&error) });
-            return Input::SeedFailed { seed, why, refusal: refusal(&error) };
+            // An established cluster rejects a provisional certificate, and that must keep the agent from founding another.
+            let is_rejected = matches!(
+                error,
+                DialError::NotTrusted { .. } | DialError::TheyRefused { .. } | DialError::Version { .. }
+            );
+            let refusal =
+                refusal(&error).or_else(|| (is_rejected && diagnostics.is_provisional()).then(|| why.clone()));
+            return Input::SeedFailed { seed, why, refusal };
         }
     };
     diagnostics.dial_succeeded(&seed);
     Input::SeedAnswered { seed, node }
 }
 
-/// Resolves a host name to its current addresses.
-pub(super) async fn resolve(name: String) -> io::Result<Vec<SocketAddr>> {
-    let (sender, receiver) = oneshot::channel();
-    // Resolve on a dedicated thread instead of a blocking task. A runtime waits for its blocking tasks at shutdown, and
-    // a stopping agent must not wait for DNS.
-    let look_up = move || drop(sender.send(addresses::resolve_host(&name)));
-    thread::Builder::new().name("resolver".into()).spawn(look_up)?;
-    Ok(receiver.await.map_err(io::Error::other)??.take(ADDRESSES_MAX).collect())
-}
-
 /// Resolves the host name of a join address.
 async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
-    let resolved = resolve(name.clone()).await;
+    let resolved = resolver::resolve(&name).await;
     let resolved = resolved.map_err(|error| format!("the name does not resolve ({error}); check it"));
     match &resolved {
         Ok(_) => diagnostics.dial_succeeded(&name),
@@ -355,7 +349,7 @@ pub(super) fn check_bindable(addr: SocketAddr) -> Result<(), Error> {
 pub(super) fn resolve_advertised(advertise: Option<&str>) -> Result<Option<SocketAddr>, Error> {
     let Some(text) = advertise else { return Ok(None) };
     let unresolved = |why: String| Error::Unresolved { name: text.into(), why };
-    let mut found = addresses::resolve_host(text).map_err(|error| unresolved(error.to_string()))?;
+    let mut found = resolver::resolve_host(text).map_err(|error| unresolved(error.to_string()))?;
     found.next().map(Some).ok_or_else(|| unresolved("it has no address".into()))
 }
 

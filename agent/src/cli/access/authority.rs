@@ -112,6 +112,7 @@ async fn rotate(client: &Client, yes: bool, ui: &Ui) -> Result<AuthorityInfo, Cl
     let listed = client.access_list().await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
     lockout::warn_of_outdated(&listed.credentials, generation.saturating_add(1), ui);
     lockout::warn_of_ca_files(generation.saturating_add(1), true, ui);
+    super::cluster_token::warn_of_valid_tokens(&listed.credentials, ui);
     let what = format!("this replaces the signing key of generation {generation}, and voids all join tokens");
     confirm::deletion(&what, yes, ui)?;
     let rotated = client.rotate_authority(generation).await;

@@ -1,6 +1,7 @@
 //! The commands that manage access: `token`, `revoke`, `grant`, `access` and `ca`.
 
 pub(super) mod authority;
+mod cluster_token;
 pub(super) mod grant;
 mod list;
 mod lockout;

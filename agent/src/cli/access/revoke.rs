@@ -63,7 +63,7 @@ impl RevokeArgs {
         let text = self.id.as_ref().or(self.name.as_ref()).map_or("", String::as_str);
         let usage = |what: String| CliError::new(Exit::Usage, what, "`quorate access list` shows names and ids");
         // The usual errors would quote the secret.
-        if ["qj1_", "qa1_"].iter().any(|prefix| text.contains(prefix)) {
+        if quorate_protocol::redaction::PREFIXES.iter().any(|prefix| text.contains(prefix)) {
             return Err(usage("this is a token, not its name or id".into()));
         }
         if self.id.is_some() {
@@ -139,6 +139,10 @@ async fn revoke(
         // A busy leader serves revocations first, so the list must not delay one for long.
         false => tokio::time::timeout(LIST_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default(),
     };
+    let is_agent_key = |info: &CredentialInfo| info.kind == CredentialKind::Key && info.role == Some(OwnerRole::Agent);
+    if listed.iter().any(|info| is_agent_key(info) && is_affected(target, info)) {
+        super::cluster_token::warn_of_valid_tokens(&listed, ui);
+    }
     listed.retain(|info| info.state != CredentialState::Revoked && is_affected(target, info));
     let may_be_own = may_be_own || listed.iter().any(|info| info.name == own_name);
     // An unlisted name has nothing to lose under an own authority. An unlisted key may have expired after a renewal.

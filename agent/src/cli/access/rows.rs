@@ -28,6 +28,8 @@ impl<'a> CredentialObject<'a> {
             id: info.id.map(|id| id.to_string()),
             kind: match info.kind {
                 CredentialKind::Key => "key",
+                CredentialKind::JoinToken if info.is_cluster_token && info.is_light => "light_token",
+                CredentialKind::JoinToken if info.is_cluster_token => "cluster_token",
                 CredentialKind::JoinToken => "join_token",
                 CredentialKind::ApiToken => "api_token",
                 CredentialKind::Name => "name",

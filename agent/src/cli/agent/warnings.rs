@@ -3,6 +3,7 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use quorate_protocol::spelling::nearest;
+use quorate_server::config::directory::Source;
 use quorate_server::config::token::TOKEN_VARIABLE;
 use quorate_server::config::{Config, keys};
 use quorate_server::descriptor::RUNTIME_DIR_VARIABLE;
@@ -30,9 +31,10 @@ impl Environment {
         }
     }
 
-    /// Returns warnings about the settings of `file`, parsed from `text`, that do not reach `merged`.
-    pub(super) fn file_warnings(&self, text: &str, file: &Config, merged: &Config) -> Vec<String> {
-        let (mut warnings, set) = (Vec::new(), keys::set_in(text));
+    /// Returns warnings about the settings of `file`, parsed from `sources`, that do not reach `merged`.
+    pub(super) fn file_warnings(&self, sources: &[Source], file: &Config, merged: &Config) -> Vec<String> {
+        let set: Vec<_> = sources.iter().flat_map(|source| keys::set_in(&source.text)).collect();
+        let mut warnings = Vec::new();
         for key in keys::changed(file, merged).iter().filter(|key| set.contains(key)) {
             if let Some(id) = self.arguments.iter().find(|id| *id == keys::argument(key)) {
                 warnings.push(format!("{PREFIX}{} overrides `{key}` in the configuration file", id.to_uppercase()));
@@ -40,7 +42,7 @@ impl Environment {
         }
         let mut tables = vec![("tag", &file.tags)];
         // An appended line cannot fall into the inline tables that services usually have.
-        if text.contains("[service.") {
+        if sources.iter().any(|source| source.text.contains("[service.")) {
             tables.extend(file.service.iter().flat_map(|it| [("tag", &it.tags), ("header", &it.headers)]));
         }
         for (kind, table) in tables {

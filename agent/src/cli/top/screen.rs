@@ -108,7 +108,8 @@ fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
         let agent = view.agents.get(&member.name);
         let dash = || "-".to_owned();
         let of_disk = |latency: &Latency| (latency.count > 0).then(|| format_latency(latency.p99_us));
-        let raft = if member.draining { format!("{},drained", member.raft) } else { member.raft.clone() };
+        let role = crate::cli::members::role(member);
+        let raft = if member.draining { format!("{role},drained") } else { role.into() };
         let cells = [
             printable(&member.name),
             printable(&member.state),
@@ -120,7 +121,7 @@ fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
             agent.and_then(|agent| agent.overview.status.space.free).map_or_else(dash, bytes),
         ];
         let share = view.shard_counts(&member.name).map(|counts| format!("{}/{}", counts.led, counts.held));
-        Row::new(cells.into_iter().chain(share)).style(alarm(member.state != "alive"))
+        Row::new(cells.into_iter().chain(share)).style(alarm(member.state != "alive" && !member.is_light()))
     };
     let has_shards = view.shard_counts("").is_some();
     // On a narrow screen, the column for shards takes what the names and roles do not need.

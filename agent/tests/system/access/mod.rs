@@ -4,6 +4,7 @@ mod authority;
 mod certificate_expiry;
 mod certificates;
 mod clocks;
+mod cluster_token;
 mod commands;
 mod departures;
 mod init_safeguards;

@@ -159,7 +159,16 @@ fn explain_knows_the_codes_of_errors() {
 fn guesses_and_commands_of_other_programs_get_a_hint() {
     let test_env = TestEnv::new();
     for (args, hint) in [
-        (&["join", "10.0.0.1"][..], "agent --join"),
+        (&["agent", "-join", "127.0.0.1"][..], "use `--join`, with two dashes"),
+        (&["agent", "--retry-join", "127.0.0.1"], "use `--join`"),
+        (&["agent", "--name", "a", "-retry-join=127.0.0.1"], "use `--join`"),
+        (&["agent", "-bootstrap-expect", "3"], "use `--expect`"),
+        (&["agent", "-config-dir=d"], "use `--config`"),
+        (&["members", "-format=json"], "use `--format`"),
+        (&["monitor", "-log-level=debug"], "use `--level`"),
+        (&["maint", "-enable"], "quorate service maintenance"),
+        (&["catalog", "services"], "quorate services"),
+        (&["operator", "raft", "list-peers"], "quorate status"),
         (&["force-leave", "n1"], "quorate forget"),
         (&["info"], "quorate status"),
         (&["keygen"], "agent --init"),

@@ -5,6 +5,7 @@ mod config_check;
 mod config_input;
 mod faults;
 mod permissions;
+mod reload;
 mod root;
 mod start;
 mod startup_waits;

@@ -219,6 +219,12 @@ impl Host {
         Container { child, pid, env }
     }
 
+    /// Runs a container to its end, like `docker run --rm`, and returns its output.
+    fn run(&self, args: &[&str]) -> String {
+        let words = self.image.entry.iter().cloned().chain(args.iter().map(|&word| word.to_owned()));
+        CommandOutput::run(&mut self.command(1, "", &[], &[], instruction("USER"), &Vec::from_iter(words))).ok().into()
+    }
+
     /// Runs `app.py` with this machine's Python until it has read back a record. The directory `app` stands for `/app`.
     fn run_application<'a>(&self, hosts: &str, env: impl Iterator<Item = (&'a str, &'a str)>) {
         let (machine, file) = (5, self.path("hosts-app"));
@@ -304,37 +310,31 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Runs the documented `docker` commands on two machines, with a read-only root file system.
+/// Runs the documented `docker` command on three machines, with a read-only root file system.
 #[test]
 fn documented_docker_commands_work() {
     let Some(host) = Host::new() else { return };
-    let block = block("options=");
-    let (mut containers, mut token) = (Vec::new(), String::new());
-    for line in block.replace("$options", block.split('"').nth(1).unwrap()).lines() {
-        if let Some(command) = line.strip_prefix("docker exec agent ") {
-            token = host.exec(&containers[0], &words(&format!("{command} --timeout 60s"))).ok().trim().into();
-        }
-        let Some(run) = line.strip_prefix("docker run ") else { continue };
-        assert!(run.contains(" --read-only "), "{run}");
-        let machine = u32::try_from(containers.len()).unwrap() + 1;
+    let (run, token) = (block("docker run -d --name agent"), host.run(&["token", "generate"]));
+    assert!(run.contains(" --read-only "), "{run}");
+    let containers = [1, 2, 3].map(|machine| {
         // The machines share their host name.
         let (mut volumes, mut env) = (Vec::new(), vec![("QUORATE_NAME".into(), format!("n{machine}"))]);
-        let mut words = run.split_whitespace();
+        let mut words = run.split_whitespace().skip(2);
         while let Some(word) = words.next() {
             match word {
                 "--tmpfs" => volumes.push((words.next().unwrap(), Volume::Memory)),
                 "-v" => volumes
                     .push((words.next().unwrap().split_once(':').unwrap().1, Volume::Dir(host.image_volume(machine)))),
-                "-e" => env.push((words.next().unwrap().into(), token.clone())),
+                "-e" => env.push((words.next().unwrap().into(), token.trim().into())),
                 "-d" | "--read-only" => {}
                 "quorate" => break,
                 _ => drop(words.next().unwrap()),
             }
         }
         host.network.set_address(machine, Ipv4Addr::new(10, 73, 0, machine as u8));
-        containers.push(host.start(machine, "", env, &volumes, &words.map(str::to_owned).collect::<Vec<_>>()));
-    }
-    host.exec(&containers[1], &words("quorate members --wait alive=2,leader --timeout 60s")).ok();
+        host.start(machine, "", env, &volumes, &words.map(str::to_owned).collect::<Vec<_>>())
+    });
+    host.exec(&containers[1], &words("quorate members --wait voters=3,alive=3 --timeout 60s")).ok();
     for (machine, container) in (1..).zip(containers) {
         host.exec(&container, &host.image.health).ok();
         assert_eq!(host.stop(container), 0, "{}", host.log(machine));
@@ -474,27 +474,32 @@ impl Pods {
 
     /// Runs the documented block that starts with `prefix`, with this type in the place of `kubectl`.
     fn follow(&mut self, prefix: &str) {
-        let (block, mut token) = (block(prefix), String::new());
-        let mut lines: Vec<String> = block.lines().map(str::to_owned).collect();
+        let mut lines: Vec<String> = block(prefix).lines().map(str::to_owned).collect();
         if let Some(values) = lines[0].strip_prefix("for n in ").map(|rest| words(rest.trim_end_matches("; do"))) {
             let body = &lines[1..lines.len() - 1];
             lines = values.iter().flat_map(|n| body.iter().map(move |line| line.replace("$n", n))).collect();
         }
-        let set_variable =
-            |pair: &str| pair.split_once('=').map(|(name, value)| (name.into(), value.into())).into_iter().collect();
         let replicas = self.set["spec"]["replicas"].as_u64().unwrap() as usize;
         let mut are_all_ready = false;
         for line in lines {
-            let line = line.replace("$token", &token).replace("token=$(", "").replace([')', '"'], "");
-            match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["kubectl", "create", "secret", "generic", "quorate", literal] => {
-                    self.secret = set_variable(literal.strip_prefix("--from-literal=").unwrap());
+            match line.replace('"', "").split_whitespace().collect::<Vec<_>>()[..] {
+                [
+                    "docker",
+                    "run",
+                    "--rm",
+                    "quorate",
+                    ref args @ ..,
+                    "|",
+                    "kubectl",
+                    "create",
+                    "secret",
+                    "generic",
+                    "quorate",
+                    file,
+                ] => {
+                    let name = file.strip_prefix("--from-file=").unwrap().strip_suffix("=/dev/stdin").unwrap();
+                    self.secret = vec![(name.into(), self.host.run(args))];
                 }
-                ["echo", pair, "|", "kubectl", "create", "secret", "generic", "quorate", _] => {
-                    self.secret = set_variable(pair)
-                }
-                ["kubectl", "delete", "secret", "quorate"] => self.secret.clear(),
-                ["sed", "'s/replicas:", from, "1/'", ..] if from == format!("{replicas}/replicas:") => self.scale(1),
                 ["kubectl", "apply", "-f", "examples/kubernetes.yaml"] => self.scale(replicas),
                 ["kubectl", "scale", "statefulset", "quorate", flag] => {
                     self.scale(flag.strip_prefix("--replicas=").unwrap().parse().unwrap());
@@ -511,7 +516,7 @@ impl Pods {
                 }
                 ["kubectl", "wait", "--for=delete", _] => {}
                 ["kubectl", "exec", "quorate-0", "--", "quorate", ref words @ ..] => {
-                    token = self.quorate(0, words).ok().trim().into()
+                    self.quorate(0, words).ok();
                 }
                 ["kubectl", "delete", "pvc", claim] => {
                     fs::remove_dir_all(self.host.path(claim.strip_prefix("data-").unwrap())).unwrap();
@@ -543,8 +548,9 @@ impl Pods {
         while self.running.len() > replicas {
             assert_eq!(self.host.stop(self.running.pop().unwrap().unwrap()), 0);
         }
-        for n in self.running.len()..replicas {
-            self.running.push(None);
+        let existing = self.running.len();
+        self.running.resize_with(replicas, || None);
+        for n in existing..replicas {
             self.start(n);
         }
     }
@@ -553,7 +559,7 @@ impl Pods {
     fn create() -> Option<Self> {
         let mut pods = Self::new()?;
         pods.assign_addresses([1, 2, 3, 4, 5]);
-        pods.follow("kubectl create");
+        pods.follow("docker run --rm");
         pods.wait_for_voters(3);
         assert_eq!(pods.quorate(1, &["append", "kept", "--id", "kept"]).ok(), "0\n");
         Some(pods)
@@ -621,8 +627,8 @@ impl Pods {
         assert_eq!(service["spec"]["selector"], self.set["spec"]["template"]["metadata"]["labels"]);
         assert!(service["spec"]["clusterIP"] == "None" && service["spec"]["publishNotReadyAddresses"] == true);
         let name = text(&service["metadata"]["name"]);
-        // DNS is simulated by a file, which also lists the pods that a later step adds.
-        let hosts: String = self.addrs.iter().map(|addr| format!("{addr} {name}\n")).collect();
+        // DNS is simulated by a file, which lists the pods that exist now.
+        let hosts: String = self.addrs[..self.running.len()].iter().map(|addr| format!("{addr} {name}\n")).collect();
         let machine = u32::try_from(n).unwrap() + 1;
         self.running[n] = Some(self.host.start(machine, &hosts, env, &volumes, &args));
     }
@@ -657,7 +663,7 @@ fn kubernetes_cluster_grows_to_five_shrinks_to_three_and_replaces_a_disk() {
     pods.follow("for n in 4 3");
     pods.wait_for_voters(3);
 
-    // The pod that created the cluster loses its disk. It must not create another one, or be ready as a learner.
+    // A founder loses its disk. It must not create another cluster, or be ready as a learner.
     pods.running[0] = None;
     fs::remove_dir_all(pods.host.path(&pods.name(0))).unwrap();
     pods.start(0);

@@ -27,6 +27,7 @@ const WITH_AGENT: BlockTest =
     Pasted { before: "quorate agent --dev & quorate append hello --stream orders", after: "" };
 const BUILDS: BlockTest = Skipped("it builds the program");
 const THREE_MACHINES: BlockTest = Skipped("it needs three machines: `.ci/three-machines` has them");
+const FLEET: BlockTest = Skipped("it needs several machines: `access/cluster_token` runs these commands");
 const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `topics/recovery.rs` runs it");
 const HTTP_CLIENTS: BlockTest = Skipped("`.ci/http` runs it, also over TLS and behind nginx");
 const KAFKA_CLIENTS: BlockTest = Skipped("it needs kcat: `.ci/kafka/run` runs it");
@@ -40,10 +41,10 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "cargo install", BUILDS),
     ("README.md", "cargo run", BUILDS),
     ("README.md", "# on 10.73.0.2\nquorate members", THREE_MACHINES),
-    ("docs/operations.md", "# on 10.73.0.2\nquorate token", THREE_MACHINES),
+    ("docs/operations.md", "# on 10.73.0.4\nquorate agent", THREE_MACHINES),
     ("docs/backup.md", "# on 10.73.0.2\nquorate backup", THREE_MACHINES),
     ("docs/backup.md", "# on 10.73.0.2\nquorate restore", THREE_MACHINES),
-    ("README.md", "# on 10.73.0.1\nquorate agent", THREE_MACHINES),
+    ("README.md", "quorate token generate", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
     ("README.md", "quorate agent --dev --kafka", KAFKA_CLIENTS),
     ("CONTRIBUTING.md", "cargo test", BUILDS),
@@ -80,13 +81,15 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/views.md", "quorate append", WITH_AGENT),
     ("docs/views.md", "quorate view", Pasted { before: MAPPING_SETUP, after: "" }),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
+    ("docs/cluster-tokens.md", "quorate token generate >", FLEET),
+    ("docs/cluster-tokens.md", "quorate token generate --light", FLEET),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
     ("docs/deploy.md", "# on 10.73.0.1", THREE_MACHINES),
     ("docs/deploy.md", "quorate --addr 10.73.0.2:7373", THREE_MACHINES),
     ("docs/deploy.md", "cluster=$(openssl", NO_SETUP),
     ("docs/deploy.md", "apt install", SYSTEMD),
     ("docs/deploy.md", "tar ", SYSTEMD),
-    ("docs/deploy.md", "echo 'QUORATE_INIT", SYSTEMD),
+    ("docs/deploy.md", "quorate token generate", SYSTEMD),
     ("docs/deploy.md", "echo 'QUORATE_JOIN", SYSTEMD),
     ("docs/deploy.md", "quorate members", SYSTEMD),
     ("docs/deploy.md", "echo 'QUORATE_API", SYSTEMD),
@@ -97,12 +100,12 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/deploy.md", "quorate restore", SYSTEMD),
     ("docs/deploy.md", "docker build", CONTAINERS),
     ("docs/deploy.md", "docker run", ENGINE),
-    ("docs/deploy.md", "options=", CONTAINERS),
+    ("docs/deploy.md", "docker run -d --name agent", CONTAINERS),
     ("docs/deploy.md", "cd examples/compose", CONTAINERS),
     ("docs/deploy.md", "docker compose kill", ENGINE),
     ("docs/deploy.md", "docker compose exec", ENGINE),
     ("docs/deploy.md", "kubectl exec", CONTAINERS),
-    ("docs/deploy.md", "kubectl create", CONTAINERS),
+    ("docs/deploy.md", "docker run --rm", CONTAINERS),
     ("docs/deploy.md", "for n in 2 1 0", CONTAINERS),
     ("docs/deploy.md", "for n in 4 3", CONTAINERS),
     ("docs/embedding.md", "quorate agent --dev", Pasted { before: "", after: "quorate append hello" }),
@@ -151,6 +154,11 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
         "docs/services.md",
         "quorate service add",
         Pasted { before: "quorate agent --dev &", after: "quorate services worker" },
+    ),
+    (
+        "docs/services.md",
+        "quorate grant shop",
+        Pasted { before: OWN_AUTHORITY, after: "! quorate service add db 10.73.0.9:5432 --ttl 30s" },
     ),
     ("docs/services.md", "quorate services", Pasted { before: SERVICE_SETUP, after: "" }),
     ("docs/state-machines.md", "quorate append", WITH_AGENT),

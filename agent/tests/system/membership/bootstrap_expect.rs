@@ -32,10 +32,10 @@ pub(crate) fn start(cluster: &mut Cluster, name: &str, at: SocketAddr, join: &st
 }
 
 /// A pseudo-random number generator seeded by the run number, so that a run is reproducible.
-struct Rng(u64);
+pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % n
     }

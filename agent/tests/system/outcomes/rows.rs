@@ -229,6 +229,7 @@ pub(crate) const EXEMPT: &[(&str, &[&str])] = &[
         "certs verify", "explain", "generate alerts", "generate completions", "generate grafana", "generate man",
         "generate openapi", "log dump", "recover", "restore", "verify",
     ]),
+    ("it acts on the process of one agent, and involves neither a leader nor a log", &["join", "reload"]),
     ("it starts a cluster of its own", &["demo", "torture"]),
     ("it is no client, and gets its certificate as `login` does", &["agent"]),
     ("it needs a terminal, and has no result: it goes on when a request fails", &["top"]),

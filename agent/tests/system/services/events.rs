@@ -193,6 +193,27 @@ fn write_of_a_fact_extends_a_large_file_and_replaces_a_missing_one() {
     assert_eq!(values, [&"x".repeat(20_000), "4"]);
 }
 
+/// Sending a line to a monitor must not cause another one.
+#[test]
+fn monitor_at_level_trace_omits_the_packets_that_carry_its_lines() {
+    let cluster = Cluster::of(1);
+    let mut monitor = RunningCommand::start(&cluster, "n1", &["monitor", "--level", "trace"]);
+    let reader = std::thread::spawn(move || {
+        // The packet of the first marker would be traced before the second.
+        let mut markers = 0;
+        while markers < 2 {
+            let line = monitor.line();
+            assert!(!line.contains("TRACE quinn"), "{line}");
+            markers += usize::from(line.contains("SIGHUP"));
+        }
+    });
+    wait_until("the monitor has shown two reloads", || {
+        cluster.signal("n1", "HUP");
+        reader.is_finished().then_some(())
+    });
+    reader.join().unwrap();
+}
+
 /// `monitor` streams an agent's log lines, even those more verbose than the agent's own log level. `reachability` and
 /// `rtt` measure the network paths between agents.
 #[test]

@@ -16,7 +16,7 @@ use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-const TEN_YEARS_SECS: u64 = 3_650 * 86_400;
+pub(super) const TEN_YEARS_SECS: u64 = 3_650 * 86_400;
 const TOKEN_TTL_SECS: RangeInclusive<u64> = 1..=TEN_YEARS_SECS;
 const CERT_TTL_SECS: RangeInclusive<u64> = 10..=TEN_YEARS_SECS;
 
@@ -30,7 +30,14 @@ impl AccessTable {
     pub fn apply_registry_command(&mut self, time: Wall, level: u32, command: &Command) {
         match command {
             Command::Access(change) => self.apply_change(time, level, change),
-            Command::Register(registration) => self.apply_registration(time, &registration.name, registration.node),
+            Command::Register(new) | Command::RegisterLight(new) => self.apply_registration(time, &new.name, new.node),
+            Command::DropLight(nodes) => {
+                for node in nodes {
+                    if self.drop_keys(Field::Node(*node), Credential::is_agent_key) {
+                        self.raise_version(time);
+                    }
+                }
+            }
             Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. } => {
                 self.apply_departure(time, *node);
             }
@@ -50,10 +57,14 @@ impl AccessTable {
     /// a new node proves one of them.
     fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
         let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
-        let keys = self.keys_of_agent(name).filter(|it| it.key().is_some_and(is_unbound));
-        let ids: Vec<_> = keys.map(|it| it.id).collect();
+        // Earlier holders of the name may have left any number of dropped keys, which must still expire.
+        let needs_binding = |it: &&Credential| match it.key() {
+            Some(key) if key.is_dropped => key.node == Some(node) && it.expires >= time.0 / 1_000_000,
+            key => key.is_some_and(is_unbound),
+        };
+        let ids: Vec<_> = self.keys_of_agent(name).filter(needs_binding).map(|it| it.id).collect();
         for id in &ids {
-            self.update_key(id, |key| key.node = Some(node));
+            self.update_key(id, |key| (key.node, key.is_dropped) = (Some(node), false));
         }
         if !ids.is_empty() {
             self.raise_version(time);
@@ -110,6 +121,11 @@ impl AccessTable {
                 self.add(Credential { id: *key, owner, by: by.clone(), created: *now, expires: *expires, detail });
             }
             AccessCommand::AddToken(token) => self.add_token(token, by, *now)?,
+            AccessCommand::Found { authority, cert_ttl_secs, founders, tokens } => {
+                self.found(authority, *cert_ttl_secs, founders, *now)?;
+                tokens.iter().try_for_each(|token| self.add_cluster_token(*token, *now))?;
+            }
+            AccessCommand::AddClusterToken(token) => self.add_cluster_token(*token, *now)?,
             AccessCommand::Issue(issue) => self.issue(issue, *now, level)?,
             AccessCommand::Reused(id) => {
                 // The mark must outlive the copied key, so it is set on the successors too.
@@ -215,16 +231,19 @@ impl AccessTable {
             Detail::ApiToken => return Err(Rejection::Unknown),
             Detail::JoinToken { uses_left: 0, .. } => return Err(Rejection::Used),
             &Detail::JoinToken { uses_left, cert_ttl_secs } => {
-                let owner =
-                    if origin.owner.is_agent() { Owner::new(name, OwnerRole::Agent) } else { origin.owner.clone() };
-                owner.check().map_err(Rejection::Invalid)?;
-                if owner.is_agent() {
-                    self.revoke_all(&origin.by, Field::Owner(&owner.name), Credential::is_agent_key);
-                }
+                let owner = self.admit_owner(&origin, name)?;
                 let detail =
                     Detail::JoinToken { uses_left: uses_left - u32::from(!mutant!(TokenUseNotCounted)), cert_ttl_secs };
                 self.add(Credential { detail, ..origin.clone() });
                 (owner, new_key(generation, cert_ttl_secs, Some(*proof)))
+            }
+            Detail::ClusterToken { is_light: false } => {
+                (self.admit_owner(&origin, name)?, new_key(generation, self.head().cert_ttl_secs, Some(*proof)))
+            }
+            Detail::ClusterToken { is_light: true } => {
+                let issued =
+                    IssuedKey { is_light: true, ..new_key(generation, self.head().cert_ttl_secs, Some(*proof)) };
+                (self.admit_light_owner(name, now)?, issued)
             }
             Detail::Key(IssuedKey { successor: Some(_), .. }) if !mutant!(KeyRenewedTwice) => {
                 return Err(Rejection::AlreadyRenewed);
@@ -250,6 +269,16 @@ impl AccessTable {
         }
         self.add(Credential { id: *key, owner, by: origin.by, created: now, expires, detail: Detail::Key(issued) });
         Ok(())
+    }
+
+    /// Returns the owner of a key that `token` enrols. An agent chooses its `name`, whose earlier keys are revoked.
+    fn admit_owner(&mut self, token: &Credential, name: &str) -> Result<Owner, Rejection> {
+        let owner = if token.owner.is_agent() { Owner::new(name, OwnerRole::Agent) } else { token.owner.clone() };
+        owner.check().map_err(Rejection::Invalid)?;
+        if owner.is_agent() {
+            self.revoke_all(&token.by, Field::Owner(&owner.name), Credential::is_agent_key);
+        }
+        Ok(owner)
     }
 
     /// Repeats the issue of a listed key, whose owner has not received a usable certificate.
@@ -279,7 +308,9 @@ impl AccessTable {
         if !holders.values().all(|name| self.has_agent_key(name)) {
             return Err(Rejection::Revoked);
         }
-        for id in self.ids(|it| it.kind() == CredentialKind::JoinToken) {
+        // An ordinary join token pins the authority that is being closed.
+        let survives = |it: &Credential| it.is_cluster_token() && !mutant!(RotationVoidsClusterTokens);
+        for id in self.ids(|it| it.kind() == CredentialKind::JoinToken && !survives(it)) {
             self.remove(&RowKey::Credential(id));
         }
         let head = self.head_mut();
@@ -297,7 +328,7 @@ impl AccessTable {
         self.insert(Row::Credential(credential));
     }
 
-    fn update_key(&mut self, id: &CredentialId, change: impl FnOnce(&mut IssuedKey)) {
+    pub(super) fn update_key(&mut self, id: &CredentialId, change: impl FnOnce(&mut IssuedKey)) {
         let Some(mut credential) = self.credential(id).cloned() else { return };
         if let Some(key) = credential.key_mut() {
             change(key);
@@ -307,10 +338,19 @@ impl AccessTable {
 }
 
 pub(super) fn new_key(generation: u32, cert_ttl_secs: u64, origin: Option<CredentialId>) -> IssuedKey {
-    IssuedKey { generation, cert_ttl_secs, origin, successor: None, is_reused: false, node: None }
+    IssuedKey {
+        generation,
+        cert_ttl_secs,
+        origin,
+        successor: None,
+        is_reused: false,
+        node: None,
+        is_light: false,
+        is_dropped: false,
+    }
 }
 
-fn later(time: i64, secs: u64) -> i64 {
+pub(super) fn later(time: i64, secs: u64) -> i64 {
     time.saturating_add_unsigned(secs)
 }
 
@@ -318,7 +358,7 @@ fn invalid(why: &str) -> Rejection {
     Rejection::Invalid(why.into())
 }
 
-fn check_cert_ttl(secs: u64) -> Result<(), Rejection> {
+pub(super) fn check_cert_ttl(secs: u64) -> Result<(), Rejection> {
     if CERT_TTL_SECS.contains(&secs) {
         Ok(())
     } else {

@@ -2,7 +2,6 @@
 
 use super::rows::{Credential, Head, Revocation, Row};
 use super::table::AccessTable;
-use crate::machine::paged_map::{self, PagedMap};
 use crate::machine::traits::{ApplyContext, Machine};
 use quorate_protocol::access::{Grant, RowKey};
 use quorate_protocol::codec::{self, Malformed};
@@ -23,25 +22,36 @@ pub struct Delta {
 #[doc(hidden)]
 impl Delta {
     pub fn between(old: &AccessTable, new: &AccessTable) -> Self {
-        let mut delta = Self::compare(old, new);
+        let mut delta = Self::compare(old, new, |_| true);
         delta.removed.retain(|_| !quorate_raft::mutant!(RemovedRowsNotSent));
         delta
     }
 
-    /// Compares only the pages of rows that the tables do not share.
-    fn compare(old: &AccessTable, new: &AccessTable) -> Self {
+    /// Like [`between`](Self::between), for a light agent. Its copy omits the dropped keys.
+    pub(crate) fn for_light_agent(old: &AccessTable, new: &AccessTable) -> Self {
+        Self::compare(old, new, |it| !it.is_dropped())
+    }
+
+    /// Compares only the pages of rows that the tables do not share, and only the credentials that `includes` accepts.
+    fn compare(old: &AccessTable, new: &AccessTable, includes: fn(&Credential) -> bool) -> Self {
         let mut delta = Self { base: old.version(), head: new.head().clone(), removed: Vec::new(), rows: Vec::new() };
         for (old, new) in old.grants.differences(&new.grants) {
             delta.add_grants(old.map_or(&[], |all| all.as_slice()), new.map_or(&[], |all| all.as_slice()));
         }
-        delta.add_rows(&old.credentials, &new.credentials, |it| Row::Credential(Credential::clone(it)));
-        delta.add_rows(&old.revocations, &new.revocations, |it| Row::Revocation(Revocation::clone(it)));
-        delta.add_rows(&old.bans, &new.bans, |it| it.row());
+        let credentials = new.credentials_changed_since(old);
+        let credentials = credentials.map(|(old, new)| (old.filter(|it| includes(it)), new.filter(|it| includes(it))));
+        delta.add_rows(credentials, |it| Row::Credential(Credential::clone(it)));
+        delta.add_rows(old.revocations.differences(&new.revocations), |it| Row::Revocation(Revocation::clone(it)));
+        delta.add_rows(old.bans.differences(&new.bans), |it| it.row());
         delta
     }
 
-    fn add_rows<T: paged_map::Item + PartialEq>(&mut self, old: &PagedMap<T>, new: &PagedMap<T>, row: fn(&T) -> Row) {
-        for versions in old.differences(new) {
+    fn add_rows<'a, T: 'a>(
+        &mut self,
+        changes: impl IntoIterator<Item = (Option<&'a T>, Option<&'a T>)>,
+        row: fn(&T) -> Row,
+    ) {
+        for versions in changes {
             match versions {
                 (_, Some(new)) => self.rows.push(row(new)),
                 (old, None) => self.removed.extend(old.map(|it| row(it).key())),
@@ -99,18 +109,30 @@ impl Delta {
 }
 
 impl AccessTable {
+    /// Iterates over the earlier and the present version of each credential that has changed since `old`.
+    pub(crate) fn credentials_changed_since<'a>(
+        &'a self,
+        old: &'a Self,
+    ) -> impl Iterator<Item = (Option<&'a Credential>, Option<&'a Credential>)> {
+        let changes = old.credentials.differences(&self.credentials).into_iter();
+        changes.map(|(old, new)| (old.map(AsRef::as_ref), new.map(AsRef::as_ref)))
+    }
+
     /// Returns `self != old`, without reading the rows that the two share.
     pub(super) fn has_changed_since(&self, old: &Self) -> bool {
-        let Delta { head, removed, rows, .. } = Delta::compare(old, self);
+        let Delta { head, removed, rows, .. } = Delta::compare(old, self, |_| true);
         head != *old.head() || !removed.is_empty() || !rows.is_empty()
     }
 
-    /// Returns whether only the keys and join tokens of agents have changed since `old`, and none was removed. Agents
-    /// accept each other by their certificates, so they can learn of that late.
+    /// Returns whether only the keys and join tokens of agents have changed since `old`, and none was removed except
+    /// dropped keys. Agents accept each other by their certificates, so they can learn of that late.
     pub(crate) fn only_enrols_agents_since(&self, old: &Self) -> bool {
         let Delta { head, removed, rows, .. } = Delta::between(old, self);
         let is_of_agent = |row: &Row| matches!(row, Row::Credential(it) if it.owner.is_agent());
-        removed.is_empty() && rows.iter().all(is_of_agent) && Head { version: old.version(), ..head } == *old.head()
+        let was_dropped = |key: &RowKey| matches!(key, RowKey::Credential(id) if old.credential(id).is_some_and(Credential::is_dropped));
+        removed.iter().all(was_dropped)
+            && rows.iter().all(is_of_agent)
+            && Head { version: old.version(), ..head } == *old.head()
     }
 
     /// Encodes the whole table as MessagePack with field names.

@@ -4,7 +4,9 @@
 //! its changes as a [`Delta`]. Its commands are registry entries, which full disks accept.
 
 mod apply;
+mod cluster_tokens;
 mod delta;
+mod dropped;
 mod expiring;
 mod handover;
 mod index;
@@ -15,7 +17,7 @@ mod revoke;
 mod rows;
 mod table;
 
-pub use super::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
+pub use super::access_command::{AccessChange, AccessCommand, Authority, Founder, Issue, Rejection};
 pub use delta::Delta;
 pub(crate) use index::Field;
 pub use rows::{Credential, Detail, IssuedKey, Revocation, Row};

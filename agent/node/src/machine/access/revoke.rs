@@ -124,7 +124,7 @@ impl AccessTable {
         }
     }
 
-    fn ids_by(&self, field: Field<'_>, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
+    pub(super) fn ids_by(&self, field: Field<'_>, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
         self.credentials_by(field).filter(|it| selects(it)).map(|it| it.id).collect()
     }
 

@@ -48,8 +48,15 @@ pub struct Credential {
 #[doc(hidden)]
 pub enum Detail {
     Key(IssuedKey),
-    JoinToken { uses_left: u32, cert_ttl_secs: u64 },
+    JoinToken {
+        uses_left: u32,
+        cert_ttl_secs: u64,
+    },
     ApiToken,
+    /// A join token for any number of agents. Needs feature level 13.
+    ClusterToken {
+        is_light: bool,
+    },
 }
 
 /// A key for which the cluster's own authority has signed a certificate.
@@ -67,6 +74,12 @@ pub struct IssuedKey {
     pub is_reused: bool,
     /// The node of an agent, once it is registered.
     pub node: Option<u64>,
+    /// Whether a light token has enrolled this key or a predecessor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_light: bool,
+    /// Whether the key belongs to a light agent that was dropped from the registry, or that has lost its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_dropped: bool,
 }
 
 #[doc(hidden)]
@@ -87,6 +100,15 @@ impl Credential {
         self.owner.is_agent() && self.key().is_some()
     }
 
+    pub fn is_cluster_token(&self) -> bool {
+        matches!(self.detail, Detail::ClusterToken { .. })
+    }
+
+    /// Returns whether this is a token for light agents, or a key that such a token has enrolled.
+    pub fn is_light(&self) -> bool {
+        matches!(self.detail, Detail::ClusterToken { is_light: true } | Detail::Key(IssuedKey { is_light: true, .. }))
+    }
+
     pub(crate) fn is_used_up(&self) -> bool {
         matches!(self.detail, Detail::JoinToken { uses_left: 0, .. })
     }
@@ -94,7 +116,7 @@ impl Credential {
     pub(super) fn kind(&self) -> CredentialKind {
         match self.detail {
             Detail::Key(_) => CredentialKind::Key,
-            Detail::JoinToken { .. } => CredentialKind::JoinToken,
+            Detail::JoinToken { .. } | Detail::ClusterToken { .. } => CredentialKind::JoinToken,
             Detail::ApiToken => CredentialKind::ApiToken,
         }
     }
@@ -117,6 +139,8 @@ impl Credential {
             is_reused: self.key().is_some_and(|key| key.is_reused),
             generation: self.key().map(|key| key.generation),
             is_locked_out: false,
+            is_cluster_token: self.is_cluster_token(),
+            is_light: self.is_light(),
         }
         .build()
     }
@@ -154,6 +178,8 @@ impl Revocation {
             is_reused: false,
             generation: None,
             is_locked_out: false,
+            is_cluster_token: false,
+            is_light: false,
         }
         .build()
     }
@@ -204,6 +230,8 @@ impl Row {
                     is_reused: false,
                     generation: None,
                     is_locked_out: false,
+                    is_cluster_token: false,
+                    is_light: false,
                 }
                 .build(),
             ),

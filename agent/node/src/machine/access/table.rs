@@ -21,7 +21,7 @@ pub struct AccessTable {
     pub(super) bans: PagedMap<Arc<Ban>>,
     credential_index: Index,
     revocation_index: Index,
-    /// The credentials that are keys of agents.
+    /// The credentials that are keys of agents, except those that expire like a client's.
     pub(super) agent_keys: PagedMap<Arc<Credential>>,
     /// The credentials that [can expire](Self::can_expire).
     pub(super) credential_expiries: Expiries,
@@ -52,7 +52,7 @@ impl AccessTable {
         self.credentials.iter().map(AsRef::as_ref)
     }
 
-    /// Iterates over the credentials that are keys of agents.
+    /// Iterates over the keys of agents, except those of light agents that are not registered.
     pub fn agent_keys(&self) -> impl Iterator<Item = &Credential> {
         self.agent_keys.iter().map(AsRef::as_ref)
     }
@@ -104,7 +104,7 @@ impl AccessTable {
     pub fn is_listed(&self, key: &CredentialId, owner: &Owner, now: i64) -> bool {
         self.credential(key).is_some_and(|it| {
             // A holder can sign a new certificate for its newest key without changing the table.
-            let is_current = it.expires >= now || it.owner.is_agent() && it.successor().is_none();
+            let is_current = it.expires >= now || it.is_member_key() && it.successor().is_none();
             it.key().is_some() && it.owner == *owner && is_current
         })
     }
@@ -124,7 +124,7 @@ impl AccessTable {
     /// if it never received the certificate for the newer.
     fn can_expire(&self, credential: &Credential) -> bool {
         let is_newest = |id| self.credential(&id).is_some_and(|next| next.successor().is_none());
-        !(credential.is_agent_key() && credential.successor().is_none_or(is_newest))
+        !(credential.is_member_key() && credential.successor().is_none_or(is_newest))
     }
 
     /// Returns whether `proof` is the key of an agent, or a join token for agents.
@@ -163,9 +163,14 @@ impl AccessTable {
 
     /// Returns the links that accompany a certificate of the open authority, newest first.
     pub fn links(&self) -> impl Iterator<Item = &[u8]> {
-        // The link of the oldest authority leads to one that the table has dropped.
-        let links = self.head.authorities.iter().skip(1).rev().map(|authority| authority.link.as_slice());
-        links.take_while(|link| !link.is_empty())
+        let authorities = &self.head.authorities;
+        links_between(&authorities[authorities.partition_point(Authority::is_provisional)..])
+    }
+
+    /// Like [`links`](Self::links), but includes the link from the provisional authority. Only a founder that has missed
+    /// the first rotation needs it, and browsers do not support its signature.
+    pub fn agent_links(&self) -> impl Iterator<Item = &[u8]> {
+        links_between(&self.head.authorities)
     }
 
     pub(crate) fn has_grant(&self, grant: &Grant) -> bool {
@@ -248,7 +253,7 @@ impl AccessTable {
             }
             Row::Credential(it) => {
                 let it = Arc::new(it);
-                if it.is_agent_key() {
+                if it.is_member_key() {
                     self.agent_keys.insert(Arc::clone(&it));
                 }
                 self.credential_index.insert(&*it);
@@ -304,6 +309,12 @@ impl AccessTable {
         }
         self.credential_expiries = expiries;
     }
+}
+
+fn links_between(authorities: &[Authority]) -> impl Iterator<Item = &[u8]> {
+    // The link of the oldest authority leads to one that is not among them.
+    let links = authorities.iter().skip(1).rev().map(|authority| authority.link.as_slice());
+    links.take_while(|link| !link.is_empty())
 }
 
 fn search(grants: &TeamGrants, grant: &Grant) -> Result<usize, usize> {

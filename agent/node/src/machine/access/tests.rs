@@ -3,12 +3,13 @@
 use super::apply::new_key;
 use super::{AccessTable, Credential, Delta, Detail, Field, IssuedKey, Revocation, Row};
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
+use crate::machine::registry::{Command, Registration};
 use crate::machine::traits::Machine;
 use crate::sizes;
 use proptest::prelude::*;
 use quorate_protocol::access::{
-    AccessRequest, CredentialId, CredentialKind, DnsNameChange, Grant, JoinTerms, NewToken, Owner, OwnerRole,
-    REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
+    AccessRequest, CredentialId, CredentialKind, DnsNameChange, Grant, JoinTerms, NewClusterToken, NewToken, Owner,
+    OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
 };
 use quorate_protocol::codec;
 use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS};
@@ -494,4 +495,67 @@ fn fuzzed_requests_commands_and_tables_are_applied_or_rejected() {
         }
         assert_eq!(AccessTable::decode(&table.encode()), Ok(table));
     });
+}
+
+/// Returns a table in which the token 2 is a light one, and has enrolled the key 3 for `web`.
+fn with_light_key() -> AccessTable {
+    let mut table = initialized();
+    let token = AccessCommand::AddClusterToken(NewClusterToken { id: id(2), is_light: true });
+    assert_eq!([run(&mut table, 0, token), run(&mut table, 0, issue(2, 3, "web"))], [Ok(true), Ok(true)]);
+    table
+}
+
+fn register_web(table: &mut AccessTable, node: u64, now: i64) {
+    let command = Command::RegisterLight(Registration { node, name: "web".into(), epoch: 1, boot: 1 });
+    table.apply_registry_command(Wall(now * 1_000_000), LEVEL_RENEWAL_CHAINS, &command);
+}
+
+#[test]
+fn light_key_expires_unless_its_agent_is_registered() {
+    let mut table = with_light_key();
+    let lasts = |table: &AccessTable| (table.may_enrol(&id(3), 2 * TTL), table.row_count(2 * TTL) - 2);
+    let drop_web = |table: &mut AccessTable| table.apply_registry_command(Wall(0), 0, &Command::DropLight(vec![7]));
+    assert_eq!(lasts(&table), (false, 0));
+    register_web(&mut table, 7, 0);
+    assert_eq!(lasts(&table), (true, 1));
+    drop_web(&mut table);
+    assert_eq!((lasts(&table), table.row_count(TTL)), ((false, 0), 3));
+    register_web(&mut table, 7, TTL);
+    assert_eq!(lasts(&table), (true, 1));
+    drop_web(&mut table);
+    register_web(&mut table, 7, TTL + 1);
+    assert_eq!(lasts(&table), (false, 0), "an expired key stays expired");
+}
+
+#[test]
+fn reused_light_name_revokes_nothing_but_its_revocation_covers_all_keys() {
+    let mut table = with_light_key();
+    register_web(&mut table, 7, 0);
+    assert_eq!(run(&mut table, 0, issue(2, 4, "web")), Ok(true));
+    register_web(&mut table, 8, 0);
+    assert_eq!([3, 4].map(|key| table.may_enrol(&id(key), 2 * TTL)), [false, true]);
+    assert_eq!(table.revocation_count(0), 0);
+    let empty = AccessTable::default();
+    let copy = Delta::for_light_agent(&empty, &table).apply_to(&empty).unwrap();
+    assert_eq!([3, 4].map(|key| copy.credential(&id(key)).is_some()), [false, true]);
+    let before = table.clone();
+    assert_eq!(run(&mut table, 0, revoke("web")), Ok(true));
+    let copy = Delta::for_light_agent(&before, &table).apply_to(&copy).unwrap();
+    assert!([3, 4].iter().all(|key| copy.is_revoked(&id(*key), "web")));
+}
+
+#[test]
+fn light_token_leaves_rows_for_servers() {
+    let mut table = with_light_key();
+    let light_key = table.credential(&id(3)).unwrap().clone();
+    for number in 0..ROWS_MAX - 1_024 - table.row_count(0) {
+        let mut key = light_key.clone();
+        key.id.0[..8].copy_from_slice(&(number as u64).to_le_bytes());
+        key.owner.name = format!("web-{number}");
+        table.insert(Row::Credential(key));
+    }
+    assert_eq!(run(&mut table, 0, issue(2, 4, "late")), Err(Rejection::Full));
+    assert_eq!(run(&mut table, 0, join_token(5, "", OwnerRole::Agent, 1)), Ok(true));
+    assert_eq!(run(&mut table, 0, issue(5, 6, "server")), Ok(true));
+    assert_eq!(run(&mut table, TTL + 1, issue(2, 4, "late")), Ok(true));
 }

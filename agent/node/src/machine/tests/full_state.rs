@@ -65,6 +65,7 @@ impl FullLog {
         let note = CommitNote { leader_epoch: 1, metadata: "note".into() };
         self.state.load(0x8018, &codec::encode(&(id_of("group"), note))).unwrap();
         self.state.load(0x8019, &codec::encode(&(id_of("reader"), 2))).unwrap();
+        self.state.load(0x801B, &2_u64.to_le_bytes()).unwrap();
         self.state.keep.compaction.requested = Some(LogIndex(1));
         self.state.keep.compaction.postponed_since_us = Some(1);
         self.state

@@ -9,6 +9,7 @@ use crate::node::access_io::AccessMessage;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
+use crate::node::light;
 use crate::node::message::PeerMessage;
 use bytes::Bytes;
 use quorate_protocol::codec;
@@ -61,8 +62,8 @@ enum Phase {
 pub(super) struct Distribution {
     /// Recent versions of the table, oldest first. The last is the current one.
     history: VecDeque<AccessTable>,
-    /// The encoded deltas to the current version, by the version that they apply to.
-    deltas: BTreeMap<u64, Bytes>,
+    /// The encoded deltas to the current version, by the version that they apply to and whether they are for light agents.
+    deltas: BTreeMap<(u64, bool), Bytes>,
     recipients: BTreeMap<u64, Recipient>,
     /// The version that all agents must have now, and when the later ones are due.
     due: u64,
@@ -105,13 +106,13 @@ impl Distribution {
         }
         for peer in host.peers.up().filter(|peer| peer.supports >= LEVEL_ACCESS) {
             if !cx.is_of_another_log(host, peer.node) {
-                self.advance(cx, now, log_id, peer.node);
+                self.advance(host, cx, now, log_id, peer.node);
             }
         }
     }
 
     /// Sends `node` the changes that it lacks, or a probe if its response is overdue.
-    fn advance(&mut self, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
+    fn advance(&mut self, host: &Host, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
         let Some(table) = self.history.back() else { return };
         let new =
             || Recipient { phase: Phase::Unknown, base: None, saved: None, probe_at: now, timeout: PROBE_TIMEOUT };
@@ -125,8 +126,10 @@ impl Distribution {
                 let last = recipient.base.replace(table.clone());
                 let base = self.history.iter().chain(&last).find(|old| Some(old.version()) == version);
                 let base = base.cloned().unwrap_or_default();
-                let encode = || codec::encode_named(&Delta::between(&base, table)).into();
-                let delta = self.deltas.entry(base.version()).or_insert_with(encode).clone();
+                let is_light = light::is_light_peer(host, cx, node);
+                let compare = if is_light { Delta::for_light_agent } else { Delta::between };
+                let encode = || codec::encode_named(&compare(&base, table)).into();
+                let delta = self.deltas.entry((base.version(), is_light)).or_insert_with(encode).clone();
                 recipient.phase = Phase::Receiving { version: current, delta, sent: 0 };
                 recipient.send_chunk(cx, now, log_id, node);
             }
@@ -145,7 +148,7 @@ impl Distribution {
         }
     }
 
-    pub(super) fn on_report(&mut self, cx: &mut Context, now: Mono, node: u64, report: &AccessMessage) {
+    pub(super) fn on_report(&mut self, host: &Host, cx: &mut Context, now: Mono, node: u64, report: &AccessMessage) {
         let &AccessMessage::Report { log_id, version, saved, received } = report else { return };
         let Some((recipient, own_log)) = self.recipients.get_mut(&node).zip(cx.log_id) else { return };
         let (version, saved) = if log_id == own_log { (version, saved) } else { (None, None) };
@@ -159,7 +162,7 @@ impl Distribution {
             _ => (recipient.phase, recipient.probe_at) = (Phase::Has(version), now.after(TIMEOUT_MAX)),
         }
         if cx.is_ready_leader() {
-            self.advance(cx, now, own_log, node);
+            self.advance(host, cx, now, own_log, node);
         }
     }
 

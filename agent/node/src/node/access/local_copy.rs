@@ -232,7 +232,16 @@ mod tests {
         let grants = (0..).map(|len| Grant::new(&label, Right::Write, Resource::Key, "x".repeat(len)).in_store(&label));
         let grant = grants.take_while(|grant| grant.check().is_ok()).last().unwrap();
         let (cert_ttl_secs, node, expires) = (u64::MAX, Some(u64::MAX), i64::MAX);
-        let key = IssuedKey { generation: u32::MAX, cert_ttl_secs, origin: max, successor: max, is_reused: true, node };
+        let key = IssuedKey {
+            generation: u32::MAX,
+            cert_ttl_secs,
+            origin: max,
+            successor: max,
+            is_reused: true,
+            node,
+            is_light: true,
+            is_dropped: true,
+        };
         let key = Credential {
             id,
             owner: owner.clone(),

@@ -10,16 +10,18 @@ mod verdict;
 
 use super::access_io::{AccessFile, AccessInput, AccessMessage};
 use super::context::{Context, Requester};
-use super::failures::not_leading;
+use super::failures::{not_applied, not_leading};
 use super::group::Group;
 use super::host::Host;
 use super::message::LeaderResponse;
 use super::signing_io::{EnrolCall, JoiningAgent, KeyMessage, SigningBoot};
+use crate::bootstrap::InitialMember;
 use crate::machine::access::AccessTable;
 use crate::machine::registry::Command;
 use distribution::Distribution;
 use local_copy::LocalCopy;
 use quorate_protocol::access::{AccessCall, AccessRequest};
+use quorate_protocol::api::Code;
 use quorate_protocol::codec;
 use quorate_raft::{Mono, Now};
 use requests::Requests;
@@ -82,7 +84,7 @@ impl Access {
             AccessMessage::Probe { .. } | AccessMessage::Chunk { .. } => {
                 self.copy.on_message(host, cx, now.mono, node, message);
             }
-            AccessMessage::Report { .. } => self.distribution.on_report(cx, now.mono, node, &message),
+            AccessMessage::Report { .. } => self.distribution.on_report(host, cx, now.mono, node, &message),
         }
         if !self.requests.is_empty() {
             cx.request_tick_for(host, now, node);
@@ -144,6 +146,12 @@ impl Access {
         agent: Option<JoiningAgent>,
     ) {
         match &mut self.signing {
+            Some(signing) if signing.is_init_due(&cx.state.access) => {
+                cx.respond(
+                    from.0,
+                    Err(not_applied(Code::Unavailable, "the cluster is being founded", "retry in a moment")),
+                );
+            }
             Some(signing) => signing.enrol(cx, now, from, call, agent),
             None => cx.respond(from.0, Err(not_leading())),
         }
@@ -186,10 +194,17 @@ impl Access {
     }
 
     /// On the leader, returns the next registry command to propose, with a description for operators.
-    pub(crate) fn next_command(&mut self, host: &Host, cx: &mut Context, now: Now) -> Option<(Command, String)> {
+    /// `founders` are the initial members of a joint bootstrap.
+    pub(crate) fn next_command(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        founders: &[InitialMember],
+    ) -> Option<(Command, String)> {
         let requester = cx.state.access.authority().and_then(|open| self.requests.rotation_requester(open.generation));
         // The rotation comes first, so that requests with a forged certificate cannot delay it.
-        let own = self.signing.as_mut().and_then(|signing| signing.next_change(host, cx, now, requester));
+        let own = self.signing.as_mut().and_then(|signing| signing.next_change(host, cx, now, requester, founders));
         let command = |(change, why)| (Command::Access(Box::new(change)), why);
         own.map(command)
             .or_else(|| self.requests.next_command())

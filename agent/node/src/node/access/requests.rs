@@ -170,7 +170,9 @@ fn confirmed(
         if revoked.is_rotation_due && has_time(ROTATION_TIMEOUT) {
             return None;
         }
-        let agents: BTreeSet<u64> = registry.nodes().map(|it| it.node).chain(connected).collect();
+        // An absent light agent has no data to serve, and a fleet that scales down always has some.
+        let is_awaited = |node: &u64| !registry.is_light(*node) || registry.absences.get(*node).is_none();
+        let agents: BTreeSet<u64> = registry.nodes().map(|it| it.node).filter(is_awaited).chain(connected).collect();
         for node in agents {
             let list = if has_confirmed(node, version) { &mut revoked.confirmed } else { &mut revoked.silent };
             list.push(group.name_of(node));

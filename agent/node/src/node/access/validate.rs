@@ -5,7 +5,7 @@ use super::verdict::{Pending, Request, Verdict, change, check, rejected, unix_ti
 use crate::machine::access::{AccessCommand, Rejection, Row};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
-use quorate_protocol::access::{AccessRequest, AccessResponse, AuthorityInfo, Grant, ListPage, NewToken, RowKey};
+use quorate_protocol::access::{AccessRequest, AccessResponse, AuthorityInfo, CredentialId, Grant, ListPage, RowKey};
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use std::collections::BTreeSet;
@@ -32,7 +32,12 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
             let what = format!("adding the DNS names {:?} and removing {:?}", change.add, change.remove);
             apply(group, request, AccessCommand::ChangeDnsNames(change.clone()), &what, response)
         }
-        AccessRequest::CreateToken(token) => create_token(group, request, token),
+        AccessRequest::CreateToken(token) => {
+            add_token(group, request, token.id, AccessCommand::AddToken(token.clone()))
+        }
+        AccessRequest::AddClusterToken(token) => {
+            add_token(group, request, token.id, AccessCommand::AddClusterToken(*token))
+        }
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
         AccessRequest::Rotate { generation } => rotate(group, *generation),
         AccessRequest::ApiCertificate(_) => Verdict::Refused(not_leading()),
@@ -92,14 +97,16 @@ fn rotate(group: &Group<'_>, generation: u32) -> Verdict {
     }
 }
 
-fn create_token(group: &Group<'_>, request: &Request, token: &NewToken) -> Verdict {
-    let (table, change) = (&group.state.access, change(group, &request.caller, AccessCommand::AddToken(token.clone())));
-    match (check(group, &change), table.credential(&token.id)) {
+fn add_token(group: &Group<'_>, request: &Request, id: CredentialId, command: AccessCommand) -> Verdict {
+    let (table, change) = (&group.state.access, change(group, &request.caller, command));
+    // An expired cluster token can be added again.
+    let listed = table.credential(&id).filter(|it| !it.is_cluster_token() || it.expires >= change.now);
+    match (check(group, &change), listed) {
         (Err(rejection), _) => Verdict::Refused(rejected(&rejection)),
         (Ok(_), Some(listed)) => Verdict::Done(AccessResponse::Token { expires: listed.expires }),
         // It has expired while the response waited for confirmations. Adding it again would restore its uses.
         (Ok(_), None) if request.applied.is_some() => Verdict::Refused(rejected(&Rejection::Expired)),
-        (Ok(_), None) => write(change, format!("adding the token {}, as {} asked", token.id, request.caller)),
+        (Ok(_), None) => write(change, format!("adding the token {id}, as {} asked", request.caller)),
     }
 }
 

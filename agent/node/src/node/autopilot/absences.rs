@@ -1,4 +1,5 @@
-//! The autopilot rule that records in the member registry since when an agent outside the Raft group has been absent.
+//! The autopilot rule that records in the member registry since when an agent outside the Raft group has been absent,
+//! and drops the light agents that stay away.
 //!
 //! Gossip forgets a failed member when the agents restart. The record lets every later leader list it for the rest of
 //! its time, and no longer.
@@ -27,7 +28,7 @@ pub(super) struct AbsenceRecorder {
 }
 
 impl AbsenceRecorder {
-    /// Returns a step that records the agents that have become absent or have returned.
+    /// Returns a step that records the agents that have become absent or have returned, or else drops light agents.
     pub(super) fn step(&mut self, group: &Group<'_>) -> Option<Step> {
         if group.now.mono < self.check_at {
             return None;
@@ -50,7 +51,7 @@ impl AbsenceRecorder {
             }
         }
         let why = match (&changes.absent[..], &changes.returned[..]) {
-            ([], []) => return None,
+            ([], []) => return drop_light_agents(group),
             ([absence], []) => format!("recording that {} is absent", group.name_of(absence.node)),
             ([], [node]) => format!("recording that {} has returned", group.name_of(*node)),
             (absent, returned) => format!("recording {} absent and {} returned agents", absent.len(), returned.len()),
@@ -78,4 +79,21 @@ impl AbsenceRecorder {
         let since = since.map(|since| Wall(group.cluster_time(host, now).0.saturating_sub(age_us(since))));
         Some(Absence { node, since, addr: addr.map(|addr| addr.to_string()).unwrap_or_default() })
     }
+}
+
+/// Returns a step that drops the light agents that have been absent for as long as gossip lists a failed member.
+fn drop_light_agents(group: &Group<'_>) -> Option<Step> {
+    let (host, registry) = (group.host, &group.state.registry);
+    let retention_us = host.options.membership.tombstone_timeout.as_micros();
+    // A time in the future comes from a wrong clock, and must not keep the agent registered until then.
+    let is_old = |since: Wall| u128::from(group.cluster_time(host, group.now).0.abs_diff(since.0)) >= retention_us;
+    let stays_away = |node: &u64| registry.absences.get(*node).is_some_and(|absence| absence.since.is_none_or(is_old));
+    let light = registry.nodes().map(|it| it.node).filter(|node| registry.is_light(*node) && !host.peers.is_up(*node));
+    let nodes: Vec<u64> = light.filter(stays_away).take(CHANGES_MAX).collect();
+    let why = match nodes[..] {
+        [] => return None,
+        [node] => format!("dropping the absent light agent {}", group.name_of(node)),
+        _ => format!("dropping {} absent light agents", nodes.len()),
+    };
+    Some(Step::Registry(Command::DropLight(nodes), why))
 }

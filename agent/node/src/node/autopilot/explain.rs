@@ -28,7 +28,7 @@ pub(super) fn decision_inputs(group: &Group<'_>, step: &Step) -> (String, BTreeS
         Step::Change { voters, learners, .. } => (voters, learners),
         Step::Registry(command, _) => {
             let about = match command {
-                Command::Register(new) => NodeId::new(new.node),
+                Command::Register(new) | Command::RegisterLight(new) => NodeId::new(new.node),
                 Command::Depart { node } | Command::Forget { node, .. } => NodeId::new(*node),
                 _ => None,
             };
@@ -197,6 +197,9 @@ fn explain_non_member(group: &Group<'_>, node: u64) -> (&'static str, String) {
     }
     if group.state.registry.has_departed(node) {
         return ("none", "it has left the cluster for good".into());
+    }
+    if group.is_light(node) {
+        return ("none", "it is a light agent, which never stores the log".into());
     }
     if !group.is_present(node) {
         return ("none", format!("not added: it {}", group.why_not_present(node)));

@@ -12,14 +12,13 @@ use std::time::Duration;
 /// How long a cluster counts as new after one agent has bootstrapped it.
 const NEW_CLUSTER_PERIOD: Duration = Duration::from_secs(10);
 
-/// Adds registered, connected agents as learners, until the Raft group has `replicas_max` members. The limit may be
-/// exceeded in two cases:
+/// Adds registered, connected agents other than light ones as learners, until the Raft group has `replicas_max` members.
+/// The limit may be exceeded in two cases:
 ///
 /// - A new node (data directory) has taken over the name of a voter. The new node is added.
 /// - The group consists only of voters, and one of them is dead. One standby learner is added.
 pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
-    let registry = &group.state.registry;
     let free_slots = group.host.options.replicas_max.saturating_sub(voters.len() + learners.len());
     let dead_after = group.settings(group.host).replace_after();
     let is_full_of_voters = free_slots == 0 && learners.is_empty();
@@ -32,7 +31,7 @@ pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
             && !group.is_of_another_log(group.host, n.get())
             && !group.host.peers.is_bootstrapping(n.get())
     };
-    let newcomers = registry.nodes().filter_map(|r| NodeId::new(r.node)).filter(is_newcomer);
+    let newcomers = group.storing_agents().filter_map(NodeId::new).filter(is_newcomer);
     let (successors, others): (Vec<NodeId>, Vec<NodeId>) = newcomers.partition(|n| succeeds_a_voter(group, *n));
     if !group.is_healthy_majority(voters) {
         return None;

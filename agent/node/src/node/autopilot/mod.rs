@@ -136,7 +136,9 @@ impl Autopilot {
         }
         match decided {
             Ok((rule, step, inputs, about)) => {
-                if let Step::Registry(Command::Register(registration), _) = &step {
+                if let Step::Registry(command, _) = &step
+                    && let Some(registration) = command.registration()
+                {
                     cx.leading.disputed.remove(&registration.node);
                 }
                 let (ticket, description) = (cx.token(), step.why().to_owned());
@@ -221,6 +223,9 @@ impl Plan {
         refused: &mut Option<(registration::Rejections, bool)>,
     ) -> Option<(Rule, Step)> {
         self.absences.observe_level(group.state.registry.level());
+        if group.host.is_founding(&group.state.access) && !mutant!(MembersChangeWhileFounding) {
+            return Some(("level", rebalance::raise_level(group)?));
+        }
         if let Some(step) = removal::removal(group, &mut self.leaving) {
             return Some(("removal", step));
         }

@@ -28,10 +28,10 @@ impl Observer {
             let group = Group::new(host, cx, now);
             let members = cx.raft.configuration().members().into_iter().filter(|n| *n != host.me);
             let gone: BTreeSet<NodeId> = members.filter(|n| is_gone(&group, *n)).collect();
-            // Any registered agent may hold replicas of shards, or be expected to take some.
-            let agents = cx.state.catalog.is_enabled().then(|| cx.state.registry.nodes()).into_iter().flatten();
+            // Agents outside the group may hold replicas of shards, or be expected to take some.
+            let agents = cx.state.catalog.is_enabled().then(|| group.storing_agents()).into_iter().flatten();
             // The holders in a restored catalog are not registered until they rejoin.
-            let agents = agents.map(|it| it.node).chain(cx.state.catalog.content().holders.keys().copied());
+            let agents = agents.chain(cx.state.catalog.content().holders.keys().copied());
             let agents = agents.filter_map(NodeId::new).filter(|n| *n != host.me && is_gone(&group, *n));
             let gone_agents: BTreeSet<NodeId> = agents.chain(gone.iter().copied()).collect();
             (gone, gone_agents, unresponsive(&group))

@@ -9,7 +9,7 @@ use crate::machine::kafka_command::KafkaCommand;
 use crate::machine::registry::Command;
 use crate::node::group::{Group, Vacancy};
 use quorate_protocol::kafka_settings::{KafkaSettings, KafkaTopics};
-use quorate_protocol::levels::{LEVEL_BASE, LEVEL_KAFKA_TOPICS};
+use quorate_protocol::levels::{LEVEL_BASE, LEVEL_CLUSTER_TOKENS, LEVEL_KAFKA_TOPICS};
 use quorate_raft::{Configuration, NodeId, mutant};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -17,7 +17,9 @@ use std::collections::BTreeSet;
 /// Raises the feature level (cluster-wide format version) once all members and all connected agents support a higher
 /// one.
 pub(super) fn raise_level(group: &Group<'_>) -> Option<Step> {
-    let mut common = group.least_support(group.host)?.0?;
+    // A founder that is down must not block the founding. It has accepted a cluster token, so it supports their level.
+    let is_founding = group.host.is_founding(&group.state.access);
+    let mut common = if is_founding { LEVEL_CLUSTER_TOKENS } else { group.least_support(group.host)?.0? };
     if mutant!(LevelRaisedAlone) {
         common = group.host.options.feature_level;
     }

@@ -10,8 +10,10 @@ use crate::node::context::{Context, LOG_REPEAT_INTERVAL};
 use crate::node::denied::Denied;
 use crate::node::group::Group;
 use crate::node::io::{Level, Peer};
-use crate::node::namesakes;
 use crate::node::starts::Start;
+use crate::node::{light, namesakes};
+use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
+use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +38,9 @@ pub(super) fn registration(group: &Group<'_>, repetitions: &mut Repetitions) -> 
     for peer @ Peer { node, name, epoch, boot, log_id, .. } in group.host.peers.up() {
         let is_eligible =
             || group.is_present(*node) && !registry.has_departed(*node) && group.boots.admits(*node, peer.start());
-        if let Some(known) = registry.node(*node).filter(|known| known.name == *name) {
+        if let Some(why) = light_obstacle(group, *node, name) {
+            refused.insert(*node, (name.clone(), why));
+        } else if let Some(known) = registry.node(*node).filter(|known| known.name == *name) {
             if is_outdated(group, known, peer.start(), repetitions) && is_eligible() {
                 return (Some(renewal(group, known, peer.start(), repetitions)), refused);
             }
@@ -44,7 +48,7 @@ pub(super) fn registration(group: &Group<'_>, repetitions: &mut Repetitions) -> 
             let new = Registration { node: *node, name: name.clone(), epoch: *epoch, boot: *boot };
             let Some(why) = rejection_reason(group, &new, *log_id) else {
                 let why = format!("registering {name} as node {node:016x}");
-                return (Some(Step::Registry(Command::Register(new), why)), refused);
+                return (Some(register(group, new, why)), refused);
             };
             refused.insert(*node, (name.clone(), why));
         }
@@ -77,7 +81,35 @@ fn renewal(
         repetitions.insert(known.node, group.now.mono);
         format!("choosing start number {epoch} of {name} over a copy of its data directory")
     };
-    Step::Registry(Command::Register(Registration { epoch, boot, ..known.clone() }), why)
+    register(group, Registration { epoch, boot, ..known.clone() }, why)
+}
+
+fn register(group: &Group<'_>, new: Registration, why: String) -> Step {
+    if light::is_light_peer(group.host, group, new.node) {
+        Step::Registry(Command::RegisterLight(new), format!("{why}, a light agent"))
+    } else {
+        Step::Registry(Command::Register(new), why)
+    }
+}
+
+/// If the connected agent `node` is light, returns why it cannot be registered as such.
+fn light_obstacle(group: &Group<'_>, node: u64, name: &str) -> Option<String> {
+    let registry = &group.state.registry;
+    if registry.is_light(node) || !light::is_light_peer(group.host, group, node) {
+        return None;
+    }
+    if registry.level() < LEVEL_LIGHT_AGENTS {
+        return Some(Denied::LightTooEarly.to_string());
+    }
+    let holder = registry.holder(name)?.node;
+    let stores_data =
+        group.is_in_configuration(holder) || group.state.catalog.content().held_by(holder).next().is_some();
+    stores_data.then(|| {
+        let name = printable(name);
+        format!(
+            "it is a light agent, but the member {name} has the log or shards; choose another name, or run `quorate remove {name}` and join with an empty data directory"
+        )
+    })
 }
 
 /// Returns whether `node` is the agent that has restored this log, which no entry names, and `name` is free for it.
@@ -108,7 +140,7 @@ fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 1
         return Some("its data directory contains this log, but its name is not registered for this node".into());
     }
     if has_unlisted_key(group, new) {
-        let name = quorate_protocol::limits::printable(&new.name);
+        let name = printable(&new.name);
         let advice = format!(
             "on the machine of {name} that is not admitted, move the data directory away, and join with a new token"
         );
@@ -148,7 +180,7 @@ pub(super) fn report_rejections(cx: &mut Context, now: Mono, refused: Rejections
     for (node, (name, why)) in refused {
         namesakes::on_refusal(cx, now, node, &name, &why);
         if cx.notes.is_due(now, node, "not admitted", LOG_REPEAT_INTERVAL) {
-            let name = quorate_protocol::limits::printable(&name);
+            let name = printable(&name);
             cx.note(Level::Warn, format!("agent {name} ({node:016x}) is not admitted: {why}"));
         }
         cx.leading.not_admitted.insert(node, why);

@@ -6,10 +6,11 @@ use crate::bootstrap::{self, Bootstrapper, InitialMember, Input, Member, PeerVie
 use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
+use crate::node::light;
 use crate::node::message::PeerMessage;
 use crate::node::options::{Boot, Options};
 use quorate_membership::State;
-use quorate_raft::{LogIndex, Mono, Now, Term};
+use quorate_raft::{LogIndex, Mono, Now, Term, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -117,7 +118,29 @@ fn observe_peers(host: &Host, cx: &Context, seeds: &Seeds) -> PeerView {
     let sees_log = has_seen_raft || host.shards.was_on_disk || host.peers.up().any(|p| p.log_id.is_some());
     // Silent agents matter only until a log exists, and finding them scans all members.
     let silent = if sees_log && host.members.is_sparse() { Vec::new() } else { silent(host, cx, seeds) };
+    let sees_log = sees_log || possible_cluster(host, seeds).is_some();
     PeerView { peers, silent, sees_log, founder: solo_bootstrapper }
+}
+
+/// Describes a join address behind which a cluster may run, if this agent would found one with a token.
+///
+/// The agents of an established cluster refuse a provisional certificate, so this agent never sees their log.
+pub(super) fn possible_cluster(host: &Host, seeds: &Seeds) -> Option<String> {
+    if !host.is_provisional {
+        return None;
+    }
+    let mut unanswered = seeds.unanswered(&present_agents(host)).into_iter();
+    unanswered.find(|it| !it.is_silent && !mutant!(RefusalIsSilence)).map(|it| it.text)
+}
+
+fn present_agents(host: &Host) -> PresentAgents<'_> {
+    PresentAgents {
+        me: host.me.get(),
+        name: &host.options.name,
+        own: host.options.advertise,
+        peers: host.peers.up().map(|peer| (peer.node, (&*peer.name, peer.addr))).collect(),
+        expect: host.options.formation.expect,
+    }
 }
 
 /// Returns one description for each join address or known member that does not respond. A member gets a new node id
@@ -128,22 +151,15 @@ fn silent(host: &Host, cx: &Context, seeds: &Seeds) -> Vec<String> {
     let names: BTreeSet<&str> = host.peers.up().map(|p| &*p.name).chain([&*host.options.name]).collect();
     let is_missing = |m: &quorate_membership::Member| {
         let is_present = m.node == host.me.get() || host.peers.is_up(m.node) || here.contains(&m.addr);
-        m.state != State::Left && !is_present && !names.contains(&*m.name)
+        m.state != State::Left && !is_present && !names.contains(&*m.name) && !light::has_tag(m)
     };
     let text = |m: &quorate_membership::Member| {
         format!("{} ({}) is {} and not connected", cx.name_of(host, m.node), m.addr, m.state)
     };
     let missing = host.members.members().filter(is_missing).map(|m| (m.node, (m.addr, text(&m))));
     let mut missing: BTreeMap<u64, (SocketAddr, String)> = missing.collect();
-    let here = PresentAgents {
-        me: host.me.get(),
-        name: &host.options.name,
-        own: host.options.advertise,
-        peers: host.peers.up().map(|peer| (peer.node, (&*peer.name, peer.addr))).collect(),
-        expect: host.options.formation.expect,
-    };
     let mut silent = Vec::new();
-    for endpoint in seeds.unanswered(&here) {
+    for endpoint in seeds.unanswered(&present_agents(host)) {
         missing.retain(|node, (addr, _)| !endpoint.nodes.contains(&Some(*node)) && endpoint.addr != Some(*addr));
         silent.push(endpoint.text);
     }

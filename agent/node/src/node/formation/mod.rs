@@ -251,6 +251,7 @@ impl Formation {
         self.last_wait_logged = Some((text.clone(), now.mono));
         let hint = match host.options.formation.expect {
             _ if self.refusal(host, cx).is_some() || cx.view.is_some() || self.voted_proposal().is_some() => "",
+            _ if host.is_provisional => "; start the others with the same token, --expect and --join",
             0 if self.seeds.is_empty() => "",
             0 => "; to create a new cluster instead, start one agent with --bootstrap",
             _ => {
@@ -283,10 +284,13 @@ impl Formation {
             return Some(WaitReason { text: format!("{NOT_ADMITTED}: {why}{caution}"), refused });
         }
         if cx.log_id.is_some() {
-            return None;
+            let text = "the cluster is being founded, and serves nothing until most of its first agents have stored a new signing key";
+            return host.is_founding(&cx.state.access).then(|| WaitReason { text: text.into(), refused: None });
         }
         let text = if let Some(why) = cx.view.as_ref().and_then(|view| view.waiting.as_ref()) {
             format!("not in Raft yet: {}", quorate_protocol::limits::printable(why))
+        } else if let Some(why) = joint_bootstrap::possible_cluster(host, &self.seeds) {
+            format!("the agent founds no cluster while one may run at a join address: {why}")
         } else if let Some(protocol_reason) = self.joint_bootstrap.protocol.status().waits {
             let self_only_hint = self.seeds.self_only_names(host.me.get());
             std::iter::once(protocol_reason).chain(self_only_hint).collect::<Vec<_>>().join("; ")
@@ -315,7 +319,7 @@ impl Formation {
             founding: self.will_bootstrap(),
             expect: expect.filter(|n| *n > 0 && cx.log_id.is_none()),
             seen: std::iter::once(host.me.get())
-                .chain(host.peers.up().map(|p| p.node))
+                .chain(host.peers.up().map(|p| p.node).filter(|node| !cx.boots.is_light(*node)))
                 .map(|n| cx.name_of(host, n))
                 .collect(),
             waiting: waiting.or_else(|| self.joint_bootstrap.protocol.status().waits),

@@ -25,6 +25,7 @@ pub(crate) use reserves::Fit;
 
 use super::context::Context;
 use crate::node::host::Host;
+use crate::node::light;
 use quorate_raft::{NodeId, Now, Status};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -56,6 +57,15 @@ impl<'a> Group<'a> {
     /// Returns the printable names of several nodes, in the same order.
     pub(crate) fn names_of<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>) -> Vec<String> {
         self.context.names_of(self.host, nodes)
+    }
+
+    pub(crate) fn is_light(&self, node: u64) -> bool {
+        light::is_light(self.host, self.context, node)
+    }
+
+    /// Returns the registered agents that may store the main log or a shard, ordered by node id.
+    pub(crate) fn storing_agents(&self) -> impl Iterator<Item = u64> {
+        self.state.registry.nodes().map(|it| it.node).filter(|node| !self.is_light(*node))
     }
 
     /// Returns a view of the group as it would be without `nodes`.

@@ -15,7 +15,7 @@ pub(crate) struct LastKnown(BTreeMap<u64, (String, Option<SocketAddr>)>);
 impl LastKnown {
     /// Builds the table from the registrations in the log, committed or not, and from the saved peer addresses.
     pub(crate) fn of(boot: &Boot) -> Self {
-        let in_log = boot.control.iter().flat_map(registrations).map(|r| (r.node, (r.name, None)));
+        let in_log = boot.control.iter().flat_map(|entry| registrations(entry).0).map(|r| (r.node, (r.name, None)));
         let remembered = boot.known.iter().map(|known| (known.node, (known.name.clone(), Some(known.addr))));
         Self(in_log.chain(remembered).collect())
     }

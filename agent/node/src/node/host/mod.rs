@@ -36,6 +36,8 @@ pub(crate) struct Host {
     pub(crate) cluster: [u8; 16],
     /// The boot epoch: the number of times that an agent has been started on this data directory.
     pub(crate) epoch: u64,
+    /// Whether this is a light agent. Written by `light`.
+    pub(crate) is_light: bool,
     /// The gossip core.
     pub(crate) members: Membership,
     pub(crate) peers: Peers,
@@ -43,6 +45,8 @@ pub(crate) struct Host {
     pub(crate) liveness: LivenessTracker,
     /// Whether this agent has ever met an agent that belongs to a log. Written by the bootstrap code.
     pub(crate) has_seen_log: bool,
+    /// Whether this agent has started with a certificate that it has made from a cluster token.
+    pub(crate) is_provisional: bool,
     /// This machine's own IP address. It is used until a peer reports the address from which this agent connects.
     pub(crate) local_address: Option<IpAddr>,
     /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
@@ -81,11 +85,13 @@ impl Host {
             me,
             cluster: boot.meta.cluster,
             epoch,
+            is_light: false,
             members: gossip::gossip_core(&options, local, &boot.meta.cluster, now)?,
             peers: Peers::default(),
             last_known: LastKnown::of(boot),
             liveness: LivenessTracker::default(),
             has_seen_log: boot.has_seen_log(),
+            is_provisional: false,
             local_address: None,
             lifecycle: Lifecycle::default(),
             completeness: Completeness::Incomplete,
@@ -94,6 +100,11 @@ impl Host {
             access: None,
             options,
         })
+    }
+
+    /// Returns whether every holder of the cluster token can still make a certificate that `table` accepts.
+    pub(crate) fn is_founding(&self, table: &AccessTable) -> bool {
+        self.is_provisional && !table.is_founded()
     }
 
     /// Passes an input to the gossip core. `links` handles the resulting outputs.

@@ -9,7 +9,7 @@ use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output, Reply};
 use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
-use quorate_protocol::api::{Code, Effect, Failure, TagsChange, TagsOf};
+use quorate_protocol::api::{Code, Effect, Failure, Member, TagsChange, TagsOf};
 use quorate_protocol::limits::{check_tags, printable};
 use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;
@@ -214,6 +214,10 @@ impl OwnTags {
         }
         if self.saving.len() >= WAITING_MAX {
             return Err(not_applied(Code::Busy, "too many tag changes are waiting to be saved", "retry later"));
+        }
+        if change.set.keys().chain(&change.delete).any(|key| key == Member::LIGHT_TAG) {
+            let what = format!("the tag {} is set by light agents themselves", Member::LIGHT_TAG);
+            return Err(not_applied(Code::Invalid, what, "start the agent with or without --light instead"));
         }
         let mut notes = Vec::new();
         let shown = printable(&name);

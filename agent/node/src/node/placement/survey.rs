@@ -23,7 +23,7 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
     let stays = |node: &&u64| {
         !matches!(availability(**node), Availability::Retiring | Availability::Gone) && !group.seems_dead(**node)
     };
-    let mut others: Vec<u64> = group.state.registry.nodes().map(|registration| registration.node).collect();
+    let mut others: Vec<u64> = group.storing_agents().collect();
     others.retain(|node| !held.contains_key(node) && may_take(group, *node) && !is_avoided(*node));
     others.sort_by_key(|node| availability(*node) != Availability::Now);
     others.truncate(HOLDERS_MAX.saturating_sub(held.keys().filter(stays).count()));

@@ -4,6 +4,7 @@ use super::parts::ReportSources;
 use super::problems::is_permanently_removed;
 use crate::node::context::Context;
 use crate::node::host::Host;
+use crate::node::light;
 use quorate_membership::State;
 use quorate_protocol::api::Member;
 use quorate_protocol::levels::LEVEL_ABSENCES;
@@ -70,6 +71,12 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
     if !is_out {
         members.extend(unseen(host, cx));
         members.extend(missing(parts));
+    }
+    // Gossip may not know the member, or its tags may have been cut.
+    let is_light =
+        |node| cx.state.registry.is_light(node) || host.members.member(node).is_some_and(|m| light::has_tag(&m));
+    for member in members.iter_mut().filter(|member| is_light(member.id)) {
+        member.tags.insert(Member::LIGHT_TAG.into(), true.to_string());
     }
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     members

@@ -53,7 +53,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         (Some(Cause::AdvertiseUnreachable), text)
     }));
     let is_refused = formation.is_refused(host, cx);
-    if let Some(waiting) = formation.waiting(host, cx).filter(|_| is_refused || !is_outside_full_group(host, cx)) {
+    if let Some(waiting) = formation.waiting(host, cx).filter(|_| is_refused || !stays_outside_group(host, cx)) {
         problems.push((cause_of_waiting(parts, &waiting), waiting.text));
     }
     problems.extend(replaced_problem(host, cx).map(|text| (None, text)));
@@ -326,13 +326,13 @@ pub(super) fn join_names(names: BTreeSet<String>) -> String {
 /// that wait is not a problem.
 fn cause_of_waiting(parts: ReportSources<'_>, waiting: &WaitReason) -> Option<Cause> {
     let ReportSources { host, cx, formation, .. } = parts;
-    if let Some(cause) = waiting.refused.and_then(Cause::of_refusal) {
-        return Some(cause);
+    if let Some(reason) = waiting.refused {
+        return Cause::of_refusal(reason).or(Some(Cause::NotAdmitted));
     }
     let diagnostics = formation.diagnostics(host, cx);
     if formation.will_bootstrap() {
         None
-    } else if diagnostics.expect.is_some() && cx.view.is_none() {
+    } else if diagnostics.expect.is_some() && cx.view.is_none() || host.is_founding(&cx.state.access) {
         Some(Cause::WaitingForExpected)
     } else if cx.log_id.is_some() || cx.view.is_some() || host.peers.up().any(|peer| peer.log_id.is_some()) {
         Some(Cause::NotAdmitted)
@@ -350,13 +350,15 @@ pub(crate) fn is_permanently_removed(parts: ReportSources<'_>) -> bool {
     parts.cx.was_removed(parts.host) || refused.and_then(Cause::of_refusal) == Some(Cause::NodeRemoved)
 }
 
-/// Returns whether this agent is outside the Raft group only because the group is full. Such an agent forwards its
-/// clients' requests, and is not waiting for anything.
-fn is_outside_full_group(host: &Host, cx: &Context) -> bool {
+/// Returns whether this agent is outside the Raft group only because it is light or the group is full. Such an agent
+/// forwards its clients' requests, and is not waiting for anything.
+fn stays_outside_group(host: &Host, cx: &Context) -> bool {
     cx.outside_view(host).is_some_and(|view| {
         let is_full = view.voters.len() + view.learners.len() >= host.options.replicas_max;
         // A missing leader is a problem of its own.
-        is_full && view.waiting.is_none() && cx.leader(host).is_none_or(|leader| host.peers.is_up(leader))
+        (is_full || host.is_light)
+            && view.waiting.is_none()
+            && cx.leader(host).is_none_or(|leader| host.peers.is_up(leader))
     })
 }
 

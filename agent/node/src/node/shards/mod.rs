@@ -411,7 +411,8 @@ impl Shards {
     fn pass_over_shards(&mut self, host: &mut Host, main: &mut Context, now: Now) {
         let me = host.me.get();
         self.leaderless.update_shards(host, main, &self.replicas);
-        if !host.lifecycle.is_stopping {
+        // The leader may have assigned a shard to this agent before it restarted as a light one.
+        if !host.lifecycle.is_stopping && !host.is_light {
             self.close_moved(host, main, now.mono);
             self.offers.tick(&self.folders, &mut self.store);
             for key in self.folders.next_superseded(self.store.durable().catalog.content(), now.mono) {

@@ -4,7 +4,7 @@
 
 use super::InvariantChecker;
 use super::access_observations::Shown;
-use crate::machine::access::{AccessTable, IssuedKey};
+use crate::machine::access::{AccessTable, Delta, IssuedKey};
 use crate::machine::registry::Command;
 use crate::node::AccessFile;
 use crate::sim::access_files;
@@ -13,11 +13,14 @@ use crate::sim::counters::Counters;
 use crate::sim::fake_signer::Certificate;
 use crate::sim::invariant::Invariant;
 use crate::sim::machine::Machine;
-use quorate_protocol::access::CredentialId;
+use quorate_protocol::access::{CredentialId, ROWS_MAX};
 use quorate_protocol::codec;
 use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::NodeId;
 use quorate_raft::wal::{Entry, EntryKind};
+
+/// The number of versions of the table that are kept. Only the run with a large fleet has more.
+const VERSIONS_MAX: usize = 4_096;
 
 impl InvariantChecker {
     /// Returns the committed access table.
@@ -49,6 +52,9 @@ impl InvariantChecker {
         }
         let access = &mut self.access;
         access.versions.insert(access.table.version(), access.table.clone());
+        if access.versions.len() > VERSIONS_MAX {
+            access.versions.pop_first();
+        }
         if let Command::Access(change) = &command
             && let Some((node, _)) = change.removed_agent()
         {
@@ -56,21 +62,21 @@ impl InvariantChecker {
             access.counters.count("agents revoked");
         }
         let Some(open) = access.table.authority() else { return };
-        access.listed.extend(access.table.credentials().filter_map(|it| Some((it.id, it.key()?.generation))));
+        let changed = access.table.credentials_changed_since(&before).filter_map(|(_, new)| new);
+        access.listed.extend(changed.filter_map(|it| Some((it.id, it.key()?.generation))));
         if access.authorities.insert(open.generation, open.key).is_none() && open.generation > 1 {
             access.rotations.push((header.index.0, open.key));
             access.counters.count(if open.link.is_empty() { "rotations without a link" } else { "rotations" });
         }
     }
 
-    /// Checks that each key that the table has lost since `before` is revoked, together with its renewals. No run has
-    /// enough expired keys to reach the limit.
+    /// Checks that each key that the table has lost since `before` is revoked, together with its renewals. Only
+    /// the dropped keys of a large fleet reach the limit on expired keys.
     fn check_removed_credentials(&mut self, before: &AccessTable) {
         let table = self.access.table.clone();
-        for id in before.credentials().filter(|it| it.key().is_some()).map(|it| it.id) {
-            if table.credential(&id).is_some() {
-                continue;
-            }
+        let removed = table.credentials_changed_since(before).filter_map(|(old, new)| old.filter(|_| new.is_none()));
+        let is_full = || table.credentials().nth(ROWS_MAX).is_some();
+        for id in removed.filter(|it| it.key().is_some() && !(it.is_dropped() && is_full())).map(|it| it.id) {
             self.check(table.revocation(&id).is_some(), Invariant::KeyRevocable, || {
                 format!("the key {id} is neither listed nor revoked any more")
             });
@@ -105,7 +111,9 @@ impl InvariantChecker {
         });
         self.check_revocations(by, table, "enforces");
         if version > 0 {
-            self.access.unchecked.push((at, Shown::Table(name.clone(), table.clone())));
+            self.access
+                .unchecked
+                .push((at, Shown::Table { name: name.clone(), table: table.clone(), is_light: by.is_light }));
         }
     }
 
@@ -158,17 +166,24 @@ impl InvariantChecker {
         // the certificates that follow it, are then checked once the next leader has committed that version or a later one.
         let committed = self.access.table.version();
         let is_due = |(shown_at, shown): &&(u64, Shown)| {
-            *shown_at < at && !matches!(shown, Shown::Table(_, table) if table.version() > committed)
+            *shown_at < at && !matches!(shown, Shown::Table { table, .. } if table.version() > committed)
         };
         let due = self.access.unchecked.iter().take_while(is_due).count();
         let due: Vec<_> = self.access.unchecked.drain(..due).collect();
         for (_, shown) in due {
             let access = &self.access;
             match shown {
-                Shown::Table(name, table) => {
-                    self.check(access.versions.get(&table.version()) == Some(&table), Invariant::AccessTrue, || {
-                        format!("version {} of the access table on {name} was never committed", table.version())
-                    });
+                Shown::Table { name, table, is_light } => {
+                    let empty = AccessTable::default();
+                    let is_copy_of = |committed: &AccessTable| match is_light {
+                        true => Delta::for_light_agent(&empty, committed) == Delta::between(&empty, &table),
+                        false => *committed == table,
+                    };
+                    self.check(
+                        access.versions.get(&table.version()).is_some_and(is_copy_of),
+                        Invariant::AccessTrue,
+                        || format!("version {} of the access table on {name} was never committed", table.version()),
+                    );
                 }
                 Shown::Certificate(it) => {
                     let is_listed = access.listed.contains(&(it.key, it.generation));

@@ -9,13 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub(super) enum Shown {
     /// The agent with this name enforces the table.
-    Table(String, AccessTable),
+    Table {
+        name: String,
+        table: AccessTable,
+        is_light: bool,
+    },
     Certificate(Certificate),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct AccessObservations {
-    /// The committed table, and all its earlier versions.
+    /// The committed table, and its recent versions.
     pub(super) table: AccessTable,
     pub(super) versions: BTreeMap<u64, AccessTable>,
     /// The committed feature level.

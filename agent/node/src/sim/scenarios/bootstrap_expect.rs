@@ -5,7 +5,7 @@ use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
 
 /// Returns a plan with identical machines, each with `--expect` and the addresses of all agents.
-fn identical(agents: usize, expect: usize) -> Plan {
+pub(super) fn identical(agents: usize, expect: usize) -> Plan {
     let mut plan = plan(agents);
     for agent in &mut plan.agents {
         (agent.bootstrap, agent.expect, agent.join) = (false, expect, (0..agents).collect());
@@ -15,7 +15,7 @@ fn identical(agents: usize, expect: usize) -> Plan {
 
 impl World {
     #[track_caller]
-    fn assert_problems_contain(&mut self, agent: usize, expected: &[&str]) {
+    pub(super) fn assert_problems_contain(&mut self, agent: usize, expected: &[&str]) {
         let problems = self.status(agent).expect("it is up").problems.join(" | ");
         for text in expected {
             assert!(problems.contains(text), "{text:?} is not in {problems:?}");
@@ -23,7 +23,7 @@ impl World {
     }
 
     #[track_caller]
-    fn assert_single_log(&self) {
+    pub(super) fn assert_single_log(&self) {
         assert_eq!(self.log_ids.len(), 1, "{:?}", self.log_ids);
     }
 }

@@ -76,6 +76,16 @@ pub(in crate::diagnosis) const ForeignToken: Page = Page {
     avoid: "Do not delete the old data directory before you have checked its records: it may have the only copy.",
 };
 
+pub(in crate::diagnosis) const TokenNotHeld: Page = Page {
+    meaning: "A new machine trusts only an agent that proves the same cluster token. The cluster accepts this token, but no agent has it, so machines that start with it wait.",
+    detection: "Each agent compares the cluster's valid tokens with its own --token-file, which it reads every 2 s. The finding needs the answers of all agents that store the log.",
+    steps: &[
+        "Add the token to the --token-file of the agents at the join addresses. An agent that was started without a file needs a restart.",
+        "If the token is no longer in use, revoke it: `quorate revoke --id ID`.",
+    ],
+    avoid: "Do not give the servers' token to light agents.",
+};
+
 pub(in crate::diagnosis) const CertificateNotForTls: Page = Page {
     meaning: "The agent's certificate works, but OpenSSL would refuse its chain for TLS. Usually the authority is meant for another purpose, such as signing code. An agent that has a log keeps running with it, but one with a new data directory does not start.",
     detection: "The extended key usage of an authority lacks serverAuth or clientAuth, an authority has a misplaced critical extension, a certificate names another key identifier or serial number than its issuer has, or its Netscape certificate type excludes TLS.",

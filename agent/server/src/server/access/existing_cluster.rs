@@ -3,13 +3,13 @@
 //! An agent with an empty disk has no credentials. It begins the handshake for joining with a token that no cluster
 //! knows, and takes any refusal as an answer.
 
-use crate::config::addresses::resolve_host;
 use crate::config::{Config, ConfigError};
 use crate::server::error::Error;
 use crate::server::init_probe::{self, Responder, ResponderSlot, SearchId};
 use crate::server::network::{check_bindable, resolve_advertised};
 use bytes::Bytes;
 use quorate_certs::{JoinToken, Joiner, KeyHash};
+use quorate_client::resolver;
 use quorate_protocol::log;
 use quorate_transport::{BindError, DialError, join};
 use std::collections::BTreeSet;
@@ -156,11 +156,9 @@ impl Search {
         let mut contacts = JoinSet::new();
         let mut has_warned = false;
         loop {
-            let name = host.clone();
-            let Ok(resolved) = tokio::task::spawn_blocking(move || resolve_host(&name)).await else { return };
-            match resolved {
+            match resolver::resolve(&host).await {
                 Ok(addrs) => {
-                    for addr in addrs.filter(|addr| !self.own.contains(&ip_and_port(*addr))) {
+                    for addr in addrs.into_iter().filter(|addr| !self.own.contains(&ip_and_port(*addr))) {
                         if contacted.len() < ADDRESSES_MAX && contacted.insert(addr) {
                             contacts.spawn(Arc::clone(&self).find_agent(addr));
                             contacts.spawn(Arc::clone(&self).find_searcher(addr));

@@ -4,25 +4,24 @@
 //! `cert.pem` is written last. A start that was interrupted before it begins again, and one after it ignores `init` and
 //! the token.
 
-use super::existing_cluster;
-use super::identity_renewal::{ClockWait, known_addrs, renewal_request, sign_own_certificate};
+use super::identity_files::{block_on, enrol_agent, failure, lock_identity, unusable};
+use super::identity_renewal::{ClockWait, enrol_again, known_addrs, renewal_request, sign_own_certificate};
 use super::signing_key;
-use crate::config::issued::dir_to_enrol;
+use super::{cluster_token, existing_cluster};
 use crate::config::token::TokenSource;
 use crate::config::{CERT_TTL_DEFAULT, Config, ConfigError, host_name};
-use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
-use crate::server::data_dir::{DataDir, access_file, files, lineage_files};
+use crate::server::data_dir::archive::{IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
+use crate::server::data_dir::{DataDir, access_file, files};
 use crate::server::error::Error;
 use crate::server::init_probe::ResponderSlot;
 use quorate_certs::{
-    AgentName, CertsError, ClusterId, Date, Identity, IdentityDir, Issued, Joiner, OwnAuthority, Subject, Validity,
+    AgentName, CertsError, ClusterId, Date, Identity, Issued, Joiner, OwnAuthority, Subject, Validity,
 };
-use quorate_client::client::enrol::{self, EnrolError, Enrolment};
+use quorate_client::client::enrol::{EnrolError, Enrolment};
 use quorate_node::node::AccessFile;
 use quorate_protocol::log;
-use quorate_protocol::wire::enrol::{Applicant, NAMESAKE_PHRASE};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// How long one start attempt asks the cluster. The caller logs the reason, and tries again.
@@ -47,7 +46,7 @@ pub(in crate::server) fn prepare(
     if let Some(certs) = &config.certs {
         refuse_token(certs, token)?;
         if let Ok(identity) = Identity::load_for_renewal(certs) {
-            replace_if_invalid(&config, &data, certs, &identity)?;
+            replace_if_invalid(&config, &data, certs, &identity, token)?;
         }
         return unchanged(config);
     }
@@ -62,15 +61,21 @@ pub(in crate::server) fn prepare(
         block_on(existing_cluster::refuse(&config, responder))??;
     }
     // Opening completes an interrupted `leave`, which archives the certificate.
-    let locked = DataDir::open(&data)?;
+    let mut locked = DataDir::open(&data)?;
     locked.restrict_identity()?;
+    if has_certificate() && cluster_token::discard_if_useless(&config, &locked, token)? {
+        drop(locked);
+        locked = DataDir::open(&data)?;
+    }
     if has_certificate() {
         let identity = Identity::load_for_renewal(&certs).map_err(unusable)?;
         match identity.renews_at() {
             Some(_) => {
-                replace_if_invalid(&config, &data, &certs, &identity)?;
+                token.read_without_blocking();
+                cluster_token::distrust_provisional(&data, &identity)?;
+                replace_if_invalid(&config, &data, &certs, &identity, token)?;
                 Identity::load(&certs).map_err(unusable)?;
-                if token.is_given() {
+                if token.is_given() && token.cluster_tokens().is_empty() {
                     log::info!(
                         "the token is ignored, because this agent has a certificate; to join again, use an empty --data"
                     );
@@ -83,14 +88,20 @@ pub(in crate::server) fn prepare(
         let name = check_first_start(&config, &data, token)?;
         if config.init {
             create_cluster(&data, name, config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))?;
+        } else if token.cluster_tokens().is_empty() {
+            join(&config, &locked, &name, token)?;
         } else {
-            join(&config, &data, locked.node()?.get(), &name, token)?;
+            cluster_token::start(&config, &locked, &name, token)?;
         }
     } else {
         return unchanged(config);
     }
     let is_new_cluster = data.join(INIT).exists();
-    let config = Config { certs: Some(certs), init: false, bootstrap: config.bootstrap || is_new_cluster, ..config };
+    // The same command starts the founders and the agents that join later. Only the former may create a log.
+    let is_provisional = Identity::load_for_renewal(&certs).is_ok_and(|identity| identity.is_provisional());
+    let expect = if token.is_given() && !is_provisional { 0 } else { config.expect };
+    let bootstrap = config.bootstrap || is_new_cluster;
+    let config = Config { certs: Some(certs), init: false, bootstrap, expect, ..config };
     Ok(Prepared { config, is_new_cluster })
 }
 
@@ -132,17 +143,22 @@ fn check_first_start(config: &Config, data: &Path, token: &TokenSource) -> Resul
     if config.init {
         return refuse_departed(data).map(|()| name);
     }
-    if config.join.is_empty() {
-        let next = "add --join HOST:PORT; the first agent of a cluster needs --init instead of a token";
+    let is_cluster_token = token.read_cluster_tokens().map(|tokens| !tokens.is_empty());
+    if config.join.is_empty() && !(matches!(is_cluster_token, Ok(true)) && config.expect > 0) {
+        let next =
+            "add --join HOST:PORT; a new cluster needs a cluster token and --expect, or --init instead of a token";
         return Err(ConfigError::new("--join is missing", "a token is exchanged at a running agent", next).into());
     }
-    if config.bootstrap || config.expect > 0 {
+    if let Some(token) = token.own_cluster_tokens().first() {
+        cluster_token::check(config, token)?;
+    } else if is_cluster_token.is_ok() && (config.bootstrap || config.expect > 0) {
         let what = "a token cannot be used together with --bootstrap or --expect";
-        return Err(ConfigError::new(what, "it joins an existing cluster", "omit them").into());
+        let next = "omit them, or found a cluster with a token from `quorate token generate`";
+        return Err(ConfigError::new(what, "it joins an existing cluster", next).into());
     }
     // Find this mistake before a use of the token is spent.
     config.reject_loopback_advertise()?;
-    token.read()?;
+    is_cluster_token?;
     Ok(name)
 }
 
@@ -160,8 +176,6 @@ fn outside_authority(path: PathBuf) -> Error {
     Error::Foreign { path, what, next: OUTSIDE_HINT }
 }
 
-const AUTHORITY_EXPIRED_HINT: &str =
-    "check the clock; if it is right, delete ca.key and run `quorate recover`, which creates a new authority";
 const OUTSIDE_HINT: &str = "start this agent as before, with --certs or --dev; for a new cluster, use an empty --data";
 
 /// Fails if the directory has a log. Its cluster would not know a new authority, or a new key for the same node.
@@ -189,29 +203,11 @@ fn refuse_departed(data: &Path) -> Result<(), Error> {
     })
 }
 
-/// Converts an error in `DATA/identity`, with the remedy for the cluster's own authority.
-fn unusable(error: CertsError) -> Error {
-    let next = match &error {
-        CertsError::AuthorityExpired { .. } => AUTHORITY_EXPIRED_HINT,
-        _ if dir_to_enrol(&error).is_none() => return error.into(),
-        CertsError::Expired { .. } => "start the agent again",
-        _ => {
-            "if the other voters have a quorum, join again with an empty data directory on this machine and a token; if this is the only voter, delete its directory `identity` and run `quorate recover`"
-        }
-    };
-    let [what, _] = error.what_and_next();
-    Error::Enrolment { what, next: next.into(), is_temporary: matches!(error, CertsError::Expired { .. }) }
-}
-
 fn agent_name(config: &Config) -> Result<AgentName, Error> {
     let name = config.name.clone().or_else(host_name).ok_or_else(|| {
         ConfigError::new("--name is missing", "the name of this host cannot be that of an agent", "add --name NAME")
     })?;
     Ok(AgentName::new(&name).map_err(CertsError::from)?)
-}
-
-fn lock_identity(data: &Path, certs: &Path) -> Result<IdentityDir, Error> {
-    IdentityDir::try_lock(certs)?.ok_or_else(|| Error::InUse { path: data.into() })
 }
 
 fn create_cluster(data: &Path, name: AgentName, cert_ttl: Duration) -> Result<(), Error> {
@@ -229,37 +225,32 @@ fn create_cluster(data: &Path, name: AgentName, cert_ttl: Duration) -> Result<()
     Ok(())
 }
 
-fn join(config: &Config, data: &Path, node: u64, name: &AgentName, token: &TokenSource) -> Result<(), Error> {
+fn join(config: &Config, data: &DataDir, name: &AgentName, token: &TokenSource) -> Result<(), Error> {
     let joiner = Joiner::with_token(token.read()?)?;
-    // An interrupted `init` must not make this agent bootstrap.
-    signing_key::remove(data)?;
-    files::remove(data, INIT)?;
-    // The table of a previous authority would refuse the agents of the token's.
-    files::remove(data, ACCESS)?;
-    let dir = lock_identity(data, &data.join(IDENTITY))?;
-    files::sync_dir(data).map_err(files::at("sync", data))?;
-    let is_namesake = lineage_files::is_namesake(data, node, name.as_str());
-    let applicant = Some(Applicant { node, is_namesake });
-    let agent_name = Some(name.to_string());
-    let enrolment = Enrolment { dir: dir.into(), joiner, agent_name, applicant, addrs: &config.join };
-    let result = block_on(enrolment.join(ATTEMPT_TIMEOUT))?;
-    if !is_namesake && matches!(&result, Err(EnrolError::Failed(refusal)) if refusal.what.contains(NAMESAKE_PHRASE)) {
-        lineage_files::write_namesake(data, node, name.as_str());
-    }
-    let identity = result.map_err(|error| failure("cannot join", error))?;
-    log::info!("received a certificate of the cluster {}; the token is not needed again", identity.cluster());
+    enrol_agent(data, name, |dir, applicant| {
+        let (agent_name, applicant) = (Some(name.to_string()), Some(applicant));
+        let enrolment = Enrolment { dir, joiner, agent_name, applicant, addrs: &config.join };
+        block_on(enrolment.join(ATTEMPT_TIMEOUT))?.map_err(|error| failure("cannot join", error))
+    })?;
+    log::info!("the token is not needed again");
     Ok(())
 }
 
 /// Replaces an agent's certificate from the own authority if it has expired, or was issued by a clock that was ahead.
-fn replace_if_invalid(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
+fn replace_if_invalid(
+    config: &Config,
+    data: &Path,
+    certs: &Path,
+    identity: &Identity,
+    token: &TokenSource,
+) -> Result<(), Error> {
     /// Shared by the start attempts of this process.
     static WAIT: Mutex<ClockWait> = Mutex::new(ClockWait(None));
     let is_renewable = identity.renews_at().is_some() && identity.principal().is_agent();
     if !is_renewable || !WAIT.lock().unwrap_or_else(PoisonError::into_inner).must_replace(identity) {
         return Ok(());
     }
-    match replace(config, data, certs, identity) {
+    match replace(config, data, certs, identity, token) {
         // The caller goes on waiting for the clock.
         Err(error) if Date::now() < identity.not_before() => {
             log::debug!("the certificate is not valid yet, and was not replaced: {error}");
@@ -270,8 +261,8 @@ fn replace_if_invalid(config: &Config, data: &Path, certs: &Path, identity: &Ide
     }
 }
 
-fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
-    let dir = lock_identity(data, certs)?;
+fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity, token: &TokenSource) -> Result<(), Error> {
+    let dir = Arc::new(lock_identity(data, certs)?);
     let table = match access_file::read(data) {
         AccessFile::Valid(copy) => Some(copy.table),
         _ => None,
@@ -281,7 +272,7 @@ fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> R
     }
     let addrs = known_addrs(data, config.join.iter().cloned());
     let renewal =
-        async { renewal_request(dir.into(), identity, table.as_ref(), &addrs)?.repeat(ATTEMPT_TIMEOUT).await };
+        async { renewal_request(Arc::clone(&dir), identity, table.as_ref(), &addrs)?.repeat(ATTEMPT_TIMEOUT).await };
     let error = match block_on(renewal)? {
         Ok(renewed) => {
             log::info!("the certificate was not valid, and was renewed until {}", renewed.not_after());
@@ -289,6 +280,9 @@ fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> R
         }
         Err(error) => error,
     };
+    if let Some(result) = block_on(enrol_again(&error, (data, dir), identity, &config.join, Some(token)))? {
+        return result.map(drop);
+    }
     let what = format!("the certificate expired at {}, and cannot be renewed", identity.not_after());
     // A former member's address may have passed to another cluster.
     let is_temporary = error.is_temporary() || matches!(error, EnrolError::Handshake { is_ours: true, .. });
@@ -302,17 +296,4 @@ fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> R
         Error::Enrolment { what, .. } => Error::Enrolment { what, next: next.into(), is_temporary },
         other => other,
     })
-}
-
-fn failure(context: &str, error: EnrolError) -> Error {
-    let ([what, next], is_temporary) = (error.what_and_next(), error.is_temporary());
-    match error {
-        EnrolError::Files(CertsError::Io { path, doing, source }) => Error::Data { action: doing, path, source },
-        EnrolError::Files(error) => error.into(),
-        _ => Error::Enrolment { what: format!("{context}: {what}"), next, is_temporary },
-    }
-}
-
-fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> Result<T, Error> {
-    enrol::block_on(future).map_err(|source| Error::System { what: "a thread", source })
 }

@@ -3,12 +3,14 @@
 //! A renewal needs a leader, and an election needs valid certificates. So a holder of the signing key whose certificate
 //! expires, or is not valid yet, signs another one for its present key, and renews that as soon as there is a leader.
 
+use super::cluster_token::{self, main_log_id};
 use super::rotation_schedule::RotationSchedule;
 use super::signing_key;
+use crate::config::token::TokenSource;
 use crate::server::data_dir::archive::INIT;
 use crate::server::data_dir::{files, gossip_state};
 use crate::server::error::Error;
-use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Validity};
+use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Refusal, Validity};
 use quorate_client::client::enrol::{EnrolError, Enrolment, retry_pause, time_until};
 use quorate_node::machine::access::AccessTable;
 use quorate_protocol::access::CredentialId;
@@ -53,6 +55,7 @@ pub(in crate::server) struct Renewal {
     /// The agent's own address. Like any agent, it forwards the request to the leader.
     pub(in crate::server) addr: SocketAddr,
     pub(in crate::server) seeds: Vec<String>,
+    pub(in crate::server) tokens: Option<Arc<TokenSource>>,
     pub(in crate::server) table: watch::Receiver<Option<AccessTable>>,
     /// Notified whenever a caller does not trust the authority of the agent's certificate.
     pub(in crate::server) authority_rejections: watch::Receiver<()>,
@@ -162,8 +165,15 @@ impl Renewal {
         if asks_others && !(self.is_refused_as_copy)() {
             addrs = known_addrs(&self.data, addrs.into_iter().chain(self.seeds.iter().cloned()));
         }
-        let request = renewal_request(dir, &self.identity, table, &addrs).map_err(|error| error.to_string())?;
-        let renewed = request.attempt(Instant::now() + timeout).await.map_err(|error| error.to_string())?;
+        let request =
+            renewal_request(Arc::clone(&dir), &self.identity, table, &addrs).map_err(|error| error.to_string())?;
+        let renewed = match request.attempt(Instant::now() + timeout).await {
+            Ok(renewed) => renewed,
+            Err(error) => enrol_again(&error, (&self.data, dir), &self.identity, &self.seeds, self.tokens.as_deref())
+                .await
+                .ok_or_else(|| error.to_string())?
+                .map_err(|error| error.to_string())?,
+        };
         log::info!("the certificate was renewed until {}", renewed.not_after());
         self.adopt(renewed, false);
         Ok(())
@@ -222,9 +232,26 @@ pub(super) fn renewal_request<'a>(
     table: Option<&AccessTable>,
     addrs: &'a [String],
 ) -> Result<Enrolment<'a>, EnrolError> {
-    let policy = table.map(super::policy::of);
+    let policy = table.map(|table| super::policy::of(table, None));
     let joiner = Joiner::for_renewal(identity, policy).map_err(EnrolError::Files)?;
     Ok(Enrolment { dir, joiner, agent_name: Some(identity.subject().name().to_string()), applicant: None, addrs })
+}
+
+/// Replaces an expired `identity` by means of a cluster token, if its renewal has failed with `error` because the cluster
+/// has forgotten its key. That happens to a light agent that stays away. Returns `None` in any other case.
+pub(super) async fn enrol_again(
+    error: &EnrolError,
+    (data, dir): (&Path, Arc<IdentityDir>),
+    identity: &Identity,
+    hosts: &[String],
+    tokens: Option<&TokenSource>,
+) -> Option<Result<Identity, Error>> {
+    let is_forgotten = matches!(error, EnrolError::Handshake { why: Refusal::UnknownKey, is_ours: false, .. });
+    let tokens = tokens?.own_cluster_tokens();
+    if !is_forgotten || tokens.is_empty() || Date::now() < identity.not_after() || main_log_id(data).is_some() {
+        return None;
+    }
+    Some(cluster_token::enrol(dir, hosts, identity.subject().name(), None, &tokens).await)
 }
 
 /// Signs and stores a certificate for the present key of `identity`. Returns `None` if the agent has no signing key, or

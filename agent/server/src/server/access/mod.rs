@@ -1,8 +1,10 @@
 //! Enforces and stores the access table that the node provides.
 
+pub(super) mod cluster_token;
 pub(super) mod enrolment;
 mod existing_cluster;
 pub(super) mod identity;
+mod identity_files;
 pub(super) mod identity_renewal;
 pub(super) mod policy;
 pub(super) mod rights;
@@ -12,7 +14,8 @@ pub(super) mod signing_key;
 
 use super::data_dir::access_file;
 use super::disk::Disk;
-use quorate_node::machine::access::AccessTable;
+use crate::config::token::TokenSource;
+use quorate_node::machine::access::{AccessTable, Authority};
 use quorate_node::node::{AccessCopy, AccessInput, AccessOutput, Input, SigningInput, SigningKey};
 use quorate_transport::Endpoint;
 use std::path::PathBuf;
@@ -26,7 +29,10 @@ pub(super) struct Access {
     data: PathBuf,
     file: Arc<Mutex<access_file::Writer>>,
     endpoint: Endpoint,
-    /// `None` while the agent has no valid copy.
+    tokens: Option<Arc<TokenSource>>,
+    /// Whether the agent has started to found a cluster with a token.
+    is_provisional: bool,
+    /// `None` while the agent has no valid copy, or its cluster is being founded. It serves no data meanwhile.
     table: watch::Sender<Option<AccessTable>>,
     has_teams: Arc<AtomicBool>,
     pub(super) has_caught_up: Arc<AtomicBool>,
@@ -34,12 +40,20 @@ pub(super) struct Access {
 
 impl Access {
     /// Starts with `table`, which was read from the directory `data`. `endpoint` must enforce it already.
-    pub(super) fn new(data: PathBuf, endpoint: Endpoint, table: Option<AccessTable>) -> Self {
+    pub(super) fn new(
+        data: PathBuf,
+        endpoint: Endpoint,
+        table: Option<AccessTable>,
+        tokens: Option<Arc<TokenSource>>,
+        is_provisional: bool,
+    ) -> Self {
         Self {
             data,
             file: Arc::default(),
             endpoint,
-            table: watch::Sender::new(table),
+            tokens,
+            is_provisional,
+            table: watch::Sender::new(table.filter(|_| !is_provisional)),
             has_teams: Arc::default(),
             has_caught_up: Arc::default(),
         }
@@ -56,15 +70,23 @@ impl Access {
 
     /// Enforces `table` from now on, and closes the connections that it rejects.
     pub(super) fn publish(&self, table: AccessTable) {
-        self.endpoint.set_policy(policy::of(&table));
-        self.table.send_replace(Some(table));
+        self.endpoint.set_policy(policy::of(&table, self.tokens.clone()));
+        if table.is_founded() || !self.is_provisional {
+            self.table.send_replace(Some(table));
+        }
+    }
+
+    /// Returns whether the agent has started to found a cluster with a token.
+    pub(super) fn is_provisional(&self) -> bool {
+        self.is_provisional
     }
 
     /// Returns whether `output` publishes a rotation of the authority that the present table does not have.
     pub(super) fn is_rotation(&self, output: &AccessOutput) -> bool {
         let generation = |table: &AccessTable| table.authority().map_or(1, |open| open.generation);
         let AccessOutput::Publish(table) = output else { return false };
-        generation(table) > self.table.borrow().as_ref().map_or(1, generation)
+        let first = if self.is_provisional { Authority::PROVISIONAL_GENERATION } else { 1 };
+        table.is_founded() && generation(table) > self.table.borrow().as_ref().map_or(first, generation)
     }
 
     pub(super) fn save_signing_keys(&self, keys: Vec<SigningKey>, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {

@@ -2,12 +2,12 @@
 
 use super::signing_key::{self, StoredKey};
 use quorate_certs::{
-    AgentName, ApiHost, ApiSubject, CertsError, ClusterId, Date, Identity, KeyHash, OwnAuthority, Principal,
-    PrivateKey, PublicKey, Role, Subject, Validity,
+    AgentName, ApiHost, ApiSubject, CertsError, ClusterId, ClusterToken, Date, Identity, KeyHash, OwnAuthority,
+    Principal, PrivateKey, ProvisionalAuthority, PublicKey, Role, Subject, Validity,
 };
 use quorate_node::machine::access::Authority;
-use quorate_node::node::{InitialAuthority, Secret, Signer, SigningBoot, SigningKey};
-use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner, OwnerRole};
+use quorate_node::node::{Founding, InitialAuthority, Secret, Signer, SigningBoot, SigningKey};
+use quorate_protocol::access::{ApiCertificateRequest, CredentialId, NewClusterToken, Owner, OwnerRole};
 use quorate_protocol::log;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -21,7 +21,23 @@ use std::time::Duration;
 pub(in crate::server) fn boot(data: &Path, certs: &Path, identity: &Identity) -> SigningBoot {
     let stored = signing_key::read(data).inspect_err(|error| log::warn!("{error}")).unwrap_or_default();
     let initial = stored.iter().find_map(|stored| initial_authority(stored, certs, identity));
-    SigningBoot { signer: Arc::new(CertSigner(identity.cluster())), keys: stored.iter().map(key).collect(), initial }
+    let signer = Arc::new(CertSigner { cluster: identity.cluster(), provisional: None });
+    SigningBoot { signer, keys: stored.iter().map(key).collect(), initial, founding: None }
+}
+
+/// Extends `boot` for an agent that founds a cluster with `token`. The cluster will list all of `tokens`.
+pub(in crate::server) fn founding(
+    boot: SigningBoot,
+    token: &ClusterToken,
+    tokens: &[ClusterToken],
+    cert_ttl: Duration,
+) -> Result<SigningBoot, String> {
+    let provisional = ProvisionalAuthority::of(token).map_err(text)?;
+    let authority = row_of(provisional.certificate(), Authority::PROVISIONAL_GENERATION, Vec::new())?;
+    let tokens = tokens.iter().map(|it| NewClusterToken { id: id(it.key_hash()), is_light: it.is_light() }).collect();
+    let founding = Some(Founding { authority, cert_ttl_secs: cert_ttl.as_secs(), tokens });
+    let signer = Arc::new(CertSigner { cluster: token.cluster(), provisional: Some(provisional) });
+    Ok(SigningBoot { signer, founding, ..boot })
 }
 
 /// Reads the intact signing keys of a running agent from the directory `data`.
@@ -62,11 +78,18 @@ fn initial_authority(stored: &StoredKey, certs: &Path, identity: &Identity) -> O
 
 /// Signs for one cluster.
 #[derive(Debug)]
-struct CertSigner(ClusterId);
+struct CertSigner {
+    cluster: ClusterId,
+    provisional: Option<ProvisionalAuthority>,
+}
 
 impl Signer for CertSigner {
     fn id_of(&self, secret: &Secret) -> Option<CredentialId> {
         private_key(secret).ok().map(|key| id(key.hash()))
+    }
+
+    fn id_of_node_key(&self, key: &[u8; 32]) -> CredentialId {
+        id(KeyHash::of_ed25519(key))
     }
 
     fn requested_key(&self, csr: &[u8]) -> Result<CredentialId, String> {
@@ -80,7 +103,7 @@ impl Signer for CertSigner {
         owner: &Owner,
         validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String> {
-        let (key, principal) = (PublicKey::from_csr(csr).map_err(text)?, principal(self.0, owner)?);
+        let (key, principal) = (PublicKey::from_csr(csr).map_err(text)?, principal(self.cluster, owner)?);
         load(authority, secret)?.sign(&key, &principal, backdated(&validity)).map_err(text)
     }
 
@@ -102,7 +125,10 @@ impl Signer for CertSigner {
     fn successor(&self, open: &Authority, key: Option<&Secret>) -> Result<(Authority, Secret), String> {
         let (next, link) = match key {
             Some(key) => load(open, key)?.successor().map_err(text)?,
-            None => (OwnAuthority::replace(self.0, &open.certificate).map_err(text)?, Vec::new()),
+            None if open.is_provisional() => {
+                self.provisional.as_ref().ok_or("this agent lacks the cluster token")?.successor().map_err(text)?
+            }
+            None => (OwnAuthority::replace(self.cluster, &open.certificate).map_err(text)?, Vec::new()),
         };
         Ok((row(&next, open.generation.saturating_add(1), link)?, secret(next.key())))
     }
@@ -129,9 +155,13 @@ fn principal(cluster: ClusterId, owner: &Owner) -> Result<Principal, String> {
 }
 
 pub(in crate::server) fn row(own: &OwnAuthority, generation: u32, link: Vec<u8>) -> Result<Authority, String> {
-    let certificate = own.certificate().to_vec();
-    let expires = quorate_certs::not_after(&certificate.as_slice().into()).ok_or("the authority has no expiry")?.unix();
-    Ok(Authority { generation, key: id(own.key().hash()), certificate, link, expires })
+    row_of(own.certificate(), generation, link)
+}
+
+fn row_of(certificate: &[u8], generation: u32, link: Vec<u8>) -> Result<Authority, String> {
+    let key = KeyHash::of_certificate(certificate).ok_or("the authority has no key")?;
+    let expires = quorate_certs::not_after(&certificate.into()).ok_or("the authority has no expiry")?.unix();
+    Ok(Authority { generation, key: id(key), certificate: certificate.to_vec(), link, expires })
 }
 
 fn load(authority: &Authority, secret: &Secret) -> Result<OwnAuthority, String> {

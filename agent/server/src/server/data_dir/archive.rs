@@ -49,6 +49,8 @@ pub(in crate::server) const SERVICES: &str = "services.json";
 pub(in crate::server) const IDENTITY: &str = "identity";
 /// Marker file, present from `--init` until the log has recorded the new authority.
 pub(in crate::server) const INIT: &str = "INIT";
+/// Marker file, written when an agent with a cluster token has met an established cluster. It then never founds one.
+pub(in crate::server) const JOINING: &str = "JOINING";
 /// Marker file, written when the node has left the cluster.
 pub(super) const LEFT: &str = "LEFT";
 /// Staging directory for the log that a recovery or restore creates.
@@ -164,13 +166,30 @@ pub(in crate::server) fn finish_recovery(path: &Path, time: &str) -> Result<Path
     Ok(target)
 }
 
+/// Deletes the identity of a node that has a provisional certificate and no log, so that the next start creates a new
+/// node. The certificate goes last, so an interrupted call is repeated.
+///
+/// To the bootstrap protocol this is a lost disk, which never gives a second log.
+pub(in crate::server) fn discard_provisional_node(path: &Path) -> Result<(), Error> {
+    for name in [FORMATION, PEERS, STARTS, PEER_STARTS, NAMESAKE, ACCESS, LOG, NODE_KEY_COPY, NODE_KEY, IDENTITY] {
+        let path_of_name = path.join(name);
+        let removed =
+            if path_of_name.is_dir() { fs::remove_dir_all(&path_of_name) } else { fs::remove_file(&path_of_name) };
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at("remove", &path_of_name)(error)),
+            _ => sync_dir(path).map_err(at("sync", path))?,
+        }
+    }
+    Ok(())
+}
+
 /// Completes a leave marked by `LEFT`: moves the node's files into `left-TIME/` and returns that directory.
 pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> {
     let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
     let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, ACCESS, REJOIN];
-    let small = [INIT, FORMATION, PEERS, TAGS, SERVICES, API_CERTIFICATE, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
+    let small = [INIT, JOINING, FORMATION, PEERS, TAGS, SERVICES, API_CERTIFICATE, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
     // The cluster's own authority revokes the certificate of an agent that leaves. Any other stays valid.
     let is_revoked = Identity::load_for_renewal(&path.join(IDENTITY)).is_ok_and(|own| own.renews_at().is_some());
     for name in

@@ -74,6 +74,10 @@ impl HeldNodeKey {
         NodeKey::load(&pkcs8).is_ok().then(|| Self { dir: dir.into(), pkcs8 })
     }
 
+    pub(in crate::server) fn pkcs8(&self) -> &[u8] {
+        &self.pkcs8
+    }
+
     pub(in crate::server) fn is_deleted(&self) -> bool {
         self.deleted_files().next().is_some()
     }

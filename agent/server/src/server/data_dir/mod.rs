@@ -8,6 +8,7 @@
 //! DATA/ca.key           0600: on voters, the signing key of the cluster's own authority
 //! DATA/identity/        the certificate from the cluster's own authority or `--dev`, and a key that awaits the next one
 //! DATA/INIT             marker that `--init` has yet to record its authority in the log; makes the agent bootstrap
+//! DATA/JOINING          marker that an agent with a cluster token has met a cluster, and must not found another
 //! DATA/formation        this node's promises in the bootstrap protocol, encoded by `bootstrap::Record`
 //! DATA/peers.json       cache of the last known peer addresses, with a checksum
 //! DATA/starts           this directory's starts, by which peers distinguish it from its copies

@@ -4,7 +4,7 @@
 //! This module changes nothing on disk.
 
 use super::archive::{
-    CATALOG, CATALOG_COPY, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, IDENTITY, INIT, LEFT, LOCK, LOG,
+    CATALOG, CATALOG_COPY, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, IDENTITY, INIT, JOINING, LEFT, LOCK, LOG,
     LOG_RESET_STAGING, NAMESAKE, NODE_KEY, NODE_KEY_COPY, PEER_STARTS, QUIC_KEY, RECOVERED, RECOVERING, RESTORING,
     SHARDS, STARTS, STREAMS,
 };
@@ -17,7 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Names that an agent creates in its data directory, plus `lost+found` of a fresh file system.
-const AGENT_FILES: [&str; 26] = [
+const AGENT_FILES: [&str; 27] = [
     LOCK,
     NODE_KEY,
     NODE_KEY_COPY,
@@ -42,6 +42,7 @@ const AGENT_FILES: [&str; 26] = [
     LOG_RESET_STAGING,
     IDENTITY,
     INIT,
+    JOINING,
     "dev-port",
     "lost+found",
 ];

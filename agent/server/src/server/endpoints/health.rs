@@ -84,6 +84,7 @@ impl Health {
 
     /// Readiness probe: checks that this agent can serve reads.
     pub(in crate::server) async fn serves_reads(&self) -> Verdict {
+        self.refuse_while_founding().await?;
         let published = self.context.published.borrow().clone();
         if let Some(why) = why_reads_are_refused(&published) {
             return Err(why.into());
@@ -104,6 +105,7 @@ impl Health {
     /// Write probe: checks that appends through this agent can succeed, which requires a quorum and free disk space on
     /// the leader.
     pub(in crate::server) async fn accepts_writes(&self) -> Verdict {
+        self.refuse_while_founding().await?;
         self.ask_quorum(&self.writable, self.confirm_writes()).await
     }
 
@@ -118,6 +120,10 @@ impl Health {
         }
         let overloaded = |_| Err("too many requests are waiting for a quorum; retry later".into());
         timeout(OVERFLOW_WAIT, verdict).await.unwrap_or_else(overloaded)
+    }
+
+    async fn refuse_while_founding(&self) -> Result<(), String> {
+        if self.context.is_founding() { Err(self.with_problem("the cluster is not founded yet").await) } else { Ok(()) }
     }
 
     /// Fails if this agent is behind its leader. Without a leader, it has all that it can know to be committed.

@@ -7,7 +7,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use quorate_certs::Date;
 use quorate_node::machine::access::AccessTable;
-use quorate_protocol::api::{Counts, Histogram, KeyMetrics, Overview, PinMetrics, RequestKind, ShardMetrics};
+use quorate_protocol::api::{Counts, Histogram, KeyMetrics, Member, Overview, PinMetrics, RequestKind, ShardMetrics};
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::diagnosis::reported::NOTICES;
 use quorate_protocol::diagnosis::shards::ShardCase;
@@ -439,9 +439,22 @@ impl Collector for Metrics {
             "0 if the lists of members and services are incomplete or stale, because this agent is starting or cut off",
             flag(self.completeness == Completeness::Complete),
         )?;
-        let count = |state: &str| members.iter().filter(|member| member.state == state).count();
-        let states = STATES.map(|state| (count(state) as f64, vec![("state", state.to_owned())]));
-        page.gauges("quorate_members", "Members by their state, as this agent sees them", states)?;
+        let by_state = |is_counted: fn(&Member) -> bool| {
+            let count = |state: &str| members.iter().filter(|it| it.state == state && is_counted(it)).count();
+            STATES.map(|state| (count(state) as f64, vec![("state", state.to_owned())]))
+        };
+        // Light agents vanish whenever a fleet scales down, which must not fire the alerts on failed members.
+        let states = by_state(|member| !member.is_light() || member.state != "failed");
+        page.gauges(
+            "quorate_members",
+            "Members by their state, as this agent sees them, except failed light agents",
+            states,
+        )?;
+        page.gauges(
+            "quorate_light_members",
+            "Light agents by their state, as this agent sees them",
+            by_state(Member::is_light),
+        )?;
         page.counter("quorate_gossip_suspicions", "How often the agent suspected a member", counts.suspicions)?;
         page.counter("quorate_gossip_failures", "How often the agent declared a member failed", counts.failures)?;
         page.counter("quorate_events", "Events that the agent has received", counts.events)?;

@@ -1,10 +1,11 @@
 //! The settings of one boot of an agent, and the options of the node and of the transport that follow from them.
 
+use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, ConfigError, GossipProfile};
 use crate::server::data_dir::archive::{INIT, LOG};
 use crate::server::data_dir::keys;
 use crate::server::error::Error;
-use quorate_certs::Identity;
+use quorate_certs::{ClusterToken, Identity};
 use quorate_node::bootstrap::{Keys, Record};
 use quorate_node::machine::settings::Settings;
 use quorate_node::node::{self, Formation};
@@ -23,8 +24,12 @@ pub(super) struct Boot {
     pub(super) advertise: Option<SocketAddr>,
     /// The highest feature level that the agent offers.
     pub(super) feature_level: u32,
+    pub(super) is_light: bool,
     pub(super) kafka_topics: Option<KafkaTopics>,
     pub(super) entropy: Entropy,
+    pub(super) tokens: Option<Arc<TokenSource>>,
+    /// The token with which the agent founds a cluster, and the lifetime of certificates in that cluster.
+    pub(super) founding: Option<(ClusterToken, Duration)>,
 }
 
 /// The random values that the cores cannot choose themselves.

@@ -26,7 +26,9 @@ pub(super) async fn maintain(
     diagnostics: facts::DiagnosticsRecorder,
 ) {
     let mut identity = Arc::clone(&in_use.borrow());
-    log::info!("the certificate of {} is valid until {}", identity.subject(), identity.not_after());
+    if !identity.is_provisional() {
+        log::info!("the certificate of {} is valid until {}", identity.subject(), identity.not_after());
+    }
     let mut reminder = Reminder::default();
     loop {
         if let Some(expiry) = reminder.due(&identity, Date::now()) {

@@ -4,13 +4,15 @@ use super::address_watch;
 use super::boot::{self, Boot, Entropy};
 use super::certificate;
 use super::descriptor::{self, DescriptorPublisher};
+use super::light;
 use super::parts::{Core, Network, thread_failed};
 use super::ports::{PortState, Ports};
+use super::shutdown::stopped;
 use super::stored_state::StoredState;
 use super::supervisor::Supervisor;
-use crate::config::AgentOptions;
+use crate::config::{AgentOptions, CERT_TTL_DEFAULT};
 use crate::server::access::identity_renewal::Renewal;
-use crate::server::access::signing_key;
+use crate::server::access::{cluster_token, signing_key};
 use crate::server::data_dir::DataDir;
 use crate::server::error::Error;
 use crate::server::event_loop::{self, EventLoop, LoopExit, Sources};
@@ -122,6 +124,8 @@ pub(in crate::server) enum BootOutcome {
     Exit,
     /// The log was reset to a snapshot, and the agent must boot again.
     RestartAfterReset,
+    /// The agent was waiting to found a cluster, and has met an established one.
+    JoinInstead,
 }
 
 /// A started agent that is listening and ready to run its event loop.
@@ -137,8 +141,10 @@ pub(in crate::server) struct RunningAgent {
     api_thread: Option<thread::JoinHandle<()>>,
     follower: RecordFollower,
     renewal: Renewal,
+    /// Passes on the request to stop. It also makes that request itself, and then returns `true`.
+    stop_relay: tokio::task::JoinHandle<bool>,
     /// The value of `--advertise`.
-    advertise: Option<String>,
+    advertise: Option<address_watch::Advertised>,
 }
 
 impl RunningAgent {
@@ -151,6 +157,9 @@ impl RunningAgent {
         let mut identities = across_boots.identity.subscribe();
         let identity = boot::load_identity(&options, identities.borrow_and_update().clone())?;
         let data = DataDir::open(&options.data)?;
+        light::check(data.path(), extras)?;
+
+        let founding = cluster_token::founding_token(data.path(), &identity, extras.token.as_deref())?;
 
         // Check for transient failures before opening the log, because each open increments the node's persistent count
         // of starts (its boot epoch).
@@ -159,7 +168,7 @@ impl RunningAgent {
             network::check_bindable(options.bind)?;
         }
         let replicas_max = extras.shard_replicas_max.unwrap_or(ShardLimits::MANY.replicas_default);
-        let replicas_max = replicas_max.min(ShardLimits::MANY.replicas_ceiling);
+        let replicas_max = if extras.light { 0 } else { replicas_max.min(ShardLimits::MANY.replicas_ceiling) };
         let ports = Ports::bind(extras, &options, &identity, replicas_max, &mut across_boots.port_state)?;
         options.tags.extend(ports.tags.iter().cloned());
 
@@ -169,13 +178,17 @@ impl RunningAgent {
             identity,
             advertise,
             feature_level,
+            is_light: extras.light,
             kafka_topics: extras.kafka_topics,
             entropy: Entropy::new()?,
+            tokens: extras.token.clone(),
+            founding: founding.map(|token| (token, extras.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))),
         };
         let stored = StoredState::open(&data, &boot, replicas_max, ports.gateway_files)?;
         let wired = wire(&boot, &data, stored, extras, across_boots)?;
         let Wired { event_loop, mut sources, stopping, descriptor, mut threads } = wired;
 
+        let stop_relay = relay_stop(&mut sources.stop, token_watch(&boot, &event_loop));
         let port_addrs = ports.addrs.clone();
         event_loop.context.checks.set_listeners(port_addrs.values().copied().collect());
         let port_threads = ports.serve(&event_loop, &boot.options, &boot.identity, &mut sources.stop);
@@ -194,9 +207,13 @@ impl RunningAgent {
         };
         let running = Self {
             descriptor,
-            advertise: boot.options.advertise.clone(),
+            advertise: address_watch::Advertised::new(
+                boot.options.advertise.as_ref(),
+                extras.advertise_interface.as_ref(),
+            ),
             follower: record_follower(&event_loop, extras),
             renewal: renewal(&boot, &event_loop, across_boots),
+            stop_relay,
             data,
             event_loop,
             sources,
@@ -231,6 +248,8 @@ impl RunningAgent {
         ];
         let (exit, mut streams, shards) = event_loop.run(sources).await;
         stopping.send_replace(true);
+        self.stop_relay.abort();
+        let joins_instead = self.stop_relay.await.unwrap_or(false);
         let drained = async { while streams.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
         // Requests of the HTTP API may still be relayed to other agents through the endpoint.
@@ -242,6 +261,7 @@ impl RunningAgent {
         // when the next agent starts.
         match exit {
             LoopExit::ResetLog(_) => {}
+            LoopExit::Stopped if joins_instead => {}
             LoopExit::Departed => checks.stop().await,
             LoopExit::Stopped | LoopExit::TransportFailed(_) | LoopExit::Revoked(_) => {
                 tokio::join!(handlers.stop(), checks.stop());
@@ -264,6 +284,7 @@ impl RunningAgent {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
         match exit {
+            LoopExit::Stopped if joins_instead => Ok(BootOutcome::JoinInstead),
             LoopExit::Stopped => Ok(BootOutcome::Exit),
             LoopExit::Departed => {
                 let moved = archive_data(data);
@@ -329,6 +350,7 @@ fn wire(
         shards: disks.shards.table(),
         published: main.published.subscribe(),
         access: access.subscribe(),
+        is_provisional: access.is_provisional(),
         has_teams: access.has_teams(),
         access_has_caught_up: Arc::clone(&access.has_caught_up),
         disk: disks.main,
@@ -343,6 +365,7 @@ fn wire(
         stopped_services: watch::Sender::default(),
         name: boot.options.name.as_str().into(),
         checks,
+        reload_requests: extras.reload_requests.clone(),
         watchers_changed: Arc::default(),
         #[cfg(feature = "kafka")]
         kafka: Arc::default(),
@@ -413,6 +436,35 @@ fn record_follower(event_loop: &EventLoop, extras: &Extras) -> RecordFollower {
     RecordFollower::new(context.clone(), handlers.clone(), &extras.handlers, log_id.subscribe(), data.clone())
 }
 
+fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Watch> {
+    Some(cluster_token::Watch {
+        data: event_loop.data.clone(),
+        hosts: boot.options.join.clone(),
+        tokens: boot.tokens.clone().filter(|tokens| tokens.is_given() && tokens.get().is_none())?,
+        endpoint: event_loop.endpoint.clone(),
+        is_founding: boot.founding.is_some(),
+        log_id: event_loop.log_id.subscribe(),
+        findings: event_loop.diagnostics.token_findings(),
+    })
+}
+
+/// Replaces `stop` by a channel that also stops this boot once `watch` has found a cluster to join. The task returns
+/// whether that has happened.
+fn relay_stop(stop: &mut watch::Receiver<bool>, watch: Option<cluster_token::Watch>) -> tokio::task::JoinHandle<bool> {
+    let Some(watch) = watch else { return tokio::spawn(async { false }) };
+    let (relay, relayed) = watch::channel(false);
+    let mut requested = std::mem::replace(stop, relayed);
+    tokio::spawn(async move {
+        let joins_instead = tokio::select! {
+            biased;
+            () = stopped(&mut requested) => false,
+            () = watch.run() => true,
+        };
+        relay.send_replace(true);
+        joins_instead
+    })
+}
+
 fn renewal(boot: &Boot, event_loop: &EventLoop, across_boots: &AcrossBoots) -> Renewal {
     let diagnostics = event_loop.diagnostics.clone();
     Renewal {
@@ -420,6 +472,7 @@ fn renewal(boot: &Boot, event_loop: &EventLoop, across_boots: &AcrossBoots) -> R
         certs: boot.options.certs.clone(),
         addr: descriptor::local_addr(event_loop.endpoint.local_addr()),
         seeds: boot.options.join.clone(),
+        tokens: boot.tokens.clone(),
         table: event_loop.context.access.clone(),
         authority_rejections: event_loop.endpoint.authority_rejections(),
         identity: Arc::clone(&boot.identity),

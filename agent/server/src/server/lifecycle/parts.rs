@@ -1,8 +1,8 @@
 //! Starts the parts of an agent that its event loop connects: the network, the node and the disks.
 
 use super::boot::{self, Boot};
-use super::local_address;
 use super::stored_state::{StoredState, Stores};
+use crate::config::local_address;
 use crate::server::access::{Access, policy, signer};
 use crate::server::data_dir::{DataDir, keys, log_folder};
 use crate::server::disk::completion::Completions;
@@ -55,9 +55,15 @@ impl Network {
         };
         let table = stored.access_table();
         // Without a policy, a team's member would be rejected for good. The dispatcher holds its requests instead.
-        let policy = policy::of(&table.clone().unwrap_or_default());
+        let policy = policy::of(&table.clone().unwrap_or_default(), boot.tokens.clone());
         let (endpoint, events) = Endpoint::bind_with_policy(transport, Some(policy))?;
-        let access = Access::new(data.path().to_path_buf(), endpoint.clone(), table);
+        let access = Access::new(
+            data.path().to_path_buf(),
+            endpoint.clone(),
+            table,
+            boot.tokens.clone(),
+            boot.founding.is_some(),
+        );
         Ok(Self { endpoint, events, gate, access })
     }
 }
@@ -78,7 +84,10 @@ impl Core {
         let options = boot::node_options(boot, advertised, Arc::new(keys::BootstrapKeys(data.node_key()?)));
         let restored = stored.main_log.restore(stored.persisted, options, clock.now());
         let (mut node, writer, reader) = restored.map_err(|error| Error::Options(error.to_string()))?;
-        let signing = signer::boot(data.path(), &boot.options.certs, &boot.identity);
+        let mut signing = signer::boot(data.path(), &boot.options.certs, &boot.identity);
+        if let Some(((token, cert_ttl), tokens)) = boot.founding.as_ref().zip(boot.tokens.as_ref()) {
+            signing = signer::founding(signing, token, &tokens.cluster_tokens(), *cert_ttl).map_err(Error::Options)?;
+        }
         node.handle(clock.now(), node::Input::Signing(node::SigningInput::Start(Box::new(signing))));
         if let Some(table) = node.access_table() {
             network.access.publish(table.clone());

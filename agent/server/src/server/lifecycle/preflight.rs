@@ -1,6 +1,6 @@
 //! Finds the mistakes in a configuration that would prevent a start, for `quorate agent --check`.
 
-use super::boot;
+use super::{boot, light};
 use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config, ConfigError, Handler};
 use crate::server::access::identity;
@@ -21,6 +21,7 @@ use std::sync::Arc;
 /// Validates `config` and the files that it names, and logs warnings. It writes nothing, takes no lock and binds none of
 /// the configured ports, so the agent may be running.
 pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
+    let config = &config.with_addresses().map_err(Error::NoAddress)?;
     if let Some(data) = &config.data {
         check_readable(data).map_err(|error| blame_owner(error, data))?;
     }
@@ -32,8 +33,11 @@ pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
     }
     config.reject_loopback_advertise()?;
     network::resolve_advertised(config.advertise.as_deref())?;
-    let extras = Extras::from_config(config, token);
+    let extras = Extras::from_config(config, token).follow_token_kind();
     extras.refuse_missing_features()?;
+    if let Some(data) = &config.data {
+        light::check(data, &extras)?;
+    }
     #[cfg(feature = "gateway")]
     crate::server::api::ApiPorts::validate(&extras, config.dev, identity.as_deref(), &mut None)?;
     check_ports(config.bind, &extras)?;

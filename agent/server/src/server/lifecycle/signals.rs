@@ -1,12 +1,16 @@
-//! Handles the stop and reload signals. Platforms without SIGHUP have no reload.
+//! Handles the stop and reload signals, and the requests of `quorate reload`.
 
 use super::certificate_files::CertificateReloader;
 use super::sd_notify;
-use crate::config::AgentHooks;
 use crate::server::reload_refusals::{ReloadRefusals, Reloaded};
+use crate::server::reload_requests::ReloadQueue;
 use crate::server::{Agent, Error};
+use quorate_protocol::api::control::ReloadReport;
 use quorate_protocol::log;
 use std::path::Path;
+
+/// Reads the configuration again and applies it. Returns a line for the log and a report, or why nothing has changed.
+pub(super) type ReloadHook<'a> = &'a dyn Fn() -> Result<(String, ReloadReport), String>;
 
 /// The action that a signal requests from a running agent.
 pub(super) enum SignalAction {
@@ -19,8 +23,9 @@ pub(super) async fn watch(
     agent: &mut Agent,
     signals: &mut Signals,
     certs: &Path,
-    hooks: &AgentHooks,
+    hook: ReloadHook<'_>,
     refusals: &ReloadRefusals,
+    mut requests: ReloadQueue,
 ) -> Result<(), Error> {
     sd_notify::ready(agent.addr());
     let mut reloader = CertificateReloader::new(certs);
@@ -28,6 +33,10 @@ pub(super) async fn watch(
         let action = tokio::select! {
             result = agent.ended() => return result,
             action = signals.next() => action,
+            Some(requester) = requests.recv() => {
+                let _ = requester.send(reload(&mut reloader, agent, hook, refusals, "quorate reload").await);
+                continue;
+            }
         };
         match action {
             SignalAction::Stop(signal) => {
@@ -38,39 +47,58 @@ pub(super) async fn watch(
                 sd_notify::stopping();
                 agent.stop();
             }
-            SignalAction::Reload => reload(&mut reloader, agent, hooks, refusals),
+            SignalAction::Reload => drop(reload(&mut reloader, agent, hook, refusals, "SIGHUP").await),
         }
     }
 }
 
-fn reload(reloader: &mut CertificateReloader, agent: &Agent, hooks: &AgentHooks, refusals: &ReloadRefusals) {
-    reload_configuration(hooks, refusals);
-    reloader.reload(agent, refusals);
+/// Reloads the configuration and the certificates. `cause` begins the lines in the log.
+async fn reload(
+    reloader: &mut CertificateReloader,
+    agent: &Agent,
+    hook: ReloadHook<'_>,
+    refusals: &ReloadRefusals,
+    cause: &str,
+) -> ReloadReport {
+    let mut report = reload_configuration(hook, refusals, cause);
+    match reloader.reload(agent, refusals, cause).await {
+        Ok(is_new) => report.changed.extend(is_new.then(|| "certificate".into())),
+        Err(error) => report.errors.push(refusal("certificate", &error)),
+    }
     #[cfg(feature = "gateway")]
-    match agent.reload_api_certs() {
-        Ok(()) => refusals.set(Reloaded::ApiCertificate, None),
-        Err(error) => {
-            refusals.set(Reloaded::ApiCertificate, Some(error.to_string()));
-            log::error!(
-                "SIGHUP: the new certificate of the HTTP API cannot be used, the agent keeps the old one: {error}"
-            );
+    {
+        let error = agent.reload_api_certs().err().map(|error| error.to_string());
+        if let Some(error) = &error {
+            let text = refusal("certificate of the HTTP API", error);
+            log::error!("{cause}: {text}");
+            report.errors.push(text);
         }
+        refusals.set(Reloaded::ApiCertificate, error);
     }
+    report
 }
 
-pub(super) fn reload_configuration(hooks: &AgentHooks, refusals: &ReloadRefusals) {
-    match (hooks.reload)() {
-        Ok(done) => {
+pub(super) fn reload_configuration(hook: ReloadHook<'_>, refusals: &ReloadRefusals, cause: &str) -> ReloadReport {
+    match hook() {
+        Ok((done, report)) => {
             refusals.set(Reloaded::Configuration, None);
-            log::info!("SIGHUP: {done}");
+            log::info!("{cause}: {done}");
+            report
         }
         Err(error) => {
-            // Clients see the notice, and the reason in parentheses may quote a secret from the file.
+            // All clients see the notice, and the reason in parentheses may quote a secret from the file. Only admins,
+            // who may also monitor the log, get the report.
             let subject = error.split(" (").next().unwrap_or_default();
             refusals.set(Reloaded::Configuration, Some(format!("{subject} (the agent's log has the reason)")));
-            log::error!("SIGHUP: the new configuration cannot be used, the agent keeps the old one: {error}");
+            let text = refusal("configuration", &error);
+            log::error!("{cause}: {text}");
+            ReloadReport { errors: vec![text], ..ReloadReport::default() }
         }
     }
+}
+
+fn refusal(what: &str, error: &str) -> String {
+    format!("the new {what} cannot be used, the agent keeps the old one: {error}")
 }
 
 #[cfg(unix)]

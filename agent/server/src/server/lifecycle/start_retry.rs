@@ -3,9 +3,9 @@
 //!
 //! Errors that an operator must fix end the startup immediately.
 
-use super::sd_notify;
-use super::signals::{SignalAction, Signals, reload_configuration};
-use crate::config::{AgentHooks, AgentOptions};
+use super::signals::{ReloadHook, SignalAction, Signals, reload_configuration};
+use super::wait_log::WaitLog;
+use crate::config::AgentOptions;
 use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::{Agent, Error, Extras};
 use quorate_certs::CertsError;
@@ -22,8 +22,6 @@ pub(crate) type OptionsResolver = Arc<dyn Fn() -> Result<AgentOptions, Error> + 
 /// machine.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
-/// Interval at which the reason for waiting is logged again.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for a port that is in use. A stopping agent holds its port only briefly. Any other process is
 /// assumed to keep the port.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,13 +34,13 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn start(
     signals: &mut Signals,
     options: OptionsResolver,
-    hooks: &AgentHooks,
+    hook: ReloadHook<'_>,
     extras: &Extras,
     waiting: impl Fn(&str),
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
     let refusals = &extras.reload_refusals;
     let started_at = Instant::now();
-    let (mut backoff, mut last_logged) = (BACKOFF_MIN, None::<(String, Instant)>);
+    let (mut backoff, mut log) = (BACKOFF_MIN, WaitLog::default());
     loop {
         let (options, extras) = (Arc::clone(&options), extras.clone());
         let attempt = move || {
@@ -55,7 +53,7 @@ pub(super) async fn start(
             tokio::select! {
                 biased;
                 outcome = &mut attempt => break outcome,
-                action = signals.next() => if cancels_start(&action, hooks, refusals) {
+                action = signals.next() => if cancels_start(&action, hook, refusals) {
                     // Dropping a started agent stops it.
                     drop(tokio::time::timeout(CANCEL_TIMEOUT, attempt).await);
                     return Ok(None);
@@ -67,29 +65,26 @@ pub(super) async fn start(
             Err(error) => error,
         };
         let Some(what) = wait_reason(&error, started_at.elapsed()) else { return Err(error) };
-        if last_logged.as_ref().is_none_or(|(last, at)| *last != what || at.elapsed() >= LOG_INTERVAL) {
+        if log.report(&what) {
             waiting(&what);
-            log::warn!("the agent is waiting: {what}");
-            sd_notify::waiting(&what);
-            last_logged = Some((what, Instant::now()));
         }
         tokio::select! {
             () = tokio::time::sleep(backoff) => backoff = (backoff * 2).min(BACKOFF_MAX),
-            action = signals.next() => if cancels_start(&action, hooks, refusals) { return Ok(None) },
+            action = signals.next() => if cancels_start(&action, hook, refusals) { return Ok(None) },
         }
     }
 }
 
 /// Handles a signal during startup, and returns whether it cancels the start. A reload signal does not: it reloads the
 /// configuration and ends the wait before the next start attempt.
-fn cancels_start(action: &SignalAction, hooks: &AgentHooks, refusals: &ReloadRefusals) -> bool {
+fn cancels_start(action: &SignalAction, hook: ReloadHook<'_>, refusals: &ReloadRefusals) -> bool {
     match action {
         SignalAction::Stop(signal) => {
             log::info!(signal, "{signal}: stopping; the agent had not started yet");
             true
         }
         SignalAction::Reload => {
-            reload_configuration(hooks, refusals);
+            reload_configuration(hook, refusals, "SIGHUP");
             false
         }
     }
@@ -114,9 +109,9 @@ fn wait_reason(error: &Error, waited: Duration) -> Option<String> {
             addr.ip()
         )),
         Error::Certs(error) | Error::Bind(BindError::Identity(error)) => clock(error),
-        Error::Unresolved { name, why } => {
-            Some(format!("--advertise {name} does not resolve yet ({why}); correct it if the name is wrong"))
-        }
+        Error::Unresolved { name, why } => Some(format!(
+            "--advertise {name} does not resolve yet ({why}); correct it if the name is wrong, and omit the port if it is an interface"
+        )),
         Error::Listen { source, .. }
             if source.kind() == std::io::ErrorKind::AddrInUse && waited < PORT_RELEASE_TIMEOUT =>
         {

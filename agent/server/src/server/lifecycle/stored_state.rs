@@ -80,6 +80,7 @@ impl StoredState {
             record,
             facts: gossip_state::read_facts(data.path()),
             shards,
+            is_light: boot.is_light,
         };
         let checkpoints = checkpoints.map_err(|rejected| rejected.why);
         let stores = Stores { checkpoints, catalog: catalog_store, shard_folders };

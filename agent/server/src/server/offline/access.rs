@@ -87,6 +87,7 @@ fn has_listed_identity(table: &AccessTable, voter: SoleVoter<'_>) -> bool {
     let listed = table.credential(&CredentialId(identity.key_hash().to_bytes()));
     listed.is_some_and(|it| it.is_agent_key() && it.owner.name == voter.name)
         && !table.head().departed.contains(&voter.node)
+        && !identity.is_provisional()
 }
 
 fn issue_identity(table: &mut AccessTable, authority: &OwnAuthority, voter: SoleVoter<'_>) -> Result<(), Error> {

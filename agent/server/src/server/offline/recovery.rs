@@ -24,6 +24,7 @@ use super::shard_target::{NewShardLog, ShardTarget};
 use super::shards::ShardFolder;
 use super::stopped_dir::{OfflineDataDir, save_staged_checkpoint};
 use super::survey::Survey;
+use crate::server::access::cluster_token;
 use crate::server::data_dir::archive::{IDENTITY, RECOVERING};
 use crate::server::error::Error;
 use crate::server::wall_clock::now_us;
@@ -106,6 +107,7 @@ impl RecoveryPlan {
     /// Makes the recovered main log use the access table and the signing key in the data directory `data`. Its file has
     /// changes that the log lacks if the agent was behind, or if the log is damaged.
     pub fn offer_access(&mut self, data: &Path) -> Result<(), Error> {
+        cluster_token::refuse_unfounded(data)?;
         self.newer_access = access::stored_table(data).filter(|table| table.version() > self.access.version());
         let table = self.newest_access();
         self.authority = match table.authority() {

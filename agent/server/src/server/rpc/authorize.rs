@@ -161,6 +161,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 AccessRequest::Authority => (Role::Read, Target::Public),
                 AccessRequest::List { .. }
                 | AccessRequest::CreateToken(_)
+                | AccessRequest::AddClusterToken(_)
                 | AccessRequest::Revoke(_)
                 | AccessRequest::Rotate { .. }
                 | AccessRequest::Grant(_)
@@ -208,6 +209,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             }
             RequestKind::Event { .. }
             | RequestKind::Monitor { .. }
+            | RequestKind::Control { .. }
             | RequestKind::Autopilot { .. }
             | RequestKind::Query { .. }
             | RequestKind::QueryWithFailures { .. }

@@ -11,6 +11,7 @@ use crate::server::checks::Checks;
 use crate::server::disk::Disk;
 use crate::server::feed::Feed;
 pub(in crate::server) use crate::server::lifecycle::shutdown::stopped;
+use crate::server::reload_requests::ReloadRequests;
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::{Published, RequestBody};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
@@ -35,6 +36,8 @@ pub(in crate::server) struct Context {
     pub(in crate::server) published: watch::Receiver<Arc<Published>>,
     /// The newest access table that this agent knows. `None` while it has no valid copy.
     pub(in crate::server) access: watch::Receiver<Option<AccessTable>>,
+    /// Whether the agent has started to found a cluster with a token. `access` is then empty until that is complete.
+    pub(in crate::server) is_provisional: bool,
     /// Whether the main log is known to have the feature level of teams. `access` is notified when this becomes true.
     pub(in crate::server) has_teams: Arc<AtomicBool>,
     /// Whether `access` has the changes from before this process started.
@@ -57,6 +60,7 @@ pub(in crate::server) struct Context {
     /// The name of this agent.
     pub(in crate::server) name: Arc<str>,
     pub(in crate::server) checks: Checks,
+    pub(in crate::server) reload_requests: ReloadRequests,
     /// Notified when a client starts or stops watching this agent.
     pub(in crate::server) watchers_changed: Arc<Notify>,
     /// The Kafka port, for its metrics.
@@ -68,6 +72,11 @@ pub(in crate::server) struct Context {
 }
 
 impl Context {
+    /// Returns whether the agent's cluster is still being founded with a token.
+    pub(in crate::server) fn is_founding(&self) -> bool {
+        self.is_provisional && self.access.borrow().is_none()
+    }
+
     /// Returns the context of a stream that is bound to `shard`.
     pub(super) fn bound_to(self, LocalShard { opening, published, disk, feed }: LocalShard) -> Self {
         Self { stop: opening.stop.subscribe(), shard: Some(opening), published, disk, feed, ..self }

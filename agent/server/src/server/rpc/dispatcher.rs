@@ -12,11 +12,13 @@ use super::services::{ClientChange, Selection};
 use super::sink::{ResponseSink, refuse};
 use super::source::{DecodedRequest, RequestSource};
 use super::tail::request::TailRequest;
-use super::{hold, monitor, pipeline, relay, released_services, saved_state, services, tail, watch};
+use super::{control, hold, monitor, pipeline, relay, released_services, saved_state, services, tail, watch};
+use quorate_protocol::api::control::ControlRequest;
 use quorate_protocol::api::{Failure, RequestKind};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
+use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// A request that needs exclusive use of its RPC stream.
@@ -28,6 +30,7 @@ enum Exclusive {
     ChangeServices(ClientChange),
     SavedState,
     Monitor { level: String },
+    Control { request: ControlRequest, timeout: Duration },
 }
 
 impl Exclusive {
@@ -51,6 +54,9 @@ impl Exclusive {
             }
             Request::Ask(RequestKind::SavedState) => Some(Self::SavedState),
             Request::Ask(RequestKind::Monitor { level }) => Some(Self::Monitor { level: level.clone() }),
+            Request::Ask(RequestKind::Control { request, timeout_ms }) => {
+                Some(Self::Control { request: request.clone(), timeout: Duration::from_millis((*timeout_ms).into()) })
+            }
             request => TailRequest::from_request(request).map(Box::new).map(Self::Tail),
         })
     }
@@ -181,6 +187,7 @@ async fn route_requests(
             Box::pin(async move { saved_state::serve(id, &quota, send, context).await })
         }
         Exclusive::Monitor { level } => Box::pin(async move { monitor::serve(id, &level, send, context).await }),
+        Exclusive::Control { request, timeout } => Box::pin(control::serve(id, request, timeout, send, context)),
     };
     let held = (permit, recv.into_idle());
     Some(Box::pin(async move {

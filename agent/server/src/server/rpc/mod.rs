@@ -12,6 +12,7 @@ mod bind;
 pub(super) mod caller;
 mod consumer_streams;
 pub(super) mod context;
+mod control;
 mod deferred;
 pub mod diagnostics;
 pub(super) mod dispatcher;

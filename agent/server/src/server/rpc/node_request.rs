@@ -27,6 +27,7 @@ pub(super) fn check_pipelined(request: &Request) -> Result<(), Failure> {
             Err(needs_own_stream("a change of services"))
         }
         Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => Err(needs_own_stream("a tail")),
+        Request::Ask(RequestKind::Control { .. }) => Err(needs_own_stream("a join or a reload")),
         Request::Bind(_) => Err(needs_own_stream("a binding to a shard")),
         Request::Append(_) | Request::OnTerms(..) | Request::Ask(_) => Ok(()),
     }
@@ -151,6 +152,7 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::ChangeInstances { .. }
         | RequestKind::SharedFacts { .. } => None,
         RequestKind::Autopilot { timeout_ms, .. }
+        | RequestKind::Control { timeout_ms, .. }
         | RequestKind::Keep { timeout_ms, .. }
         | RequestKind::Consume { timeout_ms, .. }
         | RequestKind::Open { timeout_ms, .. }

@@ -4,11 +4,11 @@
 use super::relay_pool::{Lease, OWN_REQUESTS, RelayPool};
 use super::sink::Closed;
 use bytes::Bytes;
-use quorate_protocol::api::{Failure, RequestKind};
+use quorate_protocol::api::{Code, Failure, RequestKind, not_applied};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_transport::Endpoint;
 use quorate_transport::rpc::{RpcClient, RpcRecv, RpcSend, RpcStream};
+use quorate_transport::{DialError, Endpoint};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -35,6 +35,23 @@ impl Peers {
     /// Returns a client that dials from this agent's port.
     pub(in crate::server) fn rpc_client(&self) -> RpcClient {
         self.endpoint.rpc_client()
+    }
+
+    /// Makes the agent at `addr` a connected peer, unless it has another log than `log_id`. Returns its name.
+    pub(super) async fn join(
+        &self,
+        addr: SocketAddr,
+        log_id: Option<[u8; 16]>,
+        timeout: Duration,
+    ) -> Result<String, Failure> {
+        // Ask as a client first. As peers, the agents of two logs would list each other as members.
+        let connection = self.rpc_client().connect(addr, timeout).await.map_err(join_failure)?;
+        if log_id.zip(connection.welcome().log_id).is_some_and(|(ours, theirs)| ours != *theirs) {
+            let what = format!("the agent at {addr} has another log, and two logs cannot be merged");
+            return Err(not_applied(Code::Refused, what, "to move an agent, start it with an empty data directory"));
+        }
+        drop(connection);
+        self.endpoint.dial(addr, None).await.map(|peer| peer.name.to_string()).map_err(join_failure)
     }
 
     /// Opens a stream for short requests to the agent at `addr`, if it is reachable and its log is `log_id`.
@@ -112,4 +129,16 @@ impl RemoteRequests {
         let frame = tokio::time::timeout(REQUEST_TIMEOUT, self.stream.recv()).await.ok()?.ok()??;
         Response::decode(frame).ok().map(|(_, response)| response)
     }
+}
+
+fn join_failure(error: DialError) -> Failure {
+    let code = match error {
+        DialError::NoAnswer { .. } | DialError::Failed { .. } | DialError::Address { .. } => Code::Unavailable,
+        DialError::NotTrusted { .. } | DialError::TheyRefused { .. } => Code::NotAuthorised,
+        DialError::Myself { .. } => Code::Invalid,
+        _ => Code::Refused,
+    };
+    let [what, next] = error.what_and_next();
+    let default = "check the address, and that both agents have valid certificates of one cluster";
+    not_applied(code, what, if next.is_empty() { default } else { &next })
 }

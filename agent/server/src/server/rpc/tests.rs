@@ -18,6 +18,7 @@ use quorate_node::node::RequestBody;
 use quorate_protocol::access::{
     AccessCall, AccessRequest, CredentialId, Grant, NewToken, Owner, OwnerRole, Resource, RevokeTarget, Right,
 };
+use quorate_protocol::api::control::ControlRequest;
 use quorate_protocol::api::progress::ProducerLookup;
 use quorate_protocol::api::{
     Append, AutopilotRequest, Code, ConsumerRequest, Failure, MachineRequest, OpenProducerRequest, ReadLevel,
@@ -288,6 +289,8 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         RequestKind::Query { name: name(), payload: Vec::new(), members: Vec::new(), timeout_ms },
         RequestKind::QueryWithFailures { name: name(), payload: Vec::new(), members: Vec::new(), timeout_ms },
         RequestKind::Monitor { level: "off".into() },
+        RequestKind::Control { request: ControlRequest::Join(Vec::new()), timeout_ms },
+        RequestKind::Control { request: ControlRequest::Reload, timeout_ms },
         RequestKind::SavedState,
         topics(TopicRequest::Create { name: name(), options: TopicOptions::new(1), nonce: [0; 16] }),
         topics(TopicRequest::Delete { name: name(), first_shard: 1 }),

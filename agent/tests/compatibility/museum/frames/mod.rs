@@ -140,7 +140,19 @@ const LEVEL_12: [&str; 20] = [
 ];
 /// Enum variants that no release knows. They need feature level 13. `Join` is sent only to a leader that offers
 /// `lineage` in its greeting, which no release does.
-const LEVEL_13: [&str; 5] = ["Join", "Postpone", "Readmit", "Rebuild", "WantsTrim"];
+const LEVEL_13: [&str; 11] = [
+    "AddClusterToken",
+    "Control",
+    "DropLight",
+    "Found",
+    "Join",
+    "Postpone",
+    "Readmit",
+    "Rebuild",
+    "RegisterLight",
+    "Reload",
+    "WantsTrim",
+];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {

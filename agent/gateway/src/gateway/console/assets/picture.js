@@ -23,7 +23,7 @@ narrow.onchange = redraw;
 export const stateOf = ({ state, draining }) => (draining && state === "alive" ? "draining" : state);
 
 /** @type {(member: Api.Member) => string} */
-export const roleOf = ({ raft }) => (raft === "none" ? "no log" : raft);
+export const roleOf = ({ raft, light }) => (light ? "light" : raft === "none" ? "no log" : raft);
 
 /**
  * Shortens a name in the middle, because the names of a cluster often differ only at the end.

@@ -176,7 +176,7 @@ impl Enrolment {
         let invalid = |what: String, hint: &str| Err(not_applied(Code::Invalid, what, hint));
         let listed_name = table.credential(&self.key).filter(|it| it.is_agent_key()).map(|it| &it.owner.name);
         match (&self.call.agent_name, listed_name) {
-            _ if !matches!(origin.detail, Detail::JoinToken { .. }) => Ok(()),
+            _ if !matches!(origin.detail, Detail::JoinToken { .. } | Detail::ClusterToken { .. }) => Ok(()),
             (None, _) if origin.owner.is_agent() => {
                 invalid("this token is for an agent".into(), "make one for a client: `quorate token create client`")
             }
@@ -221,7 +221,8 @@ impl Enrolment {
         let validity = time..=time.saturating_add_unsigned(issued.cert_ttl_secs).min(*expires);
         let certificate = signer.sign((open, secret), &self.call.csr, owner, validity);
         let certificate = certificate.map_err(|why| not_applied(Code::Unavailable, why, "retry"))?;
-        let chain = [certificate.as_slice()].into_iter().chain(table.links()).map(ByteBuf::from).collect();
+        let links: Vec<&[u8]> = if owner.is_agent() { table.agent_links().collect() } else { table.links().collect() };
+        let chain = [certificate.as_slice()].into_iter().chain(links).map(ByteBuf::from).collect();
         Ok(Certified { chain, authority: open.certificate.clone() })
     }
 

@@ -84,6 +84,10 @@ impl Holders {
         let table = cx.state.access.clone();
         let Some(open) = table.authority() else { return };
         self.stored.insert(host.me.get(), keyring.stored());
+        // No agent stores the key of the provisional authority.
+        if open.is_provisional() {
+            return;
+        }
         self.lacks_since = keyring.secret_of(open).is_none().then(|| self.lacks_since.unwrap_or(now.mono));
         let holders = || table.head().holders.keys().copied();
         let is_reachable = |node: &u64| *node == host.me.get() || host.peers.is_up(*node);
@@ -159,6 +163,9 @@ pub(super) fn eligible_name(group: &Group<'_>, node: u64) -> Option<String> {
 
 /// Returns the change that names the next holder, with a description for operators.
 pub(super) fn next_change(group: &Group<'_>) -> Option<(AccessChange, String)> {
+    if !group.state.access.is_founded() {
+        return None;
+    }
     let holders = &group.state.access.head().holders;
     let mut unnamed = wanted_holders(group).into_iter().filter(|node| !holders.contains_key(node));
     let (node, name) = unnamed.find_map(|node| Some((node, eligible_name(group, node)?)))?;

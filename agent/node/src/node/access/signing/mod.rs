@@ -6,6 +6,7 @@
 //! | `exchange` | every agent | fetching, giving, accepting and deleting keys |
 //! | `recipient` | every holder | which peers may be sent a key |
 //! | `holders` | the leader | naming holders, and tracking which have stored the key |
+//! | `founding` | the first leader | recording a cluster that a token founds |
 //! | `rotation` | the leader | replacing the authority |
 //! | `enrolment` | the leader | requests to join or to renew |
 //! | `api_certificate` | the leader | certificates for the HTTP API |
@@ -13,19 +14,21 @@
 mod api_certificate;
 mod enrolment;
 mod exchange;
+mod founding;
 mod holders;
 mod keyring;
 mod recipient;
 mod rotation;
 
 use super::verdict::{change, check};
+use crate::bootstrap::InitialMember;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable};
 use crate::machine::registry::Command;
 use crate::node::context::{Context, KeyCopies, Requester};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::signing_io::{
-    Certified, EnrolCall, InitialAuthority, JoiningAgent, KeyMessage, Signer, SigningBoot, SigningKey,
+    Certified, EnrolCall, Founding, InitialAuthority, JoiningAgent, KeyMessage, Signer, SigningBoot, SigningKey,
 };
 use enrolment::Enrolments;
 use exchange::Exchange;
@@ -43,6 +46,7 @@ use std::sync::Arc;
 pub(super) struct Signing {
     signer: Arc<dyn Signer>,
     initial: Option<InitialAuthority>,
+    founding: Option<Founding>,
     keyring: Keyring,
     /// Whether the file of the keys has changed, and no leader could be informed yet.
     is_report_due: bool,
@@ -61,9 +65,9 @@ struct Leading {
 }
 
 impl Signing {
-    pub(super) fn new(SigningBoot { signer, keys, initial }: SigningBoot) -> Self {
+    pub(super) fn new(SigningBoot { signer, keys, initial, founding }: SigningBoot) -> Self {
         let (keyring, exchange, enrolments) = (Keyring::new(keys), Exchange::default(), Enrolments::default());
-        Self { signer, initial, keyring, is_report_due: false, exchange, enrolments, leading: None }
+        Self { signer, initial, founding, keyring, is_report_due: false, exchange, enrolments, leading: None }
     }
 
     pub(super) fn on_saved(&mut self, host: &Host, cx: &mut Context, now: Now, result: Result<(), String>) {
@@ -164,7 +168,7 @@ impl Signing {
     }
 
     /// Returns the next change of the authority or its holders, with a description for operators. `requested_by` is
-    /// the name of an admin who waits for a rotation.
+    /// the name of an admin who waits for a rotation. `founders` are the initial members of a joint bootstrap.
     ///
     /// The caller must be the leader, with every change that it has proposed applied.
     pub(super) fn next_change(
@@ -173,9 +177,13 @@ impl Signing {
         cx: &mut Context,
         now: Now,
         requested_by: Option<&str>,
+        founders: &[InitialMember],
     ) -> Option<(AccessChange, String)> {
         let Some(Leading { holders, rotation, .. }) = &mut self.leading else {
-            return init(&Group::new(host, cx, now), self.initial.as_ref()?);
+            return match &self.founding {
+                Some(it) => founding::next_change(&Group::new(host, cx, now), &*self.signer, it, founders),
+                None => init(&Group::new(host, cx, now), self.initial.as_ref()?),
+            };
         };
         rotation.start_if_due(host, cx, now, (&mut self.keyring, &*self.signer), holders, requested_by);
         let group = Group::new(host, cx, now);
@@ -187,9 +195,9 @@ impl Signing {
         self.enrolments.next_command()
     }
 
-    /// Returns whether this agent has created an authority that `table` does not list yet.
+    /// Returns whether this agent has created an authority that `table` does not list yet, or is still founding.
     pub(super) fn is_init_due(&self, table: &AccessTable) -> bool {
-        self.initial.is_some() && table.authority().is_none()
+        (self.initial.is_some() || self.founding.is_some()) && !table.is_founded()
     }
 
     /// Returns what a rotation waits for. It completes the phrase "waiting for".

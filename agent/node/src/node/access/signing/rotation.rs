@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
+/// A voter ignores an offer until it has applied the record of the founding, and the cluster serves nothing meanwhile.
+const FOUNDING_OFFER_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a rotation waits before it abandons a lost key, so that the voters find one that was just restored.
 const RESTORE_WAIT: Duration = Duration::from_secs(1);
 /// An authority is replaced two years before it expires, so that a cluster that is stopped for a year still starts.
@@ -61,6 +63,7 @@ struct Candidate {
 #[derive(Clone, Debug)]
 enum Cause {
     RequestedBy(String),
+    Founding,
     HolderRevoked,
     Expiry,
 }
@@ -80,7 +83,8 @@ impl Rotation {
         let Some(candidate) = self.candidate.as_mut().filter(|candidate| candidate.offer_at <= now.mono) else {
             return;
         };
-        candidate.offer_at = now.mono.after(OFFER_INTERVAL);
+        candidate.offer_at =
+            now.mono.after(if open.is_provisional() { FOUNDING_OFFER_INTERVAL } else { OFFER_INTERVAL });
         let mut lacking = group.group(host).0;
         lacking.retain(|voter| !holders.has_stored(*voter, &candidate.authority.key));
         let names: Vec<_> = lacking.iter().map(|voter| group.name_of(*voter)).collect();
@@ -117,6 +121,7 @@ impl Rotation {
         }
         let cause = match requested_by {
             Some(name) => Some(Cause::RequestedBy(name.to_owned())),
+            None if table.head().is_rotation_due && open.is_provisional() => Some(Cause::Founding),
             None if table.head().is_rotation_due => Some(Cause::HolderRevoked),
             None if self.expiring_since.is_some_and(|at| now.mono.since(at) >= EXPIRY_CONFIRMATION) => {
                 Some(Cause::Expiry)
@@ -154,6 +159,7 @@ impl Rotation {
         let own_name = group.host.options.name.as_str();
         let (by, reason) = match cause {
             Cause::RequestedBy(name) => (name.as_str(), format!("as {name} asked")),
+            Cause::Founding => (own_name, "because the cluster token reveals the key of the provisional one".into()),
             Cause::HolderRevoked => (own_name, "because an agent that held its key was revoked".into()),
             Cause::Expiry => (own_name, "because it expires within two years".into()),
         };
@@ -191,7 +197,8 @@ fn generate(
     if eligible_name(group, group.host.me.get()).is_none() {
         return Err("a leader whose own key is listed".into());
     }
-    if secret.is_none() && (!holders.is_lost(group, open) || group.now.mono.since(due_since) < RESTORE_WAIT) {
+    let lacks_key = secret.is_none() && !open.is_provisional();
+    if lacks_key && (!holders.is_lost(group, open) || group.now.mono.since(due_since) < RESTORE_WAIT) {
         let names: Vec<_> = holders.sources(group, open).into_iter().map(|node| group.name_of(node)).collect();
         let sources = if names.is_empty() { "the other holders".to_owned() } else { names.join(" or ") };
         return Err(format!("the leader to fetch the signing key from {sources}"));

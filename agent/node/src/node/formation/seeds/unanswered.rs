@@ -14,6 +14,9 @@ pub(crate) struct Unanswered {
     /// The id of the node that last responded at the address, and the id of the node that was seen there before this
     /// agent restarted.
     pub(crate) nodes: [Option<u64>; 2],
+    /// Whether an attempt to connect has ended, and none was refused. An unresolved name is not silent, because it may
+    /// have any number of machines.
+    pub(crate) is_silent: bool,
 }
 
 /// This agent and its connected peers. A join address that leads to one of them counts as answered.
@@ -72,7 +75,7 @@ impl Seeds {
             if state.addrs.is_empty() {
                 let why = state.retry.why().unwrap_or("not tried yet");
                 let text = format!("{name} has not answered ({})", quorate_protocol::limits::printable(why));
-                silent.push(Unanswered { text, addr: None, nodes: [None; 2] });
+                silent.push(Unanswered { text, addr: None, nodes: [None; 2], is_silent: false });
                 continue;
             }
             let responder = |addr: &SocketAddr| {
@@ -112,6 +115,7 @@ impl Seeds {
         let why = entry.and_then(|entry| entry.retry.why()).unwrap_or("not tried yet");
         let text = format!("{} has not answered ({})", self.label(addr), quorate_protocol::limits::printable(why));
         let of = entry.and_then(|entry| Some(entry.last_seen.as_ref()?.0));
-        Unanswered { text, addr: Some(addr), nodes: [entry.and_then(|entry| entry.node), of] }
+        let is_silent = entry.is_some_and(|entry| entry.retry.why().is_some() && entry.refusal.is_none());
+        Unanswered { text, addr: Some(addr), nodes: [entry.and_then(|entry| entry.node), of], is_silent }
     }
 }

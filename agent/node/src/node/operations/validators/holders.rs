@@ -55,7 +55,7 @@ fn absent_taker(group: &Group<'_>, node: u64) -> Option<String> {
 /// Returns the agents that are receiving `shard`, or could be given it now or soon.
 fn takers(group: &Group<'_>, shard: &Shard) -> impl Iterator<Item = u64> {
     let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
-    group.state.registry.nodes().map(|registration| registration.node).filter(move |node| {
+    group.storing_agents().filter(move |node| {
         let is_new = !voters.contains(node) && !shard.lost.contains(node) && !catalog.retiring.contains_key(node);
         let has_capacity = || placement::has_space(group, shard, *node) && placement::may_take(group, *node);
         is_new && (shard.target.contains(node) || has_capacity())

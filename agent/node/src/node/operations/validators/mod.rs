@@ -30,3 +30,9 @@ fn not_admitted(group: &Group<'_>, name: &str, node: u64) -> Verdict {
     };
     Verdict::refused(what, "wait until `quorate members` shows it as voter or learner")
 }
+
+/// Rejects an operation that would give a light agent a role in the Raft group.
+fn light_has_no_role(name: &str) -> Verdict {
+    let what = format!("{} is a light agent, which never stores the log or votes", printable(name));
+    Verdict::refused(what, "name another agent; `quorate members` shows which are light")
+}

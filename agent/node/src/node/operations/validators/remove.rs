@@ -2,7 +2,7 @@
 //!
 //! The last voter is never removed, nor is a voter without which the group would lose its quorum.
 
-use super::holders;
+use super::{holders, light_has_no_role};
 use crate::machine::catalog_command::Departure;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
@@ -69,6 +69,9 @@ fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, Verd
     let Some(successor) = node.and_then(NodeId::new) else {
         return Err(Verdict::Refused(group.unknown_name(group.host, name)));
     };
+    if group.is_light(successor.get()) {
+        return Err(light_has_no_role(name));
+    }
     if successor == id {
         return Err(Verdict::refused(format!("{shown} cannot replace itself"), "name another agent"));
     }

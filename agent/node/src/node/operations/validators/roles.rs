@@ -4,7 +4,7 @@
 //! The number of voters becomes even only if the operator allows it, and a majority of the voters must always be
 //! responsive.
 
-use super::not_admitted;
+use super::{light_has_no_role, not_admitted};
 use crate::machine::registry::{Command, PinnedRole};
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
@@ -141,6 +141,9 @@ pub(in super::super) fn unpin(
 }
 
 fn not_in_group(group: &Group<'_>, name: &str, node: u64) -> Verdict {
+    if group.is_light(node) {
+        return light_has_no_role(name);
+    }
     if group.state.registry.node(node).is_none() {
         return not_admitted(group, name, node);
     }

@@ -45,7 +45,7 @@ pub(super) fn choose(
     away: Away,
 ) -> Result<Vec<Vec<u64>>, Verdict> {
     let has_time = group.now.mono.since(since) < REPORT_TIMEOUT + group.host.dial_spread();
-    if has_time && !group.expected_agents().iter().all(|node| has_reported(group, *node)) {
+    if has_time && !group.expected_agents().iter().all(|node| group.is_light(*node) || has_reported(group, *node)) {
         return Err(Verdict::wait("the agents to report their capacity"));
     }
     let agents = survey(group);
@@ -108,9 +108,8 @@ fn has_reported(group: &Group<'_>, node: u64) -> bool {
 
 /// Waits for the agents that may be merely slow, and could make a refused topic fit.
 fn await_suspects(group: &Group<'_>) -> Option<Verdict> {
-    let registered = group.state.registry.nodes().map(|registration| registration.node);
     let suspected: Vec<u64> =
-        registered.filter(|node| group.host.members.state_of(*node) == Some(State::Suspect)).collect();
+        group.storing_agents().filter(|node| group.host.members.state_of(*node) == Some(State::Suspect)).collect();
     (!suspected.is_empty()).then(|| Verdict::Wait(format!("{} to answer", first_names(group, suspected))))
 }
 
@@ -122,7 +121,10 @@ fn await_reports(group: &Group<'_>) -> Option<Verdict> {
     let has_old_limits = |node: &u64| has_many_shards && reports.get(node).is_some_and(|it| it.spare_mib.is_none());
     silent.retain(|node| {
         let is_awaited = !has_reported(group, *node) || has_old_limits(node);
-        group.is_present(*node) && is_awaited && !group.leading.not_admitted.contains_key(node)
+        group.is_present(*node)
+            && is_awaited
+            && !group.is_light(*node)
+            && !group.leading.not_admitted.contains_key(node)
     });
     (!silent.is_empty()).then(|| {
         Verdict::Wait(format!("{} to report their capacity, for which they write to disk", first_names(group, silent)))
@@ -135,7 +137,7 @@ fn first_names(group: &Group<'_>, nodes: impl IntoIterator<Item = u64>) -> Strin
 
 fn survey(group: &Group<'_>) -> Agents {
     let mut agents = Agents::default();
-    for node in group.state.registry.nodes().map(|registration| registration.node) {
+    for node in group.storing_agents() {
         let known = group.host.shards.capacity_of(node);
         if known.is_some_and(|capacity| capacity.replicas_max == 0) {
             continue;

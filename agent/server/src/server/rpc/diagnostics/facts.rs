@@ -5,6 +5,7 @@
 
 use super::{access, foreign_token};
 use crate::config::token::TokenSource;
+use crate::server::access::cluster_token::TokenFindings;
 use crate::server::reload_refusals::ReloadRefusals;
 use quorate_certs::{Date, Identity, Refusal};
 use quorate_node::machine::access::AccessTable;
@@ -57,6 +58,7 @@ struct State {
     /// The identity in use and its certificate directory.
     identity: Option<(Arc<Identity>, PathBuf)>,
     token: Option<Arc<TokenSource>>,
+    token_findings: TokenFindings,
     /// When the agent last learned of a rotation, or got a certificate from the new authority.
     rotated_at: Option<Instant>,
     reload_refusals: ReloadRefusals,
@@ -150,7 +152,17 @@ impl DiagnosticsRecorder {
         // Without a leader, the table may lack the newest authority.
         let table = table.filter(|_| has_leader);
         let state = self.state();
-        foreign_token::problem(state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table)
+        let of_join_token = || foreign_token::problem(state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table);
+        state.token_findings.problem().or_else(of_join_token)
+    }
+
+    pub(in crate::server) fn token_findings(&self) -> TokenFindings {
+        self.state().token_findings.clone()
+    }
+
+    /// Returns whether the agent's present certificate is one that it has made from a cluster token.
+    pub(in crate::server) fn is_provisional(&self) -> bool {
+        self.state().identity.as_ref().is_some_and(|(identity, _)| identity.is_provisional())
     }
 
     pub(in crate::server) fn set_has_join_addresses(&self, has_join_addresses: bool) {
@@ -222,7 +234,8 @@ impl DiagnosticsRecorder {
             *code = cause.code();
         }
         let is_leaderless = status.log_id.is_some() && status.leader.is_none();
-        let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
+        let missing =
+            (table.is_none() && !self.is_provisional()).then(|| access::table_missing(data, is_leaderless)).flatten();
         let foreign = self.token_problem(table, status.leader.is_some());
         let second = self.second_cluster_problem(status).or_else(|| self.refused_copy_problem(status));
         for Problem { code, text } in self.certificate_problem().into_iter().chain(missing).chain(foreign).chain(second)
@@ -291,9 +304,17 @@ impl DiagnosticsRecorder {
         diagnostics.problems.extend(self.certificate_problem());
         diagnostics.problems.extend(self.reload_notice().map(|it| Problem { code: it.code, text: it.text }));
         diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
+        let held = self.state().token.as_deref().map(TokenSource::cluster_tokens).unwrap_or_default();
+        let listed = table.into_iter().flat_map(AccessTable::cluster_tokens).map(|token| token.id);
+        let lacking = listed.filter(|id| held.iter().all(|token| token.key_hash().to_bytes() != id.0));
+        if diagnostics.raft.member {
+            let code = || Some(Cause::TokenNotHeld.code());
+            diagnostics.problems.extend(lacking.map(|id| Problem { code: code(), text: id.to_string() }));
+        }
         let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
         match table {
             Some(table) => diagnostics.problems.extend(access::reused_keys(table)),
+            None if self.is_provisional() => {}
             None => diagnostics.problems.extend(access::table_missing(&data, is_leaderless)),
         }
         let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -479,7 +500,7 @@ fn unresolved(addr: &str, why: &dyn std::fmt::Display) -> ConnectFailure {
 
 /// Resolves the address of a member. It is empty if this agent has never learned it.
 async fn resolve(addr: &str) -> Result<impl Iterator<Item = SocketAddr>, ConnectFailure> {
-    tokio::net::lookup_host(addr).await.map_err(|error| unresolved(addr, &error))
+    quorate_client::resolver::resolve(addr).await.map(Vec::into_iter).map_err(|error| unresolved(addr, &error))
 }
 
 /// Fetches the diagnostics of the agent at `addr`.

@@ -21,7 +21,7 @@ pub(super) fn problem(token: &JoinToken, identity: &Identity, table: Option<&Acc
 /// Returns whether the token's authority is one of the cluster's, or `None` if the table no longer lists all of them.
 fn has_had_authority(table: &AccessTable, token: &JoinToken) -> Option<bool> {
     let (listed, key) = (&table.head().authorities, CredentialId(token.authority().to_bytes()));
-    (listed.first()?.generation == 1).then(|| listed.iter().any(|authority| authority.key == key))
+    (listed.first()?.generation <= 1).then(|| listed.iter().any(|authority| authority.key == key))
 }
 
 #[cfg(test)]

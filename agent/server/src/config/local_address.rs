@@ -9,17 +9,23 @@ const TRANSIENT_FLAGS: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 
 /// The addresses of this machine, without loopback and link-local ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct MachineAddresses {
+pub(crate) struct MachineAddresses {
     /// IPv4 first, then those of the default route's interface, then in the order reported by the OS.
-    pub(super) stable: Vec<IpAddr>,
+    pub(crate) stable: Vec<IpAddr>,
     /// Empty if the machine has no better IPv6 address.
-    pub(super) transient: Vec<IpAddr>,
+    pub(crate) transient: Vec<IpAddr>,
 }
 
 impl MachineAddresses {
-    pub(super) fn list(allows_ipv6: bool) -> io::Result<Self> {
+    pub(crate) fn list(allows_ipv6: bool) -> io::Result<Self> {
+        Self::matching(allows_ipv6, |_, ip| !ip.is_loopback())
+    }
+
+    /// Lists the addresses that `is_wanted` accepts along with the name of their interface, which may include loopback.
+    pub(super) fn matching(allows_ipv6: bool, is_wanted: impl Fn(&str, IpAddr) -> bool) -> io::Result<Self> {
         let interfaces = if_addrs::get_if_addrs()?;
         let addresses = interfaces.iter().map(|interface| (interface.name.as_str(), interface.ip()));
+        let addresses = addresses.filter(|(name, ip)| is_wanted(name, *ip));
         let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
         // getifaddrs(3) does not return the flags of addresses.
         let flags = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
@@ -32,7 +38,7 @@ impl MachineAddresses {
 }
 
 /// Returns the address at which other machines most likely reach this one; loopback if it has no other.
-pub(super) fn primary_address(allows_ipv6: bool) -> IpAddr {
+pub(crate) fn primary_address(allows_ipv6: bool) -> IpAddr {
     let addresses = MachineAddresses::list(allows_ipv6).unwrap_or_else(|error| {
         log::warn!(
             "cannot list the addresses of this machine ({error}), so this agent reports loopback for itself until a peer connects; give --advertise, or allow AF_NETLINK in its unit"
@@ -49,11 +55,11 @@ fn rank<'a>(
     allows_ipv6: bool,
 ) -> Vec<IpAddr> {
     let is_usable = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => allows_ipv6 && !ip.is_loopback() && !ip.is_unicast_link_local(),
+        IpAddr::V4(ip) => !ip.is_link_local(),
+        IpAddr::V6(ip) => allows_ipv6 && !ip.is_unicast_link_local(),
     };
     let mut usable: Vec<_> = addresses.filter(|(_, ip)| is_usable(ip)).collect();
-    usable.sort_by_key(|(name, ip)| (ip.is_ipv6(), Some(*name) != default));
+    usable.sort_by_key(|(name, ip)| (ip.is_loopback(), ip.is_ipv6(), Some(*name) != default));
     usable.into_iter().map(|(_, ip)| ip).collect()
 }
 
@@ -94,6 +100,7 @@ mod tests {
             e0 00000000 0100000A 0003 0 0 100 00000000 0\n";
         assert_eq!(chosen(5, default_interface(routes), true), "10.0.0.2");
         assert_eq!(chosen(5, None, true), "172.17.0.1");
-        assert_eq!((chosen(3, None, true).as_str(), chosen(3, None, false).as_str()), ("fd00::2", "none"));
+        assert_eq!((chosen(3, None, true).as_str(), chosen(3, None, false).as_str()), ("fd00::2", "127.0.0.1"));
+        assert!(MachineAddresses::list(true).unwrap().stable.iter().all(|ip| !ip.is_loopback()));
     }
 }
