@@ -5,12 +5,12 @@ x-container: &container
   read_only: true
   security_opt: [no-new-privileges]
 
-# No agent has --init, so an agent that loses its volume joins again instead of creating a second cluster.
+# All agents have the same command. They found the cluster together, and one that loses its volume joins it again.
 x-agent: &agent
   <<: *container
   image: quorate
   pull_policy: never
-  command: [agent, --data=/var/lib/quorate, "--join=quorate:7373", --token-file=/join/token, "--api=0.0.0.0:7381"]
+  command: [agent, --data=/var/lib/quorate, --token-file=/join/token, --join=quorate, --expect=3, "--api=0.0.0.0:7381"]
   depends_on:
     setup:
       condition: service_completed_successfully
@@ -25,7 +25,7 @@ x-agent: &agent
   tmpfs: [/tmp]
 
 services:
-  # Creates the cluster and its tokens on the first start, and exits.
+  # Generates the cluster token on the first start, and exits.
   setup:
     <<: *container
     image: quorate
@@ -33,32 +33,34 @@ services:
     build:
       context: ../..
       dockerfile: examples/Dockerfile
-    entrypoint: [sh, /setup.sh]
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        chown 7373:7373 /join /app
+        chmod 700 /join
+        [ -s /join/token ] || quorate token generate > /join/token
+        sync /join/token
     # New volumes belong to root.
     user: "0:0"
     healthcheck:
       disable: true
-    tmpfs: [/tmp]
-    volumes:
-      - ./setup.sh:/setup.sh:ro,z
-      - n1:/var/lib/quorate
-      - n2:/others/n2
-      - n3:/others/n3
-      - join:/join
-      - app:/app
+    volumes: ["join:/join", "app:/app"]
 
   n1:
     <<: *agent
     hostname: n1
-    volumes: ["n1:/var/lib/quorate", "join:/join", "app:/app"]
+    # This container also writes the application's token, once the cluster exists.
+    entrypoint: [sh, -c, '[ -s /app/token ] || sh /app-token.sh & exec quorate "$$@"', sh]
+    volumes: ["n1:/var/lib/quorate", "join:/join:ro", "app:/app", "./app-token.sh:/app-token.sh:ro,z"]
   n2:
     <<: *agent
     hostname: n2
-    volumes: ["n2:/var/lib/quorate", "join:/join", "app:/app"]
+    volumes: ["n2:/var/lib/quorate", "join:/join:ro"]
   n3:
     <<: *agent
     hostname: n3
-    volumes: ["n3:/var/lib/quorate", "join:/join", "app:/app"]
+    volumes: ["n3:/var/lib/quorate", "join:/join:ro"]
 
   app:
     <<: *container
@@ -81,7 +83,7 @@ volumes:
   n1: {}
   n2: {}
   n3: {}
-  # The join token. It admits agents, which have the role admin, so the application must not mount it.
+  # The cluster token. It admits agents, which have the role admin, so the application must not mount it.
   join: {}
   # The application's API token, and the certificate of the cluster's authority.
   app: {}

@@ -25,7 +25,7 @@ const DOCKERFILE: &str = include_str!("../../../../examples/Dockerfile");
 const MANIFEST: &str = include_str!("../../../../examples/kubernetes.yaml");
 const APP_MANIFEST: &str = include_str!("../../../../examples/kubernetes-app.yaml");
 const COMPOSE: &str = include_str!("../../../../examples/compose/compose.yaml");
-const COMPOSE_SETUP: &str = include_str!("../../../../examples/compose/setup.sh");
+const APP_TOKEN_SCRIPT: &str = include_str!("../../../../examples/compose/app-token.sh");
 const APP: &str = include_str!("../../../../examples/compose/app.py");
 const DEPLOY_DOC: &str = include_str!("../../../../docs/deploy.md");
 /// The default `PATH` of container runtimes, used if the image sets none.
@@ -198,9 +198,20 @@ impl Host {
         volumes: &[(&str, Volume)],
         args: &[String],
     ) -> Container {
+        self.start_command(machine, hosts, env, volumes, &[&self.image.entry, args].concat())
+    }
+
+    /// Starts a container with the image's user. `words` must run `quorate` as the first process.
+    fn start_command(
+        &self,
+        machine: u32,
+        hosts: &str,
+        env: Vec<(String, String)>,
+        volumes: &[(&str, Volume)],
+        words: &[String],
+    ) -> Container {
         let log = File::options().create(true).append(true).open(self.path(&format!("log{machine}"))).unwrap();
-        let words = [&self.image.entry, args].concat();
-        let mut command = self.command(machine, hosts, &env, volumes, instruction("USER"), &words);
+        let mut command = self.command(machine, hosts, &env, volumes, instruction("USER"), words);
         // The container stays in the test's process group, so that Ctrl-C reaches the agent. Otherwise the agent would
         // outlive the interrupted test.
         let mut child = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
@@ -351,24 +362,28 @@ fn development_agent_starts_in_the_image() {
     assert_eq!(host.stop(agent), 0, "{}", host.log(1));
 }
 
-/// Returns the named volumes and the tmpfs mounts of a Compose service. A new volume belongs to root.
-fn compose_volumes<'a>(host: &Host, service: &'a Value) -> Vec<(&'a str, Volume)> {
+/// Returns the named volumes and the tmpfs mounts of a Compose service. A new volume belongs to root, unless the image has a
+/// directory at its mount point.
+fn compose_volumes<'a>(host: &Host, machine: u32, service: &'a Value) -> Vec<(&'a str, Volume)> {
     let named = list(&service["volumes"]).iter().map(text).filter(|volume| !volume.starts_with('.')).map(|volume| {
-        let (name, mount_point) = volume.split_once(':').unwrap();
-        fs::create_dir_all(host.path(name)).unwrap();
-        (mount_point, Volume::Dir(host.path(name)))
+        let (name, mount_point) = volume.trim_end_matches(":ro").split_once(':').unwrap();
+        let dir =
+            if instruction("VOLUME").contains(mount_point) { host.image_volume(machine) } else { host.path(name) };
+        fs::create_dir_all(&dir).unwrap();
+        (mount_point, Volume::Dir(dir))
     });
-    named.chain(list(&service["tmpfs"]).iter().map(|path| (text(path), Volume::Memory))).collect()
+    let in_memory = service["tmpfs"].as_array().into_iter().flatten().map(|path| (text(path), Volume::Memory));
+    named.chain(in_memory).collect()
 }
 
 #[test]
 fn compose_file_creates_one_cluster_that_serves_the_application() {
     let Some(host) = Host::new() else { return };
-    let services = &documents(COMPOSE)[0]["services"];
-    for tool in ["/bin/sh", "/bin/chown", "/bin/chmod", "/bin/sync", "/usr/bin/setpriv"] {
+    let services = &documents(&COMPOSE.replace("$$", "$"))[0]["services"];
+    for tool in ["/bin/sh", "/bin/chown", "/bin/chmod", "/bin/sync", "/bin/mv"] {
         host.copy_into_image(libraries(tool).into_iter().chain([tool.into()]));
     }
-    fs::write(host.root().join("setup.sh"), COMPOSE_SETUP).unwrap();
+    fs::write(host.root().join("app-token.sh"), APP_TOKEN_SCRIPT).unwrap();
     // The shell opens this file as the input of a background command.
     fs::create_dir(host.root().join("dev")).unwrap();
     File::create(host.root().join("dev/null")).unwrap();
@@ -377,28 +392,32 @@ fn compose_file_creates_one_cluster_that_serves_the_application() {
     }
     let setup = || {
         let service = &services["setup"];
-        let (volumes, words) = (compose_volumes(&host, service), strings(&service["entrypoint"]));
-        CommandOutput::run(&mut host.command(4, "", &[], &volumes, text(&service["user"]), &words))
+        let (volumes, words) = (compose_volumes(&host, 4, service), strings(&service["entrypoint"]));
+        CommandOutput::run(&mut host.command(4, "", &[], &volumes, text(&service["user"]), &words)).ok();
+        fs::read(host.path("join/token")).unwrap()
     };
-    assert!(setup().ok().ends_with("created the cluster\n"));
-    assert_eq!(setup().ok(), "the cluster exists\n");
+    assert_eq!(setup(), setup(), "the cluster token stays");
 
     let agent = |n: u32| &services[format!("n{n}")];
     let alias = |n| text(&agent(n)["networks"]["default"]["aliases"][0]);
     let hosts: String = (1..=3).map(|n| format!("10.73.0.{n} {}\n", alias(n))).collect();
     let agents = [1, 2, 3].map(|n| {
         let env = vec![("QUORATE_NAME".into(), text(&agent(n)["hostname"]).into())];
-        host.start(n, &hosts, env, &compose_volumes(&host, agent(n)), &strings(&agent(n)["command"]))
+        let entry = agent(n).get("entrypoint").map_or_else(|| host.image.entry.clone(), strings);
+        let words = [entry, strings(&agent(n)["command"])].concat();
+        host.start_command(n, &hosts, env, &compose_volumes(&host, n, agent(n)), &words)
     });
     host.exec(&agents[0], &words("quorate members --wait voters=3,alive=3 --timeout 60s")).ok();
     let env = services["app"]["environment"].as_object().unwrap();
     host.run_application(&hosts, env.iter().map(|(name, value)| (name.as_str(), text(value))));
     assert_eq!(strings(&services["app"]["volumes"])[1..], ["app:/app:ro"], "it sees no secret of an agent");
 
-    drop(agents);
-    for lost in ["n1", "join"] {
-        fs::remove_dir_all(host.path(lost)).unwrap();
-        assert_eq!(setup().ok(), "the cluster exists\n", "without {lost}");
+    let token = || fs::read(host.path("app/token")).unwrap();
+    let first = token();
+    host.exec(&agents[0], &words(&block("docker compose exec n1"))[4..]).ok();
+    assert_ne!(token(), first);
+    for agent in agents {
+        assert_eq!(host.stop(agent), 0);
     }
 }
 
