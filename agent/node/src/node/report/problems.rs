@@ -6,6 +6,7 @@ use crate::node::context::Context;
 use crate::node::formation::WaitReason;
 use crate::node::group::Group;
 use crate::node::host::Host;
+use crate::node::light;
 use crate::node::operations::REMOVED;
 use crate::node::replica::Replica;
 use crate::node::replica::leadership::Leadership;
@@ -15,7 +16,7 @@ use quorate_membership::{HEALTH_MAX, State};
 use quorate_protocol::api::log_id;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::hints::for_shard;
-use quorate_raft::{NodeId, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The gossip local health score (higher is worse) at which a problem is reported. High load alone does not reach this
@@ -47,7 +48,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         problems.extend(zone_problem(&group, &voters).map(|text| (None, text)));
         return problems.into_iter().map(|(cause, text)| (cause, for_shard(&text, shard.number))).collect();
     }
-    problems.extend(gossip_problems(host, cx));
+    problems.extend(gossip_problems(host, cx, now));
     problems.extend(super::addresses::shared(host, now.mono).map(|(addr, names)| {
         let text = format!("{} advertise the same address, {addr}: give each its own --advertise", join_names(names));
         (Some(Cause::AdvertiseUnreachable), text)
@@ -150,7 +151,7 @@ fn full_followers(host: &Host, cx: &Context) -> Vec<String> {
     others.collect()
 }
 
-fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
+fn gossip_problems(host: &Host, cx: &Context, now: Now) -> Vec<Problem> {
     let blocked = host.members.datagrams_blocked().map(|member| {
         let (name, addr) = (cx.name_of(host, member.node), member.addr);
         with_cause(Cause::DatagramsBlocked)(format!(
@@ -159,14 +160,26 @@ fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
     });
     let health = host.members.health();
     // A broken link worsens the score too, and is reported with its true cause.
-    let lacks_link = cx.leader(host).is_some() && cx.links_down_since.keys().any(|link| link.contains(&host.me.get()));
-    let unhealthy = (health >= UNHEALTHY_SCORE && !lacks_link).then(|| {
+    let lacks_link = || cx.links_down_since.keys().any(|link| link.contains(&host.me.get()));
+    let has_other_cause = || cx.leader(host).is_some() && (lacks_link() || are_light_agents_vanishing(host, now));
+    let unhealthy = (health >= UNHEALTHY_SCORE && !has_other_cause()).then(|| {
         let text = format!(
             "this agent often fails to reach the others in time (health {health} of {HEALTH_MAX}, 0 is best): it is overloaded, or its network loses packets; check its load and its network"
         );
         (None, text)
     });
     blocked.chain(unhealthy).collect()
+}
+
+/// Returns whether a light agent is suspected, or has failed so recently that no probe may have succeeded since. When
+/// many vanish together, they worsen the health score, because they ignore the requests for indirect probes.
+fn are_light_agents_vanishing(host: &Host, now: Now) -> bool {
+    let two_slowest_probes = host.options.membership.probe_period * 2 * (u32::from(HEALTH_MAX) + 1);
+    host.members.members().filter(light::has_tag).any(|member| match member.state {
+        State::Suspect => true,
+        State::Failed => now.mono.since(Mono(member.since.0)) < two_slowest_probes,
+        State::Alive | State::Leaving | State::Left => false,
+    })
 }
 
 /// Describes the voters that are down or cut off from the leader, and the broken links between the others.

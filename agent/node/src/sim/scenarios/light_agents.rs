@@ -200,6 +200,22 @@ fn absent_light_agent_is_dropped_after_a_day_and_may_return() {
     assert!(!expires(&w));
 }
 
+/// The dead agents do not answer requests for indirect probes, which worsens the servers' gossip health scores.
+#[test]
+fn servers_report_no_problem_while_many_light_agents_vanish_at_once() {
+    let mut w = with_flags(light_plan(20));
+    w.clients_run = false;
+    w.wait_light_registered();
+    w.run_to(w.at + 10 * SECOND);
+    let mut light = SERVERS..w.machines.len();
+    light.clone().for_each(|agent| w.vanish(agent));
+    for _ in 0..120 {
+        w.run_to(w.at + SECOND);
+        (0..SERVERS).for_each(|server| assert_eq!(w.problems_of(server), ""));
+    }
+    assert!(light.all(|agent| w.is_recorded_as_absent(agent)));
+}
+
 #[test]
 fn sole_server_has_complete_lists_without_its_light_agents() {
     let mut w = World::new(plan(3));
