@@ -555,6 +555,12 @@ mutants! {
     RefusalIsSilence,
     /// A rotation voids the cluster tokens.
     RotationVoidsClusterTokens,
+    /// The leader chooses light agents as learners and as holders of shards.
+    LightAgentChosen,
+    /// An agent with a light key counts as light only if it says so itself.
+    LightKeyIgnored,
+    /// An absent light agent is dropped at once.
+    LightAgentDroppedEarly,
 
     // Deliberate bugs in the bootstrap protocol (`agent/node/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.

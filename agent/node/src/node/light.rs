@@ -11,7 +11,7 @@ use crate::machine::access::{AccessTable, Credential, Field};
 use quorate_membership::{Input, Tags};
 use quorate_protocol::api::Member;
 use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
-use quorate_raft::{LogIndex, Now};
+use quorate_raft::{LogIndex, Now, mutant};
 
 /// Makes this agent light, if it `is_configured` so, or if `table` lists its key as light.
 pub(super) fn update_own(host: &mut Host, now: Now, is_configured: bool, table: Option<&AccessTable>) {
@@ -37,7 +37,8 @@ pub(super) fn has_tag(member: &quorate_membership::Member) -> bool {
 /// Returns whether `node` is connected, and has declared that it is light or has proved a light key.
 pub(super) fn is_light_peer(host: &Host, cx: &Context, node: u64) -> bool {
     let key = || host.peers.key(node).and_then(|key| cx.state.access.credential(&key));
-    host.peers.is_up(node) && (cx.boots.is_light(node) || key().is_some_and(Credential::is_light))
+    host.peers.is_up(node)
+        && (cx.boots.is_light(node) || key().is_some_and(Credential::is_light) && !mutant!(LightKeyIgnored))
 }
 
 /// Returns whether the leader must treat `node` as light. Its registration may precede or follow its current start.

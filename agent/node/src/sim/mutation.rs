@@ -244,6 +244,9 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::ProvisionalAuthorityKept
         | Mutant::RefusalIsSilence
         | Mutant::RotationVoidsClusterTokens => Harness::Tales("cluster_token::"),
+        Mutant::LightAgentChosen | Mutant::LightKeyIgnored | Mutant::LightAgentDroppedEarly => {
+            Harness::Tales("light_agents::")
+        }
         Mutant::ElectionIgnoresSyncs | Mutant::NoElectionBackoff | Mutant::LeaderIgnoresRoundTrip => Harness::Slow,
         // This bug moves leadership only once, to a faster disk, unless the disks take turns at being the slowest.
         Mutant::SlowLeaderReplaced => Harness::Tales("slow_disks::leader_stays_if_the_other_disks_are_slow_too"),

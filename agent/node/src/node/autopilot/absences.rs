@@ -9,7 +9,7 @@ use crate::machine::absences::{Absence, AbsenceChanges};
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use quorate_protocol::levels::LEVEL_ABSENCES;
-use quorate_raft::{Mono, Wall};
+use quorate_raft::{Mono, Wall, mutant};
 use std::time::Duration;
 
 /// The interval between checks. A mass failure therefore costs a few entries.
@@ -84,7 +84,8 @@ impl AbsenceRecorder {
 /// Returns a step that drops the light agents that have been absent for as long as gossip lists a failed member.
 fn drop_light_agents(group: &Group<'_>) -> Option<Step> {
     let (host, registry) = (group.host, &group.state.registry);
-    let retention_us = host.options.membership.tombstone_timeout.as_micros();
+    let retention_us =
+        if mutant!(LightAgentDroppedEarly) { 0 } else { host.options.membership.tombstone_timeout.as_micros() };
     // A time in the future comes from a wrong clock, and must not keep the agent registered until then.
     let is_old = |since: Wall| u128::from(group.cluster_time(host, group.now).0.abs_diff(since.0)) >= retention_us;
     let stays_away = |node: &u64| registry.absences.get(*node).is_some_and(|absence| absence.since.is_none_or(is_old));

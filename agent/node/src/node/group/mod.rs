@@ -26,7 +26,7 @@ pub(crate) use reserves::Fit;
 use super::context::Context;
 use crate::node::host::Host;
 use crate::node::light;
-use quorate_raft::{NodeId, Now, Status};
+use quorate_raft::{NodeId, Now, Status, mutant};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -65,7 +65,7 @@ impl<'a> Group<'a> {
 
     /// Returns the registered agents that may store the main log or a shard, ordered by node id.
     pub(crate) fn storing_agents(&self) -> impl Iterator<Item = u64> {
-        self.state.registry.nodes().map(|it| it.node).filter(|node| !self.is_light(*node))
+        self.state.registry.nodes().map(|it| it.node).filter(|node| !self.is_light(*node) || mutant!(LightAgentChosen))
     }
 
     /// Returns a view of the group as it would be without `nodes`.
