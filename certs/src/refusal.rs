@@ -4,7 +4,9 @@
 use std::fmt;
 
 use rustls::{AlertDescription, CertificateError};
+use rustls_pki_types::CertificateDer;
 
+use crate::certificates::has_provisional_dates;
 use crate::{ClusterId, Date, Fault, SubjectError};
 
 /// The reason why a certificate was rejected. The message is worded to follow the prefix `refused: ` in the log of
@@ -104,6 +106,12 @@ impl Refusal {
             E::CertRevoked => Self::Revoked,
             other => Fault::from_webpki(other).map_or(Self::Broken, Self::Unfit),
         }
+    }
+
+    /// Corrects the reason for refusing `leaf`, if it is a provisional certificate. Its issuer has the same name as the
+    /// cluster's later authorities, so webpki complains about their other type of key.
+    pub(crate) fn unless_provisional(self, leaf: &CertificateDer<'_>) -> Self {
+        if self == Self::Unfit(Fault::Algorithm) && has_provisional_dates(leaf) { Self::OtherAuthority } else { self }
     }
 
     /// Converts a local rustls error.
@@ -230,7 +238,7 @@ impl fmt::Display for Refusal {
             Self::Broken => f.write_str("the certificate cannot be read, or its signature is wrong"),
             Self::UnknownKey => f.write_str("the cluster does not know the token or key; it may have expired"),
             Self::NoJoining => f.write_str(
-                "the agent issues no certificates (its cluster was not made with --init, or it is still starting)",
+                "the agent issues no certificates (its cluster has an outside authority, or it is still starting)",
             ),
             Self::Handshake { alert } => write!(f, "the TLS handshake failed (alert {alert})"),
         }

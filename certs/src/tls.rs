@@ -11,7 +11,7 @@ use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVer
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::certificates::is_later_of_same_cluster;
+use crate::certificates::{has_provisional_dates, is_later_of_same_cluster};
 use crate::dialling::dialling_config;
 use crate::joining::{self, Acceptor};
 use crate::trust::{Expected, Trust};
@@ -60,9 +60,9 @@ impl Tls {
 
     /// Builds the server configuration for one handshake, offering `alpns` in order of preference.
     ///
-    /// [`JOIN_ALPN`] is offered only if the policy has authorities or cluster tokens. A configuration that offers it must not be used for
-    /// a second handshake, and the caller must pass the peer's chain to [`joining_key`](Self::joining_key) if that
-    /// protocol is negotiated.
+    /// [`JOIN_ALPN`] is offered only if the policy has authorities or cluster tokens. A configuration that offers it
+    /// must not be used for a second handshake, and the caller must pass the peer's chain to
+    /// [`joining_key`](Self::joining_key) if that protocol is negotiated.
     pub fn server(&self, alpns: &[&[u8]], verdict: &Verdict) -> Result<rustls::ServerConfig, CertsError> {
         let has_joiners = || self.trust.own_authorities().is_some() || !self.trust.cluster_tokens().is_empty();
         let offers_joining = alpns.contains(&JOIN_ALPN) && has_joiners();
@@ -199,13 +199,14 @@ fn is_locked_out(own: &CertifiedKey, agent: &CertificateDer<'_>, error: &rustls:
 fn record_verification_error(verdict: &Verdict, error: rustls::Error, presented: &CertificateDer<'_>) -> rustls::Error {
     let refusal = match Refusal::from_rustls(&error) {
         Refusal::OtherCluster { theirs: None } => name_mismatch_reason(presented),
-        other => other,
+        other => other.unless_provisional(presented),
     };
     verdict.record(refusal.clone());
     match refusal {
         // The standard alert for a name mismatch is just "bad certificate". Send one that gives the peer the real
         // reason.
         Refusal::WrongRole | Refusal::OtherCluster { .. } | Refusal::Nameless(_) => refusal.to_verification().into(),
+        Refusal::OtherAuthority if has_provisional_dates(presented) => refusal.to_verification().into(),
         _ => error,
     }
 }

@@ -114,7 +114,7 @@ impl Trust {
             (Some(own), KeyStatus::Listed | KeyStatus::Revoked) => &own.all,
         };
         let usage = if expected == Expected::Agent { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
-        verify_chain(anchors, leaf, intermediates, now, usage)?;
+        verify_chain(anchors, leaf, intermediates, now, usage).map_err(|why| why.unless_provisional(leaf))?;
         // Parsing has checked that an agent has exactly the DNS name of the cluster in its URI.
         let principal = principal.map_err(|why| Refusal::Nameless(Some(why)))?;
         let theirs = principal.subject().cluster;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
-use quinn::{Connection, ConnectionError, Incoming};
+use quinn::{Connection, ConnectionError, Incoming, TransportErrorCode};
 use quorate_certs::{JOIN_ALPN, Refusal, Verdict};
 use quorate_primitives::TokenBucket;
 use tokio::time::Instant;
@@ -161,6 +161,12 @@ async fn tls_handshake(
                 format!("the other side does not trust this agent: {refusal}"),
             ),
             Some(refusal) => Refused::of_certificate(refusal),
+            // The caller has stopped waiting. QUIC replaces its close code during the handshake (RFC 9000 §10.2.3).
+            None if matches!(&error, ConnectionError::ConnectionClosed(close)
+                if close.error_code == TransportErrorCode::APPLICATION_ERROR) =>
+            {
+                Code::Ok.into()
+            }
             None => match Reason::of(&error) {
                 Reason::Remote(why) => why,
                 other => Refused::new(Code::GoingAway, other.to_string()),

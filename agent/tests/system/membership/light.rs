@@ -50,11 +50,6 @@ fn start_servers() -> OwnCluster {
     });
     cluster.set_admin(Identity::load(&certs).unwrap());
     cluster.wait_group(3, 0);
-    // A new agent refuses a provisional certificate, and `doctor` would report that.
-    for name in SERVERS {
-        let renewed = || Identity::load(&cluster.identity_dir(name)).ok().filter(|it| !it.is_provisional());
-        wait_until("the founder has renewed its certificate", renewed);
-    }
     cluster
 }
 

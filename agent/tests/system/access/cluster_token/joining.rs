@@ -44,7 +44,9 @@ fn certificate_that_is_made_from_the_token_after_the_founding_is_refused() {
         authority.issue(AgentName::new(agent).unwrap(), &NodeKey::generate().unwrap().1).unwrap().save(&certs).unwrap();
         for addr in &fleet.addrs {
             let line = ["status", "--addr", &addr.to_string(), "--certs", certs.to_str().unwrap()];
-            fleet.cluster.run(&line).one_error(4);
+            let refused = fleet.cluster.run(&line);
+            refused.one_error(4);
+            assert!(refused.err.contains("another authority"), "{}", refused.err);
         }
     }
     // Nothing that a client gets refers to the provisional authority.
