@@ -73,8 +73,8 @@ pub(crate) struct AgentArgs {
     /// With --init: the lifetime of the agents' certificates, which they renew automatically [default: 30d]
     #[arg(long, env = "QUORATE_CERT_TTL", value_name = "SPAN", value_parser = unquoted(super::global::span))]
     cert_ttl: Option<Duration>,
-    /// A file with the token from `quorate token create agent`; ignored once the agent has a certificate [default: the
-    /// token in the variable QUORATE_TOKEN]
+    /// A file with cluster tokens from `quorate token generate`, or a join token from `quorate token create agent`
+    /// [default: the token in the variable QUORATE_TOKEN]
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Join as a light agent, which never stores a log or a shard, votes or gets the signing key

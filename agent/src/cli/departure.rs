@@ -30,7 +30,11 @@ const DESCRIBED_MAX: usize = 3;
 
 /// Returns what an agent needs to join again after its departure.
 pub(super) fn join_flags(is_revoked: bool) -> &'static str {
-    if is_revoked { "--join HOST:PORT and a token from `quorate token create agent`" } else { "--join HOST:PORT" }
+    if is_revoked {
+        "--join HOST:PORT and a cluster token, or a token from `quorate token create agent`"
+    } else {
+        "--join HOST:PORT"
+    }
 }
 
 /// Runs `request`, the departure of the agent `name`, or without a name that of the agent that the flags select.

@@ -52,7 +52,7 @@ pub(super) fn validate(config: &mut Config) -> Result<(), CliError> {
     }
     let kept = config.data.as_ref().map(|data| data.join(IDENTITY_DIR));
     if kept.as_deref().is_some_and(|certs| Identity::load_for_renewal(certs).is_ok_and(|it| it.renews_at().is_some())) {
-        let why = "its cluster was created with --init";
+        let why = "its cluster was created with a cluster token or --init";
         return Err(ConfigError::new("--dev cannot be used with this --data", why, "omit --dev").into());
     }
     Ok(())

@@ -10,7 +10,7 @@ const HINTS: &[(&str, &str)] = &[
     ("info endpoint leader health", "`quorate status` shows the agent and the cluster"),
     (
         "keygen keys keyring",
-        "there is no shared key: `quorate agent --init` creates the certificates, and `quorate token create agent` admits another agent",
+        "each agent has its own certificate; `quorate token generate` makes the token with which agents get one",
     ),
     ("put set", "use `quorate kv put KEY VALUE`"),
     ("get", "use `quorate kv get KEY`"),

@@ -76,7 +76,7 @@ impl EnrolError {
             }
             Self::Handshake { agent, why: Refusal::NoJoining, .. } => (
                 format!(
-                    "the agent at {agent} issues no certificates (its cluster was not created with --init, or it has no access table yet)"
+                    "the agent at {agent} issues no certificates (its cluster has an outside authority, or it has no access table yet)"
                 ),
                 "check the address, and that the cluster has a leader",
             ),

@@ -72,7 +72,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             let is_undecided = view.has_own_authority && view.known_leader().is_none();
             out.push(if is_undecided && cause == Cause::CertificateUnusable {
                 finding
-                    .next("if the files cannot be repaired and `quorate status` on another voter shows a leader: start the agent on this machine with a new data directory, --join and a token from `quorate token create agent`")
+                    .next("if the files cannot be repaired and `quorate status` on another voter shows a leader: start the agent on this machine with a new data directory, --join and a cluster token, or a token from `quorate token create agent`")
                     .next(format!("if they cannot be repaired and this is the only voter: on this machine, move its directory `identity` away and run `quorate recover --data {}`", path(&local.data)))
             } else {
                 finding

@@ -120,7 +120,7 @@ impl AgentOptions {
             )
         })?;
         let certs = config.certs.clone().ok_or_else(|| {
-            let next = "use --init for a new cluster, QUORATE_TOKEN and --join to join one, or --dev; or make them with `quorate certs init` and `quorate certs issue agent NAME`";
+            let next = "for a new cluster, use --expect N and a token from `quorate token generate`, or --init; use QUORATE_TOKEN and --join to join one, or --dev; or make them with `quorate certs init` and `quorate certs issue agent NAME`";
             ConfigError::new("--certs is missing", "an agent needs a certificate", next)
         })?;
         reject_wrong_certs_path(&certs)?;

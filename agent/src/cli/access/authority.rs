@@ -98,7 +98,7 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
 
 async fn read(client: &Client) -> Result<AuthorityInfo, CliError> {
     client.authority().await.map_err(|error| find::error(error, false))?.ok_or_else(|| {
-        let what = "this cluster has an outside certificate authority (it was not created with `agent --init`)";
+        let what = "this cluster has an outside certificate authority (it was created with certificate files)";
         CliError::new(
             Exit::Refused,
             what,

@@ -42,7 +42,7 @@ pub(in crate::diagnosis) const CertificateEndsSoon: Page = Page {
     meaning: "The certificate of an agent, or of the authority that issued it, expires within 30 days, or within a third of its lifetime if that is shorter. Everything still works. When the certificate expires, the other agents refuse the agent. Certificates that were issued together expire together.",
     detection: "The agent compares the end of its certificate with its clock.",
     steps: &[
-        "In a cluster that was created with --init, it is the authority that expires: run `quorate ca rotate`, give HTTP and Kafka clients the new ca.pem, and skip the other steps.",
+        "In a cluster with its own authority, it is the authority that expires: run `quorate ca rotate`, give HTTP and Kafka clients the new ca.pem, and skip the other steps.",
         "With certificate files, run `quorate certs renew NAME --out PKI` on the machine that keeps the authority. It makes a new certificate and a new key for the same name.",
         "Copy the files in `PKI/NAME` over the old ones on the agent's machine, and send SIGHUP to the agent (`systemctl reload quorate`). No restart is needed.",
         "If the authority itself expires, run `quorate certs renew --authority --out PKI`. Copy `PKI/ca.pem` over `ca.pem` on all machines, and send SIGHUP. Certificates that it issued stay valid.",
@@ -65,7 +65,7 @@ pub(in crate::diagnosis) const CertificateExpired: Page = Page {
     meaning: "A certificate has expired. Agents accept only connections with a valid certificate, and close a connection when its certificate expires. So the agent runs, but is cut off from the cluster.",
     detection: "The certificate ended before the current time of its machine, or the other side refused it as `expired`. The logs of both agents say which one refused.",
     steps: &[
-        "In a cluster that was created with --init, the agent renews its certificate once it reaches a leader: see E0182, and skip the other steps.",
+        "In a cluster with its own authority, the agent renews its certificate once it reaches a leader: see E0182, and skip the other steps.",
         "With certificate files, run `quorate certs renew NAME --out PKI` on the machine that keeps the authority. It makes a new certificate and a new key for the same name.",
         "Copy the files in `PKI/NAME` over the old ones on the agent's machine, and send SIGHUP to the agent (`systemctl reload quorate`). No restart is needed.",
         "If the authority itself has expired, run `quorate certs renew --authority --out PKI`. Copy `PKI/ca.pem` over `ca.pem` on all machines, and send SIGHUP. Certificates that it issued stay valid.",
