@@ -6,7 +6,7 @@ use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Ui};
 use quorate_certs::ClusterToken;
 use quorate_client::client::Client;
-use quorate_protocol::access::{CredentialId, CredentialInfo};
+use quorate_protocol::access::{CredentialId, CredentialInfo, CredentialState};
 use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
 use serde_json::json;
 use std::path::PathBuf;
@@ -33,9 +33,9 @@ pub(super) async fn add(global: &Global, file: Option<PathBuf>, ui: &Ui) -> Resu
         return Err(CliError::new(Exit::Usage, "this is a join token, not a cluster token", hint));
     }
     let client = find::client(global, AgentTarget::Any)?;
-    let added = add_all(&client, &tokens).await;
+    let added = add_all(&client, &tokens, ui).await;
     client.close().await;
-    let added = tokens.iter().zip(ui.record_write(added)?);
+    let added = ui.record_write(added)?.into_iter();
     if ui.is_json() {
         let object = |(token, expires)| json!({ "id": id(token), "light": token.is_light(), "expires": date(expires) });
         return ui.json(&json!({ "v": 1, "tokens": Vec::from_iter(added.map(object)) }));
@@ -48,16 +48,34 @@ pub(super) async fn add(global: &Global, file: Option<PathBuf>, ui: &Ui) -> Resu
     Ok(())
 }
 
-/// Returns the expiry of each token.
-async fn add_all(client: &Client, tokens: &[ClusterToken]) -> Result<Vec<i64>, CliError> {
-    let mut expiries = Vec::new();
+/// Returns the tokens that the cluster accepts, each with its expiry. A revoked token may linger in the servers' file, so
+/// it is an error only if all are revoked.
+async fn add_all<'a>(
+    client: &Client,
+    tokens: &'a [ClusterToken],
+    ui: &Ui,
+) -> Result<Vec<(&'a ClusterToken, i64)>, CliError> {
+    let listed = client.access_list().await.map_err(find::idempotent_error)?.credentials;
+    let (mut added, mut revoked) = (Vec::new(), Vec::new());
     for token in tokens {
-        let added = client.add_cluster_token(token).await.map_err(find::idempotent_error);
-        expiries.push(
-            added.map_err(|error| CliError { message: format!("token {}: {}", id(token), error.message), ..error })?,
-        );
+        let own = Some(CredentialId(token.key_hash().to_bytes()));
+        if listed.iter().any(|it| it.id == own && it.state == CredentialState::Revoked) {
+            revoked.push(id(token));
+            continue;
+        }
+        let result = client.add_cluster_token(token).await.map_err(find::idempotent_error);
+        let with_id =
+            |error: CliError| CliError { message: format!("token {}: {}", id(token), error.message), ..error };
+        added.push((token, result.map_err(with_id)?));
     }
-    Ok(expiries)
+    let what = format!("a revoked token cannot be added again ({})", revoked.join(", "));
+    if added.is_empty() {
+        return Err(CliError::new(Exit::NotAuthorised, what, "make another with `quorate token generate`"));
+    }
+    if !revoked.is_empty() {
+        ui.warn("token_revoked", &format!("{what}; remove it from the file"));
+    }
+    Ok(added)
 }
 
 /// Warns that the cluster tokens among `listed` stay valid, although the command may be a response to a theft.

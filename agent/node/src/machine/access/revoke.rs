@@ -37,6 +37,7 @@ impl AccessTable {
                 creator: None,
                 closes: None,
                 chain,
+                detail: None,
             }));
         }
         for id in ids.iter().filter(|_| chain.is_some()) {
@@ -131,7 +132,18 @@ impl AccessTable {
     fn revoke_one(&mut self, &id: &CredentialId, by: &str, creator: Option<String>) {
         let Some(it) = self.credential(&id) else { return };
         let (kind, owner, expires, by) = (it.kind(), it.owner.clone(), it.expires, by.into());
+        let detail = it.is_cluster_token().then(|| it.detail.clone());
         self.remove(&RowKey::Credential(id));
-        self.insert(Row::Revocation(Revocation { id, kind, owner, expires, by, creator, closes: None, chain: None }));
+        self.insert(Row::Revocation(Revocation {
+            id,
+            kind,
+            owner,
+            expires,
+            by,
+            creator,
+            closes: None,
+            chain: None,
+            detail,
+        }));
     }
 }

@@ -163,6 +163,9 @@ pub struct Revocation {
     /// For a key that was revoked with all its renewals, an id that their revocations have in common.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<CredentialId>,
+    /// For a cluster token, the detail that it had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<Detail>,
 }
 
 impl Revocation {
@@ -178,8 +181,8 @@ impl Revocation {
             is_reused: false,
             generation: None,
             is_locked_out: false,
-            is_cluster_token: false,
-            is_light: false,
+            is_cluster_token: self.detail.is_some(),
+            is_light: self.detail == Some(Detail::ClusterToken { is_light: true }),
         }
         .build()
     }

@@ -304,7 +304,17 @@ fn arbitrary_row(kind: u8, number: u8, expires: i64, successor: Option<u8>) -> R
     match kind {
         0 => {
             let kind = CredentialKind::Key;
-            Row::Revocation(Revocation { id, kind, owner, expires, by, creator: None, closes: None, chain: None })
+            Row::Revocation(Revocation {
+                id,
+                kind,
+                owner,
+                expires,
+                by,
+                creator: None,
+                closes: None,
+                chain: None,
+                detail: None,
+            })
         }
         1 => Row::Ban { name: number.to_string(), by },
         2 => Row::Grant {
@@ -382,6 +392,7 @@ fn linked_row((kind, number, names, links): (u8, u8, [u8; 2], [Option<u8>; 3])) 
                 creator,
                 closes: None,
                 chain,
+                detail: None,
             });
         }
         2 => Detail::JoinToken { uses_left: 1, cert_ttl_secs: 10 },

@@ -251,8 +251,17 @@ mod tests {
             detail: Detail::Key(key),
         };
         let (kind, creator) = (CredentialKind::JoinToken, Some(by.clone()));
-        let revocation =
-            Revocation { id, kind, owner, expires, by: by.clone(), creator, closes: Some(u32::MAX), chain: max };
+        let revocation = Revocation {
+            id,
+            kind,
+            owner,
+            expires,
+            by: by.clone(),
+            creator,
+            closes: Some(u32::MAX),
+            chain: max,
+            detail: None,
+        };
         let total = ROWS_MAX * (size(Row::Grant { grant, by }) + size(Row::Credential(key)))
             + REVOCATIONS_MAX * size(Row::Revocation(revocation));
         assert!(total < DELTA_BYTES_MAX, "{total}");

@@ -66,8 +66,17 @@ mod tests {
 
         table.remove(&RowKey::Credential(id));
         let (kind, by) = (CredentialKind::ApiToken, "root".into());
-        let revocation =
-            Revocation { id, kind, owner: owner.clone(), expires: 100, by, creator: None, closes: None, chain: None };
+        let revocation = Revocation {
+            id,
+            kind,
+            owner: owner.clone(),
+            expires: 100,
+            by,
+            creator: None,
+            closes: None,
+            chain: None,
+            detail: None,
+        };
         table.insert(Row::Revocation(revocation));
         assert_eq!(at(&table, 100), Err(TokenRefusal::Revoked));
     }

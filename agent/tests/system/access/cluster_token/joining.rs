@@ -84,6 +84,12 @@ fn token_is_replaced_without_a_restart_and_then_enrols_nobody() {
     }
     let again = fleet.run(0, &format!("token add --token-file {}", fleet.cluster.path("old").display()));
     assert!(again.code != 0 && again.err.contains("revoked"), "{}", again.err);
+    let light = fleet.generate(&["--light"]);
+    let mixed = fleet.write_tokens("mixed", &[&old, &light]);
+    let partly = fleet.run(0, &format!("token add --token-file {mixed}"));
+    assert!(partly.ok().contains(&id_of(&light)) && partly.err.contains(&id_of(&old)), "{}", partly.err);
+    let revoked = fleet.retry(0, &format!("revoke --id {} --yes", id_of(&light)));
+    assert!(revoked.to_string().contains("light_token"), "{revoked}");
     // A restart adds no token, and an agent that the token has enrolled still renews.
     fleet.cluster.stop("n3");
     fleet.start(3);
