@@ -127,7 +127,10 @@ impl TokenSource {
             return Ok(());
         }
         let token = text.parse().map_err(|error: TokenError| {
-            let [why, next] = error.what_and_next();
+            let [why, mut next] = error.what_and_next();
+            if matches!(error, TokenError::Empty | TokenError::Prefix { .. }) {
+                next += "; an agent can also use a cluster token from `quorate token generate`";
+            }
             ConfigError::new(format!("{origin} holds no join token"), why, next)
         })?;
         self.token.get_or_init(|| token);
@@ -135,10 +138,11 @@ impl TokenSource {
     }
 }
 
-/// Splits `text` at whitespace and commas, and omits comments.
+/// Splits `text` at whitespace and at the punctuation of lists and assignments, and omits comments.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().filter_map(|line| line.split('#').next());
-    lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || c == ',')).filter(|it| !it.is_empty()).map(unquoted)
+    let is_separator = |c: char| c.is_whitespace() || ",\"'[]=".contains(c);
+    lines.flat_map(move |line| line.split(is_separator)).filter(|it| !it.is_empty())
 }
 
 fn parse_cluster_tokens(text: &str, origin: &str) -> Result<Vec<ClusterToken>, ConfigError> {
@@ -197,6 +201,8 @@ mod tests {
             format!("{a}\n{light}\n{b}\n"),
             format!("\u{feff}# since May\r\n{light} # web\r\n\r\n'{a}'\r\n{b}\r\n{a}"),
             format!("\"{a},{b}, {light}\""),
+            format!("\"{a}\"\n\"{b}\"\n"),
+            format!("[\"{a}\", \"{b}\"]"),
         ] {
             assert_eq!(read(&text), Ok(vec![a.clone(), b.clone()]));
         }
@@ -204,6 +210,8 @@ mod tests {
         for (text, why) in [
             (format!("{a}\n{}", &b[..70]), "token 2 in QUORATE_TOKEN cannot be used"),
             (format!("{a}\n{}", a.replace("qs1_", "ql1_")), "reveals it"),
+            (format!("export QUORATE_TOKEN={a}"), "only whole tokens that `quorate token generate` printed"),
+            ("passphrase".into(), "`quorate token generate`"),
             (format!("{a}\n").repeat(17), "at most 16"),
         ] {
             let error = read(&text).unwrap_err();
