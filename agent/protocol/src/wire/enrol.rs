@@ -86,6 +86,8 @@ pub enum Standing {
     NotFounded,
     /// It belongs to a cluster.
     Member {
+        /// The id of the cluster. It differs from the token's if the token was added later.
+        cluster: [u8; 16],
         /// The id of the main log, if the agent stores that.
         log_id: Option<[u8; 16]>,
     },

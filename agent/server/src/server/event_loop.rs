@@ -389,9 +389,8 @@ impl EventLoop {
         if frame == INQUIRY {
             let log_id = *self.log_id.borrow();
             let is_member = log_id.is_some() || !self.context.is_provisional;
-            return drop(
-                reply.send(if is_member { Standing::Member { log_id } } else { Standing::NotFounded }.encode()),
-            );
+            let member = Standing::Member { cluster: self.cluster.to_bytes(), log_id };
+            return drop(reply.send(if is_member { member } else { Standing::NotFounded }.encode()));
         }
         let (call, agent) = match enrolment::call(key, from, frame) {
             Ok(call) => call,

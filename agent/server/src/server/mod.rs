@@ -131,10 +131,10 @@ impl Agent {
             let ended = loop {
                 let restarts = match (outcome, &extras.token) {
                     (BootOutcome::RestartAfterReset, _) => Ok(true),
-                    (BootOutcome::JoinInstead, Some(tokens)) => {
-                        cluster_token::join_instead(&mut options, tokens, &stopped)
+                    (BootOutcome::JoinInstead(join_as), Some(tokens)) => {
+                        cluster_token::join_instead(&mut options, join_as, tokens, &stopped)
                     }
-                    (BootOutcome::Exit | BootOutcome::JoinInstead, _) => Ok(false),
+                    (BootOutcome::Exit | BootOutcome::JoinInstead(_), _) => Ok(false),
                 };
                 if !matches!(restarts, Ok(true)) {
                     break restarts.map(drop);

@@ -11,6 +11,7 @@ use super::shutdown::stopped;
 use super::stored_state::StoredState;
 use super::supervisor::Supervisor;
 use crate::config::{AgentOptions, CERT_TTL_DEFAULT};
+use crate::server::access::cluster_token::JoinAs;
 use crate::server::access::identity_renewal::Renewal;
 use crate::server::access::{cluster_token, signing_key};
 use crate::server::data_dir::DataDir;
@@ -125,7 +126,7 @@ pub(in crate::server) enum BootOutcome {
     /// The log was reset to a snapshot, and the agent must boot again.
     RestartAfterReset,
     /// The agent was waiting to found a cluster, and has met an established one.
-    JoinInstead,
+    JoinInstead(JoinAs),
 }
 
 /// A started agent that is listening and ready to run its event loop.
@@ -141,8 +142,8 @@ pub(in crate::server) struct RunningAgent {
     api_thread: Option<thread::JoinHandle<()>>,
     follower: RecordFollower,
     renewal: Renewal,
-    /// Passes on the request to stop. It also makes that request itself, and then returns `true`.
-    stop_relay: tokio::task::JoinHandle<bool>,
+    /// Passes on the request to stop. It also makes that request itself, and then returns how to join.
+    stop_relay: tokio::task::JoinHandle<Option<JoinAs>>,
     /// The value of `--advertise`.
     advertise: Option<address_watch::Advertised>,
 }
@@ -249,7 +250,7 @@ impl RunningAgent {
         let (exit, mut streams, shards) = event_loop.run(sources).await;
         stopping.send_replace(true);
         self.stop_relay.abort();
-        let joins_instead = self.stop_relay.await.unwrap_or(false);
+        let join_as = self.stop_relay.await.ok().flatten();
         let drained = async { while streams.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
         // Requests of the HTTP API may still be relayed to other agents through the endpoint.
@@ -261,7 +262,7 @@ impl RunningAgent {
         // when the next agent starts.
         match exit {
             LoopExit::ResetLog(_) => {}
-            LoopExit::Stopped if joins_instead => {}
+            LoopExit::Stopped if join_as.is_some() => {}
             LoopExit::Departed => checks.stop().await,
             LoopExit::Stopped | LoopExit::TransportFailed(_) | LoopExit::Revoked(_) => {
                 tokio::join!(handlers.stop(), checks.stop());
@@ -284,8 +285,7 @@ impl RunningAgent {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
         match exit {
-            LoopExit::Stopped if joins_instead => Ok(BootOutcome::JoinInstead),
-            LoopExit::Stopped => Ok(BootOutcome::Exit),
+            LoopExit::Stopped => Ok(join_as.map_or(BootOutcome::Exit, BootOutcome::JoinInstead)),
             LoopExit::Departed => {
                 let moved = archive_data(data);
                 handlers.leave().await;
@@ -439,6 +439,7 @@ fn record_follower(event_loop: &EventLoop, extras: &Extras) -> RecordFollower {
 fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Watch> {
     Some(cluster_token::Watch {
         data: event_loop.data.clone(),
+        cluster: event_loop.cluster,
         hosts: boot.options.join.clone(),
         tokens: boot.tokens.clone().filter(|tokens| tokens.is_given() && tokens.get().is_none())?,
         endpoint: event_loop.endpoint.clone(),
@@ -448,20 +449,23 @@ fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Wat
     })
 }
 
-/// Replaces `stop` by a channel that also stops this boot once `watch` has found a cluster to join. The task returns
-/// whether that has happened.
-fn relay_stop(stop: &mut watch::Receiver<bool>, watch: Option<cluster_token::Watch>) -> tokio::task::JoinHandle<bool> {
-    let Some(watch) = watch else { return tokio::spawn(async { false }) };
+/// Replaces `stop` by a channel that also stops this boot once `watch` has found a cluster to join. The task then
+/// returns how to join it.
+fn relay_stop(
+    stop: &mut watch::Receiver<bool>,
+    watch: Option<cluster_token::Watch>,
+) -> tokio::task::JoinHandle<Option<JoinAs>> {
+    let Some(watch) = watch else { return tokio::spawn(async { None }) };
     let (relay, relayed) = watch::channel(false);
     let mut requested = std::mem::replace(stop, relayed);
     tokio::spawn(async move {
-        let joins_instead = tokio::select! {
+        let join_as = tokio::select! {
             biased;
-            () = stopped(&mut requested) => false,
-            () = watch.run() => true,
+            () = stopped(&mut requested) => None,
+            join_as = watch.run() => Some(join_as),
         };
         relay.send_replace(true);
-        joins_instead
+        join_as
     })
 }
 

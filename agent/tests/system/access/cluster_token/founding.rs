@@ -40,6 +40,21 @@ fn machines_in_random_order_with_random_kills_found_exactly_one_cluster() {
     println!("figure: {runs} foundings with a cluster token and random kills gave one cluster each");
 }
 
+/// With another node id, the founders would report the agent's first self as a failed member.
+#[test]
+fn agents_that_are_not_needed_for_the_founding_join_as_the_same_nodes() {
+    let mut fleet = Fleet::new(5, 5);
+    (0..5).for_each(|machine| fleet.start(machine));
+    fleet.one_log(0..5);
+    for machine in 0..5 {
+        let log = fleet.cluster.log(&name(machine));
+        let prefix = format!("agent {} (node ", name(machine));
+        let nodes = BTreeSet::from_iter(log.split(&prefix).skip(1).map(|rest| &rest[..16]));
+        let has_voted_in_vain = log.contains("agreed to bootstrap") && log.contains("instead of founding one");
+        assert!(nodes.len() == 1 || has_voted_in_vain, "{log}");
+    }
+}
+
 #[test]
 fn same_command_run_twice_uses_the_stored_identity() {
     let mut fleet = Fleet::founded(3);

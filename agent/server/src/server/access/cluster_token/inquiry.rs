@@ -2,7 +2,7 @@
 //! can be trusted.
 
 use bytes::Bytes;
-use quorate_certs::{ClusterToken, Joiner, Refusal};
+use quorate_certs::{ClusterId, ClusterToken, Joiner, Refusal};
 use quorate_client::resolver;
 use quorate_protocol::limits::shown;
 use quorate_protocol::wire::enrol::{INQUIRY, Standing};
@@ -91,6 +91,13 @@ impl Answers {
         self.members().next().is_some() || self.all.iter().any(|it| matches!(it.reply, Reply::Revoked))
     }
 
+    /// Returns whether an agent belongs to a cluster with the id `own`.
+    pub(super) fn has_member_of(&self, own: ClusterId) -> bool {
+        self.all.iter().any(
+            |it| matches!(it.reply, Reply::Standing(Standing::Member { cluster, .. }) if cluster == own.to_bytes()),
+        )
+    }
+
     /// Returns the address of an agent that has answered, but has proved none of the tokens.
     pub(super) fn stranger(&self) -> Option<SocketAddr> {
         let lacks_all = |addr: &SocketAddr| {
@@ -102,7 +109,7 @@ impl Answers {
     /// Returns the main logs of the agents that have answered, each with the addresses of its agents.
     pub(super) fn logs(&self) -> BTreeSet<([u8; 16], SocketAddr)> {
         let log_of = |it: &Answer| match it.reply {
-            Reply::Standing(Standing::Member { log_id }) => Some((log_id?, it.addr)),
+            Reply::Standing(Standing::Member { log_id, .. }) => Some((log_id?, it.addr)),
             _ => None,
         };
         self.all.iter().filter_map(log_of).collect()

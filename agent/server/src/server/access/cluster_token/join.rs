@@ -1,6 +1,7 @@
 //! Exchanges a cluster token for a certificate, at the join addresses that have proved the token.
 
 use super::inquiry::{Answer, Answers, Reply};
+use super::watch::{JoinAs, voted_log};
 use crate::config::AgentOptions;
 use crate::config::token::TokenSource;
 use crate::server::access::identity_files::{block_on, enrol_agent, failure};
@@ -47,6 +48,7 @@ pub(super) fn join(dir: &DataDir, hosts: &[String], name: &AgentName, tokens: &T
 /// Returns `false` if it was asked to `stop` before it had a certificate.
 pub(in crate::server) fn join_instead(
     options: &mut AgentOptions,
+    join_as: JoinAs,
     tokens: &TokenSource,
     stop: &watch::Receiver<bool>,
 ) -> Result<bool, Error> {
@@ -56,7 +58,10 @@ pub(in crate::server) fn join_instead(
         return Ok(true);
     }
     files::write(&options.data, JOINING, b"")?;
-    discard_provisional_node(&options.data)?;
+    // A vote would bind the node to a founding that has not happened.
+    if join_as == JoinAs::NewNode || voted_log(&options.data).is_some() {
+        discard_provisional_node(&options.data)?;
+    }
     drop(dir);
     let (dir, name) = (DataDir::open(&options.data)?, AgentName::new(&options.name).map_err(CertsError::from)?);
     options.expect = 0;

@@ -12,7 +12,7 @@ mod join;
 mod watch;
 
 pub(in crate::server) use join::{enrol, join_instead, main_log_id};
-pub(in crate::server) use watch::{TokenFindings, Watch};
+pub(in crate::server) use watch::{JoinAs, TokenFindings, Watch};
 
 use super::identity_files::{block_on, lock_identity, unusable};
 use crate::config::token::TokenSource;

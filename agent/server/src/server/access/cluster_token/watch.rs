@@ -7,13 +7,15 @@ use super::inquiry::Answers;
 use crate::config::token::TokenSource;
 use crate::server::data_dir::archive::FORMATION;
 use crate::server::data_dir::files;
+use quorate_certs::ClusterId;
 use quorate_node::bootstrap::Record;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::Problem;
 use quorate_protocol::log;
 use quorate_transport::Endpoint;
+use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -41,9 +43,19 @@ impl TokenFindings {
     }
 }
 
+/// How an agent that was waiting to found a cluster joins an established one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum JoinAs {
+    /// It keeps its node id, because the founders may know that from gossip, and would report it as failed.
+    SameNode,
+    /// Its files belong to another cluster id.
+    NewNode,
+}
+
 /// The background work of an agent that was given a token.
 pub(in crate::server) struct Watch {
     pub(in crate::server) data: PathBuf,
+    pub(in crate::server) cluster: ClusterId,
     pub(in crate::server) hosts: Vec<String>,
     pub(in crate::server) tokens: Arc<TokenSource>,
     pub(in crate::server) endpoint: Endpoint,
@@ -54,14 +66,14 @@ pub(in crate::server) struct Watch {
 
 impl Watch {
     /// Returns only if the agent must stop founding a cluster, and join an established one.
-    pub(in crate::server) async fn run(self) {
+    pub(in crate::server) async fn run(self) -> JoinAs {
         tokio::select! {
-            () = self.refresh_tokens() => {}
-            () = self.inquire() => {}
+            never = self.refresh_tokens() => match never {},
+            join_as = self.inquire() => join_as,
         }
     }
 
-    async fn refresh_tokens(&self) {
+    async fn refresh_tokens(&self) -> Infallible {
         let mut last_error = None;
         loop {
             sleep(REFRESH_INTERVAL).await;
@@ -76,15 +88,14 @@ impl Watch {
         }
     }
 
-    async fn inquire(&self) {
+    async fn inquire(&self) -> JoinAs {
         let (mut interval, mut has_warned) = (FOUNDING_INTERVAL_MIN, false);
         while self.is_founding && self.log_id.borrow().is_none() {
             let next = Instant::now() + interval;
             let answers = Answers::collect(&self.hosts, &self.tokens.own_cluster_tokens(), interval).await;
             if self.log_id.borrow().is_none() && self.is_of_others(&answers) {
-                return log::info!(
-                    "a join address belongs to a cluster, so this agent joins it instead of founding one"
-                );
+                log::info!("a join address belongs to a cluster, so this agent joins it instead of founding one");
+                return if answers.has_member_of(self.cluster) { JoinAs::SameNode } else { JoinAs::NewNode };
             }
             if let Some(addr) = answers.stranger().filter(|_| !has_warned) {
                 has_warned = true;
@@ -114,9 +125,7 @@ impl Watch {
     /// Returns whether `answers` show a cluster of which this agent is no founder.
     fn is_of_others(&self, answers: &Answers) -> bool {
         // The file is read after the answers have arrived, so it has the vote for any log that they name.
-        let stored = files::read(&self.data.join(FORMATION)).ok().flatten();
-        let vote = stored.and_then(|bytes| Record::decode(&bytes).ok()?.1.pledge);
-        match vote.map(|vote| vote.proposal.id()) {
+        match voted_log(&self.data) {
             None => answers.has_member(),
             Some(own) => {
                 let logs = answers.logs();
@@ -124,4 +133,10 @@ impl Watch {
             }
         }
     }
+}
+
+/// Returns the id of the log that the agent in `data` has voted to create.
+pub(super) fn voted_log(data: &Path) -> Option<[u8; 16]> {
+    let stored = files::read(&data.join(FORMATION)).ok()??;
+    Some(Record::decode(&stored).ok()?.1.pledge?.proposal.id())
 }
