@@ -40,8 +40,10 @@ pub(super) fn replace_if_safe(
 
 /// Returns the step with which `agent` sets its data directory aside, and joins again.
 pub(super) fn join_as_new_node(view: &CaseView<'_>, agent: &str, data: &str) -> String {
-    let token =
-        if view.has_own_authority { " and a cluster token, or a token from `quorate token create agent`" } else { "" };
+    let token = match view.has_own_authority {
+        true => " and its cluster token, or else a token from `quorate token create agent` and its earlier flags",
+        false => "",
+    };
     let data = path(data);
     format!(
         "on the machine of {agent}: stop the agent, `mv {data} {data}.old`, and start it with --join{token}; it joins as a new node"

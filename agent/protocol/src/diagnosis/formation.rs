@@ -35,6 +35,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         );
         let finding = finding.evidence(why).evidence(format!("it is connected with {}", list(&connected)));
         out.push(finding.next("wait for the leader to add it; if there is none, ask a member why: `quorate doctor --addr HOST:PORT --certs DIR`"));
+    } else if !connected.is_empty() && (view.has_own_authority || reports(own, Cause::NoJoinAddress)) {
+        out.push(no_server_responds(own, &connected));
     } else {
         out.push(not_bootstrapped(own, &connected));
     }
@@ -115,6 +117,18 @@ fn no_seed_responds(view: &CaseView<'_>, own: &AgentDiagnostics) -> Finding {
         return finding;
     }
     finding.next("only if this is the first agent of a new cluster, start it with --bootstrap instead of --join")
+}
+
+fn reports(own: &AgentDiagnostics, cause: Cause) -> bool {
+    own.problems.iter().any(|problem| problem.code == Some(cause.code()))
+}
+
+/// Reports an agent whose cluster exists, but which reaches only agents without the log, such as light ones.
+fn no_server_responds(own: &AgentDiagnostics, connected: &[String]) -> Finding {
+    Finding::new(Cause::NoJoinAddress, &own.name, format!("{} reaches no agent that has the log", own.name))
+        .evidence(format!("it is connected with {}, but none of them has a log", list(connected)))
+        .next("start the servers, or run `quorate doctor` on one of them")
+        .next(format!("if they run, check that --join of {} names one, and that firewalls allow UDP", own.name))
 }
 
 fn not_bootstrapped(own: &AgentDiagnostics, connected: &[String]) -> Finding {

@@ -359,6 +359,15 @@ fn rejections_recorded_by_peers_are_diagnosed() {
 }
 
 #[test]
+fn agent_that_reaches_only_light_agents_gets_no_advice_to_bootstrap() {
+    let mut light = joiner();
+    light.members = vec![MemberDiagnostics { log_id: None, ..member(2) }];
+    let findings = diagnose_under(&case(light, vec![]), AuthorityKind::Own).findings;
+    assert_eq!(Vec::from_iter(findings.iter().map(|it| it.cause)), [Cause::NoJoinAddress]);
+    assert!(!findings[0].next.concat().contains("--bootstrap"), "{findings:?}");
+}
+
+#[test]
 fn diagnosis_names_reason_why_agent_has_no_log() {
     let found = |change: fn(&mut AgentDiagnostics)| {
         let mut diagnostics = joiner();

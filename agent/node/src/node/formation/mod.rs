@@ -252,7 +252,7 @@ impl Formation {
         let hint = match host.options.formation.expect {
             _ if self.refusal(host, cx).is_some() || cx.view.is_some() || self.voted_proposal().is_some() => "",
             _ if host.is_provisional => "; start the others with the same token, --expect and --join",
-            0 if self.seeds.is_empty() => "",
+            0 if self.seeds.is_empty() || host.knows_of_cluster() => "",
             0 => "; to create a new cluster instead, start one agent with --bootstrap",
             _ => {
                 "; start the others with the same --expect and --join; to create a new cluster without them, start this agent with --bootstrap instead of --expect"
@@ -304,6 +304,8 @@ impl Formation {
             let why =
                 if cx.awaits_log(host) && host.options.formation.bootstrap { NO_SECOND_BOOTSTRAP_HINT } else { "" };
             format!("not connected with an agent at any join address ({reasons}){why}")
+        } else if host.knows_of_cluster() && cx.view.is_none() && host.peers.up().all(|peer| peer.log_id.is_none()) {
+            "connected only with agents that have no log; the agent waits for a server".into()
         } else {
             "connected; the agent waits for a leader to add it".into()
         };

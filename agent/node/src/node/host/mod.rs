@@ -107,6 +107,11 @@ impl Host {
         self.is_provisional && !table.is_founded()
     }
 
+    /// Returns whether other agents store this agent's log, so that advice to create one would be wrong.
+    pub(crate) fn knows_of_cluster(&self) -> bool {
+        self.has_seen_log || self.is_light
+    }
+
     /// Passes an input to the gossip core. `links` handles the resulting outputs.
     pub(super) fn gossip(&mut self, now: Now, input: Input) {
         self.members.handle(gossip::time(now), input);

@@ -166,7 +166,11 @@ fn is_replaced(
     }
     let (voters, learners) = cx.group(host);
     let is_needed = voters.contains(&node) || learners.contains(&node);
-    !is_needed && (cx.state.registry.superseded_by(node).is_some() || present_names.contains(&cx.name_of(host, node)))
+    let (registry, name) = (&cx.state.registry, cx.name_of(host, node));
+    // The registry does not record the successors of light agents.
+    let has_successor = registry.superseded_by(node).is_some()
+        || light::has_tag(member) && registry.holder(&name).is_some_and(|holder| holder.node != node);
+    !is_needed && (has_successor || present_names.contains(&name))
 }
 
 #[cfg(test)]

@@ -349,7 +349,7 @@ fn cause_of_waiting(parts: ReportSources<'_>, waiting: &WaitReason) -> Option<Ca
         Some(Cause::WaitingForExpected)
     } else if cx.log_id.is_some() || cx.view.is_some() || host.peers.up().any(|peer| peer.log_id.is_some()) {
         Some(Cause::NotAdmitted)
-    } else if diagnostics.seeds.is_empty() || !host.peers.is_empty() {
+    } else if diagnostics.seeds.is_empty() || !host.peers.is_empty() && !host.knows_of_cluster() {
         Some(Cause::NobodyFounded)
     } else {
         Some(Cause::NoJoinAddress)

@@ -217,6 +217,29 @@ fn servers_report_no_problem_while_many_light_agents_vanish_at_once() {
 }
 
 #[test]
+fn restarted_light_agents_report_that_no_server_answers() {
+    let mut w = with_flags(light_plan(2));
+    w.wait_light_registered();
+    (0..SERVERS).for_each(|server| w.act(&Action::Kill { agent: server, down_us: FOREVER }));
+    w.act(&Action::Kill { agent: 3, down_us: SECOND });
+    w.wait_for("it says why it waits", 60 * SECOND, |w| {
+        w.machines[3].is_up() && w.problems_of(3).contains("the agent waits for a server")
+    });
+}
+
+#[test]
+fn reused_name_of_light_agents_is_listed_once() {
+    let (mut w, token) = World::servers_with_light_token(light_plan(1));
+    for _ in 0..3 {
+        w.launch(3, token);
+        w.wait_for("it is registered", 90 * SECOND, |w| w.is_registered_as_light(3));
+        w.vanish(3);
+        w.wait_for("it is absent", 60 * SECOND, |w| w.is_recorded_as_absent(3));
+    }
+    assert_eq!(w.members_at(w.leader().unwrap()).iter().filter(|it| it.name == "d").count(), 1);
+}
+
+#[test]
 fn sole_server_has_complete_lists_without_its_light_agents() {
     let mut w = World::new(plan(3));
     w.machines[1..].iter_mut().for_each(|machine| machine.is_light = true);
