@@ -167,9 +167,10 @@ impl AccessTable {
         links_between(&authorities[authorities.partition_point(Authority::is_provisional)..])
     }
 
-    /// Like [`links`](Self::links), but includes the link from the provisional authority. Only a founder that has missed
-    /// the first rotation needs it, and browsers do not support its signature.
-    pub fn agent_links(&self) -> impl Iterator<Item = &[u8]> {
+    /// Like [`links`](Self::links), but includes the link from the provisional authority. A founder that has missed
+    /// the first rotation needs it, and a client without it would take its own certificate for outdated. Browsers do not
+    /// support its signature.
+    pub fn all_links(&self) -> impl Iterator<Item = &[u8]> {
         links_between(&self.head.authorities)
     }
 

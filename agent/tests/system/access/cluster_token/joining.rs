@@ -49,12 +49,19 @@ fn certificate_that_is_made_from_the_token_after_the_founding_is_refused() {
             assert!(refused.err.contains("another authority"), "{}", refused.err);
         }
     }
-    // Nothing that a client gets refers to the provisional authority.
+}
+
+#[test]
+fn new_client_does_not_take_the_founding_for_a_rotation_of_its_authority() {
+    let fleet = Fleet::founded(3);
     let token = fleet.retry(0, "token create client app --role read")["token"].as_str().unwrap().to_owned();
     let certs = fleet.cluster.path("app");
     let mut login = fleet.cluster.command(&["login", "--addr", &fleet.addrs[0].to_string(), "--certs"]);
     crate::harness::output::CommandOutput::run(login.arg(&certs).env("QUORATE_TOKEN", token)).ok();
-    assert_eq!(Identity::load(&certs).unwrap().chain().len(), 2, "its certificate, and the link from generation 1");
+    assert_eq!(Identity::load(&certs).unwrap().roots().len(), 1, "it does not trust the provisional authority");
+    let line = ["tail", "--addr", &fleet.addrs[0].to_string(), "--certs", certs.to_str().unwrap(), "--timeout", "60s"];
+    let read = fleet.cluster.run(&line);
+    assert!(read.code == 0 && !read.err.contains("renewed") && !certs.join("pending.key").exists(), "{}", read.err);
 }
 
 #[test]

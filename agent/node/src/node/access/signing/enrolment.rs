@@ -221,8 +221,7 @@ impl Enrolment {
         let validity = time..=time.saturating_add_unsigned(issued.cert_ttl_secs).min(*expires);
         let certificate = signer.sign((open, secret), &self.call.csr, owner, validity);
         let certificate = certificate.map_err(|why| not_applied(Code::Unavailable, why, "retry"))?;
-        let links: Vec<&[u8]> = if owner.is_agent() { table.agent_links().collect() } else { table.links().collect() };
-        let chain = [certificate.as_slice()].into_iter().chain(links).map(ByteBuf::from).collect();
+        let chain = [certificate.as_slice()].into_iter().chain(table.all_links()).map(ByteBuf::from).collect();
         Ok(Certified { chain, authority: open.certificate.clone() })
     }
 
