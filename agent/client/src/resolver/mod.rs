@@ -11,25 +11,42 @@ use tokio::sync::oneshot;
 /// Maximum number of addresses of one name. The limit is higher than the number that fits into one DNS response.
 const ADDRESSES_MAX: usize = 4096;
 
+/// The result of a lookup.
+#[derive(Debug, Default)]
+pub struct Resolved {
+    /// The addresses, without duplicates.
+    pub addrs: Vec<SocketAddr>,
+    /// Each target of an SRV record that has not resolved, with the reason.
+    pub missing: Vec<String>,
+}
+
 /// Resolves `HOST:PORT` or `srv:NAME` to its current addresses, without duplicates.
 ///
 /// # Cancel safety
 /// This function is cancel safe.
 pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(look_up(address).await?.addrs)
+}
+
+/// Like [`resolve`], but also reports the SRV targets that were skipped.
+///
+/// # Cancel safety
+/// This function is cancel safe.
+pub async fn look_up(address: &str) -> io::Result<Resolved> {
     if let Ok(addr) = address.parse() {
-        return Ok(vec![addr]);
+        return Ok(Resolved { addrs: vec![addr], missing: Vec::new() });
     }
     let address = address.to_owned();
     let look_up = move || match srv_name(&address) {
-        Some(name) => srv::NameServers::of_system()?.look_up(name, resolve_host),
-        None => resolve_host(&address).map(Iterator::collect),
+        Some(name) => srv::NameServers::of_system()?.look_up(name, |host| Ok(resolve_host(host)?.collect())),
+        None => Ok((resolve_host(&address)?.collect(), Vec::new())),
     };
     // A runtime waits for its blocking tasks at shutdown, and a stopping agent must not wait for DNS.
     let (sender, receiver) = oneshot::channel();
     thread::Builder::new().name("resolver".into()).spawn(move || drop(sender.send(look_up())))?;
-    let mut found = receiver.await.map_err(io::Error::other)??;
-    found.truncate(ADDRESSES_MAX);
-    Ok(found)
+    let (mut addrs, missing) = receiver.await.map_err(io::Error::other)??;
+    addrs.truncate(ADDRESSES_MAX);
+    Ok(Resolved { addrs, missing })
 }
 
 /// Resolves `HOST:PORT` to a deduplicated list of socket addresses. Blocks until the system resolver returns.

@@ -5,6 +5,8 @@ use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{Name, RData, RecordType};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -15,6 +17,11 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS: usize = 2;
 /// Maximum number of records that are followed. Each may need a lookup, and one agent is enough to find the others.
 const TARGETS_MAX: usize = 64;
+/// How long the other targets may take once one has resolved. A broken zone must not hide the agents that run.
+const SLOW_TARGET_GRACE: Duration = Duration::from_millis(500);
+
+/// Resolves `HOST:PORT`, and blocks meanwhile.
+type HostResolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// The name servers to ask, and the domains that complete a relative name.
 pub(super) struct NameServers {
@@ -42,33 +49,37 @@ impl NameServers {
         }
     }
 
-    /// Returns the addresses of the targets of `name`, by priority. `resolve_host` resolves the `HOST:PORT` of a target
-    /// whose addresses are not in the response. A target that does not resolve is skipped, unless none does.
-    pub(super) fn look_up<I: Iterator<Item = SocketAddr>>(
+    /// Returns the addresses of the targets of `name` by priority, and the targets that do not resolve. Fails if none does.
+    /// `resolve_host` is called for a target whose addresses are not in the response.
+    pub(super) fn look_up(
         mut self,
         name: &str,
-        resolve_host: impl Fn(&str) -> io::Result<I>,
-    ) -> io::Result<Vec<SocketAddr>> {
+        resolve_host: HostResolver,
+    ) -> io::Result<(Vec<SocketAddr>, Vec<String>)> {
         let response = self.search(name)?;
-        let mut found = Vec::new();
-        let mut failure = io::Error::other("its SRV records have no target");
-        for SRV { target, port, .. } in targets(&response).into_iter().take(TARGETS_MAX) {
+        let (mut hosts, (sender, results)) = (Vec::new(), mpsc::channel());
+        for (position, SRV { target, port, .. }) in targets(&response).into_iter().take(TARGETS_MAX).enumerate() {
             let records = response.additionals.iter().filter(|record| record.name == *target);
-            let mut addrs: Vec<_> = records.filter_map(|it| Some(SocketAddr::new(it.data.ip_addr()?, *port))).collect();
-            if addrs.is_empty() {
-                let host = format!("{}:{port}", target.to_ascii().trim_end_matches('.'));
-                match resolve_host(&host) {
-                    Ok(resolved) => addrs.extend(resolved),
-                    Err(error) => failure = io::Error::other(format!("its target {host}: {error}")),
-                }
-            }
-            for addr in addrs {
-                if !found.contains(&addr) {
-                    found.push(addr);
-                }
+            let listed: Vec<_> = records.filter_map(|it| Some(SocketAddr::new(it.data.ip_addr()?, *port))).collect();
+            // The final dot keeps the system's resolver from trying its search domains.
+            let (host, sender) = (format!("{}:{port}", target.to_ascii()), sender.clone());
+            hosts.push((host.clone(), Err(io::ErrorKind::TimedOut.into())));
+            if listed.is_empty() {
+                let resolve = move || drop(sender.send((position, resolve_host(&host))));
+                thread::Builder::new().name("resolver".into()).spawn(resolve)?;
+            } else {
+                let _ = sender.send((position, Ok(listed)));
             }
         }
-        if found.is_empty() { Err(failure) } else { Ok(found) }
+        drop(sender);
+        let mut deadline: Option<Instant> = None;
+        while let Ok((position, result)) =
+            results.recv_timeout(deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now())))
+        {
+            deadline = deadline.or(result.is_ok().then(|| Instant::now() + SLOW_TARGET_GRACE));
+            hosts[position].1 = result;
+        }
+        merge(hosts)
     }
 
     /// Returns the first response with SRV records for `name`, by itself or in a search domain.
@@ -110,6 +121,24 @@ impl NameServers {
         }
         Err(failure)
     }
+}
+
+/// Joins the results of the targets, which are given as `HOST:PORT`.
+fn merge(hosts: Vec<(String, io::Result<Vec<SocketAddr>>)>) -> io::Result<(Vec<SocketAddr>, Vec<String>)> {
+    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    for (host, result) in hosts {
+        match result {
+            Ok(mut addrs) => {
+                addrs.retain(|addr| !found.contains(addr));
+                found.extend(addrs);
+            }
+            Err(error) => missing.push(format!("its target {host}: {error}")),
+        }
+    }
+    if found.is_empty() {
+        return Err(io::Error::other(missing.pop().unwrap_or_else(|| "its SRV records have no target".into())));
+    }
+    Ok((found, missing))
 }
 
 /// Returns the usable SRV records of `response`, in an order that does not depend on the server's rotation.
@@ -172,7 +201,10 @@ fn over_tcp(server: SocketAddr, request: &Message) -> io::Result<Message> {
 
 /// Decodes `bytes` if they are the response to `request`. An error response may omit the question.
 fn response_to(request: &Message, bytes: &[u8]) -> Option<Message> {
-    let response = Message::from_vec(bytes).ok()?;
+    // A server may truncate a response in the middle of a record. The first four bytes have the id and the flags.
+    let header_only =
+        || Message::from_vec(&[bytes.get(..4)?, &[0; 8]].concat()).ok().filter(|it| it.metadata.truncation);
+    let response = Message::from_vec(bytes).ok().or_else(header_only)?;
     let is_response = response.metadata.message_type == MessageType::Response;
     let has_question = response.queries == request.queries || response.answers.is_empty();
     (is_response && response.metadata.id == request.metadata.id && has_question).then_some(response)

@@ -93,6 +93,16 @@ pub enum Input {
         /// The resolved addresses without duplicates, or the resolution error.
         found: Result<Vec<SocketAddr>, String>,
     },
+    /// Like `Resolved`, for SRV records of which only some targets have resolved.
+    #[doc(hidden)]
+    ResolvedInPart {
+        /// The join address as configured.
+        name: String,
+        /// The addresses of the targets that have resolved.
+        addrs: Vec<SocketAddr>,
+        /// Each other target, with the reason.
+        missing: Vec<String>,
+    },
     /// A connection to a join address succeeded.
     SeedAnswered {
         /// The join address as configured.

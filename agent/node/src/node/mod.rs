@@ -249,6 +249,10 @@ impl Node {
             Input::SeedAnswered { seed, node } => self.formation.seed_answered(&seed, node),
             Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(cx, now, &seed, &why, refusal),
             Input::Resolved { name, found } => self.formation.resolved(host, cx, now, &name, found),
+            Input::ResolvedInPart { name, addrs, missing } => {
+                self.formation.resolved(host, cx, now, &name, Ok(addrs));
+                self.formation.set_missing_targets(&name, missing);
+            }
             Input::PledgeKept { change } => self.formation.on_bootstrap_vote_saved(now, change),
             Input::Lineage(input) => self.lineage.handle_input(host, cx, now, input),
             Input::TurnedAway { node, name, addr, why } => {

@@ -293,7 +293,7 @@ async fn dial_address(endpoint: &Endpoint, addr: SocketAddr, seed: String, diagn
 
 /// Resolves the host name of a join address.
 async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
-    let resolved = resolver::resolve(&name).await;
+    let resolved = resolver::look_up(&name).await;
     let resolved = resolved.map_err(|error| format!("the name does not resolve ({error}); check it"));
     match &resolved {
         Ok(_) => diagnostics.dial_succeeded(&name),
@@ -302,7 +302,12 @@ async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
             ConnectFailure { word: "unresolved".into(), text: why.clone(), ..ConnectFailure::default() },
         ),
     }
-    Input::Resolved { name, found: resolved }
+    match resolved {
+        Ok(resolver::Resolved { addrs, missing }) if !missing.is_empty() => {
+            Input::ResolvedInPart { name, addrs, missing }
+        }
+        resolved => Input::Resolved { name, found: resolved.map(|it| it.addrs) },
+    }
 }
 
 /// Returns the peer's stated reason if it rejected this agent's identity, as opposed to a temporary refusal.

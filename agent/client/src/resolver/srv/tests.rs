@@ -5,7 +5,6 @@ use hickory_proto::op::OpCode;
 use hickory_proto::rr::Record;
 use hickory_proto::rr::rdata::A;
 use std::net::TcpListener;
-use std::thread;
 
 fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
@@ -20,6 +19,7 @@ fn zone(request: &Message) -> Message {
         "_q._udp.test." => vec![(20, 2, "listed.test."), (10, 1, "host.test."), (5, 3, "gone.test.")],
         "_q._udp.test.other." => vec![(0, 9, "host.test.")],
         "many.test." => (1..=100).map(|port| (0, port, "listed.test.")).collect(),
+        "lame.test." => vec![(0, 1, "slow.test."), (1, 1, "host.test.")],
         "stale.test." => vec![(0, 1, "gone.test.")],
         "none.test." => vec![(0, 0, ".")],
         _ => Vec::new(),
@@ -48,10 +48,15 @@ fn serve(respond: fn(&Message) -> Message) -> SocketAddr {
         let mut buffer = [0; 512];
         while let Ok((length, client)) = udp.recv_from(&mut buffer) {
             let response = respond(&Message::from_vec(&buffer[..length]).unwrap());
-            let fits = response.to_vec().unwrap().len() <= buffer.len();
             let stray = Message::response(!response.metadata.id, OpCode::Query);
-            for message in [stray, if fits { response } else { response.truncate() }] {
-                udp.send_to(&message.to_vec().unwrap(), client).unwrap();
+            let mut bytes = response.to_vec().unwrap();
+            if bytes.len() > buffer.len() {
+                // This cuts a record, and sets the flag TC.
+                bytes.truncate(buffer.len());
+                bytes[2] |= 2;
+            }
+            for datagram in [stray.to_vec().unwrap(), bytes] {
+                udp.send_to(&datagram, client).unwrap();
             }
         }
     });
@@ -69,14 +74,21 @@ fn serve(respond: fn(&Message) -> Message) -> SocketAddr {
     addr
 }
 
-/// Looks `name` up at `addrs`, with the other settings of `resolv_conf`. Only `host.test` resolves as a host name.
+/// Resolves only `host.test.`, and never returns for `slow.test.`.
+fn resolve_host(host: &str) -> io::Result<Vec<SocketAddr>> {
+    match host.split_once(':').unwrap() {
+        ("host.test.", port) => Ok(vec![SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()))]),
+        ("slow.test.", _) => loop {
+            thread::park();
+        },
+        _ => Err(io::Error::other("no such host")),
+    }
+}
+
+/// Looks `name` up at `addrs`, with the other settings of `resolv_conf`.
 fn look_up(addrs: &[SocketAddr], resolv_conf: &str, name: &str) -> Result<Vec<String>, String> {
-    let resolve_host = |host: &str| match host.strip_prefix("host.test:") {
-        Some(port) => Ok(std::iter::once(SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap())))),
-        None => Err(io::Error::other("no such host")),
-    };
     let servers = NameServers { addrs: addrs.to_vec(), ..NameServers::parse(resolv_conf.as_bytes()) };
-    let found = servers.look_up(name, resolve_host).map_err(|error| error.to_string())?;
+    let (found, _) = servers.look_up(name, resolve_host).map_err(|error| error.to_string())?;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
@@ -85,6 +97,14 @@ const FOUND: [&str; 2] = ["127.0.0.1:1", "127.0.0.2:2"];
 #[test]
 fn targets_that_resolve_are_listed_by_priority_with_their_ports() {
     assert_eq!(look_up(&[serve(zone)], "", "_q._udp.test").unwrap(), FOUND);
+}
+
+#[test]
+fn target_without_an_answer_is_reported_and_does_not_hide_the_others() {
+    let servers = NameServers { addrs: vec![serve(zone)], ..NameServers::parse(b"") };
+    let (found, missing) = servers.look_up("lame.test", resolve_host).unwrap();
+    assert_eq!(found, ["127.0.0.1:1".parse().unwrap()]);
+    assert_eq!(missing, ["its target slow.test.:1: timed out"]);
 }
 
 #[test]
@@ -116,7 +136,7 @@ fn error_says_what_is_missing() {
     for (name, why) in [
         ("absent.test", "it has no SRV record"),
         ("none.test", "its SRV records have no target"),
-        ("stale.test", "its target gone.test:1: no such host"),
+        ("stale.test", "its target gone.test.:1: no such host"),
     ] {
         assert_eq!(look_up(&server, "", name).unwrap_err(), why);
     }

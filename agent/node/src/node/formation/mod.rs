@@ -161,6 +161,10 @@ impl Formation {
         cx.request_tick(now);
     }
 
+    pub(crate) fn set_missing_targets(&mut self, name: &str, missing: Vec<String>) {
+        self.seeds.set_missing_targets(name, missing);
+    }
+
     pub(crate) fn seed_answered(&mut self, seed: &str, node: u64) {
         self.seeds.answered(seed, node);
     }

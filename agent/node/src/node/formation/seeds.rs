@@ -73,6 +73,8 @@ struct SeedName {
     retry: RetryState,
     /// The addresses from the last successful lookup. They are retained while the name server is unavailable.
     addrs: Vec<SocketAddr>,
+    /// The targets of its SRV records that did not resolve in that lookup, each with the reason.
+    missing_targets: Vec<String>,
 }
 
 /// The state of one socket address to dial.
@@ -115,7 +117,10 @@ impl Seeds {
                     seeds.addresses.insert(addr, SeedAddress { is_configured: true, ..SeedAddress::new(now) });
                 }
                 Err(_) => {
-                    seeds.names.insert(seed.clone(), SeedName { retry: RetryState::from(now), addrs: Vec::new() });
+                    seeds.names.insert(
+                        seed.clone(),
+                        SeedName { retry: RetryState::from(now), addrs: Vec::new(), missing_targets: Vec::new() },
+                    );
                 }
             }
         }
@@ -178,6 +183,7 @@ impl Seeds {
             Err(why) => return self.unresolved(now, name, &why),
         };
         state.retry.last_failure = None;
+        state.missing_targets.clear();
         if state.addrs != addrs {
             state.retry.backoff = RETRY_MIN;
             state.addrs = addrs;
@@ -188,6 +194,13 @@ impl Seeds {
         let named: BTreeSet<SocketAddr> = self.names.values().flat_map(|name| name.addrs.iter().copied()).collect();
         self.addresses.retain(|addr, entry| entry.is_configured || entry.last_seen.is_some() || named.contains(addr));
         None
+    }
+
+    /// Records that the last lookup of `name` has skipped some targets, behind which agents may run.
+    pub(crate) fn set_missing_targets(&mut self, name: &str, missing: Vec<String>) {
+        if let Some(state) = self.names.get_mut(name) {
+            state.missing_targets = missing;
+        }
     }
 
     fn unresolved(&mut self, now: Mono, name: &str, why: &str) -> Option<String> {

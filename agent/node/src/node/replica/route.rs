@@ -50,6 +50,7 @@ impl Replica {
             | Input::Exchange { .. }
             | Input::ExchangeReply { .. }
             | Input::Resolved { .. }
+            | Input::ResolvedInPart { .. }
             | Input::SeedAnswered { .. }
             | Input::SeedFailed { .. }
             | Input::TurnedAway { .. }

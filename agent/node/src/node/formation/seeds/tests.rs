@@ -37,6 +37,15 @@ fn each_address_of_seed_name_counts_as_one_agent() {
 }
 
 #[test]
+fn srv_target_that_does_not_resolve_counts_like_an_unresolved_name() {
+    let mut all = seeds(&[("srv:all", &["10.0.0.1:7373"])]);
+    all.set_missing_targets("srv:all", vec!["its target a: gone".into(), "its target b: gone".into()]);
+    assert_eq!(Vec::from_iter(all.unanswered(&here(&[], 3)).iter().map(|it| it.is_silent)), [false, false]);
+    all.resolved(Mono(0), "srv:all", Ok(vec![addr("10.0.0.1:7373")]));
+    assert_eq!(all.unanswered(&here(&[], 3)), []);
+}
+
+#[test]
 fn dual_stack_seed_counts_as_one_agent() {
     let both: &[&str] = &["10.0.0.1:7373", "[fd00::1]:7373", "10.0.0.2:7373", "[fd00::2]:7373"];
     let all = seeds(&[("all:7373", both)]);

@@ -78,6 +78,10 @@ impl Seeds {
                 silent.push(Unanswered { text, addr: None, nodes: [None; 2], is_silent: false });
                 continue;
             }
+            silent.extend(state.missing_targets.iter().map(|why| {
+                let text = format!("{name} has resolved only in part ({})", quorate_protocol::limits::printable(why));
+                Unanswered { text, addr: None, nodes: [None; 2], is_silent: false }
+            }));
             let responder = |addr: &SocketAddr| {
                 let node = self.addresses.get(addr).and_then(|entry| entry.node).filter(|node| present.contains(*node));
                 node.or_else(|| present.at(*addr))
