@@ -41,7 +41,7 @@ pub fn read(path: &Path) -> Result<Contents, ConfigError> {
     let version = || fs::read_link(path.join(KUBERNETES_LINK)).ok();
     loop {
         let before = version();
-        let contents = read_directory(&path.join(before.as_deref().unwrap_or(Path::new(""))), path);
+        let contents = read_directory(path, before.as_deref());
         // Kubernetes deletes the old files after it has replaced the link.
         if version() == before {
             return contents;
@@ -55,12 +55,22 @@ pub fn files(path: &Path) -> Vec<PathBuf> {
     all.into_iter().filter(|file| file.is_file()).collect()
 }
 
-/// Reads the files in `dir`. Messages call it `shown`.
-fn read_directory(dir: &Path, shown: &Path) -> Result<Contents, ConfigError> {
+/// Reads the files in `dir`. In a ConfigMap, those in the subdirectory `version` replace the links to them.
+fn read_directory(dir: &Path, version: Option<&Path>) -> Result<Contents, ConfigError> {
     let mut contents = Contents::default();
-    for file in list(dir).map_err(|error| unreadable(shown, &error))? {
-        let name = shown.join(file.file_name().unwrap_or_default());
-        if is_toml(&file) {
+    let mut files = list(dir).map_err(|error| unreadable(dir, &error))?;
+    if let Some(version) = version {
+        files.retain(|file| !fs::read_link(file).is_ok_and(|target| target.starts_with(KUBERNETES_LINK)));
+        files.extend(list(&dir.join(version)).map_err(|error| unreadable(dir, &error))?);
+        files.sort_by(|a, b| a.file_name().cmp(&b.file_name()));
+    }
+    for file in files {
+        let name = dir.join(file.file_name().unwrap_or_default());
+        if is_toml(&file) && !file.is_file() {
+            // Opening a pipe would block.
+            let what = format!("cannot read {}", name.display());
+            return Err(ConfigError::new(what, "it is not a regular file, or a link to one", "remove it"));
+        } else if is_toml(&file) {
             contents.sources.push(read_file(&file, &name)?);
         } else if MISTAKEN_EXTENSIONS.iter().any(|extension| has_extension(&file, extension)) {
             contents.warnings.push(format!("{} is ignored, because its name does not end in .toml", name.display()));

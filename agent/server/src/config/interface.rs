@@ -25,6 +25,9 @@ enum Network {
 /// Returns whether the value `text` of `bind` is meant as an interface or a subnet. Fails for an invalid subnet.
 pub fn is_selected_by_bind(text: &str) -> Result<bool, String> {
     match Selector::parse(text) {
+        _ if text.contains("{{") => {
+            Err("templates are not supported; name an interface, such as eth0, or a subnet, such as 10.0.0.0/8".into())
+        }
         Err(why) if text.contains('/') && !text.contains("://") => Err(why),
         parsed => Ok(parsed.is_ok()),
     }
@@ -92,7 +95,7 @@ mod tests {
             assert_eq!((is_selected_by_bind(text), is_selected_by_advertise(text)), (Ok(true), Ok(true)), "{text}");
         }
         assert_eq!((is_selected_by_bind("eth0:1"), is_selected_by_advertise("eth0:1")), (Ok(true), Ok(false)));
-        for text in ["10.0.0.0/33", "10.0/8", "10.0.0.0/8:70000"] {
+        for text in ["{{GetPrivateIP}}", "10.0.0.0/33", "10.0/8", "10.0.0.0/8:70000"] {
             assert!(is_selected_by_advertise(text).unwrap_err().contains("subnet"), "{text}");
         }
     }

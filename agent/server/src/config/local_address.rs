@@ -10,7 +10,7 @@ const TRANSIENT_FLAGS: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 /// The addresses of this machine, without loopback and link-local ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MachineAddresses {
-    /// IPv4 first, then those of the default route's interface, then in the order reported by the OS.
+    /// IPv4 first, then those of the default route's interface, then those of interfaces that are up.
     pub(crate) stable: Vec<IpAddr>,
     /// Empty if the machine has no better IPv6 address.
     pub(crate) transient: Vec<IpAddr>,
@@ -23,7 +23,9 @@ impl MachineAddresses {
 
     /// Lists the addresses that `is_wanted` accepts along with the name of their interface, which may include loopback.
     pub(super) fn matching(allows_ipv6: bool, is_wanted: impl Fn(&str, IpAddr) -> bool) -> io::Result<Self> {
-        let interfaces = if_addrs::get_if_addrs()?;
+        let mut interfaces = if_addrs::get_if_addrs()?;
+        // The later sort is stable, so this order decides among equally good addresses.
+        interfaces.sort_by_key(|interface| !interface.is_oper_up());
         let addresses = interfaces.iter().map(|interface| (interface.name.as_str(), interface.ip()));
         let addresses = addresses.filter(|(name, ip)| is_wanted(name, *ip));
         let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();

@@ -316,6 +316,8 @@ fn config_map_is_read_once_and_in_its_current_version() {
     fs::remove_file(path("..data")).unwrap();
     symlink("..2", path("..data")).unwrap();
     assert_eq!(Config::load(dir.path()), Config::parse(HANDLER, "q.toml"));
+    fs::write(path("extra.toml"), "log = 'warn'").unwrap();
+    assert_eq!(Config::load(dir.path()), Config::parse(&format!("log = 'warn'\n{HANDLER}"), "q.toml"));
     // Elsewhere, a broken link must not silently drop its settings.
     fs::remove_file(path("..data")).unwrap();
     assert!(Config::load(dir.path()).unwrap_err().message.contains("old.toml"));
