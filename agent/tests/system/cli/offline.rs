@@ -171,7 +171,7 @@ fn guesses_and_commands_of_other_programs_get_a_hint() {
         (&["operator", "raft", "list-peers"], "quorate status"),
         (&["force-leave", "n1"], "quorate forget"),
         (&["info"], "quorate status"),
-        (&["keygen"], "agent --init"),
+        (&["keygen"], "token generate"),
         (&["--timeout", "1s", "put", "k", "v"], "kv put"),
         (&["snapshot", "save"], "quorate backup"),
         (&["kv", "--store", "list", "set", "k", "v"], "quorate kv put"),

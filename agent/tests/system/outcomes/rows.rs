@@ -9,6 +9,8 @@ const CLUSTER: &str = "it concerns the agents, their events or their settings";
 const GRANT: &str = "it needs a grant, which `http::access` and `services::consul` test";
 const ALL_DATA: &str = "it concerns the data of all teams";
 
+const CLUSTER_TOKEN: &str = "qs1_0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdefa8ae6e6e";
+
 const APPEND: &str = "Append {";
 const KEYS: &str = "action: Write";
 const MACHINE: &str = "is_query: false";
@@ -51,6 +53,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
     ],
     &[
         row("kafka config --set partitions=2", "Configure", "kafka settings").no_team(ADMIN),
+        row("token add --token-file {file}", "AddClusterToken", "credentials ").with_input(CLUSTER_TOKEN).no_team(ADMIN),
         row("kv put ~put 1", KEYS, "key put").also(Shard),
         row("kv create ~created 1", KEYS, "key created").also(Shard),
         row("kv delete ~deleted", KEYS, "key deleted").after(&["kv put ~deleted 1"]).also(Shard),
@@ -227,6 +230,7 @@ pub(crate) const EXEMPT: &[(&str, &[&str])] = &[
     ("it needs no agent", &[
         "certs init", "certs inspect", "certs issue agent", "certs issue api", "certs issue client", "certs renew",
         "certs verify", "explain", "generate alerts", "generate completions", "generate grafana", "generate man",
+        "token generate",
         "generate openapi", "log dump", "recover", "restore", "verify",
     ]),
     ("it acts on the process of one agent, and involves neither a leader nor a log", &["join", "reload"]),
