@@ -44,6 +44,7 @@ declare namespace Api {
     version: string;
     tags: Tags;
     draining: boolean;
+    light?: boolean;
   }
 
   interface LogRecord extends Value {
