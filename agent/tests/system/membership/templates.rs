@@ -88,12 +88,12 @@ fn one_command_with_a_cluster_token_and_srv_records_founds_a_cluster() {
 fn subnet_selects_an_interface_that_is_up() {
     let Some(network) = Network::new() else { return };
     let mut cluster = Cluster::new();
-    let script = "ip link add down0 type veth peer name down1 && ip addr add 10.74.0.5/24 dev down0 && \
-        ip link add up0 type veth peer name up1 && ip addr add 10.74.1.5/24 dev up0 && ip link set up0 up && ip link set up1 up";
+    let script = "ip link add down0 type veth peer name down1 && ip addr add 10.99.0.5/24 dev down0 && \
+        ip link add up0 type veth peer name up1 && ip addr add 10.99.1.5/24 dev up0 && ip link set up0 up && ip link set up1 up";
     CommandOutput::run(&mut network.on(1, Command::new("sh").args(["-c", script]))).ok();
-    let command = network.on(1, &cluster.agent_command("n1", "10.74.0.0/16", &["--bootstrap"]));
+    let command = network.on(1, &cluster.agent_command("n1", "10.99.0.0/16", &["--bootstrap"]));
     cluster.spawn_without_waiting("n1", command);
-    cluster.wait_log("n1", &["listens on 10.74.1.5:7373"]);
+    cluster.wait_log("n1", &["listens on 10.99.1.5:7373"]);
 }
 
 #[test]
