@@ -315,6 +315,127 @@ test("keys are shown as folders, in the store that is chosen", async () => {
   });
 });
 
+test("a check that warns is shown, and its instance counts as healthy", async () => {
+  await cluster.run(agent, "service", "add", "mailer", "--id", "m1", "--label", "eu", "--check", "beat=ttl:1h");
+  await cluster.run(agent, "service", "add", "mailer", ":2", "--ttl", "1h");
+  await cluster.run(agent, "service", "renew", "mailer", ":2");
+  await cluster.run(agent, "service", "renew", "--check", "beat", "--warn", "queue is long");
+  await visit(`${agent.origin}/console#services?search=mailer`, async (page) => {
+    const rows = page.locator("tbody tr");
+    for (const text of ["2 of 2 healthy", "1 warning"]) await sees(page, text);
+    await page.locator("select[name=state]").selectOption("healthy");
+    assert.equal(await rows.count(), 2);
+    await page.locator("select[name=state]").selectOption("warning");
+    assert.equal(await rows.count(), 1);
+    assert.match(await rows.innerText(), /m1.*warning.*queue is long.*eu/s);
+    await cluster.run(agent, "service", "renew", "--check", "beat");
+    await sees(page, "No matching services");
+  });
+});
+
+test("the page of a member shows its instances and checks, with markup as text", async () => {
+  const check = { id: markup("check id"), name: markup("check name"), notes: markup("notes"), ttl: "1h" };
+  const fields = { id: markup("id"), labels: [markup("label")], tags: { t: markup("tag") }, meta: { m: markup("meta") } };
+  const body = JSON.stringify({ name: "marked", ...fields, checks: [check] });
+  // The command line cannot set the name and the notes of a check.
+  const token = await cluster.run(agent, "token", "create", "api", "registrar", "--role", "admin");
+  const added = await fetch(`${agent.origin}/v1/services`, { method: "POST", headers: { Authorization: `Bearer ${token}` }, body });
+  assert(added.ok, await added.text());
+  await cluster.run(agent, "service", "renew", "--check", check.id, "--warn", markup("output"));
+  await cluster.run(agent, "tags", "--set", `note=${markup("agent tag")}`);
+  await visit(`${agent.origin}/console#services`, async (page) => {
+    for (const text of ["id", "label", "tag", "output"]) await sees(page, markup(text));
+    assert.equal(await page.locator("u, img[onerror]").count(), 0);
+    await page.locator(".service", { hasText: "marked" }).getByRole("link", { name: agent.name }).click();
+    for (const text of ["alive", agent.address]) await sees(page, text, ".member");
+    await page.locator("dd", { hasText: /^(leader|voter)$/ }).waitFor();
+    for (const text of ["agent tag", "id", "label", "tag", "meta"]) await sees(page, markup(text), "dl");
+    const cells = await page.locator(".member", { hasText: "marked" }).locator("td").allTextContents();
+    assert.deepEqual(cells, [check.id, check.name, "ttl", "warning", check.notes, markup("output")]);
+    assert.equal(await page.locator("u, img[onerror]").count(), 0);
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360);
+
+    await go(page, `member?name=${encodeURIComponent(markup("unknown"))}`);
+    await sees(page, '<u>unknown</u>" is not valid');
+    await go(page, "member");
+    await sees(page, 'no member with the name ""');
+  }, 360);
+});
+
+test("the page of a failed member shows what was last known, and that the lists are incomplete", async (t) => {
+  const pair = new Cluster();
+  t.after(() => pair.stop());
+  const first = await pair.start("first", "--dev");
+  const second = await pair.start("second", "--dev", "--join", first.address);
+  await pair.run(second, "service", "add", "mailer", "--check", "beat=ttl:1h");
+  await pair.run(second, "service", "renew", "--check", "beat");
+  await visit(`${first.origin}/console`, async (page) => {
+    await page.getByRole("link", { name: "second" }).click();
+    await sees(page, "passing", "td .badge");
+    await pair.kill(second);
+    for (const text of ["shows what it last knew", "agent second has failed", "Incomplete"]) await sees(page, text);
+    assert.equal(await page.locator("td .badge").count(), 0);
+    await go(page, "member?name=third");
+    for (const text of ["No such member", "Incomplete"]) await sees(page, text);
+  });
+});
+
+test("a search of 1,000 members and 1,000 services shows a bounded list, without loading it again", async (t) => {
+  const members = Array.from({ length: 1000 }, (_, i) => ({
+    name: `host-${1000 + i}`, id: `${i}`, addr: `10.0.${i >> 8}.${i & 255}:7380`, state: i === 998 ? "failed" : "alive",
+    raft: ["leader", "voter", "voter"][i] ?? "none", light: i > 2, lag: null, rtt_ms: 1, version: "1", draining: false,
+    tags: { rack: `r${i % 10}` },
+  }));
+  /** @type {(name: string, agent: string, i: number) => object} */
+  const instance = (name, agent, i) => ({
+    name, agent, id: `${name}-id${i}`, address: `10.1.0.1:${2000 + i}`, state: "healthy", since: null,
+    tags: { zone: `z${i}` }, labels: [`label-${i}`], meta: {}, checks: [],
+  });
+  // One service runs on every member, and one member runs 1,000 services.
+  const services = members.flatMap(({ name }, i) => [instance("all", name, i), instance(`svc-${1000 + i}`, "host-1999", i)]);
+  const lists = /\/v1\/(members|services)\?/;
+  await tab.page.route(lists, (route) => {
+    const { pathname, searchParams } = new URL(route.request().url());
+    const named = members.filter((it) => it.name === (searchParams.get("name") ?? it.name));
+    return route.fulfill({ json: pathname.endsWith("/members") ? { members: named } : { services } });
+  });
+  t.after(() => tab.page.unroute(lists));
+
+  await visit(`${agent.origin}/console`, async (page) => {
+    const rows = page.locator("tbody tr");
+    /** @type {(text: string, expected: number) => Promise<void>} */
+    const search = async (text, expected) => {
+      await page.getByLabel("Search").fill(text);
+      await page.keyboard.press("Enter");
+      assert.equal(await page.locator(".loading").count(), 0);
+      assert.equal(await rows.count(), expected, text);
+      assert.equal(await page.locator("input:focus").inputValue(), text);
+    };
+    await sees(page, "900 more members match");
+    assert.equal(await rows.count(), 100);
+    assert.match(await rows.nth(3).innerText(), /host-1998.*failed/s);
+    await sees(page, "host-1998", ".picture .name");
+    await search("HOST-177", 10);
+    await search("10.0.3.9:", 1);
+    await search("rack=r7 host-19", 10);
+    await search("absent", 0);
+    await search("host-1999", 1);
+
+    await rows.getByRole("link").click();
+    for (const text of ["light (stores no log", "961 more instances match"]) await sees(page, text);
+    await search("svc-1500", 0);
+    await sees(page, "svc-1500-id500");
+    assert.equal(await page.locator(".member").count(), 2);
+
+    await go(page, "services");
+    for (const text of ["961 more services match", "996 more instances match", "1000 of 1000 healthy"]) await sees(page, text);
+    for (const text of ["svc-1777", "all-id777", "host-1777"]) await search(text, 1);
+    for (const text of [":2777", "zone=z777", "label-777"]) await search(text, 2);
+    await search("all", 160);
+    await sees(page, "840 more instances match");
+  });
+});
+
 test("no page is wider than a phone", async () => {
   await visit(`${agent.origin}/console`, async (page) => {
     for (const title of PAGES) {

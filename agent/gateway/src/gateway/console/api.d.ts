@@ -109,6 +109,9 @@ declare namespace Api {
 
   interface Lock extends Value { name: string; holder: string; token: number; waiters: number }
 
+  interface Check { id: string; name: string; kind: string; state: string; notes: string; output: string }
+
+  /** An instance without an `id` has no `labels`, `meta` or `checks` either. */
   interface Service {
     id?: string;
     name: string;
@@ -118,6 +121,9 @@ declare namespace Api {
     since: string | null;
     reason?: string;
     tags: Tags;
+    labels?: string[];
+    meta?: Tags;
+    checks?: Check[];
   }
 
   interface Finding { code: string; severity: string; title: string; evidence: string; next: string[] }

@@ -3,14 +3,21 @@
 import { get } from "./api.js";
 import { SeriesByKey } from "./chart.js";
 import { h } from "./dom.js";
-import { NONE, bytes, count, millis, plural, rate } from "./format.js";
-import { picture, roleOf, stateOf } from "./picture.js";
+import { NONE, bytes, count, millis, pairs, plural, rate } from "./format.js";
+import { byRelevance, picture, roleOf, stateOf } from "./picture.js";
 import { poll, sleep } from "./poll.js";
+import { route } from "./screen.js";
+import { matcher, omitted } from "./search.js";
 import { appendRate, latency, status } from "./status.js";
-import { badge, card, incomplete, loaded, notice, prose, sparkline, stat, table, tagList, trend } from "./widgets.js";
+import {
+  badge, card, empty, field, filters, incomplete, loaded, memberLink, menu, notice, prose, sparkline, stat, table,
+  tagList, trend,
+} from "./widgets.js";
 
 /** The doctor's page has the other problems. */
 const PROBLEMS_MAX = 4;
+/** The page is redrawn every second, so the table shows at most this many members. */
+const MEMBERS_MAX = 100;
 
 /** @type {import("./screen.js").Page} */
 export function clusterPage(_params, signal) {
@@ -44,7 +51,11 @@ export function clusterPage(_params, signal) {
             trend("Append rate", rate(appendRate.latest), `peak ${rate(appendRate.peak)}`, appendRate),
             latencyTrend("Append latency", latency.total, "no recent appends on this agent"),
             latencyTrend("Disk sync", latency.fsync, "no recent writes"))),
-        card("Members", members.data && plural(members.data.length, "member"), loaded(list, (all) => memberTable(all, lags))),
+        card("Members", members.data && plural(members.data.length, "member"),
+          filters(
+            field("search", "Search", "name, address, tag", true),
+            menu("state", "State", "All states", ["alive", "draining", "suspect", "failed", "leaving", "left", "unseen"])),
+          loaded(list, (all) => matchingMembers(all, lags))),
       ];
     });
 }
@@ -80,9 +91,21 @@ function latencyTrend(label, { p50, p99 }, idle) {
 }
 
 /** @type {(members: Api.Member[], lags: SeriesByKey) => import("./dom.js").Child} */
+function matchingMembers(all, lags) {
+  const { search = "", state } = route().params;
+  const matches = matcher(search);
+  const found = all
+    .filter((it) => !state || it.state === state || stateOf(it) === state)
+    .filter((it) => matches([it.name, it.addr, ...pairs(it.tags)]));
+  if (!found.length) return empty("No matching members", "No member matches these filters.");
+  if (found.length > MEMBERS_MAX) found.sort(byRelevance);
+  return [memberTable(found.slice(0, MEMBERS_MAX), lags), omitted(found, MEMBERS_MAX, "member")];
+}
+
+/** @type {(members: Api.Member[], lags: SeriesByKey) => import("./dom.js").Child} */
 const memberTable = (members, lags) =>
   table([
-    ["Name", (it) => [h("b", {}, it.name), it.name === status.data?.name && h("small", {}, " this agent")]],
+    ["Name", (it) => [h("b", {}, memberLink(it.name)), it.name === status.data?.name && h("small", {}, " this agent")]],
     ["State", (it) => badge(stateOf(it))],
     ["Role", roleOf],
     ["Address", (it) => it.addr, "mono"],

@@ -2,7 +2,7 @@
 
 import { h, render } from "./dom.js";
 import { bytes, count, indentJson, shorten } from "./format.js";
-import { icon } from "./widgets.js";
+import { fieldList, icon } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
 
@@ -26,9 +26,6 @@ export function closeDetail() {
  */
 export const preview = ({ value }) => shorten(value, 200);
 
-/** @param {[string, Child][]} fields */
-const list = (fields) => h("dl", {}, fields.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
-
 /**
  * Opens the panel. Fields without a value are left out.
  * @param {string} title
@@ -46,8 +43,8 @@ export function showDetail(title, fields, { value: text }, headers = []) {
   closeDetail();
   render(dialog, h("div", {},
     h("header", {}, h("h2", { id: "detail-title" }, title), h("button.quiet", close, icon("M6 6l12 12M18 6 6 18"))),
-    list(fields.filter(([, it]) => it || it === 0)),
-    headers.length > 0 && [h("h3", {}, "Headers"), list(headers)],
+    fieldList(fields.filter(([, it]) => it || it === 0)),
+    headers.length > 0 && [h("h3", {}, "Headers"), fieldList(headers)],
     h("header", {},
       h("h3", {}, "Value ", h("small", {}, note)),
       navigator.clipboard && h("button", { onclick: copy }, "Copy")),

@@ -24,6 +24,12 @@ export const compare = (a, b) => indexedDB.cmp(UTF8.encode(a), UTF8.encode(b));
 /** @type {(text: string, length: number) => string} */
 export const shorten = (text, length) => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
 
+/**
+ * Returns each tag as `KEY=VALUE`.
+ * @param {Api.Tags} tags
+ */
+export const pairs = (tags) => Object.entries(tags).map((tag) => tag.join("="));
+
 const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
 /** @param {number | null | undefined} n */

@@ -7,6 +7,7 @@ import { closeDetail, isDetailOpen } from "./detail.js";
 import { doctorPage } from "./doctor.js";
 import { h } from "./dom.js";
 import { keysPage } from "./keys.js";
+import { memberPage } from "./member.js";
 import { recordsPage } from "./records.js";
 import { route, show } from "./screen.js";
 import { servicesPage } from "./services.js";
@@ -27,9 +28,15 @@ const PAGES = [
   { id: "services", title: "Services", open: servicesPage, path: "M3 4h18v6H3zM3 14h18v6H3zM7 7h.5M7 17h.5" },
   { id: "doctor", title: "Doctor", open: doctorPage, path: "M2 12h5l3-8 4 16 3-8h5" },
 ];
+/** Links lead to this page. It has no entry in the navigation. */
+const MEMBER_PAGE = { id: "member", title: "Member", open: memberPage, path: "" };
+/** These pages filter in the browser, so a change of their filters keeps their data and sends no request. */
+const FILTERED_LOCALLY = ["cluster", "member", "services"];
 const THEME = "quorate.theme";
 
 let page = PAGES[0];
+/** The parameter `name` with which the page was opened. It selects data, so it is not a filter. */
+let subject = route().params.name;
 /** Ends the requests of this token. */
 let signedIn = new AbortController();
 /** Ends the requests of this page with these filters. */
@@ -52,15 +59,17 @@ function start() {
   openPage();
 }
 
+const routedPage = () => [...PAGES, MEMBER_PAGE].find((it) => it.id === route().page) ?? PAGES[0];
+
 function openPage() {
-  const { page: id, params } = route();
   const previous = page;
   const hadFocus = document.activeElement;
-  page = PAGES.find((it) => it.id === id) ?? PAGES[0];
+  page = routedPage();
+  subject = route().params.name;
   opened.abort();
   opened = new AbortController();
   closeDetail();
-  const view = page.open(params, AbortSignal.any([signedIn.signal, opened.signal]));
+  const view = page.open(route().params, AbortSignal.any([signedIn.signal, opened.signal]));
   document.title = `${page.title} · Quorate`;
   show(() => shell(view()));
   if (page !== previous || !hadFocus?.isConnected) {
@@ -149,7 +158,11 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
-addEventListener("hashchange", () => (signedIn.signal.aborted || location.hash.startsWith("#token=") ? start() : openPage()));
+addEventListener("hashchange", () => {
+  if (signedIn.signal.aborted || location.hash.startsWith("#token=")) start();
+  else if (routedPage() === page && route().params.name === subject && FILTERED_LOCALLY.includes(page.id)) show();
+  else openPage();
+});
 
 session.addEventListener("refused", (event) => {
   const { detail } = /** @type {CustomEvent<Error>} */ (event);

@@ -10,7 +10,7 @@ const HEIGHT = 58;
 const ROW = 76;
 /** The space between two columns. */
 const GAP = 104;
-/** The table lists all members. The picture shows this many on each side. */
+/** The picture shows this many members on each side. The table has the others. */
 const SIDE_MAX = 7;
 const CROWN = "M-7 5h14l1.5-9-5 3.5L0-6l-3.5 5.5-5-3.5z";
 const MACHINE = "M-7-7h14v5.5H-7zM-7 1.5h14V7H-7zM-4-4.2h.5M-4 4.2h.5";
@@ -24,6 +24,20 @@ export const stateOf = ({ state, draining }) => (draining && state === "alive" ?
 
 /** @type {(member: Api.Member) => string} */
 export const roleOf = ({ raft, light }) => (light ? "light" : raft === "none" ? "no log" : raft);
+
+/** @param {Api.Member} member */
+function rank(member) {
+  if (member.raft === "leader" || member.raft === "voter") return 0;
+  if (member.state === "left") return 4;
+  if (stateOf(member) !== "alive") return 1;
+  return member.raft === "learner" ? 2 : 3;
+}
+
+/**
+ * Orders a list that is too long to show: voters, members that need attention, learners, and then the others.
+ * @type {(a: Api.Member, b: Api.Member) => number}
+ */
+export const byRelevance = (a, b) => rank(a) - rank(b);
 
 /**
  * Shortens a name in the middle, because the names of a cluster often differ only at the end.
@@ -66,14 +80,14 @@ export function picture(members) {
   const leader = members.find((member) => member.raft === "leader");
   const voters = members.filter((member) => member.raft === "voter");
   const rest = members.filter((member) => member !== leader && member.raft !== "voter" && member.state !== "left");
-  if (members.length > 64) rest.sort((a, b) => Number(a.raft === "none") - Number(b.raft === "none"));
+  if (rest.length > SIDE_MAX) rest.sort(byRelevance);
   const others = rest.slice(0, SIDE_MAX);
   const { width, height, parts } = narrow.matches ? column(leader, [...voters, ...others]) : fan(leader, voters, others);
   const label = `Leader: ${leader?.name ?? "none"}. The table of members has the details.`;
   const props = { viewBox: `-4 -4 ${width + 8} ${height + 8}`, width: width + 8, role: "img", "aria-label": label };
   return h("div.picture", { class: !leader && "leaderless" },
     h("svg", props, parts),
-    rest.length > others.length && h("p", {}, `and ${count(rest.length - others.length)} more in the table`));
+    rest.length > others.length && h("p", {}, `and ${count(rest.length - others.length)} more`));
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { NONE, ago, duration, shorten } from "./format.js";
+import { NONE, ago, duration, pairs, shorten } from "./format.js";
 import { href, route, setFilters } from "./screen.js";
 
 /** @import { Problem } from "./api.js" */
@@ -10,7 +10,7 @@ import { href, route, setFilters } from "./screen.js";
 /** @import { Child } from "./dom.js" */
 /** @import { Resource } from "./poll.js" */
 
-const GOOD = ["healthy", "alone", "alive", "ready", "active", "live"];
+const GOOD = ["healthy", "alone", "alive", "ready", "active", "live", "passing"];
 const WARN = ["degraded", "suspect", "warning", "forming", "leaving", "draining", "reconnecting", "stalled"];
 const BAD = ["no-leader", "removed", "failed", "failing", "lost", "unavailable", "error", "critical", "unreachable"];
 
@@ -46,11 +46,18 @@ export const trend = (label, value, note, ...series) =>
 /** @type {(series: Series, value: string) => Child} */
 export const sparkline = (series, value) => h("span.spark", {}, chart(series), h("span", {}, value));
 
-/** @type {(tags: Api.Tags) => Child} */
-export function tagList(tags) {
-  const chips = Object.entries(tags).map(([key, value]) => h("span.chip", {}, `${key}=${shorten(value, 80)}`));
-  return chips.length ? h("span.chips", {}, chips) : NONE;
-}
+/** @param {[string, Child][]} fields */
+export const fieldList = (fields) => h("dl", {}, fields.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+
+/** @type {(name: string) => Child} */
+export const memberLink = (name) => h("a", { href: href("member", { name }) }, name);
+
+/** @type {(texts: string[]) => Child} */
+export const chipList = (texts) => (texts.length ? h("span.chips", {}, texts.map((it) => h("span.chip", {}, it))) : NONE);
+
+/** @type {(tags: Api.Tags, labels?: string[]) => Child} */
+export const tagList = (tags, labels = []) =>
+  chipList([...pairs(tags), ...labels].map((it) => shorten(it, 100)));
 
 /**
  * Shows a message with the commands between backticks as code.
