@@ -138,6 +138,9 @@ pub const LEVEL_APPENDED_FACTS: u32 = 12;
 pub const LEVEL_STABILITY_REPORTS: u32 = 13;
 /// A client can make an agent join others, or reload its configuration.
 pub const LEVEL_CONTROL: u32 = 13;
+/// `services.json` records the team that has registered a check.
+#[doc(hidden)]
+pub const LEVEL_CHECK_OWNERS: u32 = 13;
 /// Agents do not return a shard to a preferred leader that has a broken link.
 pub const LEVEL_BROKEN_LINKS: u32 = 13;
 /// A member can request a trim point at the end of a segment, which need not precede a checkpoint marker.

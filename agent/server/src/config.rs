@@ -179,6 +179,8 @@ pub struct Config {
     pub dns: Option<SocketAddr>,
     /// A domain that `dns` serves in addition to `quorate`, such as `consul`.
     pub dns_domain: Option<String>,
+    /// The datacenter's name for Consul's clients, and in names below `dns_domain`. Defaults to `dc1`.
+    pub datacenter: Option<String>,
     /// The address of the HTTP API and the web console. Disabled by default. Only loopback is served without TLS.
     #[serde(deserialize_with = "api::deserialize_address")]
     pub api: Option<SocketAddr>,
@@ -240,6 +242,7 @@ impl Default for Config {
             http: None,
             dns: None,
             dns_domain: None,
+            datacenter: None,
             api: None,
             api_certs: None,
             api_origin: Vec::new(),

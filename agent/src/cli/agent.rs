@@ -105,6 +105,9 @@ pub(crate) struct AgentArgs {
     /// A domain that --dns serves in addition to quorate, such as consul [default: none]
     #[arg(long, env = "QUORATE_DNS_DOMAIN", value_name = "DOMAIN", value_parser = unquoted(StringValueParser::new()))]
     dns_domain: Option<String>,
+    /// The datacenter's name for Consul's clients, and in names below --dns-domain [default: dc1]
+    #[arg(long, env = "QUORATE_DATACENTER", value_name = "NAME", value_parser = unquoted(StringValueParser::new()))]
+    datacenter: Option<String>,
     /// The TCP address at which to serve the HTTP API and the web console. A port alone, such as 7381, means loopback;
     /// other addresses use TLS [default: none]
     #[arg(long, env = "QUORATE_API", value_name = "ADDR", value_parser = unquoted(api::address))]
@@ -362,6 +365,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<(Config, Vec<String>), C
     config.http = args.http.or(config.http);
     config.dns = args.dns.or(config.dns);
     config.dns_domain = args.dns_domain.or(config.dns_domain);
+    config.datacenter = args.datacenter.or(config.datacenter);
     config.api = args.api.or(config.api);
     config.api_certs = args.api_certs.or(config.api_certs);
     if !args.api_origin.is_empty() {

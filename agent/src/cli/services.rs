@@ -64,9 +64,10 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
 fn table(services: &[&Service]) -> String {
     let row = |service: &&Service| {
         let Service { name, address, agent, state, since, reason, .. } = service;
-        let reason = if reason.is_empty() { "-".to_owned() } else { printable(reason) };
+        let (state, reason) = service.warning().map_or_else(|| (state.word(), reason.clone()), |why| ("warning", why));
+        let reason = if reason.is_empty() { "-".to_owned() } else { printable(&reason) };
         let (address, agent) = (printable(address), printable(agent));
-        [printable(name), address, agent, state.word().into(), output::time(*since, 0), reason]
+        [printable(name), address, agent, state.into(), output::time(*since, 0), reason]
     };
     if services.iter().any(|service| service.details.is_some()) {
         let with_id = |service: &&Service| {

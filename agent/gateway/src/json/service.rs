@@ -57,7 +57,7 @@ struct ServiceSchema {
     #[schema(nullable = false)]
     reason: Option<String>,
     tags: BTreeMap<String, String>,
-    /// Absent if the instance was defined without an id, labels, metadata or a list of checks.
+    /// Absent if the instance was defined without an id, labels, metadata or a list of checks, unless a check warns.
     #[schema(nullable = false)]
     id: Option<String>,
     #[schema(required = false)]

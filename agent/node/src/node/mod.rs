@@ -291,8 +291,8 @@ impl Node {
                     self.broadcast.addresses_changed();
                 }
             }
-            Input::Offered(offer) => self.broadcast.update_local_service(host, offer),
-            Input::Registered { sequence, changed } => self.broadcast.register(host, cx, sequence, changed),
+            Input::Offered(offer) => self.broadcast.register_offer(host, cx, now, &offer),
+            Input::Registered { sequence, changed } => self.broadcast.register(host, cx, now, sequence, changed),
             Input::Request(request) => self.request(now, request),
             Input::DialFailed { node } => self.links.dial_failed(now, node),
             Input::TagsSaved { id, result } => self.operations.tags_saved(cx, id, result),

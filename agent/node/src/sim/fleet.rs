@@ -9,9 +9,8 @@ use super::invariant::Invariant;
 use super::machine::Process;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
-use crate::node::Input;
 use quorate_protocol::events::{Event, MemberChange, ServiceChange};
-use quorate_protocol::services::{Offer, ServiceState};
+use quorate_protocol::services::ServiceState;
 use std::collections::BTreeSet;
 
 /// The time without faults after which all agents must agree. It covers an unconfirmed suspicion, and a redial.
@@ -29,10 +28,9 @@ type Check = fn(&mut World, ProcessRun) -> Option<String>;
 impl World {
     /// Makes a starting agent offer a service at its own address, and some agents one at a shared address.
     pub(super) fn offer_fleet_services(&mut self, machine: usize, run_id: u64) {
-        let addresses = [("web", ":80"), ("db", "db.example:5432")];
+        let addresses = [("web", ":80"), ("orders_db", "db.example:5432")];
         for (name, address) in addresses.into_iter().take(if machine.is_multiple_of(3) { 2 } else { 1 }) {
-            let (name, address, state) = (name.into(), address.into(), Some(ServiceState::Healthy));
-            let offered = Input::Offered(Offer { name, address, state, ..Offer::default() });
+            let offered = super::broadcast::registration(name, address, ServiceState::Healthy);
             self.push_to(self.at + MS, machine, run_id, ProcessEvent::Input(offered));
         }
     }

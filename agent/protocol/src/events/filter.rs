@@ -98,7 +98,7 @@ impl Filter {
             let name = name.as_deref()?;
             let checked = match kind.as_str() {
                 "record" => crate::limits::check_readable_stream(name),
-                "service-failed" | "service-back" => crate::services::check_name(name),
+                "service-failed" | "service-back" => crate::services::registration::check_service_name(name),
                 FACT if name != STAR => crate::shared_facts::check_key(name.strip_suffix(STAR).unwrap_or(name)),
                 _ => Ok(()),
             };

@@ -77,7 +77,8 @@ with_fields!(
         #[serde(skip_serializing_if = "Not::not")]
         #[doc(hidden)]
         pub follow_redirects: bool,
-        /// Whether only 2xx passes, 429 warns, and a failure is not retried before the next interval.
+        /// Whether the check behaves like Consul's: only 2xx passes, 429 warns, the first result counts at once, a failure is
+        /// not retried before the next interval, and `Host` and redirects follow the URL.
         #[serde(skip_serializing_if = "Not::not")]
         #[doc(hidden)]
         pub consul_rules: bool,
@@ -85,6 +86,10 @@ with_fields!(
         #[serde(skip_serializing_if = "Not::not")]
         #[doc(hidden)]
         pub local_only: bool,
+        /// The team that has registered the check. It is recorded from feature level 13.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        #[doc(hidden)]
+        pub owner: String,
     }
 );
 

@@ -1,7 +1,7 @@
 //! The names that are reserved for Consul's clients.
 
-/// The name of the only datacenter, for Consul's clients.
-pub const DATACENTER: &str = "dc1";
+/// The default name of the only datacenter.
+pub const DATACENTER_DEFAULT: &str = "dc1";
 
 /// The id of the check with which the Consul port shows a member's state in gossip.
 pub const GOSSIP_CHECK: &str = "serfHealth";

@@ -2,8 +2,11 @@
 //!
 //! A version shares all unchanged parts with its predecessor. A follower gets only the differences.
 
+use super::check::{CheckState, CheckStatus};
 use super::instance::{Service, ServiceDetails, ServiceState};
-use super::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, join_address, split_address};
+use super::registration::{
+    Description, Registration, WHOLE_AGENT, is_agent_host, join_address, representative, split_address,
+};
 use crate::listing::{Completeness, Listing};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -34,6 +37,12 @@ pub struct DirectoryStatus {
     pub accepts_details: bool,
     /// The number of the last change of the agent's own instances that the directory has.
     pub sequence: u64,
+    /// The `sequence` up to which events were emitted. It stays in the agent's process.
+    #[serde(skip)]
+    pub reported_sequence: u64,
+    /// Whether the cluster is known to have reached feature level 13. It stays in the agent's process.
+    #[serde(skip)]
+    pub accepts_owners: bool,
 }
 
 /// A member with its instances.
@@ -57,7 +66,7 @@ pub struct DirectoryMember {
     pub epoch: u64,
     /// When it was declared failed, in microseconds since the Unix epoch.
     pub failed_at: Option<i64>,
-    /// Whether a leader was heard after that failure. Otherwise the observer may be the one that is cut off.
+    /// Whether a leader was heard after the member had stopped answering. Otherwise the observer may be the one that is cut off.
     pub is_failure_confirmed: bool,
 }
 
@@ -75,13 +84,17 @@ pub enum DirectoryChange {
 pub type Difference<'a> = (Option<&'a Arc<Registration>>, Option<&'a Arc<Registration>>);
 
 impl Directory {
-    /// Returns a directory with only the instances that `selects` accepts, and their agents.
+    /// Returns a directory with only the instances that `selects` accepts, their agents, and those agents' warnings.
     #[must_use]
     pub fn select(&self, selects: &dyn Fn(u64, &Registration) -> bool) -> Self {
         let agents = self.agents.iter().filter_map(|(node, agent)| {
             let registrations: Vec<_> = agent.instances().filter(|it| selects(*node, it)).cloned().collect();
-            let member = Arc::clone(&agent.member);
-            (!registrations.is_empty()).then(|| (*node, Arc::new(AgentEntry { member, registrations })))
+            registrations.first()?;
+            let mut entry = AgentEntry { member: Arc::clone(&agent.member), registrations };
+            if let Some(whole) = agent.get(WHOLE_AGENT).filter(|it| it.checks.iter().any(is_warning)) {
+                entry.update(Arc::clone(whole));
+            }
+            Some((*node, Arc::new(entry)))
         });
         Self { status: self.status.clone(), agents: agents.collect() }
     }
@@ -138,6 +151,10 @@ impl Directory {
     }
 }
 
+fn is_warning(check: &CheckStatus) -> bool {
+    check.state == CheckState::Warning
+}
+
 /// Returns the registrations that differ between two versions of an agent.
 #[must_use]
 pub fn differences<'a>(old: Option<&'a Arc<AgentEntry>>, new: Option<&'a Arc<AgentEntry>>) -> Vec<Difference<'a>> {
@@ -180,9 +197,35 @@ impl AgentEntry {
         }
     }
 
+    /// Returns the instances as events show them, each with the address that it was defined with. Those without a port are
+    /// omitted, and those with one name and address are merged.
+    pub fn endpoints(&self) -> impl Iterator<Item = (&str, Service)> {
+        let mut shared: BTreeMap<(&str, &str), Vec<&Registration>> = BTreeMap::new();
+        for instance in self.instances().filter(|it| split_address(&it.description.address).1.is_some()) {
+            shared.entry((&instance.description.name, &instance.description.address)).or_default().push(instance);
+        }
+        shared.into_values().filter_map(representative).map(|instance| {
+            let description = &instance.description;
+            (description.address.as_str(), Service { tags: description.flat_tags(), ..self.summary(instance) })
+        })
+    }
+
     fn service(&self, registration: &Registration) -> Service {
-        let Registration { description, checks, state, since, reason, .. } = registration.clone();
-        let Description { id, name, mut address, tags, labels, meta, is_basic, .. } = description;
+        let Description { id, labels, meta, is_basic, .. } = registration.description.clone();
+        let of_agent = self.get(WHOLE_AGENT).into_iter().flat_map(|it| &it.checks);
+        let inherited = of_agent.filter(|check| is_warning(check));
+        let checks = Vec::from_iter(registration.checks.iter().chain(inherited).cloned());
+        // Only the details can show a warning.
+        let has_details = !is_basic || checks.iter().any(is_warning);
+        let details = has_details.then(|| Box::new(ServiceDetails { id, labels, meta, checks }));
+        Service { details, ..self.summary(registration) }
+    }
+
+    /// Returns an instance without its details.
+    fn summary(&self, registration: &Registration) -> Service {
+        let Registration { description, state, since, reason, .. } = registration;
+        let (name, mut address, tags) =
+            (description.name.clone(), description.address.clone(), description.tags.clone());
         let (host, port) = split_address(&address);
         if is_agent_host(host) {
             address = join_address(&self.member.addr.ip().to_string(), port);
@@ -190,9 +233,8 @@ impl AgentEntry {
         let agent = self.member.name.clone();
         let (state, since, reason) = match self.member.failed_at {
             Some(failed_at) => (ServiceState::Lost, failed_at, format!("agent {agent} has failed")),
-            None => (state.unwrap_or_default(), since, reason),
+            None => (state.unwrap_or_default(), *since, reason.clone()),
         };
-        let details = (!is_basic).then(|| Box::new(ServiceDetails { id, labels, meta, checks }));
-        Service { name, address, agent, state, since, reason, tags, details }
+        Service { name, address, agent, state, since, reason, tags, details: None }
     }
 }

@@ -1,6 +1,6 @@
 //! A service instance as clients list it, and as agents of all releases announce it.
 
-use super::check::CheckStatus;
+use super::check::{CheckState, CheckStatus};
 use crate::has_fields::with_fields;
 use crate::limits::{Illegal, check_dns_label};
 use serde::{Deserialize, Serialize};
@@ -35,12 +35,23 @@ with_fields!(
         pub reason: String,
         /// The service's tags.
         pub tags: BTreeMap<String, String>,
-        /// The id, labels, metadata and checks, if the instance was defined with one of them. Events lack them, and they
-        /// are not serialized.
+        /// The id, labels, metadata and checks, if the instance was defined with one of them, or a check warns. Events lack
+        /// them, and they are not serialized.
         #[serde(skip)]
         pub details: Option<Box<ServiceDetails>>,
     }
 );
+
+impl Service {
+    /// Describes the first check that warns, if the instance is healthy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let details = self.details.as_ref().filter(|_| self.state == ServiceState::Healthy)?;
+        let check = details.checks.iter().find(|check| check.state == CheckState::Warning)?;
+        Some(if check.output.is_empty() { format!("the check {} warns", check.id) } else { check.output.clone() })
+    }
+}
 
 /// What an instance may have in addition to its name, address and tags.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -52,7 +63,7 @@ pub struct ServiceDetails {
     pub labels: Vec<String>,
     /// The instance's metadata.
     pub meta: BTreeMap<String, String>,
-    /// The results of the instance's checks.
+    /// The results of the instance's checks, and of those checks of its agent that warn.
     pub checks: Vec<CheckStatus>,
 }
 
@@ -142,7 +153,7 @@ pub fn tags_bytes(tags: &BTreeMap<String, String>) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
 
-/// Validates that a service name is a DNS label. Only such services appear in events, and at agents below feature level 12.
+/// Validates that a service name is a DNS label. Only such services appear at agents below feature level 12.
 ///
 /// # Errors
 /// Returns the rule that the name violates.

@@ -7,6 +7,8 @@ pub mod consul_names;
 mod definition;
 pub mod directory;
 mod instance;
+#[doc(hidden)]
+pub mod outage;
 pub mod registration;
 mod request;
 

@@ -40,8 +40,8 @@ impl Description {
         self.id.len() + tags_bytes(&self.tags) + labels + tags_bytes(&self.meta) + self.consul_fields.len()
     }
 
-    /// Returns the tags, and as many of the labels and metadata as fit into an [`Offer`].
-    fn offered_tags(&self) -> BTreeMap<String, String> {
+    /// Returns the tags, and as many of the labels and metadata as fit into an event or an [`Offer`].
+    pub(super) fn flat_tags(&self) -> BTreeMap<String, String> {
         let labels = self.labels.iter().map(|label| label.split_once('=').unwrap_or((label, "")));
         let meta = self.meta.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let mut tags = self.tags.clone();
@@ -113,7 +113,7 @@ impl Registration {
         fits_offer(name, address).then(|| Offer {
             name: name.clone(),
             address: address.clone(),
-            tags: self.description.offered_tags(),
+            tags: self.description.flat_tags(),
             state: self.state,
             since: self.since,
             reason: self.reason.clone(),
@@ -138,6 +138,11 @@ impl Registration {
         let description = Description { id, name, address, tags, is_basic: true, ..Description::default() };
         Self { description, checks: vec![check], maintenance: None, state, since, reason }
     }
+}
+
+/// Returns the instance that represents several with one agent, name and address: any healthy one, or else the first.
+pub fn representative<'a>(instances: impl IntoIterator<Item = &'a Registration>) -> Option<&'a Registration> {
+    instances.into_iter().min_by_key(|it| it.state != Some(ServiceState::Healthy))
 }
 
 /// Returns the id of an instance that was defined without one.

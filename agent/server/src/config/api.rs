@@ -3,6 +3,7 @@
 use super::addresses::socket;
 use quorate_protocol::address::host_and_port;
 use quorate_protocol::limits::shown;
+use quorate_protocol::services::consul_names::DATACENTER_DEFAULT;
 use serde::{Deserialize, Deserializer, de};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -89,6 +90,19 @@ pub(super) fn deserialize_origins<'de, D: Deserializer<'de>>(from: D) -> Result<
     };
     let origins = texts.iter().flat_map(|text| text.split(',')).filter(|text| !text.trim().is_empty());
     origins.map(|text| origin(text).map_err(de::Error::custom)).collect()
+}
+
+/// Validates the name of the datacenter, and returns it in lower case, or the default.
+pub(crate) fn datacenter(text: Option<&str>) -> Result<String, String> {
+    let name = text.unwrap_or(DATACENTER_DEFAULT).to_ascii_lowercase();
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    if !(1..=63).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        return Err("a datacenter's name has 1 to 63 of the characters a-z 0-9 _ -".into());
+    }
+    if ["service", "node", "addr", "host", "ns", "_tcp"].contains(&name.as_str()) {
+        return Err(format!("{name} has another meaning in DNS"));
+    }
+    Ok(name)
 }
 
 /// Validates a DNS domain, and returns it in lower case, without dots at its ends.

@@ -182,6 +182,9 @@ impl Config {
         if let Some(Err(why)) = self.dns_domain.as_deref().map(super::api::dns_domain) {
             return bad("dns_domain", why, "correct it");
         }
+        if let Err(why) = super::api::datacenter(self.datacenter.as_deref()) {
+            return bad("datacenter", why, "correct it");
+        }
         let is_public = self.consul.is_some_and(|addr| !addr.ip().to_canonical().is_loopback());
         if is_public && self.consul_token_file.is_some() {
             let why = "requests without a token are served only on loopback";

@@ -3,7 +3,7 @@
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_protocol::duration;
-use quorate_protocol::limits::shown;
+use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::services::consul_names::{GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::services::{ADDRESS_BYTES_MAX, CheckDefinition, tags_bytes};
 use serde::{Deserialize, Serialize};
@@ -135,7 +135,7 @@ pub(crate) fn parse_url(url: &str) -> Result<(String, Check), String> {
     let (rest, port, kind): (_, _, fn(String) -> Check) = match url.split_once("://") {
         Some(("http", rest)) => (rest, 80, Check::Http),
         Some(("https", rest)) => (rest, 443, Check::Https),
-        _ => return Err("http: write it as a URL, such as http://:8080/health".into()),
+        _ => return Err(format!("http: write it as a URL, such as {}", suggested_url("http", url))),
     };
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
@@ -144,6 +144,18 @@ pub(crate) fn parse_url(url: &str) -> Result<(String, Check), String> {
     }
     let address = with_default_port(host, port);
     check_address(&address).map(|()| (address, kind(path)))
+}
+
+/// Returns a URL with the host, the port and the path of `text`. It lacks the user and the query, which may be secret.
+pub(super) fn suggested_url(scheme: &str, text: &str) -> String {
+    let (given, rest) = text.split_once("://").unwrap_or((scheme, text));
+    let scheme = ["http", "https"].into_iter().find(|it| given.eq_ignore_ascii_case(it)).unwrap_or(scheme);
+    let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?..."));
+    // A password may contain a slash.
+    let rest = rest.rsplit_once('@').filter(|_| !rest.starts_with('/')).map_or(rest, |(_, after)| after);
+    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let host = if host.is_empty() { ":PORT" } else { host };
+    printable(&format!("{scheme}://{host}{path}{query}"))
 }
 
 pub(super) fn with_default_port(host: &str, port: u16) -> String {

@@ -216,7 +216,7 @@ mod tests {
             "MEMBER-JOIN=./x",
             "a, b=./x",
             "*,recrod:a=./x",
-            "service-back:Web=./x",
+            "service-back:w/b=./x",
             "user:dep*=./x",
         ] {
             assert_eq!(warnings(text), 1, "{text}");

@@ -3,7 +3,7 @@
 
 use super::checks::{
     Check, FAILURES_DEFAULT, HealthCheck, INTERVAL_DEFAULT, TIMEOUT_DEFAULT, check_address, check_id, is_path,
-    with_default_port,
+    suggested_url, with_default_port,
 };
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_tags, shown};
@@ -218,10 +218,7 @@ fn is_host(address: &str) -> bool {
 }
 
 fn parse_check(definition: &ServiceDefinition) -> Result<Check, String> {
-    let path = |key: &str, path: &String| match is_path(path) {
-        true => Ok(path.clone()),
-        false => Err(format!("{key}: {} is no path; write it as /health", shown(path))),
-    };
+    let path = |key: &str, path: &String| if is_path(path) { Ok(path.clone()) } else { Err(path_hint(key, path)) };
     match (&definition.http, &definition.https, &definition.command, &definition.ttl) {
         (None, None, None, None) => Ok(Check::Tcp),
         (Some(http), None, None, None) => path("http", http).map(Check::Http),
@@ -229,6 +226,23 @@ fn parse_check(definition: &ServiceDefinition) -> Result<Check, String> {
         (None, None, Some(command), None) => Check::command(command),
         (None, None, None, Some(ttl)) => Check::ttl(ttl),
         _ => Err("a service has only one check: http, https, command or ttl".into()),
+    }
+}
+
+/// Explains how to write `text`, which is no valid value of `key`, without a change of what is checked.
+fn path_hint(key: &str, text: &str) -> String {
+    if text.split('/').next().is_some_and(|first| first.contains(':')) {
+        let url = suggested_url(key, text);
+        return format!("{key}: a URL is no path; put it into a section [[service.check]], as http = \"{url}\"");
+    }
+    match format!("/{text}") {
+        path if !text.starts_with('/') && is_path(&path) => {
+            format!("{key}: {} is no path; write it as {path}", shown(text))
+        }
+        _ => format!(
+            "{key}: {} is no path; begin it with /, and percent-encode spaces and other characters",
+            shown(text)
+        ),
     }
 }
 
@@ -340,7 +354,10 @@ mod tests {
             ("every = \"1ms\"", "every: at least 100ms"),
             ("timeout = \"0s\"", "timeout"),
             ("failures = 0", "failures"),
-            ("http = \"health\"", "no path"),
+            ("http = \"ready\"", "no path; write it as /ready"),
+            ("http = \"http://localhost:8081/ready\"", "[[service.check]], as http = \"http://localhost:8081/ready\""),
+            ("https = \":8081/ready\"", "as http = \"https://:8081/ready\""),
+            ("[[check]]\nhttp = \"me:se/cret@db:8081/ready?key=secret\"", "such as http://db:8081/ready?..."),
             ("http = \"/\"\ncommand = \"x\"", "only one check"),
             ("https = \"/\"\nttl = \"5s\"", "only one check"),
             ("ttl = \"0s\"", "ttl"),

@@ -11,7 +11,7 @@ use toml::{Table, Value};
 
 const QUOTES: [char; 9] = ['"', '\'', '“', '”', '„', '‘', '’', '«', '»'];
 /// Keys for which the parser accepts any string, although `"false"` would not turn the setting off.
-const TEXT_KEYS: [&str; 7] = ["log", "certs", "api_certs", "data", "token_file", "ca_file", "dns_domain"];
+const TEXT_KEYS: [&str; 8] = ["log", "certs", "api_certs", "data", "token_file", "ca_file", "dns_domain", "datacenter"];
 /// A larger number without a unit is probably meant in a smaller unit, such as milliseconds, so none is suggested.
 const UNITLESS_MAX: u64 = 400;
 const MOVE_HINT: &str = "move the agent's settings above the first table";

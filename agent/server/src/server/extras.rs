@@ -4,7 +4,7 @@ use super::init_probe::ResponderSlot;
 use super::reload_refusals::ReloadRefusals;
 use super::reload_requests::ReloadRequests;
 use crate::config::token::TokenSource;
-use crate::config::{CheckedService, Config, Handler};
+use crate::config::{CheckedService, Config, ConfigError, Handler};
 use quorate_certs::ClusterToken;
 use quorate_protocol::kafka_settings::KafkaTopics;
 use std::net::SocketAddr;
@@ -28,6 +28,8 @@ pub struct Extras {
     pub dns: Option<SocketAddr>,
     /// A domain that `dns` serves in addition to `quorate`, such as `consul`.
     pub dns_domain: Option<String>,
+    /// The datacenter's name for Consul's clients, and in names below `dns_domain`. Defaults to `dc1`.
+    pub datacenter: Option<String>,
     /// The address on which to serve the HTTP API and the web console. It needs the cargo feature `gateway`.
     pub api: Option<SocketAddr>,
     /// The directory with `cert.pem` and `key.pem` for the HTTP API. Without it, loopback is served without TLS, and
@@ -75,6 +77,7 @@ impl Extras {
             http: config.http,
             dns: config.dns,
             dns_domain: config.dns_domain.clone(),
+            datacenter: config.datacenter.clone(),
             api: config.api,
             api_certs: config.api_certs.clone(),
             api_origins: config.api_origin.clone(),
@@ -93,6 +96,12 @@ impl Extras {
             reload_refusals: ReloadRefusals::default(),
             init_responder: ResponderSlot::default(),
         }
+    }
+
+    /// Returns the name of the datacenter in lower case.
+    pub(super) fn datacenter_name(&self) -> Result<String, ConfigError> {
+        let name = crate::config::api::datacenter(self.datacenter.as_deref());
+        name.map_err(|why| ConfigError::new("--datacenter", why, "correct it"))
     }
 
     /// Makes the agent light if it has light tokens and no others.

@@ -9,7 +9,7 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::renewal;
 use clap::Args;
-use quorate_client::client::{Client, ConnectOptions, Watch};
+use quorate_client::client::{Client, ClientError, ConnectOptions, Watch};
 use quorate_gateway::json::shard_health;
 use quorate_protocol::api::Overview;
 use quorate_protocol::duration;
@@ -59,7 +59,7 @@ pub(crate) async fn run(global: &Global, args: &TopArgs, ui: &Ui) -> Result<(), 
     }
     let route = find::route(global, AgentTarget::Any)?;
     let client = find::client(global, AgentTarget::Any)?;
-    let first = client.overview().await.map_err(|error| find::error(error, false))?;
+    let first = overview_with_services(&client).await.map_err(|error| find::error(error, false))?;
     let mut view = View::new(first);
     view.completeness = client.member_listing().await.map_err(|error| find::error(error, false))?.completeness;
     let events = client.watch(&[]).await.ok();
@@ -116,6 +116,18 @@ async fn show(
             }
         }
     }
+}
+
+/// Returns the overview with all instances. Its own list, like events, lacks warnings and the instances without a port.
+async fn overview_with_services(client: &Client) -> Result<Overview, ClientError> {
+    // An agent that has just started answers the first request, but holds the second.
+    let services = timeout(QUERY_TIMEOUT / 2, client.services(None));
+    let (overview, services) = tokio::join!(client.overview(), services);
+    let mut overview = overview?;
+    if let Ok(Ok(services)) = services {
+        overview.services = services;
+    }
+    Ok(overview)
 }
 
 async fn next(events: &mut Option<Watch>) -> Option<quorate_protocol::events::Event> {
@@ -196,8 +208,10 @@ impl ClusterPoller {
                 async move { (name, timeout(QUERY_TIMEOUT, client.overview()).await.ok().and_then(Result::ok)) },
             );
         }
-        let (own, status) =
-            tokio::join!(timeout(QUERY_TIMEOUT, self.client.overview()), timeout(QUERY_TIMEOUT, self.client.status()));
+        let (own, status) = tokio::join!(
+            timeout(QUERY_TIMEOUT, overview_with_services(&self.client)),
+            timeout(QUERY_TIMEOUT, self.client.status())
+        );
         let mut own = own.ok().and_then(Result::ok);
         // Unlike the overview, the status has the problems that only the leader sees.
         if let (Some(own), Ok(Ok(status))) = (&mut own, status) {

@@ -143,23 +143,29 @@ fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
 }
 
 /// Returns one row per service: name, healthy instances, total instances, and the reason why the first unhealthy
-/// instance fails.
+/// instance fails, or else the first warning.
 fn services(all: &[Service]) -> Vec<(String, usize, usize, String)> {
     let mut by_name: BTreeMap<&str, (usize, usize, String)> = BTreeMap::new();
     for service in all {
         let (healthy, count, why) = by_name.entry(&service.name).or_default();
+        let has_failure = *healthy < *count;
         *count += 1;
-        if service.state == ServiceState::Healthy {
-            *healthy += 1;
-        } else if why.is_empty() {
-            let reason = if service.reason.is_empty() { service.state.word() } else { &service.reason };
-            *why = format!("{}: {}", printable(&service.address), printable(reason));
+        *healthy += usize::from(service.state == ServiceState::Healthy);
+        let reason = match service.state {
+            ServiceState::Healthy => {
+                service.warning().filter(|_| why.is_empty()).map(|text| format!("warning: {text}"))
+            }
+            _ if has_failure => None,
+            state => Some(if service.reason.is_empty() { state.word().into() } else { service.reason.clone() }),
+        };
+        if let Some(reason) = reason {
+            *why = format!("{}: {}", printable(&service.address), printable(&reason));
         }
     }
     let mut all: Vec<_> =
         by_name.into_iter().map(|(name, (healthy, total, why))| (printable(name), healthy, total, why)).collect();
     // List unhealthy services first, so that they stay visible on a small screen.
-    all.sort_by_key(|(_, healthy, total, _)| healthy == total);
+    all.sort_by_key(|(_, healthy, total, why)| (healthy == total, why.is_empty()));
     all
 }
 

@@ -36,6 +36,11 @@ const ENGINE: BlockTest = Skipped("it needs a container engine: `.ci/image` take
 const CONTAINERS: BlockTest =
     Skipped("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
 
+/// An agent with a Consul port, a definition file, and the output of `consul kv export`.
+const CONSUL_FILES: &str = r#"quorate agent --dev --consul 8500 & quorate members --wait leader
+mkdir consul.d; echo '{"service": {"name": "web", "port": 80, "check": {"ttl": "1h"}}}' > consul.d/web.json
+echo '[{"key": "app/a", "flags": 0, "value": "eA=="}]' > keys.json"#;
+
 /// Every shell block of the manual: its page, its first words, and how it is tested.
 const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "cargo install", BUILDS),
@@ -123,6 +128,11 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/http.md", "post()", HTTP_CLIENTS),
     ("docs/http.md", "quorate topic", HTTP_CLIENTS),
     ("docs/consul.md", "quorate agent --dev", Pasted { before: "", after: "" }),
+    (
+        "docs/consul.md",
+        "for file in",
+        Pasted { before: CONSUL_FILES, after: "quorate services web --all; quorate kv get app/a" },
+    ),
     ("docs/kafka.md", "quorate agent --dev", KAFKA_CLIENTS),
     ("docs/keys-and-locks.md", "revision=", WITH_AGENT),
     ("docs/keys-and-locks.md", "echo", WITH_AGENT),

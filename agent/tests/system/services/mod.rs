@@ -8,3 +8,4 @@ mod dns;
 mod events;
 mod registration;
 mod side_ports;
+mod ways;

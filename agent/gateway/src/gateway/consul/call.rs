@@ -10,7 +10,6 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_protocol::limits::shown;
-use quorate_protocol::services::consul_names::DATACENTER;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
@@ -79,13 +78,25 @@ impl Call {
 
     /// Refuses the parameters that would select something which Quorate does not have.
     pub(super) fn check_scope(&self) -> Result<(), Error> {
-        if self.text("dc").or(self.text("datacenter")).is_some_and(|name| !name.eq_ignore_ascii_case(DATACENTER)) {
-            return Err(Error::unavailable(format!("No path to datacenter: Quorate has only {DATACENTER}")));
+        let names_other = |name: &str, own: &str| {
+            self.values(name).iter().any(|value| !value.is_empty() && !value.eq_ignore_ascii_case(own))
+        };
+        let datacenter = &self.port.datacenter;
+        if names_other("dc", datacenter) || names_other("datacenter", datacenter) {
+            let hint = "start the agent with --datacenter NAME to change that";
+            return Err(Error::unavailable(format!("No path to datacenter: Quorate has only {datacenter}; {hint}")));
         }
-        let scopes =
-            [("ns", "namespaces"), ("partition", "partitions"), ("peer", "peers"), ("sameness-group", "peers")];
-        match scopes.iter().find(|(name, _)| self.text(name).is_some_and(|value| value != "default")) {
-            Some((name, feature)) => Err(Error::unsupported(feature, &format!("omit the parameter {name}"))),
+        let scopes = [
+            ("ns", "default", "namespaces"),
+            ("partition", "default", "partitions"),
+            ("peer", "", "peers"),
+            ("sameness-group", "", "peers"),
+            ("segment", "_all", "network segments"),
+        ];
+        match scopes.iter().find(|(name, own, _)| names_other(name, own)) {
+            Some((name, _, feature)) => {
+                Err(Error::unsupported(feature, &format!("omit the parameter {name}, or its header")))
+            }
             None => Ok(()),
         }
     }
@@ -131,7 +142,12 @@ impl Call {
 
     /// Starts to block on the parameter `name`, which has the version that the client knows.
     pub(super) fn blocking(&self, name: &'static str) -> Result<Blocking<'_>, Error> {
-        let known = if self.text(name).is_some() { self.number(name)? } else { None };
+        let known = match self.text(name) {
+            // A hash is any text, and one that this port has not made equals no result.
+            Some(hash) if name == "hash" => hash.parse().ok(),
+            Some(_) => self.number(name)?,
+            None => None,
+        };
         let wait = self.duration("wait")?.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX);
         Ok(Blocking {
             call: self,

@@ -1,14 +1,15 @@
 //! The port's copy of the directory, and the indexes on which queries for services block.
 //!
-//! An index becomes the larger of its successor and the wall clock in microseconds, so it also grows across restarts.
+//! An index becomes the larger of its successor and the wall clock in tenths of a millisecond, so it also grows across restarts.
 
 use super::objects;
 use super::reply::Error;
-use super::retention::Retention;
+use super::versions::Versions;
 use crate::json::time::now;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::log;
 use quorate_protocol::services::directory::{AgentEntry, Directory, differences};
+use quorate_protocol::services::outage::{Outage, OutageFilter};
 use quorate_protocol::services::registration::{Registration, WHOLE_AGENT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -22,8 +23,9 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The indexes of unused names are dropped when their number has doubled, and exceeds this.
 const INDEXES_MIN: usize = 1024;
-/// Leaves space below 2^53, above which JavaScript rounds numbers.
-const CLOCK_MAX: u64 = 1 << 52;
+const CLOCK_UNIT_US: u64 = 100;
+/// Leaves space below 10^14, from which Lua prints a number with an exponent. A correct clock reaches it in the year 2255.
+const CLOCK_MAX: u64 = 90_000_000_000_000;
 
 /// What an index covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +46,7 @@ pub(super) enum Subject {
 #[derive(Default)]
 struct Indexes {
     by_subject: BTreeMap<Subject, watch::Sender<u64>>,
+    versions: Arc<Versions>,
     latest: u64,
     /// The index of the subjects that have no entry.
     floor: u64,
@@ -57,7 +60,7 @@ impl Indexes {
     }
 
     fn advance(&mut self) -> u64 {
-        self.latest = u64::try_from(now()).unwrap_or(0).min(CLOCK_MAX).max(self.latest + 1);
+        self.latest = (u64::try_from(now()).unwrap_or(0) / CLOCK_UNIT_US).min(CLOCK_MAX).max(self.latest + 1);
         self.latest
     }
 
@@ -81,6 +84,7 @@ pub(super) struct Catalog {
 /// A version of the directory, with the index of one subject.
 pub(super) struct Snapshot {
     pub(super) directory: Arc<Directory>,
+    pub(super) versions: Arc<Versions>,
     pub(super) index: u64,
     pub(super) changes: watch::Receiver<u64>,
 }
@@ -98,8 +102,8 @@ impl Catalog {
 
     /// Follows the agent's directory forever.
     pub(super) async fn run(&self, client: &Client) {
-        let mut retention = Retention::default();
-        while let Err(error) = self.follow(client, &mut retention).await {
+        let mut filter = OutageFilter::new(Outage::NoLeader);
+        while let Err(error) = self.follow(client, &mut filter).await {
             log::debug!("the Consul port cannot follow the services: {error}");
             let mut outdated = Directory::clone(&self.current());
             outdated.status.is_synchronized = false;
@@ -108,17 +112,17 @@ impl Catalog {
         }
     }
 
-    async fn follow(&self, client: &Client, retention: &mut Retention) -> Result<(), ClientError> {
+    async fn follow(&self, client: &Client, filter: &mut OutageFilter) -> Result<(), ClientError> {
         let mut stream = client.follow_directory().await?;
         let mut current = stream.next_directory(None).await?;
         loop {
             let mut next = pin!(stream.next_directory(None));
             current = loop {
-                self.show(retention.apply(&current, Instant::now()));
-                let grace_ends = retention.grace_ends;
+                self.show(filter.apply(&current, Instant::now().into_std()));
+                let deadline = filter.deadline().map(Instant::from_std);
                 tokio::select! {
                     next = &mut next => break next?,
-                    () = sleep_until(grace_ends.unwrap_or_else(Instant::now)), if grace_ends.is_some() => {}
+                    () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
                 }
             };
         }
@@ -129,6 +133,7 @@ impl Catalog {
         let changed = changed_subjects(&self.current(), &directory);
         let mut indexes = self.indexes();
         let index = indexes.advance();
+        Arc::make_mut(&mut indexes.versions).update(&self.current(), &directory, index);
         for subject in changed {
             indexes.of(subject).send_replace(index);
         }
@@ -147,7 +152,7 @@ impl Catalog {
         indexes.drop_unused(&directory);
         let changes = indexes.of(subject.clone()).subscribe();
         let index = *changes.borrow();
-        Snapshot { directory, index, changes }
+        Snapshot { directory, versions: Arc::clone(&indexes.versions), index, changes }
     }
 
     /// Waits briefly until the directory fulfils `condition`.
@@ -194,7 +199,7 @@ fn changed_subjects(old: &Directory, new: &Directory) -> BTreeSet<Subject> {
 }
 
 fn add_changes_of_agent([old, new]: [Option<&Arc<AgentEntry>>; 2], changed: &mut BTreeSet<Subject>) {
-    let has_new_node = old.map(|it| objects::node(&it.member)) != new.map(|it| objects::node(&it.member));
+    let has_new_node = old.map(|it| objects::node(&it.member, "")) != new.map(|it| objects::node(&it.member, ""));
     let has_new_node_checks = old.map(|it| objects::node_checks(it)) != new.map(|it| objects::node_checks(it));
     let differences = if has_new_node { Vec::new() } else { differences(old, new) };
     for agent in old.into_iter().chain(new) {
@@ -221,9 +226,11 @@ fn add_changes_of_agent([old, new]: [Option<&Arc<AgentEntry>>; 2], changed: &mut
             let [checks_before, checks] =
                 pair.map(|it| it.map(|it| objects::checks(&agent.member, it)).unwrap_or_default());
             let is_redefined = pair[0].map(|it| &it.description) != pair[1].map(|it| &it.description);
-            if is_redefined || checks_before != checks {
+            // A check's index changes with its instance's definition.
+            let has_new_checks = checks_before != checks || is_redefined && !checks.is_empty();
+            if is_redefined || has_new_checks {
                 let instances = pair.into_iter().flatten().filter(|it| it.id() != WHOLE_AGENT);
-                instances.for_each(|it| add(it, is_redefined, checks_before != checks));
+                instances.for_each(|it| add(it, is_redefined, has_new_checks));
             }
         }
         // Each list can be filtered by the metadata of nodes.

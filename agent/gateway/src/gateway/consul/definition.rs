@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
-use url::Url;
+use url::{Position, Url};
 
 /// Consul's defaults, and the values to which it raises lower ones.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -50,12 +50,24 @@ fn is_unset(value: &Value) -> bool {
 impl Fields {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Error> {
         let object = serde_json::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body));
-        object.map(Self::new).map_err(|error| Error::bad_request(format!("Request decode failed: {error}")))
+        Self::new(object.map_err(|error| Error::bad_request(format!("Request decode failed: {error}")))?)
     }
 
-    fn new(object: Map<String, Value>) -> Self {
-        let set = object.into_iter().filter(|(_, value)| !value.is_null());
-        Self(set.map(|(name, value)| (name.replace('_', "").to_lowercase(), (name, value))).collect())
+    /// Fails if two spellings of a field have different values. The order in which they were sent is unknown here.
+    fn new(object: Map<String, Value>) -> Result<Self, Error> {
+        let mut fields = BTreeMap::<String, (String, Value)>::new();
+        for (name, value) in object.into_iter().filter(|(_, value)| !value.is_null()) {
+            let key = name.replace('_', "").to_lowercase();
+            match fields.get(&key) {
+                Some((_, other)) if *other == value || is_unset(&value) => {}
+                Some((first, other)) if !is_unset(other) => {
+                    let names = format!("{} and {}", shown(first), shown(&name));
+                    return Err(Error::bad_request(format!("Request decode failed: {names} are one field; omit one")));
+                }
+                _ => drop(fields.insert(key, (name, value))),
+            }
+        }
+        Ok(Self(fields))
     }
 
     /// Removes a field, and returns its value or the default.
@@ -83,7 +95,9 @@ impl Fields {
     /// Fails if a field is set that was not read.
     fn finish(mut self) -> Result<(), Error> {
         // Some clients repeat the request's token in its body.
-        self.0.retain(|key, (_, value)| !is_unset(value) && key != "token" && *value != "default");
+        let is_default_scope =
+            |key: &str, value: &Value| ["namespace", "partition"].contains(&key) && *value == "default";
+        self.0.retain(|key, (_, value)| !is_unset(value) && key != "token" && !is_default_scope(key, value));
         let is_used = |prefix: &&str| self.0.keys().any(|key| key.starts_with(prefix));
         if let Some((feature, _)) = UNSUPPORTED.iter().find(|(_, prefixes)| prefixes.iter().any(is_used)) {
             return Err(Error::unsupported(feature, "register a plain service, with HTTP, TCP or TTL checks"));
@@ -128,10 +142,10 @@ impl EchoedFields {
             );
         }
         for (tag, object) in fields.take::<BTreeMap<String, Map<String, Value>>>("taggedaddresses")? {
-            let mut object = Fields::new(object);
+            let mut object = Fields::new(object)?;
             tagged.insert(tag, TaggedAddress { address: object.take("address")?, port: object.take("port")? });
         }
-        let weights = match fields.take::<Option<Map<String, Value>>>("weights")?.map(Fields::new) {
+        let weights = match fields.take::<Option<Map<String, Value>>>("weights")?.map(Fields::new).transpose()? {
             Some(mut object) => Some(Weights { passing: object.take("passing")?, warning: object.take("warning")? }),
             None => None,
         };
@@ -166,10 +180,17 @@ pub(super) fn service(mut fields: Fields) -> Result<ServiceDefinition, Error> {
     if echoed != EchoedFields::default() {
         service.consul_fields = serde_json::to_string(&echoed).unwrap_or_default();
     }
-    let single = Some(fields.take::<Map<String, Value>>("check")?).filter(|check| !check.values().all(is_unset));
-    let checks = single.into_iter().chain(fields.take::<Vec<_>>("checks")?).map(|object| check(Fields::new(object)));
-    let checks = checks.collect::<Result<Vec<_>, _>>()?;
+    let single =
+        Some(check_fields(fields.take("check")?)?).filter(|check| !check.0.values().all(|(_, it)| is_unset(it)));
+    let listed = fields.take::<Vec<_>>("checks")?.into_iter().map(check_fields);
+    let checks = single.into_iter().map(Ok).chain(listed).map(|it| check(it?)).collect::<Result<Vec<_>, _>>()?;
     fields.finish().map(|()| service.checks(checks))
+}
+
+/// Reads a check inside a service. Some clients name that service in it, which Consul ignores too.
+fn check_fields(object: Map<String, Value>) -> Result<Fields, Error> {
+    let mut fields = Fields::new(object)?;
+    fields.take::<Value>("serviceid").map(|_| fields)
 }
 
 pub(super) fn check(mut fields: Fields) -> Result<CheckDefinition, Error> {
@@ -214,14 +235,20 @@ fn http_options(fields: &mut Fields) -> Result<CheckDefinition, Error> {
     let server_name = fields.text("tlsservername")?;
     let skips_verification: bool = fields.take("tlsskipverify")?;
     let Some(mut address) = fields.text("http")? else { return Ok(CheckDefinition::default()) };
-    if let Ok(mut url) = Url::parse(&address) {
+    if let Some(url) = Url::parse(&address).ok().filter(Url::has_host) {
         if !url.username().is_empty() && !check.headers.keys().any(|name| name.eq_ignore_ascii_case("authorization")) {
             let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
             let credentials = Vec::from_iter(percent_encoding::percent_decode_str(&credentials));
             check = check.header("Authorization", format!("Basic {}", base64(&credentials)));
         }
-        let _ = url.set_password(None).and(url.set_username(""));
-        address = url.into();
+        // The parser drops a default port, but the header Host has the authority as it was written.
+        let authority = address.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
+        let default_port = url.port_or_known_default().filter(|_| url.port().is_none()).map(|port| format!(":{port}"));
+        let default_port =
+            default_port.filter(|port| authority.is_some_and(|it| it.ends_with(port))).unwrap_or_default();
+        let (host, path) =
+            (&url[Position::BeforeHost..Position::AfterPort], &url[Position::BeforePath..Position::AfterQuery]);
+        address = format!("{}://{host}{default_port}{path}", url.scheme());
     }
     if address.starts_with("https:") {
         if skips_verification {

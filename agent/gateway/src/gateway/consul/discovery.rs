@@ -5,6 +5,7 @@ use super::catalog::{Snapshot, Subject};
 use super::filter::Filter;
 use super::objects;
 use super::reply::{Error, Reply};
+use super::versions::Versions;
 use quorate_protocol::kv::STORE_DEFAULT;
 use quorate_protocol::services::directory::{AgentEntry, Directory};
 use quorate_protocol::services::registration::Registration;
@@ -30,7 +31,11 @@ impl Query {
         Ok(match self {
             Self::Nodes => Subject::Nodes,
             Self::Services => Subject::Services,
-            Self::Node => Subject::NodeServices(node()?),
+            Self::Node => match (node()?, find_node(&call.port.catalog.current(), &call.name)) {
+                (_, Some(agent)) => Subject::NodeServices(agent.member.name.to_ascii_lowercase()),
+                // It may appear by its name or by its id.
+                (_, None) => Subject::Nodes,
+            },
             Self::NodeChecks => Subject::NodeChecks(node()?),
             Self::Service => Subject::Service(service()?),
             Self::ServiceHealth => Subject::ServiceHealth(service()?),
@@ -40,18 +45,18 @@ impl Query {
     }
 
     /// Returns the items of one member, before the filter.
-    fn items(self, agent: &AgentEntry, selects: &dyn Fn(&Registration) -> bool) -> Vec<Value> {
+    fn items(self, agent: &AgentEntry, datacenter: &str, selects: &dyn Fn(&Registration) -> bool) -> Vec<Value> {
         let member = &agent.member;
         let instances = agent.instances().filter(|it| selects(it));
         let health = |instance: &Registration| {
             let checks = [sorted(objects::node_checks(agent)), sorted(objects::checks(member, instance))].concat();
-            json!({"Node": objects::node(member), "Service": objects::service(&instance.description), "Checks": checks})
+            json!({"Node": objects::node(member, datacenter), "Service": objects::service(&instance.description, datacenter), "Checks": checks})
         };
         match self {
-            Self::Nodes => vec![objects::node(member)],
-            Self::Node => instances.map(|it| objects::service(&it.description)).collect(),
+            Self::Nodes => vec![objects::node(member, datacenter)],
+            Self::Node => instances.map(|it| objects::service(&it.description, datacenter)).collect(),
             Self::Services | Self::Service => {
-                instances.map(|it| objects::catalog_service(member, &it.description)).collect()
+                instances.map(|it| objects::catalog_service(member, &it.description, datacenter)).collect()
             }
             Self::ServiceHealth => instances.map(|it| health(it)).collect(),
             Self::ServiceChecks => sorted(instances.flat_map(|it| objects::checks(member, it)).collect()),
@@ -61,14 +66,20 @@ impl Query {
         }
     }
 
-    fn selects_member(self, call: &Call, agent: &AgentEntry) -> bool {
-        let has_meta = |pair: &String| {
-            let (key, value) = pair.split_once(':').unwrap_or((pair, ""));
-            agent.member.tags.get(key).is_some_and(|it| it == value)
+    /// Returns the members that the request selects, sorted by name.
+    fn members<'a>(self, call: &Call, directory: &'a Directory) -> Vec<&'a AgentEntry> {
+        let meta = Vec::from_iter(call.values("node-meta").iter().map(|it| it.split_once(':').unwrap_or((it, ""))));
+        let has_meta = |agent: &&AgentEntry| {
+            meta.iter().all(|(key, value)| agent.member.tags.get(*key).is_some_and(|it| it == value))
         };
-        let names_another =
-            matches!(self, Self::Node | Self::NodeChecks) && !agent.member.name.eq_ignore_ascii_case(&call.name);
-        !names_another && call.values("node-meta").iter().all(has_meta)
+        let all = directory.agents.values().map(|agent| &**agent);
+        let mut agents = match self {
+            Self::Node => Vec::from_iter(find_node(directory, &call.name)),
+            Self::NodeChecks => all.filter(|agent| agent.member.name.eq_ignore_ascii_case(&call.name)).collect(),
+            _ => all.filter(has_meta).collect(),
+        };
+        agents.sort_by_key(|agent| &agent.member.name);
+        agents
     }
 
     fn selects_instance(self, call: &Call, Registration { description, .. }: &Registration) -> bool {
@@ -82,27 +93,29 @@ impl Query {
         }
     }
 
-    fn result(self, call: &Call, agents: &[&AgentEntry], filter: &Filter, index: u64) -> Result<Value, Error> {
+    fn result(self, call: &Call, agents: &[&AgentEntry], filter: &Filter, versions: &Versions) -> Result<Value, Error> {
         let needs_passing = self == Self::ServiceHealth && call.switch("passing")?;
         let is_passing =
             |item: &Value| item["Checks"].as_array().into_iter().flatten().all(|it| it["Status"] == "passing");
         let state = Some(call.name.as_str()).filter(|state| self == Self::ChecksInState && *state != "any");
-        let items = agents.iter().flat_map(|agent| self.items(agent, &|it| self.selects_instance(call, it)));
-        let items = items.filter(|item| {
+        let is_selected = |item: &Value| {
             filter.accepts(item)
                 && (!needs_passing || is_passing(item))
                 && state.is_none_or(|state| item["Status"] == state)
-        });
-        let items = items.map(|mut item| {
-            add_indexes(&mut item, index);
-            item
+        };
+        let datacenter = &call.port.datacenter;
+        let items = agents.iter().flat_map(|agent| {
+            let mut items = self.items(agent, datacenter, &|it| self.selects_instance(call, it));
+            items.retain(is_selected);
+            items.iter_mut().for_each(|item| versions.annotate(agent.member.node, item));
+            items
         });
         Ok(match (self, agents.first()) {
             (Self::Services, _) => tags_by_service(items),
             (Self::Node, None) => Value::Null,
             (Self::Node, Some(agent)) => {
-                let mut node = objects::node(&agent.member);
-                add_indexes(&mut node, index);
+                let mut node = objects::node(&agent.member, datacenter);
+                versions.annotate(agent.member.node, &mut node);
                 json!({"Node": node, "Services": keyed_by("ID", items)})
             }
             _ => items.collect(),
@@ -111,31 +124,44 @@ impl Query {
 }
 
 pub(super) async fn serve(query: Query, call: &Call) -> Reply {
-    let subject = query.subject(call)?;
-    let filter = || call.filter(&|| query.items(&objects::example(), &|_| true).swap_remove(0));
+    query.subject(call)?;
+    let filter = || call.filter(&|| query.items(&objects::example(), "", &|_| true).swap_remove(0));
     // A compiled filter may be large, so it is not kept while the query blocks.
     filter()?;
     let mut blocking = call.blocking("index")?;
-    let (directory, index) = loop {
+    let (directory, versions, index) = loop {
         let allows_stale = call.allows_stale()?;
         call.port.catalog.check_available(allows_stale).await?;
         if call.has("consistent") {
             // An agent that was paused still names its old leader. A linearizable read confirms it.
             Box::pin(call.caller.client.kv(STORE_DEFAULT).usage()).await?;
         }
-        let Snapshot { directory, index, mut changes } = call.port.catalog.snapshot(&subject);
-        let Some(delay) = blocking.delay(index) else { break (directory, index) };
-        drop(directory);
+        let subject = query.subject(call)?;
+        let Snapshot { directory, versions, index, mut changes } = call.port.catalog.snapshot(&subject);
+        if query.subject(call)? != subject {
+            continue;
+        }
+        let Some(delay) = blocking.delay(index) else { break (directory, versions, index) };
+        drop((directory, versions));
         blocking.wait(delay, &mut changes, !allows_stale).await?;
     };
-    let agents = directory.agents.values().map(|agent| &**agent);
-    let mut agents = Vec::from_iter(agents.filter(|agent| query.selects_member(call, agent)));
-    agents.sort_by_key(|agent| &agent.member.name);
+    let mut agents = query.members(call, &directory);
     if let Some(origin) = call.text("near") {
         let distances = distances(call, &directory, origin).await?;
         agents.sort_by_key(|agent| distances.get(&agent.member.node).copied().unwrap_or(u64::MAX));
     }
-    Ok(call.with_index(index, call.json(query.result(call, &agents, &filter()?, index)?)))
+    Ok(call.with_index(index, call.json(query.result(call, &agents, &filter()?, &versions)?)))
+}
+
+/// Returns the member called `wanted`, or else the only one whose id begins with it.
+fn find_node<'a>(directory: &'a Directory, wanted: &str) -> Option<&'a AgentEntry> {
+    let all = || directory.agents.values().map(|agent| &**agent);
+    let prefix = Some(wanted.to_ascii_lowercase()).filter(|prefix| prefix.len() >= 2);
+    all().find(|agent| agent.member.name.eq_ignore_ascii_case(wanted)).or_else(|| {
+        let prefix = prefix?;
+        let mut matches = all().filter(|agent| objects::node_id(&agent.member).starts_with(&prefix));
+        matches.next().filter(|_| matches.next().is_none())
+    })
 }
 
 /// Returns the known round-trip times from the member `origin` in microseconds. An agent measures only its own.
@@ -154,21 +180,6 @@ async fn distances(call: &Call, directory: &Directory, origin: &str) -> Result<B
 fn sorted(mut checks: Vec<Value>) -> Vec<Value> {
     checks.sort_by_cached_key(|check| text(&check["CheckID"]).to_lowercase());
     checks
-}
-
-/// Objects have no index of their own, so each gets that of its response.
-fn add_indexes(item: &mut Value, index: u64) {
-    match item {
-        Value::Array(checks) => checks.iter_mut().for_each(|check| add_indexes(check, index)),
-        Value::Object(parts) if parts.contains_key("Checks") => {
-            parts.values_mut().for_each(|part| add_indexes(part, index))
-        }
-        _ => {
-            objects::omit_kind(item);
-            item["CreateIndex"] = 0.into();
-            item["ModifyIndex"] = index.into();
-        }
-    }
 }
 
 fn text(value: &Value) -> String {

@@ -2,7 +2,7 @@
 
 use super::filter::ANY_KEY;
 use quorate_protocol::fields;
-use quorate_protocol::services::consul_names::{DATACENTER, GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
+use quorate_protocol::services::consul_names::{GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::services::directory::{AgentEntry, DirectoryMember};
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, split_address};
 use quorate_protocol::services::{CheckState, CheckStatus};
@@ -10,19 +10,20 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// Returns a node id in the form of a UUID.
+/// Returns a node id in the form of a UUID. It begins with the random id, because tools show and accept its start.
 pub(super) fn node_id(member: &DirectoryMember) -> String {
-    format!("00000000-0000-0000-{:04x}-{:012x}", member.node >> 48, member.node & ((1 << 48) - 1))
+    let id = format!("{:016x}{:016x}", member.node, xxhash_rust::xxh3::xxh3_64(&member.node.to_be_bytes()));
+    [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")
 }
 
-pub(super) fn node(member: &DirectoryMember) -> Value {
+pub(super) fn node(member: &DirectoryMember, datacenter: &str) -> Value {
     let ip = member.addr.ip();
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
     json!({
         "ID": node_id(member),
         "Node": member.name,
         "Address": ip,
-        "Datacenter": DATACENTER,
+        "Datacenter": datacenter,
         "TaggedAddresses": {"lan": ip, "wan": ip, format!("lan_{family}"): ip, format!("wan_{family}"): ip},
         "Meta": member.tags,
     })
@@ -34,7 +35,7 @@ pub(super) fn tags(description: &Description) -> Vec<String> {
     description.labels.iter().cloned().chain(native).collect()
 }
 
-pub(super) fn service(description: &Description) -> Value {
+pub(super) fn service(description: &Description, datacenter: &str) -> Value {
     let (host, port) = split_address(&description.address);
     let mut object = json!({
         "ID": description.id,
@@ -46,7 +47,7 @@ pub(super) fn service(description: &Description) -> Value {
         "Port": port.unwrap_or(0),
         "Weights": {"Passing": 1, "Warning": 1},
         "EnableTagOverride": false,
-        "Datacenter": DATACENTER,
+        "Datacenter": datacenter,
     });
     // A native client can store any text here, so only well-formed fields are shown.
     let stored = serde_json::from_str::<super::definition::EchoedFields>(&description.consul_fields);
@@ -62,10 +63,11 @@ pub(super) fn omit_kind(item: &mut Value) {
 }
 
 /// Returns an item of `catalog/service`, which has the fields of the node and the instance side by side.
-pub(super) fn catalog_service(member: &DirectoryMember, description: &Description) -> Value {
+pub(super) fn catalog_service(member: &DirectoryMember, description: &Description, datacenter: &str) -> Value {
     let fields = |object| if let Value::Object(fields) = object { fields } else { Map::new() };
-    let of_node = fields(node(member)).into_iter().map(|(key, value)| (key.replace("Meta", "NodeMeta"), value));
-    let of_service = fields(service(description)).into_iter().filter(|(key, _)| key != "Datacenter");
+    let of_node =
+        fields(node(member, datacenter)).into_iter().map(|(key, value)| (key.replace("Meta", "NodeMeta"), value));
+    let of_service = fields(service(description, datacenter)).into_iter().filter(|(key, _)| key != "Datacenter");
     let of_service = of_service.map(|(key, value)| (format!("Service{}", key.replace("Service", "Name")), value));
     of_node.chain(of_service).collect()
 }
@@ -104,10 +106,15 @@ fn check(member: &DirectoryMember, owner: &Description, check: &CheckStatus) -> 
         CheckState::Warning => "warning",
         _ => "critical",
     };
+    let name = match check.name.as_str() {
+        "" if owner.id == WHOLE_AGENT => check.id.clone(),
+        "" => format!("Service '{}' check", owner.name),
+        name => name.into(),
+    };
     json!({
         "Node": member.name,
         "CheckID": check.id,
-        "Name": if check.name.is_empty() { format!("Service '{}' check", owner.name) } else { check.name.clone() },
+        "Name": name,
         "Status": status,
         "Notes": check.notes,
         "Output": check.output,

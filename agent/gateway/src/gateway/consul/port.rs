@@ -40,6 +40,10 @@ pub struct Settings {
     pub own_client: Client,
     /// Who sends the requests that have no token.
     pub anonymous: Anonymous,
+    /// Who asks for the leader, the peers and the datacenter without a token. `None` unless the port is on loopback.
+    pub prober: Option<Arc<Caller>>,
+    /// The name of the only datacenter, in lower case.
+    pub datacenter: String,
     /// The origins of the web pages that may call the port.
     pub origins: Vec<String>,
     /// The counters that the port updates.
@@ -51,17 +55,22 @@ pub struct Settings {
 pub(super) struct Port {
     pub(super) gate: Gate,
     anonymous: Anonymous,
+    prober: Option<Arc<Caller>>,
+    pub(super) datacenter: String,
     pub(super) catalog: Catalog,
     pub(super) keys: KeyIndex,
     pub(super) metrics: Arc<PortMetrics>,
 }
 
 impl Port {
-    pub(super) fn new(Settings { backend, own_client, anonymous, origins, metrics, stop }: Settings) -> Self {
+    pub(super) fn new(settings: Settings) -> Self {
+        let Settings { backend, own_client, anonymous, prober, datacenter, origins, metrics, stop } = settings;
         let origins = origins.iter().filter_map(|origin| origin.parse().ok()).collect();
         Self {
             gate: Gate { backend, origins, stop },
             anonymous,
+            prober,
+            datacenter,
             catalog: Catalog::new(),
             keys: KeyIndex::new(own_client),
             metrics,
@@ -69,7 +78,13 @@ impl Port {
     }
 
     /// Returns the caller of `request`, whose parameter `token` is `in_query`. Clients send an empty token for none.
-    pub(super) fn authenticate(&self, request: &Request, in_query: Option<&str>) -> Result<Arc<Caller>, Error> {
+    /// With `is_probe`, the route needs no token in Consul.
+    pub(super) fn authenticate(
+        &self,
+        request: &Request,
+        in_query: Option<&str>,
+        is_probe: bool,
+    ) -> Result<Arc<Caller>, Error> {
         let in_header = request.headers().get("x-consul-token").map(|value| String::from_utf8_lossy(value.as_bytes()));
         if let Some(token) = in_query.into_iter().chain(in_header.as_deref()).find(|token| !token.is_empty()) {
             return self.owner_of(token);
@@ -79,6 +94,10 @@ impl Port {
         if !has_password && let Some(token) = bearer_token(request)? {
             return self.owner_of(token);
         }
+        if let Some(prober) = self.prober.as_ref().filter(|_| is_probe) {
+            self.gate.check_is_local(request)?;
+            return Ok(Arc::clone(prober));
+        }
         let denied = |what: &str, hint: &str| Error::from(Problem::new(ProblemCode::NotAuthorised, what, hint));
         let caller = match &self.anonymous {
             Anonymous::Caller(caller) => Ok(Arc::clone(caller)),
@@ -87,12 +106,16 @@ impl Port {
                 Err(UnreadableToken { what, hint }) => Err(denied(&what, &hint)),
             },
             Anonymous::Refused => {
-                let hint = "send one from `quorate token create api`, or start the agent with --consul-token-file";
+                let hint = "send one from `quorate token create api`, or on loopback, start the agent with --consul-token-file";
                 return Err(denied("the request has no token", hint));
             }
         };
         self.gate.check_is_local(request)?;
         caller
+    }
+
+    pub(super) fn is_prober(&self, caller: &Arc<Caller>) -> bool {
+        self.prober.as_ref().is_some_and(|prober| Arc::ptr_eq(prober, caller))
     }
 
     fn owner_of(&self, token: &str) -> Result<Arc<Caller>, Error> {

@@ -3,27 +3,30 @@
 use super::agent::{self, Report};
 use super::call::{Call, Throttle};
 use super::discovery::{self, Query};
-use super::keys;
+use super::local_health::{self, Lookup};
 use super::port::{Port, Settings};
 use super::registration::{self, Change};
 use super::reply::{Error, Reply};
+use super::{keys, path};
 use crate::gateway::auth::STOP_GRACE;
 use crate::gateway::backend::Authenticated;
 use crate::gateway::body::{self, BodyRead, Limit};
-use crate::gateway::listener::{Listener, Tls, connection};
+use crate::gateway::listener::connection::{self, HeaderCase};
+use crate::gateway::listener::{Listener, Tls};
 use crate::gateway::problem::Problem;
 use crate::gateway::quota::UNCOUNTED_BYTES_MAX;
 use crate::gateway::{headers, query, reserved};
 use axum::Router;
 use axum::body::HttpBody;
 use axum::extract::Request;
-use axum::http::{Method, StatusCode, header};
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use quorate_client::client::TIMEOUT_DEFAULT;
 use quorate_protocol::kv::VALUE_BYTES_MAX;
 use quorate_protocol::limits::shown;
 use quorate_protocol::services::CheckState;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Clients look for the words "too large", or for those of the hint.
@@ -33,6 +36,7 @@ const BODY_LIMIT: Limit =
 #[derive(Clone, Copy)]
 enum Handler {
     Report(Report),
+    LocalHealth(Lookup),
     Query(Query),
     Change(Change),
     Keys,
@@ -44,6 +48,8 @@ const ROUTES: &[(&str, Handler)] = &[
     ("agent/members", Handler::Report(Report::Members)),
     ("agent/services", Handler::Report(Report::Services)),
     ("agent/checks", Handler::Report(Report::Checks)),
+    ("agent/health/service/id/", Handler::LocalHealth(Lookup::Id)),
+    ("agent/health/service/name/", Handler::LocalHealth(Lookup::Name)),
     ("agent/maintenance", Handler::Change(Change::NodeMaintenance)),
     ("agent/service/register", Handler::Change(Change::Register)),
     ("agent/service/deregister/", Handler::Change(Change::Deregister)),
@@ -78,7 +84,7 @@ pub async fn serve(listener: Listener, tls: Option<Tls>, settings: Settings) {
         let shared = (Arc::clone(&port), Throttle::default());
         let router = Router::new().fallback(move |request| respond(shared.0, shared.1, request));
         let router = headers::with_layers(router, port.gate.origins.clone(), &["x-consul-token", "x-consul-index"]);
-        connection::serve(socket, accepted, router).map(|()| drop(open))
+        connection::serve(socket, accepted, router, HeaderCase::Title).map(|()| drop(open))
     });
     tokio::select! {
         () = serving => {}
@@ -92,15 +98,11 @@ async fn respond(port: Arc<Port>, throttle: Throttle, request: Request) -> Respo
     let found = ROUTES
         .iter()
         .find(|(route, _)| path == route.trim_end_matches('/') || route.ends_with('/') && path.starts_with(route));
-    let response = match found {
+    let response = match (path::intercept(request.method(), path, request.uri().query()), found) {
         _ if request.uri().path() == "/" => "Quorate's Consul port\n".into_response(),
-        _ if path.contains("//") => {
-            // Clients that join a prefix and a key with a leading slash rely on this. Unlike 301, 308 repeats a write.
-            let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
-            Redirect::permanent(&format!("/v1/{}{query}", path.replace("//", "/"))).into_response()
-        }
-        Some(route) => serve_route(Arc::clone(&port), throttle, *route, request).await.into_response(),
-        None => unknown_route(path).into_response(),
+        (Some(response), _) => response,
+        (None, Some(route)) => serve_route(Arc::clone(&port), throttle, *route, request).await.into_response(),
+        (None, None) => unknown_route(path).into_response(),
     };
     port.metrics.count(found.map_or("other", |(route, _)| route.trim_end_matches('/')), response.status().as_u16());
     response
@@ -114,9 +116,13 @@ async fn serve_route(
 ) -> Reply {
     let mut params = query::Query::parse(request.uri().query().unwrap_or_default())?.into_values();
     let token = params.remove("token").unwrap_or_default();
-    let caller = port.authenticate(&request, token.first().map(String::as_str))?;
+    let is_probe = matches!(handler, Handler::Report(Report::Leader | Report::Peers | Report::Datacenters));
+    let caller = port.authenticate(&request, token.first().map(String::as_str), is_probe)?;
     let (head, body) = request.into_parts();
-    head.extensions.get::<Authenticated>().inspect(|connection| connection.set());
+    if !port.is_prober(&caller) {
+        head.extensions.get::<Authenticated>().inspect(|connection| connection.set());
+    }
+    add_header_parameters(&head.headers, &mut params);
     let name = head.uri.path().get("/v1/".len() + route.len()..).unwrap_or_default();
     let name = percent_encoding::percent_decode_str(name).decode_utf8();
     let name = name.map_err(|_| Error::bad_request("the path is not UTF-8"))?.into_owned();
@@ -135,6 +141,18 @@ async fn serve_route(
             _ => Error::unavailable(format!("the outcome is unknown: {why}")),
         }),
         () = stopped => Err(Error::unavailable("the outcome is unknown: this agent has stopped")),
+    }
+}
+
+/// Adds the parameters for which a client may send a header instead.
+fn add_header_parameters(headers: &HeaderMap, params: &mut BTreeMap<String, Vec<String>>) {
+    for (header, name) in [("x-consul-namespace", "ns"), ("x-consul-partition", "partition")] {
+        for value in headers.get_all(header) {
+            params.entry(name.into()).or_default().push(String::from_utf8_lossy(value.as_bytes()).into());
+        }
+    }
+    if headers.get(header::ACCEPT).is_some_and(|value| value.as_bytes().starts_with(b"text/plain")) {
+        params.insert("format".into(), vec!["text".into()]);
     }
 }
 
@@ -164,12 +182,13 @@ async fn dispatch(handler: Handler, method: &Method, call: &Call) -> Reply {
     }
     let allowed = match (handler, method) {
         (Handler::Report(report), &Method::GET) => return agent::serve(report, call).boxed().await,
+        (Handler::LocalHealth(lookup), &Method::GET) => return local_health::serve(lookup, call).boxed().await,
         (Handler::Query(query), &Method::GET) => return discovery::serve(query, call).boxed().await,
         (Handler::Change(change), &Method::PUT) => return registration::serve(change, call).boxed().await,
         (Handler::Keys, &Method::GET) => return keys::get(call).boxed().await,
         (Handler::Keys, &Method::PUT) => return keys::put(call).boxed().await,
         (Handler::Keys, &Method::DELETE) => return keys::delete(call).boxed().await,
-        (Handler::Report(_) | Handler::Query(_), _) => "GET",
+        (Handler::Report(_) | Handler::LocalHealth(_) | Handler::Query(_), _) => "GET",
         (Handler::Change(_), _) => "PUT",
         (Handler::Keys, _) => "GET,PUT,DELETE",
     };

@@ -38,10 +38,18 @@ const PLAIN_HTTP_PROBLEM: &str = concat!(
     "\n"
 );
 
+/// How the names of headers are written over HTTP/1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::gateway) enum HeaderCase {
+    Lower,
+    /// As Go writes them, such as `X-Consul-Index`.
+    Title,
+}
+
 /// Serves a connection until it is closed. Errors are ignored, because they affect only its client.
-pub(in crate::gateway) async fn serve(mut socket: Socket, accepted: Accepted, router: Router) {
+pub(in crate::gateway) async fn serve(mut socket: Socket, accepted: Accepted, router: Router, header_case: HeaderCase) {
     let unauthenticated_responses = Arc::new(Semaphore::new(UNAUTHENTICATED_RESPONSES_MAX));
-    let peer = Peer { router, accepted: &accepted, unauthenticated_responses };
+    let peer = Peer { router, header_case, accepted: &accepted, unauthenticated_responses };
     // The futures are boxed, so that a connection allocates only the state of the protocol that it has reached.
     match accepted.handshake(&mut socket).await {
         Handshake::Plain(socket) => Box::pin(peer.serve_http1(socket)).await,
@@ -65,6 +73,7 @@ pub(in crate::gateway) async fn serve(mut socket: Socket, accepted: Accepted, ro
 /// The client of one connection.
 struct Peer<'a> {
     router: Router,
+    header_case: HeaderCase,
     accepted: &'a Accepted,
     unauthenticated_responses: Arc<Semaphore>,
 }
@@ -75,6 +84,7 @@ impl Peer<'_> {
         let stream = TokioIo::new(ReportedReads(stream, activity.clone()));
         let service = service_fn(|request| self.respond(request, &activity));
         let connection = http1::Builder::new()
+            .title_case_headers(self.header_case == HeaderCase::Title)
             .header_read_timeout(None)
             .max_header_size(HEAD_BYTES_MAX as usize)
             .max_buf_size(PIECE_BYTES.max(HEAD_BYTES_MAX as usize))

@@ -97,5 +97,9 @@ impl Listener {
 
 /// Serves `router` until `stop` is true.
 pub async fn serve(listener: Listener, tls: Option<Tls>, router: axum::Router, stop: watch::Receiver<bool>) {
-    listener.run("API", tls, stop, |socket, accepted| connection::serve(socket, accepted, router.clone())).await;
+    listener
+        .run("API", tls, stop, |socket, accepted| {
+            connection::serve(socket, accepted, router.clone(), connection::HeaderCase::Lower)
+        })
+        .await;
 }

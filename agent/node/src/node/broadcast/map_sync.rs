@@ -4,7 +4,7 @@
 //! changes after the last one that it has.
 
 use super::disseminator::Disseminator;
-use super::service_list::has_restarted_since;
+use super::owners::has_restarted_since;
 use super::service_map::{Announcement, ServiceMap, TOMBSTONE_CHANGES};
 use crate::node::broadcast_message::{Changes, ProcessRun, SyncMessage};
 use crate::node::context::Context;
@@ -63,6 +63,21 @@ impl<T: Announcement> MapSync<T> {
     pub(super) fn own(&self, host: &Host) -> impl Iterator<Item = &T> {
         let all = self.maps.get(&host.me.get()).into_iter().flat_map(ServiceMap::offers);
         all.map(|it| &**it).filter(|it| !it.is_tombstone())
+    }
+
+    /// Returns this agent's own announcement with `key`, which may be a tombstone.
+    pub(super) fn own_entry(&self, host: &Host, key: &T::Key) -> Option<&T> {
+        self.maps.get(&host.me.get())?.get(key)
+    }
+
+    /// Returns whether the owner of a map has failed or returned since the last call.
+    pub(super) fn has_new_liveness(&mut self, host: &Host) -> bool {
+        let mut has_changed = false;
+        for (node, map) in &mut self.maps {
+            let is_alive = host.members.is_alive(*node);
+            has_changed |= std::mem::replace(&mut map.was_alive, is_alive) != is_alive;
+        }
+        has_changed
     }
 
     fn mark_changed(&mut self, node: u64) {

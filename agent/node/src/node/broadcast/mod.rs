@@ -9,7 +9,9 @@ mod leader_events;
 mod list_keys;
 mod map_sync;
 mod member_events;
+mod offers;
 mod origins;
+mod owners;
 mod peer_clocks;
 mod queries;
 mod reorder;
@@ -200,12 +202,23 @@ impl Broadcaster {
         self.fact_sync.facts()
     }
 
-    pub(crate) fn update_local_service(&mut self, host: &Host, offer: Offer) {
-        self.services.update_offer(host, offer);
+    /// Registers an instance that the I/O layer has reported in the released form.
+    pub(crate) fn register_offer(&mut self, host: &Host, cx: &mut Context, now: Now, offer: &Offer) {
+        if offer.is_legal() {
+            let sequence = self.services.directory.as_ref().map_or(0, |it| it.status.sequence) + 1;
+            self.register(host, cx, now, sequence, vec![Registration::from_offer(offer)]);
+        }
     }
 
-    pub(crate) fn register(&mut self, host: &Host, cx: &mut Context, sequence: u64, changed: Vec<Registration>) {
-        self.services.register(host, cx, sequence, changed);
+    pub(crate) fn register(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        sequence: u64,
+        changed: Vec<Registration>,
+    ) {
+        self.services.register(host, cx, now, sequence, changed);
     }
 
     /// Returns the number of this agent's own instances.

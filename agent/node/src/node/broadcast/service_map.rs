@@ -77,7 +77,7 @@ pub(super) struct ServiceMap<T: Announcement = Offer> {
     pub(super) run: ProcessRun,
     /// The sequence number of the last change to this map. Numbering restarts when the owning agent restarts.
     pub(super) version: u64,
-    /// Whether the owning agent was alive when its services were last listed. Tracked here because gossip emits no
+    /// Whether the owning agent was alive at the last check. Tracked here because gossip emits no
     /// event for a member that fails before its name is known.
     pub(super) was_alive: bool,
     /// The entries with their sequence numbers.
@@ -86,15 +86,13 @@ pub(super) struct ServiceMap<T: Announcement = Offer> {
     insertions: usize,
 }
 
-impl ServiceMap {
-    pub(super) fn get(&self, name: &str, address: &str) -> Option<&Offer> {
-        self.entries.get(&(name.to_owned(), address.to_owned())).map(|(_, offer)| &**offer)
-    }
-}
-
 impl<T: Announcement> ServiceMap<T> {
     pub(super) fn new(run: ProcessRun) -> Self {
         Self { run, ..Self::default() }
+    }
+
+    pub(super) fn get(&self, key: &T::Key) -> Option<&T> {
+        self.entries.get(key).map(|(_, entry)| &**entry)
     }
 
     /// Returns all entries, including tombstones.
@@ -183,7 +181,7 @@ mod tests {
                 send(&own, near.version, &mut near);
             }
         }
-        assert_eq!(near.get("web", ":0"), None, "the tombstone is dropped");
+        assert_eq!(near.get(&("web".into(), ":0".into())), None, "the tombstone is dropped");
         send(&near, 0, &mut far);
         for map in [&own, &near, &far] {
             assert_eq!(

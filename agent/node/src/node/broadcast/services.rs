@@ -1,19 +1,21 @@
 //! Replicates which services run on which agent, and decides when the lists of them are published.
 //!
-//! Each instance is announced as a [`Registration`], from which the directory is built. If released agents can represent
-//! it, it is also announced as an [`Offer`], from which events and the list for released clients are derived.
+//! Each instance is announced as a [`Registration`], from which the directory is built. All lists and events derive from
+//! the directory. An [`Offer`] is only the form in which agents below feature level 12 send and receive an instance.
 
 use super::directory::{DirectoryBuilder, Maps};
 use super::disseminator::Disseminator;
 use super::member_events::MemberEvents;
+use super::offers::OwnOffers;
 use super::service_list::ServiceList;
 use crate::node::broadcast_message::SyncMessage;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::listing::Completeness;
-use quorate_protocol::services::registration::{Registration, WHOLE_AGENT};
+use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT};
 use quorate_protocol::services::{Offer, Service};
 use quorate_raft::{Mono, Now};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The intervals between anti-entropy comparisons with a peer. The short interval applies after a change, because the
@@ -33,7 +35,8 @@ const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ServiceSync {
     maps: Maps,
     pub(super) list: ServiceList,
-    /// `None` until the I/O layer has reported this agent's own instances.
+    own_offers: OwnOffers,
+    /// `None` until the I/O layer has reported this agent's own instances, or a peer has announced one.
     pub(super) directory: Option<DirectoryBuilder>,
     first_list_deadline: Option<Mono>,
     /// When the versions that are still awaited after the start are requested again.
@@ -52,7 +55,7 @@ pub(super) struct ServiceSync {
 }
 
 impl ServiceSync {
-    /// Returns the instances that released programs can represent.
+    /// Returns the instances as events show them.
     pub(super) fn listed(&self) -> &[Service] {
         self.list.services().unwrap_or_default()
     }
@@ -63,51 +66,57 @@ impl ServiceSync {
 
     /// Marks the lists as outdated, because a change of members or names may affect where services are.
     pub(super) fn members_changed(&mut self) {
-        self.is_changed |= !self.maps.offers.maps.is_empty();
+        self.is_changed |= !self.maps.is_empty();
         self.directory.iter_mut().for_each(DirectoryBuilder::members_changed);
     }
 
-    /// Updates one of this agent's instances for released agents.
-    pub(super) fn update_offer(&mut self, host: &Host, offer: Offer) {
-        if !self.is_withdrawn && offer.is_legal() {
-            self.maps.offers.update_local(host, offer);
-            self.note_changes();
-        }
-    }
-
     /// Updates this agent's instances. The first call has all of them.
-    pub(super) fn register(&mut self, host: &Host, cx: &mut Context, sequence: u64, changed: Vec<Registration>) {
-        if self.directory.is_none() {
+    pub(super) fn register(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        sequence: u64,
+        mut changed: Vec<Registration>,
+    ) {
+        let directory = self.directory.get_or_insert_default();
+        directory.status.sequence = sequence;
+        if !std::mem::replace(&mut directory.has_own_instances, true) {
             host.peers.up().for_each(|peer| self.maps.registrations.request_versions(host, cx, peer.node));
         }
-        self.directory.get_or_insert_default().status.sequence = sequence;
-        for registration in changed.into_iter().filter(|it| !self.is_withdrawn && it.is_legal()) {
-            self.maps.registrations.update_local(host, registration);
-        }
+        changed.retain(|it| !self.is_withdrawn && it.is_legal());
+        self.own_offers.register(host, &mut self.maps, changed, now.wall.0);
         self.note_changes();
     }
 
     /// Permanently withdraws all of this agent's services.
     pub(super) fn withdraw_all(&mut self, host: &Host, now: Now) {
-        for Offer { name, address, .. } in Vec::from_iter(self.maps.offers.own(host).cloned()) {
-            let reason = format!("agent {} has stopped", host.options.name);
-            self.update_offer(host, Offer { name, address, since: now.wall.0, reason, ..Offer::default() });
-        }
-        for tombstone in Vec::from_iter(self.maps.registrations.own(host).map(|it| Registration::tombstone(it.id()))) {
-            self.maps.registrations.update_local(host, tombstone);
-        }
+        let tombstone = |it: &Registration| {
+            let Description { id, name, address, .. } = it.description.clone();
+            let description = Description { id, name, address, ..Description::default() };
+            Registration {
+                description,
+                reason: format!("agent {} has stopped", host.options.name),
+                ..Registration::default()
+            }
+        };
+        let tombstones = self.maps.registrations.own(host).map(tombstone).collect();
+        self.own_offers.register(host, &mut self.maps, tombstones, now.wall.0);
         self.note_changes();
         self.is_withdrawn = true;
     }
 
     /// Marks the lists as outdated that depend on the maps which have changed.
     fn note_changes(&mut self) {
-        let offered = std::mem::take(&mut self.maps.offers.changed);
-        let registered = std::mem::take(&mut self.maps.registrations.changed);
-        self.is_changed |= !offered.is_empty();
-        self.compares_soon |= !registered.is_empty();
-        if let Some(directory) = &mut self.directory {
-            directory.outdated.extend(offered.union(&registered));
+        let mut changed = std::mem::take(&mut self.maps.offers.changed);
+        // A tombstone that arrives as an offer may be the only one that says that its agent has stopped.
+        self.is_changed |= !changed.is_empty();
+        self.compares_soon |= !self.maps.registrations.changed.is_empty();
+        changed.append(&mut self.maps.registrations.changed);
+        if !changed.is_empty() {
+            let directory = self.directory.get_or_insert_default();
+            self.is_changed |= directory.published.agents.is_empty();
+            directory.outdated.append(&mut changed);
         }
     }
 
@@ -157,12 +166,12 @@ impl ServiceSync {
             return self.list.services().is_some();
         }
         let deadline = *self.first_list_deadline.get_or_insert(now.after(FIRST_LIST_TIMEOUT));
-        let knows_owners = self.maps.offers.maps.keys().all(|node| host.members.member(*node).is_some());
+        let knows_owners = self.maps.owners().all(|node| host.members.member(node).is_some());
         now >= deadline || knows_owners && self.awaited_agents(host, cx).next().is_none()
     }
 
     fn is_synchronizing(&self) -> bool {
-        self.directory.as_ref().is_some_and(|directory| !directory.status.is_synchronized)
+        self.directory.as_ref().is_some_and(|it| it.has_own_instances && !it.status.is_synchronized)
     }
 
     fn awaited_agents(&self, host: &Host, cx: &Context) -> impl Iterator<Item = u64> {
@@ -172,7 +181,8 @@ impl ServiceSync {
     /// Returns whether the list, or else the first one to be published, has the services that peers have announced for
     /// the members in gossip.
     pub(super) fn has_services_of_peers(&self, host: &Host, cx: &Context) -> bool {
-        let is_outdated = self.is_changed && self.list.services().is_some();
+        let is_pending = self.directory.as_ref().is_some_and(|it| it.has_new_instances || !it.outdated.is_empty());
+        let is_outdated = (self.is_changed || is_pending) && self.list.services().is_some();
         !is_outdated && self.awaited_agents(host, cx).all(|node| host.members.state_of(node).is_none())
     }
 
@@ -208,30 +218,35 @@ impl ServiceSync {
         members: &MemberEvents,
         now: Now,
     ) {
-        let Maps { offers, registrations } = &self.maps;
         if std::mem::replace(&mut self.members_version, host.members.version()) != host.members.version() {
-            self.is_changed |= offers.maps.iter().any(|(node, map)| host.members.is_alive(*node) != map.was_alive);
+            self.is_changed |= self.maps.offers.has_new_liveness(host) | self.maps.registrations.has_new_liveness(host);
             self.directory.iter_mut().for_each(DirectoryBuilder::members_changed);
         }
-        let has_services = offers.maps.contains_key(&host.me.get()) || registrations.maps.contains_key(&host.me.get());
-        if has_services && self.list.update_own_address(host, cx) {
+        if self.maps.has_announced(host.me.get()) && self.list.update_own_address(host, cx) {
             self.members_changed();
         }
         self.tick_startup(host, cx, now.mono);
         let is_due = now.mono >= self.list_at && self.may_list(host, cx, disseminator, now.mono);
-        let must_list = is_due && (std::mem::take(&mut self.is_changed) || self.list.services().is_none());
+        self.is_changed |= self.directory.as_ref().is_some_and(|it| it.has_new_instances);
+        let mut must_list = is_due && (self.is_changed || self.list.services().is_none());
         // The directory is published first, so that it has what an event reports.
         if let Some(directory) = &mut self.directory {
             directory.tick(host, cx, now, must_list);
             directory.publish(host, cx, &self.maps);
+            self.is_changed |= std::mem::take(&mut directory.has_new_instances);
+            must_list |= is_due && self.is_changed;
         }
         if must_list {
-            let maps = &mut self.maps.offers.maps;
+            self.is_changed = false;
             if host.members.is_sparse() {
-                self.list_at = now.mono.after(LIST_INTERVAL_PER_AGENT * maps.len() as u32);
+                let owners = self.maps.offers.maps.len().max(self.maps.registrations.maps.len());
+                self.list_at = now.mono.after(LIST_INTERVAL_PER_AGENT * owners as u32);
             }
-            maps.iter_mut().for_each(|(node, map)| map.was_alive = host.members.is_alive(*node));
-            self.compares_soon |= self.list.update(host, cx, maps, members);
+            let directory = self.directory.as_ref().map(|it| Arc::clone(&it.published)).unwrap_or_default();
+            self.compares_soon |= self.list.update(host, cx, &directory, &self.maps, members);
+        }
+        if let Some(directory) = self.directory.as_mut().filter(|_| is_due && !self.is_changed) {
+            directory.status.reported_sequence = directory.status.sequence;
         }
         self.compare(host, cx, disseminator, now.mono);
     }
@@ -240,7 +255,7 @@ impl ServiceSync {
         if std::mem::take(&mut self.compares_soon) {
             (self.changed_at, self.compare_at) = (now, self.compare_at.min(now.after(COMPARE_SOON)));
         }
-        if self.maps.offers.maps.is_empty() && self.maps.registrations.maps.is_empty() || now < self.compare_at {
+        if self.maps.is_empty() || now < self.compare_at {
             return;
         }
         let changed_recently = now.since(self.changed_at) < COMPARE_IDLE;

@@ -10,6 +10,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The name under which probes without a token share a quota. No credential can have it.
+const PROBER_NAME: &str = "(no token)";
+
+/// The agent's settings for the port.
+#[derive(Debug)]
+pub(super) struct Options {
+    pub(super) token_file: Option<PathBuf>,
+    pub(super) datacenter: String,
+}
+
 fn read_default_token(file: &Path) -> Result<String, ConfigError> {
     token::read_file(file, "--consul-token-file")
 }
@@ -25,9 +35,10 @@ pub(super) fn settings(
     backend: Arc<AgentBackend>,
     identity: &Identity,
     origins: &[String],
-    token_file: Option<PathBuf>,
+    options: &Options,
+    is_loopback: bool,
 ) -> io::Result<Settings> {
-    let anonymous = match token_file {
+    let anonymous = match options.token_file.clone().filter(|_| is_loopback) {
         Some(file) => Anonymous::DefaultToken(Box::new(move || {
             read_default_token(&file).map_err(|error| UnreadableToken { what: error.message, hint: error.next })
         })),
@@ -38,9 +49,13 @@ pub(super) fn settings(
         }
         None => Anonymous::Refused,
     };
+    let own_client = backend.client(identity.principal().clone(), None).map_err(io::Error::other)?;
+    let prober = || Caller::new(PROBER_NAME.into(), Role::Read, own_client.clone(), backend.quotas.of(PROBER_NAME));
     Ok(Settings {
-        own_client: backend.client(identity.principal().clone(), None).map_err(io::Error::other)?,
+        prober: is_loopback.then(|| Arc::new(prober())),
+        own_client,
         anonymous,
+        datacenter: options.datacenter.clone(),
         origins: origins.to_vec(),
         metrics: Arc::clone(backend.context.consul.get_or_init(Arc::default)),
         stop: backend.context.stop.clone(),

@@ -52,7 +52,7 @@ pub(super) struct ApiPorts {
     /// The certificate of `--api-certs`. Without it, ports that use TLS get one from the cluster's own authority.
     files: Option<CertificateFiles>,
     kafka_advertise: Option<String>,
-    consul_token_file: Option<std::path::PathBuf>,
+    consul: consul::Options,
     #[cfg(feature = "kafka")]
     kafka_topics: Option<quorate_protocol::kafka_settings::KafkaTopics>,
 }
@@ -146,7 +146,10 @@ impl ApiPorts {
             origins,
             files: files.clone(),
             kafka_advertise: extras.kafka_advertise.clone(),
-            consul_token_file: extras.consul_token_file.clone(),
+            consul: consul::Options {
+                token_file: extras.consul_token_file.clone(),
+                datacenter: extras.datacenter_name()?,
+            },
             #[cfg(feature = "kafka")]
             kafka_topics: extras.kafka_topics,
         }))
@@ -229,8 +232,8 @@ impl ApiPorts {
         match port.about.kind {
             PortKind::Consul => {
                 log::info!(%addr, "the Consul port is served at {scheme}://{addr}");
-                let token_file = self.consul_token_file.clone().filter(|_| addr.ip().to_canonical().is_loopback());
-                let settings = consul::settings(backend, agent.identity, &self.origins, token_file)?;
+                let is_loopback = addr.ip().to_canonical().is_loopback();
+                let settings = consul::settings(backend, agent.identity, &self.origins, &self.consul, is_loopback)?;
                 Ok(tokio::spawn(quorate_gateway::gateway::consul::serve(port.listener, tls, settings)))
             }
             PortKind::Api => {

@@ -1,7 +1,7 @@
 //! Sends the request of an HTTP or HTTPS health check.
 
 use super::tls;
-use crate::config::checks::{HealthCheck, parse_url};
+use crate::config::checks::{Check, HealthCheck, parse_url};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::StatusCode;
@@ -46,7 +46,17 @@ impl Request<'_> {
         self.check.definition.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
+    /// Returns the host and the port of a Consul client's check, as its URL has them.
+    fn consul_authority(&self) -> Option<&str> {
+        let definition = Some(&self.check.definition).filter(|it| it.consul_rules)?;
+        let (_, rest) = definition.http.as_deref()?.split_once("://")?;
+        rest.split(['/', '?']).next().filter(|authority| !authority.is_empty() && !authority.starts_with(':'))
+    }
+
     fn host(&self) -> String {
+        if let Some(authority) = self.consul_authority() {
+            return self.header(HOST.as_str()).map_or(authority, String::as_str).into();
+        }
         let address = &self.check.address;
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         match (self.header(HOST.as_str()), &self.check.definition.server_name) {
@@ -60,7 +70,7 @@ impl Request<'_> {
     /// Returns the name that the server's certificate must have.
     fn server_name(&self) -> String {
         self.check.definition.server_name.clone().unwrap_or_else(|| {
-            let host = self.host();
+            let host = self.consul_authority().map_or_else(|| self.host(), Into::into);
             let bracketed = host.strip_prefix('[').and_then(|rest| rest.split(']').next());
             bracketed.or(host.split(':').next()).unwrap_or_default().to_owned()
         })
@@ -86,15 +96,24 @@ impl Request<'_> {
 
     /// Returns the check that requests `location`. Another server gets no headers, because they may contain secrets.
     fn redirected(&self, status: StatusCode, location: &str) -> Option<HealthCheck> {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let from = Url::parse(&format!("{scheme}://{}{}", self.host(), self.path)).ok()?;
+        let scheme = if matches!(self.check.check, Check::Https(_)) { "https" } else { "http" };
+        let authority = self.consul_authority().map_or_else(|| self.host(), Into::into);
+        let from = Url::parse(&format!("{scheme}://{authority}{}", self.path)).ok()?;
         let to = from.join(location).ok()?;
         let (address, check) = parse_url(to.as_str()).ok()?;
         let mut next = HealthCheck { check, ..self.check.clone() };
         if to.origin() != from.origin() {
             next.address = address;
-            next.definition.headers.clear();
-            next.definition.server_name = None;
+            next.definition.http = Some(to.as_str().into());
+            // Consul also trusts the other ports of a host. A secret that was sent over TLS is never sent without it.
+            let is_downgrade = from.scheme() == "https" && to.scheme() == "http";
+            if !next.definition.consul_rules || to.host() != from.host() || is_downgrade {
+                next.definition.headers.clear();
+                next.definition.server_name = None;
+            }
+        }
+        if next.definition.consul_rules && Url::parse(location).is_ok() {
+            next.definition.headers.retain(|name, _| !name.eq_ignore_ascii_case(HOST.as_str()));
         }
         if status < StatusCode::TEMPORARY_REDIRECT && next.method() != "HEAD" {
             next.definition.method = None;
@@ -160,5 +179,50 @@ async fn exchange(
     match timeout_at(deadline, conversation).await {
         Ok(Err(reason)) => Some(Err(reason.into())),
         _ => verdict,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::services::CheckDefinition;
+
+    fn consul_check(url: &str, host: Option<&str>) -> HealthCheck {
+        let mut definition = CheckDefinition::http(url).id("a").header("X-Secret", "1");
+        definition.headers.extend(host.map(|host| ("Host".into(), host.into())));
+        definition.consul_rules = true;
+        definition.try_into().unwrap()
+    }
+
+    fn request(check: &HealthCheck) -> Request<'_> {
+        Request { check, path: "/", tls: None }
+    }
+
+    #[test]
+    fn check_of_a_consul_client_sends_the_host_of_its_url() {
+        for (url, host) in
+            [("http://a/", "a"), ("https://a?b", "a"), ("http://a:80/", "a:80"), ("http://[::1]:81", "[::1]:81")]
+        {
+            assert_eq!(request(&consul_check(url, None)).host(), host);
+        }
+        let check = consul_check("https://a:81/", Some("b"));
+        assert_eq!((request(&check).host(), request(&check).server_name()), ("b".into(), "a".into()));
+    }
+
+    #[test]
+    fn headers_of_a_consul_client_survive_a_redirect_only_on_the_same_host_and_never_lose_tls() {
+        for (url, location, address, host, has_secret) in [
+            ("http://a/", "/next", "a:80", "named", true),
+            ("http://a/", "http://a:81/", "a:81", "a:81", true),
+            ("http://a/", "https://a/", "a:443", "a", true),
+            ("http://a/", "http://b/", "b:80", "b", false),
+            ("http://a/", "//b/", "b:80", "b", false),
+            ("https://a/", "http://a/", "a:80", "a", false),
+        ] {
+            let check = consul_check(url, Some("named"));
+            let next = request(&check).redirected(StatusCode::FOUND, location).unwrap();
+            let found = (next.address.as_str(), request(&next).host(), request(&next).header("x-secret").is_some());
+            assert_eq!(found, (address, host.into(), has_secret), "{url} to {location}");
+        }
     }
 }

@@ -129,7 +129,7 @@ impl Registry {
         let mut checks = Vec::new();
         for check in service.health_checks() {
             let key = CheckKey { check: check.id().into(), instance: id.clone() };
-            self.running.start(&key, check, &subject(&description), start);
+            self.running.start(&key, check, &description.name, &subject(&description), start);
             checks.push(key);
         }
         let before = self.entries.remove(&id).into_iter().flat_map(|entry| entry.checks);

@@ -1,16 +1,23 @@
 //! A client's request to change services, as the registry gets and answers it.
 
 use quorate_protocol::api::Failure;
-use quorate_protocol::services::{Offer, ServiceRequest};
+use quorate_protocol::services::ServiceRequest;
 use std::collections::BTreeSet;
 
 /// Fails unless the caller may change the service with the given name, which may be `WHOLE_AGENT`.
 pub(in crate::server) type NameGuard = Box<dyn Fn(&str) -> Result<(), Failure> + Send + Sync>;
 
+/// A caller that is not an admin.
+pub(in crate::server) struct Restricted {
+    pub(in crate::server) guard: NameGuard,
+    /// The name of its team, or an empty string if that must not be stored yet.
+    pub(in crate::server) team: String,
+}
+
 pub(in crate::server) struct ChangeRequest {
     pub(in crate::server) request: ServiceRequest,
     /// `None` for an admin.
-    pub(in crate::server) guard: Option<NameGuard>,
+    pub(in crate::server) guard: Option<Restricted>,
     /// Whether the cluster is known to have feature level 12.
     pub(in crate::server) accepts_details: bool,
 }
@@ -18,8 +25,6 @@ pub(in crate::server) struct ChangeRequest {
 /// The instances that a request has affected.
 pub(in crate::server) struct Affected {
     pub(in crate::server) ids: BTreeSet<String>,
-    /// Those that released clients see.
-    pub(in crate::server) offers: Vec<Offer>,
     /// A directory with at least this `sequence` has the change.
     pub(in crate::server) sequence: u64,
 }

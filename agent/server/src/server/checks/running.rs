@@ -1,6 +1,6 @@
 //! The checks that run: their tasks, their states, and the timers of TTLs and of `remove_after`.
 
-use super::budget::Budget;
+use super::budget::{Budget, Owner};
 use super::monitor::{Monitor, Shared};
 use super::tls::TrustCache;
 use crate::config::checks::{Check, HealthCheck};
@@ -56,7 +56,7 @@ struct Running {
     output: String,
     /// When a TTL check fails unless it is renewed.
     expires: Option<Instant>,
-    /// Since when the check has been starting or failing.
+    /// Since when the check has been starting or failing. It is in the future while a forgotten renewal may be valid.
     unhealthy_since: Option<Instant>,
     /// The id of the check's task, and a sender that cancels the task when dropped.
     task: Option<(u64, watch::Sender<bool>)>,
@@ -77,7 +77,8 @@ impl Running {
         self.state = state;
         self.output = truncated(output, OUTPUT_BYTES_MAX).into();
         let is_unhealthy = state > CheckState::Warning;
-        self.unhealthy_since = is_unhealthy.then(|| self.unhealthy_since.unwrap_or_else(Instant::now));
+        let now = Instant::now();
+        self.unhealthy_since = is_unhealthy.then(|| self.unhealthy_since.map_or(now, |since| since.min(now)));
     }
 }
 
@@ -85,6 +86,7 @@ pub(super) struct RunningChecks {
     checks: BTreeMap<CheckKey, Running>,
     deadlines: BTreeSet<(Instant, CheckKey)>,
     pub(super) shared: Arc<Shared>,
+    budget: Budget,
     tasks: JoinSet<()>,
     next_task: u64,
     reporter: mpsc::UnboundedSender<Report>,
@@ -95,7 +97,7 @@ impl RunningChecks {
     pub(super) fn new() -> Self {
         let (reporter, reports) = mpsc::unbounded_channel();
         let shared = Shared {
-            budget: Budget::from_file_limit(),
+            delay_logged_at: Default::default(),
             trust: TrustCache::default(),
             address: watch::Sender::new(None),
         };
@@ -103,6 +105,7 @@ impl RunningChecks {
             checks: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             shared: Arc::new(shared),
+            budget: Budget::from_file_limit(),
             tasks: JoinSet::new(),
             next_task: 0,
             reporter,
@@ -110,14 +113,19 @@ impl RunningChecks {
         }
     }
 
-    /// Starts a check of `subject`, or updates it while keeping its state.
-    pub(super) fn start(&mut self, key: &CheckKey, check: HealthCheck, subject: &str, start: Start) {
+    /// Starts a check of `subject`, which belongs to the service `name`, or updates it while keeping its state.
+    pub(super) fn start(&mut self, key: &CheckKey, check: HealthCheck, name: &str, subject: &str, start: Start) {
         if self.checks.get(key).is_some_and(|running| running.check == check) {
             return;
         }
         let mut running = self.take(key).unwrap_or_else(|| {
             let state = check.definition.initial.filter(|_| !start.is_restored).unwrap_or_default();
-            let unhealthy_since = (state > CheckState::Warning).then(Instant::now);
+            // A crash forgets the last renewal, which may be valid for up to a whole TTL.
+            let grace = match check.check {
+                Check::Ttl(ttl) if start.is_restored => ttl.min(DURATION_MAX),
+                _ => Duration::ZERO,
+            };
+            let unhealthy_since = (state > CheckState::Warning).then(|| Instant::now() + grace);
             Running {
                 check: check.clone(),
                 state,
@@ -134,17 +142,27 @@ impl RunningChecks {
         }
         running.check = check;
         running.expires = running.ttl().map(|ttl| Instant::now() + ttl);
-        running.task = running.ttl().is_none().then(|| self.spawn(key.clone(), &running, subject, start.phase));
+        running.task = running.ttl().is_none().then(|| self.spawn(key.clone(), &running, name, subject, start.phase));
         self.insert(key, running);
     }
 
-    fn spawn(&mut self, key: CheckKey, running: &Running, subject: &str, phase: f64) -> (u64, watch::Sender<bool>) {
+    fn spawn(
+        &mut self,
+        key: CheckKey,
+        running: &Running,
+        name: &str,
+        subject: &str,
+        phase: f64,
+    ) -> (u64, watch::Sender<bool>) {
+        let CheckDefinition { local_only, owner, .. } = &running.check.definition;
+        let owner = if *local_only { Owner::Team(owner.clone()) } else { Owner::Service(name.into()) };
         let monitor = Monitor {
             check: running.check.clone(),
             subject: subject.into(),
             state: running.state,
             first_interval: running.check.every.min(DURATION_MAX).mul_f64(phase),
             shared: Arc::clone(&self.shared),
+            share: self.budget.share_of(owner),
             run_lock: Arc::clone(&running.run_lock),
         };
         self.next_task += 1;

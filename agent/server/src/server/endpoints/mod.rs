@@ -22,6 +22,7 @@ pub(super) struct EndpointSockets {
     http: Option<TcpListener>,
     dns: Option<(UdpSocket, TcpListener)>,
     dns_domain: Option<String>,
+    datacenter: String,
 }
 
 impl EndpointSockets {
@@ -34,7 +35,7 @@ impl EndpointSockets {
         if dns_domain.is_some() && dns.is_none() {
             log::warn!("--dns-domain has no effect without --dns");
         }
-        Ok(Self { http, dns, dns_domain })
+        Ok(Self { http, dns, dns_domain, datacenter: extras.datacenter_name()? })
     }
 
     pub(super) fn http(&self) -> Option<SocketAddr> {
@@ -61,7 +62,7 @@ impl EndpointSockets {
                     tokio::spawn(http::serve(listener, context.clone()));
                 }
                 if let Some(sockets) = self.dns {
-                    tokio::spawn(dns::serve(sockets, context.clone(), self.dns_domain));
+                    tokio::spawn(dns::serve(sockets, context.clone(), self.dns_domain, self.datacenter));
                 }
                 stopped(&mut stop).await;
             });

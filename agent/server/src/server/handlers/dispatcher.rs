@@ -167,7 +167,7 @@ impl Dispatcher {
         let previous = std::mem::replace(&mut self.handlers, handlers.iter().cloned().map(Arc::new).collect());
         self.dropped.retain(|command, _| handlers.iter().any(|handler| handler.command == *command));
         let is_new = |new: &Handler| !previous.iter().any(|old| old.command == new.command && old.on == new.on);
-        for call in [self.coalescer.members.current(), self.coalescer.services.current()].into_iter().flatten() {
+        for call in self.coalescer.members.current().into_iter().chain(self.coalescer.services.current()) {
             self.report(call, is_new);
         }
     }

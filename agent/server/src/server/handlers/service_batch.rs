@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of failed service instances that are remembered. Beyond this limit, all of them are forgotten, so a
 /// failure may be reported twice.
 const FAILED_MAX: usize = 65_536;
+/// The limit on the names in one call, which keeps `QUORATE_SERVICE_NAMES=...` below 64 KiB. Linux refuses to run a command
+/// with a variable of twice that size.
+const NAMES_BYTES_MAX: usize = (64 << 10) - 32;
 
 /// Identifies a service instance by name, agent and address.
 pub(super) type Instance = (String, String, String);
@@ -38,9 +41,9 @@ impl ServiceBatch {
         self.healthy.contains_key(service)
     }
 
-    /// Returns a call that reports every healthy instance as back, if there is any.
-    pub(super) fn current(&self) -> Option<HandlerCall> {
-        call(ServiceChange::Back, self.healthy.values().cloned().collect())
+    /// Returns the calls that report every healthy instance as back.
+    pub(super) fn current(&self) -> Vec<HandlerCall> {
+        calls(ServiceChange::Back, self.healthy.values().cloned().collect())
     }
 
     /// Ends the batch and returns its calls. Failures come first, so that they do not delete a successor's entry.
@@ -68,10 +71,46 @@ impl ServiceBatch {
             }
         }
         back.extend(services_to_restore(&failed, &back, self.healthy.values()));
-        [call(ServiceChange::Failed, failed), call(ServiceChange::Back, back)].into_iter().flatten().collect()
+        [calls(ServiceChange::Failed, failed), calls(ServiceChange::Back, back)].into_iter().flatten().collect()
     }
 }
 
-fn call(change: ServiceChange, services: Vec<Service>) -> Option<HandlerCall> {
-    (!services.is_empty()).then_some(HandlerCall::Services { change, services })
+/// Divides `services` among as few calls as their names allow.
+fn calls(change: ServiceChange, services: Vec<Service>) -> Vec<HandlerCall> {
+    let (mut parts, mut bytes) = (Vec::<Vec<Service>>::new(), 0);
+    for service in services {
+        // The instances of one service mostly follow each other, and the variable has their name once.
+        let is_repeated = parts.last().and_then(|part| part.last()).is_some_and(|last| last.name == service.name);
+        bytes += if is_repeated { 0 } else { service.name.len() + 1 };
+        match parts.last_mut() {
+            Some(part) if bytes <= NAMES_BYTES_MAX => part.push(service),
+            _ => {
+                bytes = service.name.len() + 1;
+                parts.push(vec![service]);
+            }
+        }
+    }
+    parts.into_iter().map(|services| HandlerCall::Services { change, services }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::call::LocalAgent;
+    use super::*;
+    use quorate_protocol::fields;
+
+    #[test]
+    fn call_is_split_before_a_variable_exceeds_64_kib() {
+        let mut batch = ServiceBatch::default();
+        for number in 0..1_000 {
+            let (name, address) = (format!("{number:0255}"), format!("h:{number}"));
+            batch.push(ServiceChange::Back, fields::Service { name, address, ..Default::default() }.build());
+        }
+        for calls in [batch.flush(), batch.current()] {
+            let variables = calls.iter().flat_map(|call| call.variables(&LocalAgent::default()));
+            let names = Vec::from_iter(variables.filter(|(name, _)| name == "QUORATE_SERVICE_NAMES"));
+            assert!(names.iter().all(|(name, value)| name.len() + value.len() + 2 <= 64 << 10));
+            assert_eq!((names.len(), names.iter().map(|(_, value)| value.split(',').count()).sum()), (4, 1_000));
+        }
+    }
 }

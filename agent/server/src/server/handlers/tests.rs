@@ -178,11 +178,21 @@ async fn handler_interrupted_by_shutdown_leaves_event_unhandled_even_with_exit_c
 #[tokio::test]
 async fn oversized_environment_variable_is_omitted() {
     let dir = tempfile::tempdir().unwrap();
-    let command = "echo $(wc -l) ${QUORATE_SERVICE_NAMES-unset} >> runs";
+    let command = "echo $QUORATE_EVENT ${QUORATE_USER_EVENT-unset} >> runs";
+    let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "user", command)]);
+    fixture.dispatch.handle_event(Event::User(user(&"n".repeat(128 << 10), "")));
+    fixture.dispatch.leave().await;
+    assert_eq!(fixture.runs(1).await, ["user unset"]);
+}
+
+#[tokio::test]
+async fn handler_gets_all_names_of_many_services_in_several_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = "echo $(wc -l) $(echo $QUORATE_SERVICE_NAMES | tr , ' ' | wc -w) >> runs";
     let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "service-back", command)]);
     (0..2100).for_each(|n| fixture.dispatch.handle_event(service_back(&format!("s{n:062}"))));
     fixture.dispatch.leave().await;
-    assert_eq!(fixture.runs(1).await, ["2100 unset"]);
+    assert_eq!(fixture.runs(3).await, ["1023 1023", "1023 1023", "54 54"]);
 }
 
 #[tokio::test]

@@ -3,20 +3,23 @@
 use super::context::{Context, stopped};
 use super::sink::{Closed, ResponseSink, finish_stream};
 use quorate_protocol::events::Notification;
-use quorate_protocol::services::{Offer, Service, own_port};
+use quorate_protocol::services::{Service, check_name};
 use quorate_protocol::wire::rpc::Response;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum number of services per response frame.
 const SERVICES_PER_FRAME: usize = 1024;
-/// After a client changes a service, how long the response is delayed until the service list shows that change. An
-/// agent that starts alone has no service list for the first 3 s.
-pub(super) const LIST_UPDATE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// Returns the instances of the service `name`, or all. The list is sorted by name.
 fn named<'a>(all: &'a [Service], name: Option<&str>) -> &'a [Service] {
     let Some(name) = name else { return all };
     &all[all.partition_point(|it| *it.name < *name)..all.partition_point(|it| *it.name <= *name)]
+}
+
+/// Iterates over the services whose names such a client accepts.
+fn accepted<'a>(services: impl IntoIterator<Item = &'a Service>) -> impl Iterator<Item = &'a Service> {
+    services.into_iter().filter(|it| check_name(&it.name).is_ok())
 }
 
 /// Sends the list to one client, and with `follow` each later version. A slow client holds no copy of it.
@@ -31,7 +34,8 @@ pub(super) async fn serve(
     let mut last: Option<Arc<[Service]>> = None;
     loop {
         let differs = |all: &Option<Arc<[Service]>>| {
-            all.as_ref().map(|all| named(all, name)) != last.as_ref().map(|last| named(last, name))
+            let (Some(all), Some(last)) = (all, &last) else { return all.is_some() != last.is_some() };
+            !accepted(named(all, name)).eq(accepted(named(last, name)))
         };
         last = tokio::select! {
             next = context.services.wait_for(differs) => next.ok().and_then(|all| all.clone()),
@@ -50,40 +54,22 @@ pub(super) async fn serve(
     finish_stream(&mut send).await;
 }
 
-/// Waits briefly until the list reflects `offers`, and so their events were emitted. Returns their instances.
-pub(super) async fn await_listed(offers: &[Offer], context: &mut Context) -> Vec<Service> {
-    let agent = Arc::clone(&context.name);
-    let find_listed = |all: &[Service], offer: &Offer| {
-        let port = own_port(&offer.address).map(|port| format!(":{port}"));
-        let is_at =
-            |candidate: &str| port.as_ref().map_or(candidate == offer.address, |port| candidate.ends_with(port));
-        named(all, Some(&offer.name))
-            .iter()
-            .find(|candidate| *candidate.agent == *agent && is_at(&candidate.address))
-            .cloned()
-    };
-    let is_reflected = |all: &[Service], offer: &Offer| match find_listed(all, offer) {
-        Some(candidate) => {
-            candidate.tags == offer.tags
-                && (candidate.since > offer.since
-                    || (Some(candidate.state), &candidate.reason) == (offer.state, &offer.reason))
-        }
-        None => offer.state.is_none(),
-    };
-    let reflected = context
-        .services
-        .wait_for(|all| all.as_ref().is_some_and(|all| offers.iter().all(|offer| is_reflected(all, offer))));
-    let _ = tokio::time::timeout(LIST_UPDATE_TIMEOUT, reflected).await.map(drop);
+/// Returns the entries of the list that show the `affected` instances.
+pub(super) fn listed(affected: &[Service], context: &Context) -> Vec<Service> {
+    let keys = BTreeSet::from_iter(affected.iter().map(|it| (&it.name, &it.agent, &it.address)));
     let all = context.services.borrow().clone().unwrap_or_default();
-    offers.iter().filter_map(|offer| find_listed(&all, offer)).collect()
+    all.iter().filter(|it| keys.contains(&(&it.name, &it.agent, &it.address))).cloned().collect()
 }
 
+/// Sends those of `services` whose names such a client accepts.
 pub(super) async fn send_list(id: u64, services: &[Service], send: &mut impl ResponseSink) -> Result<(), Closed> {
-    let frames = services.len().div_ceil(SERVICES_PER_FRAME).max(1);
-    let mut parts = services.chunks(SERVICES_PER_FRAME);
-    for number in 1..=frames {
-        let services = parts.next().map(<[Service]>::to_vec).unwrap_or_default();
-        send.send(id, Response::Told(Notification::Services { services, is_last: number == frames })).await?;
+    let mut remaining = services.iter();
+    loop {
+        let services = accepted(remaining.by_ref()).take(SERVICES_PER_FRAME).cloned().collect();
+        let is_last = remaining.len() == 0;
+        send.send(id, Response::Told(Notification::Services { services, is_last })).await?;
+        if is_last {
+            return Ok(());
+        }
     }
-    Ok(())
 }

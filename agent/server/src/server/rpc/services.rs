@@ -3,11 +3,11 @@
 use super::authorize::service_guard;
 use super::caller::Caller;
 use super::context::{Context, stopped, stopping};
-use super::released_services::{self, LIST_UPDATE_TIMEOUT};
+use super::released_services;
 use super::sink::{Closed, ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
 use crate::server::access::rights::Rights;
-use crate::server::checks::request::{Affected, ChangeRequest, Refusal};
+use crate::server::checks::request::{Affected, ChangeRequest, Refusal, Restricted};
 use futures_core::Stream;
 use quorate_protocol::api::{Code, Effect, Failure, not_applied};
 use quorate_protocol::codec::encode_named;
@@ -20,11 +20,15 @@ use quorate_protocol::wire::rpc::Response;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll, ready};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// The approximate size of a frame with changes.
 const FRAME_BYTES: usize = 64 << 10;
+/// After a client changes a service, how long the response is delayed until the directory shows that change. An agent that
+/// starts alone has no directory for the first 3 s.
+const LIST_UPDATE_TIMEOUT: Duration = Duration::from_secs(4);
 
 type DirectoryReceiver = watch::Receiver<Option<Arc<Directory>>>;
 pub(in crate::server) type ListReceiver = watch::Receiver<Option<Arc<[Service]>>>;
@@ -140,20 +144,21 @@ pub(super) async fn change(
     mut send: impl ResponseSink,
     mut context: Context,
 ) {
-    let is_basic = change.request.is_basic();
+    // Scripts rely on an event for each of their commands. Consul's clients, which give ids, do not wait for it.
+    let awaits_event =
+        change.request.is_basic() || matches!(&change.request, ServiceRequest::Add(it) if it.id.is_none());
     let _ = match submit(change.request, &caller, rights, &mut context).await {
-        Ok(affected) if change.is_released => {
-            let listed = released_services::await_listed(&affected.offers, &mut context).await;
-            released_services::send_list(id, &listed, &mut send).await
-        }
-        Ok(Affected { ids, sequence, offers }) => {
-            // Scripts rely on an event for each of their commands.
-            if is_basic {
-                released_services::await_listed(&offers, &mut context).await;
-            }
-            let whole = await_status(&mut context.directory, &|status| status.sequence >= sequence).await;
+        Ok(Affected { ids, sequence }) => {
+            let shown =
+                |status: &DirectoryStatus| if awaits_event { status.reported_sequence } else { status.sequence };
+            let whole = await_status(&mut context.directory, &|status| shown(status) >= sequence).await;
             let affected = whole.select(&|node, it| node == whole.status.node && ids.contains(it.id()));
-            send_changes(id, &Directory::default(), &affected, &mut send).await
+            if change.is_released {
+                let listed = released_services::listed(&affected.listing().items, &context);
+                released_services::send_list(id, &listed, &mut send).await
+            } else {
+                send_changes(id, &Directory::default(), &affected, &mut send).await
+            }
         }
         Err(failure) => send.send(id, Response::Failed(failure)).await,
     };
@@ -169,7 +174,9 @@ async fn submit(
 ) -> Result<Affected, Failure> {
     let mut accepts_details = context.directory.borrow().as_ref().is_some_and(|it| it.status.accepts_details);
     loop {
-        let guard = service_guard(caller, rights.clone());
+        let accepts_owners = context.directory.borrow().as_ref().is_some_and(|it| it.status.accepts_owners);
+        let team = caller.team().filter(|_| accepts_owners).unwrap_or_default().to_owned();
+        let guard = service_guard(caller, rights.clone()).map(|guard| Restricted { guard, team });
         match context.checks.request(ChangeRequest { request: request.clone(), guard, accepts_details }).await {
             Some(Ok(affected)) => return Ok(affected),
             Some(Err(Refusal::Failed(failure))) => return Err(failure),

@@ -4,16 +4,14 @@ use super::{Registry, sanitize_reason, subject};
 use crate::config::checks::HealthCheck;
 use crate::config::{Check, CheckedService};
 use crate::server::checks::local_only;
-use crate::server::checks::request::{Affected, ChangeRequest, NameGuard, Refusal};
+use crate::server::checks::request::{Affected, ChangeRequest, Refusal, Restricted};
 use crate::server::checks::running::{CheckKey, Start};
 use crate::server::checks::store::Change;
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
-use quorate_protocol::services::registration::{
-    Description, WHOLE_AGENT, fits_offer, is_agent_host, join_address, split_address,
-};
+use quorate_protocol::services::registration::{Description, WHOLE_AGENT, is_agent_host, join_address, split_address};
 use quorate_protocol::services::{
     CheckDefinition, CheckState, Instances, SERVICES_MAX, ServiceDefinition, ServiceRequest, own_port,
 };
@@ -23,7 +21,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 const EDIT_THE_CONFIGURATION: &str = "change it there and send SIGHUP, or use `quorate service maintenance`";
 
 /// The restriction of a caller that is not an admin.
-type Guard<'a> = Option<&'a NameGuard>;
+type Guard<'a> = Option<&'a Restricted>;
 
 impl Registry {
     pub(super) fn request(&mut self, request: ChangeRequest) -> Result<Affected, Refusal> {
@@ -36,13 +34,7 @@ impl Registry {
         }
         let affected = self.execute(request, guard.as_ref())?;
         self.announcer.flush();
-        let offered = affected.iter().filter(|it| fits_offer(&it.name, &it.address));
-        let offered = BTreeSet::from_iter(offered.map(|it| (it.name.clone(), it.address.clone())));
-        Ok(Affected {
-            offers: offered.into_iter().map(|key| self.announcer.offer(key)).collect(),
-            ids: affected.into_iter().map(|it| it.id).collect(),
-            sequence: self.announcer.sequence,
-        })
+        Ok(Affected { ids: affected.into_iter().map(|it| it.id).collect(), sequence: self.announcer.sequence })
     }
 
     /// Returns the affected instances.
@@ -88,10 +80,11 @@ impl Registry {
 
     fn add(
         &mut self,
-        definition: ServiceDefinition,
+        mut definition: ServiceDefinition,
         keeps_checks: bool,
         guard: Guard<'_>,
     ) -> Result<Vec<Description>, Failure> {
+        definition.checks.iter_mut().flatten().for_each(|check| check.owner.clear());
         let mut service = CheckedService::try_from(definition).map_err(invalid)?;
         authorize(guard, &service.name)?;
         let admitted = service.health_checks().into_iter().map(|check| self.admit(check, guard));
@@ -145,6 +138,7 @@ impl Registry {
             }
             check.definition.local_only = true;
         }
+        check.definition.owner = guard.map(|caller| caller.team.clone()).unwrap_or_default();
         match check.check {
             // Otherwise a client certificate would grant shell access to the agent's machine.
             Check::Command(_) => return Err(invalid("only the configuration can hold a command".into())),
@@ -257,7 +251,7 @@ impl Registry {
 }
 
 fn authorize(guard: Guard<'_>, name: &str) -> Result<(), Failure> {
-    guard.map_or(Ok(()), |guard| guard(name))
+    guard.map_or(Ok(()), |caller| (caller.guard)(name))
 }
 
 fn checks_except(service: &CheckedService, ids: &BTreeSet<String>) -> Vec<CheckDefinition> {

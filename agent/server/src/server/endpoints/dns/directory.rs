@@ -7,12 +7,13 @@ use crate::server::endpoints::coalesced::Coalesced;
 use crate::server::rpc::context::Context;
 use hickory_proto::op::ResponseCode;
 use quorate_protocol::api::{Member, RequestKind, ResponseKind};
+use quorate_protocol::services::outage::{Outage, OutageFilter};
 use quorate_protocol::services::{Service, directory};
 use quorate_protocol::wire::rpc::Response;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 /// How long the member list is cached for queries.
@@ -26,41 +27,84 @@ const WAITING_MAX: usize = 1024;
 /// The address of each member by name; `None` if it has no usable one.
 type Nodes = BTreeMap<String, Option<IpAddr>>;
 
+/// The instances that DNS shows.
+struct Shown {
+    filter: OutageFilter,
+    /// The agent's directory, and the result of the filter for it.
+    source: Arc<directory::Directory>,
+    filtered: directory::Directory,
+    /// The instances in `filtered`, once a query has needed them.
+    services: Option<Arc<[Service]>>,
+}
+
+impl Shown {
+    fn update(&mut self, current: Arc<directory::Directory>) {
+        let now = Instant::now();
+        // What has expired must not be retained again by an outage that `current` begins.
+        if self.filter.deadline().is_some_and(|deadline| deadline <= now) {
+            (self.filtered, self.services) = (self.filter.apply(&self.source, now), None);
+        }
+        if !Arc::ptr_eq(&self.source, &current) {
+            (self.filtered, self.services) = (self.filter.apply(&current, now), None);
+            self.source = current;
+        }
+    }
+}
+
 /// The data sources for DNS responses: services, member addresses and host lookups.
 pub(super) struct Directory {
     context: Context,
     /// The domain that is served in addition to `quorate`.
     pub(super) domain: Option<String>,
-    /// The result of [`Self::services`], with the version from which it was derived.
-    listed: Mutex<(Arc<directory::Directory>, Arc<[Service]>)>,
+    /// The label that may precede that domain.
+    pub(super) datacenter: String,
+    shown: Mutex<Shown>,
     nodes: Coalesced<Option<Arc<Nodes>>>,
     hosts: Hosts,
     waiting: Semaphore,
 }
 
 impl Directory {
-    pub(super) fn new(context: Context, domain: Option<String>) -> Self {
+    pub(super) fn new(context: Context, domain: Option<String>, datacenter: String) -> Self {
+        let filter = OutageFilter::new(Outage::NoContact);
         Self {
             context,
             domain,
-            listed: Mutex::default(),
+            datacenter,
+            shown: Mutex::new(Shown { filter, source: Arc::default(), filtered: Default::default(), services: None }),
             nodes: Coalesced::default(),
             hosts: Hosts::default(),
             waiting: Semaphore::new(WAITING_MAX),
         }
     }
 
+    /// Follows the agent's directory, so that the last state of a member is known when it is lost between two queries.
+    pub(super) async fn follow(&self) {
+        let mut directory = self.context.directory.clone();
+        loop {
+            drop(self.shown());
+            if directory.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn shown(&self) -> Option<MutexGuard<'_, Shown>> {
+        let current = self.context.directory.borrow().clone()?;
+        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        shown.update(current);
+        Some(shown)
+    }
+
     /// Returns all services, sorted by their names in lower case.
     pub(super) fn services(&self) -> Result<Arc<[Service]>, ResponseCode> {
-        let current = self.context.directory.borrow().clone().ok_or(ResponseCode::ServFail)?;
-        let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
-        if !Arc::ptr_eq(&listed.0, &current) {
-            let mut services = current.listing().items;
+        let Shown { filtered, services, .. } = &mut *self.shown().ok_or(ResponseCode::ServFail)?;
+        Ok(Arc::clone(services.get_or_insert_with(|| {
+            let mut services = filtered.listing().items;
             services.iter_mut().for_each(|service| service.name.make_ascii_lowercase());
             services.sort_by(|a, b| a.name.cmp(&b.name));
-            *listed = (current, services.into());
-        }
-        Ok(Arc::clone(&listed.1))
+            services.into()
+        })))
     }
 
     /// Returns whether this agent has no peers and has not heard from a leader since startup. Such an agent cannot be

@@ -31,13 +31,20 @@ const CONNECTIONS_MAX: usize = 64;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers queries until the agent stops.
-pub(super) async fn serve((socket, listener): (UdpSocket, TcpListener), context: Context, domain: Option<String>) {
+pub(super) async fn serve(
+    (socket, listener): (UdpSocket, TcpListener),
+    context: Context,
+    domain: Option<String>,
+    datacenter: String,
+) {
     let limit = connections::scaled_to_file_limit(CONNECTIONS_MAX);
     let (socket, acceptor) = match (udp::Socket::new(socket), Acceptor::new("DNS", listener, limit, EVICTION)) {
         (Ok(socket), Ok(acceptor)) => (socket, acceptor),
         (Err(error), _) | (_, Err(error)) => return log::error!("cannot answer DNS queries ({error})"),
     };
-    let directory = Arc::new(Directory::new(context, domain));
+    let directory = Arc::new(Directory::new(context, domain, datacenter));
+    let follower = Arc::clone(&directory);
+    tokio::spawn(async move { follower.follow().await });
     tokio::spawn(udp::serve(socket, Arc::clone(&directory)));
     acceptor
         .run(pending(), move |stream, protection| serve_connection(stream, protection, Arc::clone(&directory)))

@@ -17,7 +17,6 @@ use super::directory::{Directory, usable};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use quorate_protocol::services::consul_names::DATACENTER;
 use quorate_protocol::services::registration::split_address;
 use quorate_protocol::services::{Service, ServiceState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,8 +47,8 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
     let zone = zone_of(owner, directory).ok_or(ResponseCode::Refused)?;
     let question = Question { owner, kind, directory, zone };
     let labels = match &labels[..labels.len() - zone.split('.').count()] {
-        [DATACENTER] if zone != ZONE => return Ok(Records::default()),
-        [labels @ .., DATACENTER] if zone != ZONE => labels,
+        [last] if zone != ZONE && *last == directory.datacenter => return Ok(Records::default()),
+        [labels @ .., last] if zone != ZONE && *last == directory.datacenter => labels,
         labels => labels,
     };
     let found = match labels {
@@ -131,35 +130,33 @@ impl Question<'_> {
     async fn service(&self, labels: &[&str]) -> LookupResult {
         let services = self.directory.services()?;
         let Some((last, front)) = labels.split_last() else { return Ok(Records::default()) };
-        let (name, tag) = match (front, last.strip_prefix('_')) {
-            ([], None) => (*last, None),
-            // A tag may contain dots.
-            (_, None) => (*last, Some(front.join("."))),
-            ([], Some(tag)) => return exists_if(instances(&services).any(|(service, _)| has_tag(service, tag))),
-            ([name], Some(tag)) => {
-                (name.strip_prefix('_').ok_or(ResponseCode::NXDomain)?, (tag != "tcp").then(|| tag.to_owned()))
-            }
-            _ => return Err(ResponseCode::NXDomain),
+        let (whole, front) = (labels.join("."), front.join("."));
+        let (name, tag) = match (last.strip_prefix('_'), front.strip_prefix('_')) {
+            // Both a tag and a name may contain dots. A tag takes precedence, even while its instances are failing.
+            (None, _) if named(&services, last).iter().any(|it| has_tag(it, &front)) => (*last, Some(front.as_str())),
+            (Some(tag), Some(name)) => (name, (tag != "tcp").then_some(tag)),
+            _ => (whole.as_str(), None),
         };
-        let start = services.partition_point(|service| service.name.as_str() < name);
-        let named = &services[start..services.partition_point(|service| service.name.as_str() <= name)];
-        let is_selected = |service: &Service| tag.as_ref().is_none_or(|tag| has_tag(service, tag));
-        let endpoints: Vec<Endpoint> =
-            instances(named).filter(|(service, _)| is_selected(service)).map(|(_, endpoint)| endpoint).collect();
-        match &tag {
-            _ if !endpoints.is_empty() => self.endpoints(&endpoints).await,
-            Some(tag) if !last.starts_with('_') => {
-                exists_if(instances(named).flat_map(|(service, _)| tag_names(service)).any(|name| is_below(&name, tag)))
-            }
-            _ => Err(ResponseCode::NXDomain),
+        let selected = instances(named(&services, name)).filter(|(it, _)| tag.is_none_or(|tag| has_tag(it, tag)));
+        let endpoints = Vec::from_iter(selected.map(|(_, endpoint)| endpoint));
+        if !endpoints.is_empty() {
+            return self.endpoints(&endpoints).await;
         }
+        let has_name_below = |service: &Service| match last.strip_prefix('_') {
+            Some(tag) => {
+                (front.is_empty() || is_below(&service.name, &front)) && (tag == "tcp" || has_tag(service, tag))
+            }
+            None if service.name == *last => tag_names(service).any(|tag| is_below(&tag, &front)),
+            None => is_below(&service.name, &whole),
+        };
+        exists_if(instances(services.iter().filter(|service| has_name_below(service))).next().is_some())
     }
 
     /// Looks up `HOST.host.quorate`. Only the hosts of services are resolved, so the agent is not an open resolver.
     async fn host(&self, name: &str) -> LookupResult {
         let services = self.directory.services()?;
         let mut is_parent = false;
-        for (_, endpoint) in instances(&services) {
+        for (_, endpoint) in instances(&*services) {
             let Host::Name(host) = &endpoint.host else { continue };
             let host = host.trim_end_matches('.');
             if host == name {
@@ -254,9 +251,14 @@ impl Endpoint {
     }
 }
 
+/// Returns the instances of the service `name`. The list is sorted by name.
+fn named<'a>(all: &'a [Service], name: &str) -> &'a [Service] {
+    &all[all.partition_point(|it| it.name.as_str() < name)..all.partition_point(|it| it.name.as_str() <= name)]
+}
+
 /// Returns the instances that DNS shows: those that are healthy and have a usable address.
-fn instances(services: &[Service]) -> impl Iterator<Item = (&Service, Endpoint)> {
-    let healthy = services.iter().filter(|service| service.state == ServiceState::Healthy);
+fn instances<'a>(services: impl IntoIterator<Item = &'a Service>) -> impl Iterator<Item = (&'a Service, Endpoint)> {
+    let healthy = services.into_iter().filter(|service| service.state == ServiceState::Healthy);
     healthy.filter_map(|service| Some((service, Endpoint::parse(&service.address)?)))
 }
 

@@ -1,5 +1,10 @@
 //! Tests the Consul port. `.ci/consul` tries it with real tools, and compares it with Consul.
 
+mod checks;
+mod indexes;
+mod inputs;
+mod moving;
+
 use super::dns::logged_address;
 use crate::harness::api::{self, Api, Reply};
 use crate::harness::cluster::wait_until;
@@ -10,10 +15,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::thread::{self, JoinHandle};
 
-const PORTS: [&str; 6] = ["--consul", "0", "--api", "0", "--http", "127.0.0.1:0"];
+pub(super) const PORTS: [&str; 6] = ["--consul", "0", "--api", "0", "--http", "127.0.0.1:0"];
 
 /// Returns a client of the port of `n1`.
-fn client(cluster: &OwnCluster, token: Option<&str>) -> Api {
+pub(super) fn client(cluster: &OwnCluster, token: Option<&str>) -> Api {
     let addr = wait_until("the port is served", || {
         let log = cluster.log("n1");
         let (_, rest) = log.rsplit_once(") listens on ")?.1.split_once("the Consul port is served at http://")?;
@@ -42,7 +47,7 @@ fn register(api: &Api, definition: Value) -> Reply {
     put(api, "agent/service/register", definition)
 }
 
-fn get(api: &Api, path: &str) -> Value {
+pub(super) fn get(api: &Api, path: &str) -> Value {
     let reply = api.get(&format!("/v1/{path}"));
     serde_json::from_slice(&reply.body).unwrap_or_else(|_| panic!("{path}: {} {}", reply.status, reply.text()))
 }
