@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from local_agents import need
 
-from . import compare, latency, library, lint, load, nomad, prometheus, tools, traefik, upgrade
+from . import compare, haproxy, latency, library, lint, load, nomad, prometheus, tools, traefik, upgrade
 
 
 class Case(NamedTuple):
@@ -22,8 +22,9 @@ class Case(NamedTuple):
     is_isolated: bool = True
 
 
-def run_in_child(name: str, case: Case, program: str, seed: int) -> bool:
-    command = [sys.executable, "-u", "-m", "checks", program, f"--seed={seed}", "--child", name]
+def run_in_child(name: str, case: Case, args: argparse.Namespace) -> bool:
+    options = [f"--seed={args.seed}", f"--requests={args.requests}", "--child", name]
+    command = [sys.executable, "-u", "-m", "checks", args.program, *options]
     for tool in case.tools:
         print(tools.version(tool))
     if case.is_isolated:
@@ -41,6 +42,7 @@ def main() -> None:
     parser.add_argument("program")
     parser.add_argument("--short", action="store_true", help="only the case `library`")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="compare: the seed of the requests")
+    parser.add_argument("--requests", type=int, default=500, help="compare: their number")
     parser.add_argument("--child", help=argparse.SUPPRESS)
     parser.add_argument("cases", nargs="*", metavar="CASE")
     args = parser.parse_intermixed_args()
@@ -49,8 +51,9 @@ def main() -> None:
         "library": Case(library.check, is_isolated=False),
         "prometheus": Case(prometheus.check, ("prometheus",)),
         "traefik": Case(traefik.check, ("traefik",)),
+        "haproxy": Case(haproxy.check),
         "nomad": Case(nomad.check, ("nomad",)),
-        "compare": Case(lambda: compare.check(args.seed), ("consul",)),
+        "compare": Case(lambda: compare.check(args.seed, args.requests), ("consul",)),
         "load": Case(load.check),
         "latency": Case(latency.check, ("consul",)),
         "upgrade": Case(upgrade.check, ("released",)),
@@ -63,7 +66,7 @@ def main() -> None:
     if unknown := set(args.cases) - set(cases):
         parser.error(f"there is no case {unknown.pop()}; the cases are {', '.join(cases)}")
     names = args.cases or (["library"] if args.short else list(cases))
-    if failed := [name for name in names if not run_in_child(name, cases[name], args.program, args.seed)]:
+    if failed := [name for name in names if not run_in_child(name, cases[name], args)]:
         raise SystemExit(f"failed: {', '.join(failed)}")
 
 

@@ -9,10 +9,11 @@ TTL_SECONDS = 6
 
 
 class Backend:
-    """Answers with its id, except at `/health` and `/metrics`. It runs until the case ends."""
+    """Answers with `body`, at first its id, except at `/health` and `/metrics`. It runs until the case ends."""
 
     def __init__(self, id: str, agent: Endpoint, has_ttl: bool = False) -> None:
         self.id = id
+        self.body = id
         self.agent = agent
         self.has_ttl = has_ttl
         self.is_healthy = True
@@ -23,7 +24,7 @@ class Backend:
                 self.send_response(503 if self.path == "/health" and not backend.is_healthy else 200)
                 self.send_header("Content-Type", "text/plain")
                 self.end_headers()
-                self.wfile.write(b"example 1\n" if self.path == "/metrics" else id.encode())
+                self.wfile.write(b"example 1\n" if self.path == "/metrics" else backend.body.encode())
 
             def log_message(self, format: str, *args: object) -> None:
                 pass

@@ -11,6 +11,9 @@ from local_agents import Fleet, wait_for
 from . import tools
 from .endpoint import Endpoint
 
+# The distance from an agent's Consul port to its DNS port.
+DNS_OFFSET = 50
+
 
 class Quorate:
     """The agents `n1`, `n2` and so on, whose default token is an admin's."""
@@ -35,7 +38,9 @@ class Quorate:
             wait_for("the ports serve", lambda: all(it.serves("catalog/nodes") for it in self.agents.values()))
 
     def start(self, name: str) -> None:
-        self.fleet.agent(name, "--consul", str(self.agents[name].port), "--consul-token-file", str(self.token_file))
+        port = str(self.agents[name].port)
+        dns = f"127.0.0.1:{self.agents[name].port + DNS_OFFSET}"
+        self.fleet.agent(name, "--consul", port, "--consul-token-file", str(self.token_file), "--dns", dns)
 
     def stop(self, name: str) -> None:
         self.fleet.started[name].terminate()

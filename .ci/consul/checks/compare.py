@@ -1,4 +1,4 @@
-"""Sends the same requests to Consul and to Quorate, and compares the answers and the queries that wake."""
+"""Sends the same requests to Consul and to Quorate, and compares the answers, the queries that wake and the indexes."""
 
 import re
 import time
@@ -12,9 +12,11 @@ from .cluster import Consul, Quorate
 from .differences import ABSENT, Difference, explanation, normalised, without_tags_of_checks
 from .endpoint import Answer, BlockedQuery, Endpoint
 from .expect import equal
+from .indexes import index_changes, read_objects
 from .workload import CURRENT, WATCHED, Request, generate
 
-REQUESTS = 500
+# Lua prints a larger number with an exponent.
+INDEX_MAX = 10**14
 # The time for a query to wake although its result is unchanged.
 SETTLE_SECONDS = 0.04
 
@@ -25,25 +27,33 @@ class Server:
     def __init__(self, agent: Endpoint) -> None:
         self.agent = agent
         self.queries = {path: BlockedQuery(agent, path) for path in WATCHED}
+        self.objects = read_objects(agent)
 
     def send(self, request: Request) -> Answer:
         path = request.path
         if CURRENT in path:
             entry = self.agent.send("GET", path.partition("?")[0])
             path = path.replace(CURRENT, str(entry.body[0]["ModifyIndex"] if entry.status == 200 else 0))
-        return self.agent.send(request.method, path, request.body)
+        return self.agent.send(request.method, path, request.body, request.headers)
+
+    def observe_indexes(self) -> dict[str, str]:
+        before, self.objects = self.objects, read_objects(self.agent)
+        return index_changes(before, self.objects)
 
     def observe(self, path: str) -> tuple[Answer, str]:
         """Returns the current answer, and how the blocked query has reacted since the last call."""
         query = self.queries[path]
         current = self.agent.send("GET", path)
         has_changed = normalised(path, current.body) != normalised(path, query.before.body)
-        has_woken = query.has_woken(2 if has_changed else 0)
-        if has_woken or has_changed:
+        is_reindexed = path.startswith("health/") and current.body != query.before.body
+        has_woken = query.has_woken(2 if has_changed or is_reindexed else 0)
+        if has_woken or has_changed or is_reindexed:
             query.connection.close()
             self.queries[path] = BlockedQuery(self.agent, path)
         now, before = (without_tags_of_checks(normalised(path, it.body)) for it in (current, query.before))
         change = "unchanged" if not has_changed else "retagged" if now == before else "changed"
+        if is_reindexed and not has_changed:
+            change = "reindexed"
         return current, f"{change}, {'woke' if has_woken else 'blocked'}"
 
 
@@ -66,7 +76,8 @@ def compare_answers(request: Request, consul: Answer, quorate: Answer) -> Iterat
     else:
         yield from compare_values(line, "body", *(normalised(request.path, it.body) for it in (consul, quorate)))
     if consul.status == quorate.status < 500:
-        yield from compare_values(line, "has index", consul.consul_index > 0, quorate.consul_index > 0)
+        yield from compare_values(line, "has index", *(0 < it.consul_index < INDEX_MAX for it in (consul, quorate)))
+        yield from compare_values(line, "spelling", consul.spelling, quorate.spelling)
 
 
 def check_tags(entries: list[Any]) -> None:
@@ -89,11 +100,14 @@ def exchange(request: Request, consul: Server, quorate: Server) -> Iterator[Diff
             check_tags(actual.body)
         yield from compare_answers(Request("GET", path), expected, actual)
         yield from compare_values(f"GET {path}", "query", expected_reaction, reaction)
+    expected_changes, changes = consul.observe_indexes(), quorate.observe_indexes()
+    for key in expected_changes.keys() & changes.keys():
+        yield from compare_values(key, f"index/ModifyIndex of a {key.split()[0]}", expected_changes[key], changes[key])
 
 
-def check(seed: int) -> None:
+def check(seed: int, count: int) -> None:
     print(f"--seed={seed}")
-    requests = generate(seed, REQUESTS)
+    requests = generate(seed, count)
     known: Counter[str] = Counter()
     unknown: Counter[str] = Counter()
     with Fleet() as fleet:

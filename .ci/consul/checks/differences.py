@@ -29,6 +29,8 @@ EMPTY = r"\{\}"
 LIST = r"\[.*\]"
 CHECK_LISTS = "GET health/(checks|state|node)/.*"
 OLD_TAGS = "Consul's checks keep the old tags of an instance"
+REDEFINED = "a check's index rises with the definition of its instance"
+REWRITTEN = "only Consul raises the index of a check that is registered again without a change"
 KNOWN = [
     # Fields without a meaning in Quorate.
     Known("node ids are random", "GET (catalog|health)/.*", "body(/Node)?/ID", UUID, UUID),
@@ -63,6 +65,7 @@ KNOWN = [
             "400 Invalid check status: .*": "400 Invalid check status .*",
             "400 Cannot specify .stale with .consistent.*": "400 stale and consistent exclude each other.*",
             "400 Request decode failed: .*": "400 Request decode failed: .*",
+            "400 Bad request: Invalid header: .*": "400 Quorate's Consul port does not support namespaces.*",
             "404 No service registered with ID .*": "404 Unknown service ID .*",
             "405 method GET not allowed": "405 method not allowed; use PUT",
             "500 No path to datacenter": "500 No path to datacenter: .*",
@@ -72,6 +75,21 @@ KNOWN = [
     Known(OLD_TAGS, "GET (health/|agent/checks).*", ".*/ServiceTags", LIST, LIST),
     Known(OLD_TAGS, CHECK_LISTS, "query", "unchanged, .*", "retagged, woke"),
     Known(OLD_TAGS, "GET health/.*", "query", "retagged, woke", "unchanged, blocked"),
+    Known(OLD_TAGS, "check .*", "index/.*", "raised with new tags", "kept unchanged|raised"),
+    # Traefik notices a moved instance only by the list of checks.
+    Known(REDEFINED, "check .*", "index/.*", "kept unchanged with a redefined instance", "raised.* redefined instance"),
+    Known(REDEFINED, CHECK_LISTS, "query", "unchanged, .*", "reindexed, woke"),
+    Known(REWRITTEN, "check .*", "index/.*", "raised unchanged", "kept unchanged"),
+    Known(REWRITTEN, "GET health/.*", "query", "reindexed, woke", "unchanged, blocked"),
+    # A client that follows Consul's 301 repeats a write as a GET, so neither server changes anything.
+    Known(
+        "a write with an odd path is refused",
+        "(PUT|DELETE) .*",
+        "error",
+        "301",
+        "400 (Invalid path|Missing key name):.*",
+    ),
+    Known("a read is redirected with 308", "GET .*", "error", "301 .*", "308"),
     # Consul leaves one tombstone at the deleted prefix, which a query of a longer prefix does not see.
     Known(
         "Consul misses the deletion of a prefix",

@@ -12,13 +12,17 @@ class Answer(NamedTuple):
     status: int
     body: Any
     consul_index: int = 0
+    # The name of the header with that index, as it was written.
+    spelling: str = ""
 
 
 def receive(connection: HTTPConnection) -> Answer:
     response = connection.getresponse()
     text = response.read().decode(errors="backslashreplace")
     is_json = text and "json" in response.getheader("Content-Type", "")
-    return Answer(response.status, json.loads(text) if is_json else text, int(response.getheader("X-Consul-Index", 0)))
+    spelling = next((name for name, _ in response.getheaders() if name.lower() == "x-consul-index"), "")
+    index = int(response.getheader("X-Consul-Index", 0))
+    return Answer(response.status, json.loads(text) if is_json else text, index, spelling)
 
 
 class Endpoint(NamedTuple):
@@ -29,11 +33,11 @@ class Endpoint(NamedTuple):
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
-    def send(self, method: str, path: str, body: object = None) -> Answer:
+    def send(self, method: str, path: str, body: object = None, headers: dict[str, str] | None = None) -> Answer:
         content = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         with closing(HTTPConnection(self.address, timeout=30)) as connection:
             try:
-                connection.request(method, self.prefix + path, content)
+                connection.request(method, self.prefix + path, content, headers or {})
                 return receive(connection)
             except (OSError, HTTPException) as error:
                 return Answer(0, repr(error))

@@ -1,5 +1,6 @@
 """Traefik routes requests to services, also while its agent has no leader."""
 
+import time
 from functools import partial
 from pathlib import Path
 from threading import Lock
@@ -7,8 +8,10 @@ from threading import Lock
 from local_agents import Fleet
 
 from . import changes, outages, tools
+from .backend import Backend
 from .cluster import Quorate
 from .endpoint import Endpoint
+from .expect import eventually, step
 
 CONFIGURATION = """
 global:
@@ -29,6 +32,7 @@ providers:
 VARIANTS = {"traefik": "", "traefik-stale": "stale: true", "traefik-watch": "watch: true"}
 # Two rounds over six backends reach each one, even if a reload restarts the round robin.
 REQUESTS = 12
+MOVE_SECONDS_MAX = 5
 
 
 def responders(proxy: Endpoint, lock: Lock, route: str) -> set[str]:
@@ -39,6 +43,19 @@ def responders(proxy: Endpoint, lock: Lock, route: str) -> set[str]:
     if all(it.status == 404 for it in answers):
         return set()
     return {it.body if it.status == 200 else f"status {it.status}" for it in answers}
+
+
+def follow_move(cluster: Quorate, views: dict[str, changes.View]) -> None:
+    """Registers an instance again at another port. Its old port still answers, so only the catalog shows the move."""
+    old, new = (Backend("mover", cluster.agents["n2"]) for _ in range(2))
+    old.body, new.body = "old", "new"
+    for backend, timeout in ((old, 90), (new, MOVE_SECONDS_MAX)):
+        with step(f"an instance at its {backend.body} port"):
+            backend.register("mover")
+            deadline = time.monotonic() + timeout
+            for name, view in views.items():
+                eventually(f"the port in {name}", partial(view, "mover"), {backend.body}, deadline - time.monotonic())
+    new.deregister()
 
 
 def check() -> None:
@@ -52,5 +69,6 @@ def check() -> None:
             file.write_text(CONFIGURATION.format(address=proxy.address, agent=agent, option=option))
             fleet.run(name, [tools.find("traefik"), f"--configFile={file}"])
             views[name] = partial(responders, proxy, Lock())
+        follow_move(cluster, views)
         changes.follow(cluster, views)
         outages.check(cluster, views)

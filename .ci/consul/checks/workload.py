@@ -38,6 +38,7 @@ class Request(NamedTuple):
     method: str
     path: str
     body: object = None
+    headers: dict[str, str] | None = None
 
 
 def ttl_check(random: Random) -> dict[str, str]:
@@ -92,6 +93,9 @@ def service_read(random: Random) -> Request:
         *(f"catalog/service/{name}?{option}", f"health/checks/{name}", f"health/state/{random.choice(STATES)}"),
         *("agent/services", "agent/checks", f"agent/service/{random.choice(IDS)}"),
         *("catalog/datacenters", "catalog/node/n1", "catalog/node/absent", "health/node/absent"),
+        *("catalog/node/n1?node-meta=rack:1", "health/state/PASSING"),
+        f"agent/health/service/name/{name}?format=text",
+        f"agent/health/service/id/{random.choice(IDS)}?format=text",
     ]
     return Request("GET", random.choice(paths))
 
@@ -135,6 +139,26 @@ def invalid(random: Random) -> Request:
     )
 
 
+def odd_path(random: Random) -> Request:
+    path = random.choice(["kv/a//", "kv//a", "kv/a//b", "kv/a/./b", "kv/a/c/../b", "kv/a/.."])
+    return random.choice(
+        [
+            Request("GET", path),
+            Request("PUT", path, b"one"),
+            Request("DELETE", path),
+            Request("DELETE", f"{path}?recurse"),
+            Request("DELETE", "kv?recurse"),
+            Request("PUT", "agent/service/deregister//web"),
+        ]
+    )
+
+
+def with_header(random: Random) -> Request:
+    request = random.choice([key_write, key_read])(random)
+    headers = [{"X-Consul-Namespace": "red"}, {"Cache-Control": "max-age=1"}, {"Content-Type": "text/html"}]
+    return request._replace(headers=random.choice(headers))
+
+
 def generate(seed: int, count: int) -> list[Request]:
     random = Random(seed)
     weights = {
@@ -145,5 +169,15 @@ def generate(seed: int, count: int) -> list[Request]:
         key_write: 3,
         key_read: 2,
         invalid: 1,
+        odd_path: 1,
+        with_header: 1,
     }
-    return [kind(random) for kind in random.choices(list(weights), list(weights.values()), k=count)]
+    requests: list[Request] = []
+    registrations: list[Request] = []
+    for kind in random.choices(list(weights), list(weights.values()), k=count):
+        # Clients register again at intervals, mostly without a change.
+        is_repeated = kind is registration and registrations and random.random() < 0.4
+        requests.append(random.choice(registrations[-3:]) if is_repeated else kind(random))
+        if kind is registration:
+            registrations.append(requests[-1])
+    return requests
