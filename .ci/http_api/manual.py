@@ -46,7 +46,7 @@ class Case:
 
 
 QUICK_START = Case("sh", "quorate agent --dev --api", r'"first":0.*"at_end":true.*data: ?{.*"total":42', endless=True)
-TLS_SETUP = Case("sh", "quorate agent --init", r'"leader":"n1"')
+TLS_SETUP = Case("sh", "quorate agent --token-file", r'"leader":"n1"')
 PROXY = Case("nginx", "proxy_pass", "")
 BALANCER = Case("haproxy", "backend", "")
 CASES = [
