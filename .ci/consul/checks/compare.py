@@ -92,6 +92,7 @@ def exchange(request: Request, consul: Server, quorate: Server) -> Iterator[Diff
     yield from compare_answers(request, consul.send(request), quorate.send(request))
     if request.method == "GET":
         return
+    deletes_prefix = request.method == "DELETE" and "recurse" in request.path
     time.sleep(SETTLE_SECONDS)
     for path in WATCHED:
         expected, expected_reaction = consul.observe(path)
@@ -99,7 +100,8 @@ def exchange(request: Request, consul: Server, quorate: Server) -> Iterator[Diff
         if path.startswith("health/service/") and actual.status == 200:
             check_tags(actual.body)
         yield from compare_answers(Request("GET", path), expected, actual)
-        yield from compare_values(f"GET {path}", "query", expected_reaction, reaction)
+        field = "query after deleting a prefix" if deletes_prefix and path.startswith("kv/") else "query"
+        yield from compare_values(f"GET {path}", field, expected_reaction, reaction)
     expected_changes, changes = consul.observe_indexes(), quorate.observe_indexes()
     for key in expected_changes.keys() & changes.keys():
         yield from compare_values(key, f"index/ModifyIndex of a {key.split()[0]}", expected_changes[key], changes[key])

@@ -76,6 +76,7 @@ KNOWN = [
     Known(OLD_TAGS, CHECK_LISTS, "query", "unchanged, .*", "retagged, woke"),
     Known(OLD_TAGS, "GET health/.*", "query", "retagged, woke", "unchanged, blocked"),
     Known(OLD_TAGS, "check .*", "index/.*", "raised with new tags", "kept unchanged|raised"),
+    Known(OLD_TAGS, "check .*", "index/.*", "raised with a redefined instance", "raised unchanged with a redefined.*"),
     # Traefik notices a moved instance only by the list of checks.
     Known(REDEFINED, "check .*", "index/.*", "kept unchanged with a redefined instance", "raised.* redefined instance"),
     Known(REDEFINED, CHECK_LISTS, "query", "unchanged, .*", "reindexed, woke"),
@@ -94,12 +95,20 @@ KNOWN = [
     Known(
         "Consul misses the deletion of a prefix",
         "GET kv/.*(recurse|keys)",
-        "query",
+        "query after deleting a prefix",
         "changed, blocked",
         "changed, woke",
     ),
+    # Quorate's log records the deleted prefix, and not the keys that it had.
+    Known(
+        "deleting a prefix wakes the queries of empty prefixes within it",
+        "GET kv/.*(recurse|keys)",
+        "query after deleting a prefix",
+        "unchanged, blocked",
+        "unchanged, woke",
+    ),
     # Consul watches whole tables.
-    Known("only Consul wakes a query without a change", ".*", "query", "unchanged, woke", "unchanged, blocked"),
+    Known("only Consul wakes a query without a change", ".*", "query.*", "unchanged, woke", "unchanged, blocked"),
 ]
 
 

@@ -225,7 +225,7 @@ fn add_changes_of_agent([old, new]: [Option<&Arc<AgentEntry>>; 2], changed: &mut
         for pair in differences.iter().copied().map(<[_; 2]>::from) {
             let [checks_before, checks] =
                 pair.map(|it| it.map(|it| objects::checks(&agent.member, it)).unwrap_or_default());
-            let is_redefined = pair[0].map(|it| &it.description) != pair[1].map(|it| &it.description);
+            let is_redefined = objects::is_redefined(pair[0], pair[1]);
             // A check's index changes with its instance's definition.
             let has_new_checks = checks_before != checks || is_redefined && !checks.is_empty();
             if is_redefined || has_new_checks {

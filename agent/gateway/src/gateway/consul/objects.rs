@@ -9,6 +9,7 @@ use quorate_protocol::services::{CheckState, CheckStatus};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 /// Returns a node id in the form of a UUID. It begins with the random id, because tools show and accept its start.
 pub(super) fn node_id(member: &DirectoryMember) -> String {
@@ -55,6 +56,12 @@ pub(super) fn service(description: &Description, datacenter: &str) -> Value {
         object.extend(fields.into_iter().filter(|(_, value)| !value.is_null()));
     }
     object
+}
+
+/// Returns whether Consul's clients see a difference between two definitions. A spelled-out default makes none.
+pub(super) fn is_redefined(old: Option<&Arc<Registration>>, new: Option<&Arc<Registration>>) -> bool {
+    let [old, new] = [old, new].map(|it| it.map(|it| &it.description));
+    old != new && old.map(|it| service(it, "")) != new.map(|it| service(it, ""))
 }
 
 /// Removes the empty `Kind` of a service, which filters can select but responses lack.

@@ -100,7 +100,7 @@ fn update_agent(owners: &mut Owners, old: Option<&Arc<AgentEntry>>, new: &Arc<Ag
         match (before, instance) {
             (_, Some(instance)) if instance.id() != WHOLE_AGENT => {
                 let owner = owners.entry(instance.id().into()).or_default();
-                let is_redefined = before.is_none_or(|it| it.description != instance.description);
+                let is_redefined = objects::is_redefined(before, Some(instance));
                 if is_redefined {
                     owner.own.touch(index);
                 }

@@ -28,6 +28,10 @@ fn index_of_an_object_changes_only_with_it_and_that_of_a_check_also_with_its_ins
     expect(register(&api, json!({"Name": "web", "ID": "x"})), 200, "");
     expect(register(&api, web(1)), 200, "");
     assert_eq!(changed(), [false; 4]);
+    let mut with_default_weights = web(1);
+    with_default_weights["Weights"] = json!({"Passing": 1, "Warning": 1});
+    expect(register(&api, with_default_weights), 200, "");
+    assert_eq!(changed(), [false; 4]);
     expect(put(&api, "agent/check/pass/service:web", ""), 200, "");
     assert_eq!(changed(), [false, false, false, true]);
     let traefik = block(&cluster, &api, "health/state/any?stale");
