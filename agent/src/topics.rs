@@ -2,7 +2,7 @@
 //!
 //! A record's key selects its shard, so the records of one key are ordered.
 
-pub use quorate_protocol::compaction::{Compaction, CompactionStatus};
+pub use quorate_protocol::compaction::{Compaction, CompactionChange, CompactionStatus};
 #[doc(hidden)]
 pub use quorate_protocol::topics::{Bind, TopicFilter, TopicRequest, TopicResponse};
 pub use quorate_protocol::topics::{

@@ -4,6 +4,7 @@
 |----------|-----------------------------------------------------------------------------------------------------|
 | produce  | writes each line `KEY VALUE` of stdin to each topic, idempotently, and prints acknowledged records  |
 | consume  | prints records until SIGTERM, and then commits and leaves the group                                 |
+| pace     | sends `records` at `rate` a second with the library's defaults, and prints each delay in seconds    |
 | create   | creates the topic, with the setting `partitions`                                                    |
 | delete   | deletes the topic                                                                                   |
 | transact | starts a transactional producer                                                                     |

@@ -5,6 +5,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.CooperativeStickyAssignor;
@@ -28,6 +29,7 @@ public class WithJava {
         try {
             switch (args[0]) {
                 case "produce" -> produce(config, topics);
+                case "pace" -> pace(config, topics.get(0));
                 case "consume" -> consume(config, topics);
                 case "create" -> create(config, topics.get(0));
                 case "delete" -> Admin.create(config).deleteTopics(topics).all().get();
@@ -80,6 +82,25 @@ public class WithJava {
                     });
                 }
             });
+        }
+    }
+
+    private static void pace(Map<String, Object> config, String topic) throws Exception {
+        var rate = Integer.parseInt((String) config.remove("rate"));
+        var records = Integer.parseInt((String) config.remove("records"));
+        try (var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer())) {
+            producer.send(new ProducerRecord<>(topic, "first")).get();
+            var began = System.nanoTime();
+            for (var number = 0L; number < records; number++) {
+                var due = began + number * 1_000_000_000 / rate;
+                LockSupport.parkNanos(due - System.nanoTime());
+                producer.send(new ProducerRecord<>(topic, "x".repeat(100)), (stored, error) -> {
+                    if (error != null) {
+                        fail(error);
+                    }
+                    System.out.println((System.nanoTime() - due) / 1e9);
+                });
+            }
         }
     }
 

@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any
@@ -15,6 +16,19 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 UNKNOWN = {KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION}
+# With these errors, a broker states that it has not stored the batch.
+REFUSALS = {
+    KafkaError.INVALID_RECORD,
+    KafkaError.LEADER_NOT_AVAILABLE,
+    KafkaError.NOT_ENOUGH_REPLICAS,
+    KafkaError.NOT_LEADER_FOR_PARTITION,
+    KafkaError.POLICY_VIOLATION,
+    KafkaError.UNKNOWN_TOPIC_OR_PART,
+}
+# librdkafka reports a new broker, and the resending of a refused batch, only in its debug log.
+REROUTED = re.compile(
+    r"(\S+) \[(\d+)\]: (delegating to broker|MessageSet .* encountered error: .*Refresh.*NotPersisted)"
+)
 
 
 def position(record: Message) -> TopicPartition:
@@ -22,11 +36,23 @@ def position(record: Message) -> TopicPartition:
     return TopicPartition(record.topic() or "-", record.partition() or 0, -1 if offset is None else offset)
 
 
+def parse_partitions(listed: str) -> list[TopicPartition]:
+    fields = (it.split(":") for it in listed.split(",") if it)
+    return [TopicPartition(topic, int(number), int(offset)) for topic, number, offset in fields]
+
+
+def logger_with(name: str, observe: Callable[[logging.LogRecord], bool]) -> logging.Logger:
+    """Returns a logger that prints the lines for which `observe` returns true."""
+    logger = logging.Logger(name)
+    logger.addHandler(logging.StreamHandler())
+    logger.addFilter(observe)
+    return logger
+
+
 class Client:
     def __init__(self, name: str, token: str, partitions: str, *settings: str) -> None:
         self.name = name
-        fields = (it.split(":") for it in partitions.split(","))
-        self.partitions = [TopicPartition(topic, int(number), int(offset)) for topic, number, offset in fields]
+        self.partitions = parse_partitions(partitions)
         self.config: dict[str, Any] = {
             "bootstrap.servers": os.environ["KAFKA_BROKERS"],
             "security.protocol": "SASL_SSL",
@@ -53,16 +79,31 @@ class Client:
             traceback.print_exc()
             self.emit("crashed", [TopicPartition("-")], value=repr(error))
 
+    def observe_routes(self, line: logging.LogRecord) -> bool:
+        if rerouted := REROUTED.search(line.getMessage()):
+            self.emit("rerouted", [TopicPartition(rerouted[1], int(rerouted[2]))])
+        return line.levelno > logging.DEBUG
+
     def produce(self) -> None:
+        is_idempotent = self.config["enable.idempotence"] == "true"
+        if not is_idempotent:
+            self.config.update(debug="msg,topic", logger=logger_with(self.name, self.observe_routes))
+
         def report(began: float, value: str, error: KafkaError | None, record: Message) -> None:
             if error:
                 print(value, error, file=sys.stderr)
                 # librdkafka destroys the records that it was about to retry when their partition vanishes.
                 if error.code() in (*UNKNOWN, KafkaError._DESTROY):
                     self.emit("unknown", [position(record)], began, value)
+                if not is_idempotent and error.code() in REFUSALS:
+                    self.emit("refused", [position(record)], began, value)
+                # librdkafka's own errors have codes below those of the protocol.
+                elif not is_idempotent and error.code() < KafkaError.UNKNOWN:
+                    self.emit("abandoned", [position(record)], began, value)
             self.emit("failed" if error else "acked", [position(record)], began, value)
 
         period, records = int(self.config.pop("period.ms")) / 1000, int(self.config.pop("records"))
+        invalid_every = int(self.config.pop("invalid.every", 0))
         producer, numbers = Producer(self.config), itertools.count()
         while self.state != "stop":
             began = time.monotonic()
@@ -70,10 +111,14 @@ class Client:
             if partitions and self.state == "once":
                 self.state = "hold"
             for it in partitions * records:
-                value = f"{self.name}:{next(numbers)}"
+                number = next(numbers)
+                value = f"{self.name}:{number}"
                 key = value if it.partition < 0 else None
+                is_invalid = invalid_every and number % invalid_every == 0
+                headers: dict[str, str | bytes | None] = {"kafka.null": ""} if is_invalid else {}
+                on_delivery = partial(report, began, value)
                 try:
-                    producer.produce(it.topic, value, key, it.partition, on_delivery=partial(report, began, value))
+                    producer.produce(it.topic, value, key, it.partition, on_delivery=on_delivery, headers=headers)
                 except KafkaException as error:
                     if error.args[0].code() not in UNKNOWN:
                         raise
@@ -122,14 +167,14 @@ class Client:
         uncommitted: dict[tuple[str, int], int] = {}
         paused: list[TopicPartition] = []
         period = int(self.config.pop("period.ms")) / 1000
+        idle = parse_partitions(self.config.pop("idle.partitions", ""))
+        idle_offsets = itertools.cycle(map(int, self.config.pop("idle.offsets", "0").split(",")))
 
         def change(kind: str, _: Consumer, partitions: list[TopicPartition]) -> None:
             uncommitted.clear()
             self.emit(kind, partitions)
 
-        logger = logging.Logger(self.name)
-        logger.addHandler(logging.StreamHandler())
-        logger.addFilter(self.observe_log)
+        logger = logger_with(self.name, self.observe_log)
         with closing(Consumer({**self.config, "partition.assignment.strategy": "range", "logger": logger})) as consumer:
             topics = sorted({it.topic for it in self.partitions})
             consumer.subscribe(topics, on_assign=partial(change, "assigned"), on_revoke=partial(change, "revoked"))
@@ -139,17 +184,23 @@ class Client:
                 elif self.state != "pause" and paused:
                     consumer.resume(paused)
                     paused = []
+                due = [*self.partitions, *idle] if turn % 4 == 0 else []
                 if self.state != "hold":
                     deadline = time.monotonic() + 0.1
                     while time.monotonic() < deadline and (read := self.poll(consumer)):
                         uncommitted[read.topic, read.partition] = read.offset + 1
                     offsets = [TopicPartition(*it, offset) for it, offset in uncommitted.items()]
+                    # A commit without an assignment would fail, and make the member join again.
+                    if idle and consumer.assignment():
+                        offset = next(idle_offsets)
+                        offsets += [TopicPartition(it.topic, it.partition, offset) for it in idle]
                     if offsets and self.commit(consumer, offsets):
                         uncommitted.clear()
-                if turn % 4 == 0:
+                        due = due or idle
+                if due:
                     with suppress(KafkaException):
                         began = time.monotonic()
-                        found = consumer.committed(self.partitions, 1)
+                        found = consumer.committed(due, 1)
                         self.emit("found", [it for it in found if not it.error], began)
                 time.sleep(period)
 

@@ -6,6 +6,7 @@ import os
 import signal
 import ssl
 import sys
+import time
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
@@ -34,6 +35,21 @@ async def produce() -> None:
         for future, key, value in sent:
             stored = await future
             print(stored.topic, stored.partition, stored.offset, key, value)
+
+
+async def pace() -> None:
+    async with AIOKafkaProducer(**connection) as producer, asyncio.TaskGroup() as tasks:
+
+        async def send(due: float) -> None:
+            await producer.send_and_wait(topics[0], b"x" * 100)
+            print(time.monotonic() - due)
+
+        await producer.send_and_wait(topics[0], b"first")
+        began = time.monotonic()
+        for number in range(int(settings["records"])):
+            due = began + number / int(settings["rate"])
+            await asyncio.sleep(due - time.monotonic())
+            tasks.create_task(send(due))
 
 
 async def consume() -> None:
@@ -79,5 +95,5 @@ async def transact() -> None:
 
 
 logging.basicConfig(level=os.environ.get("KAFKA_PYTHON_LOG", "WARNING"))
-commands = {"produce": produce, "consume": consume, "create": create, "delete": delete, "transact": transact}
+commands = {it.__name__: it for it in (produce, pace, consume, create, delete, transact)}
 asyncio.run(commands[command]())

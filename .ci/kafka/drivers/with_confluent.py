@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
@@ -42,6 +43,25 @@ def produce() -> None:
     producer.flush()
 
 
+def pace() -> None:
+    rate, records = int(config.pop("rate")), int(config.pop("records"))
+    producer = Producer(config)
+
+    def report(error: KafkaError | None, record: Message) -> None:
+        if error:
+            raise KafkaException(error)
+        print(record.latency())
+
+    producer.produce(topics[0], b"first")
+    producer.flush()
+    began = time.monotonic()
+    for number in range(records):
+        time.sleep(max(0, began + number / rate - time.monotonic()))
+        producer.produce(topics[0], b"x" * 100, on_delivery=report)
+        producer.poll(0)
+    producer.flush()
+
+
 def consume() -> None:
     stop = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
@@ -76,4 +96,4 @@ def transact() -> None:
     Producer({**config, "transactional.id": "payments"}).init_transactions()
 
 
-{"produce": produce, "consume": consume, "create": create, "delete": delete, "transact": transact}[command]()
+{it.__name__: it for it in (produce, pace, consume, create, delete, transact)}[command]()

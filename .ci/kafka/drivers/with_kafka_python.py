@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 import threading
+import time
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
@@ -33,6 +34,20 @@ def produce() -> None:
     for future, key, value in sent:
         stored = future.get()
         print(stored.topic, stored.partition, stored.offset, key, value)
+    producer.close()
+
+
+def pace() -> None:
+    producer = KafkaProducer(**connection)
+    producer.send(topics[0], b"first").get()
+    began, sent = time.monotonic(), []
+    for number in range(int(settings["records"])):
+        due = began + number / int(settings["rate"])
+        time.sleep(max(0, due - time.monotonic()))
+        sent.append(producer.send(topics[0], b"x" * 100))
+        sent[-1].add_callback(lambda _, due=due: print(time.monotonic() - due))
+    for future in sent:
+        future.get()
     producer.close()
 
 
@@ -69,4 +84,4 @@ def transact() -> None:
 
 
 logging.basicConfig(level=os.environ.get("KAFKA_PYTHON_LOG", "WARNING"))
-{"produce": produce, "consume": consume, "create": create, "delete": delete, "transact": transact}[command]()
+{it.__name__: it for it in (produce, pace, consume, create, delete, transact)}[command]()

@@ -1,6 +1,7 @@
 // The driver for kafkajs. `checks/clients.py` describes the commands.
 
 import { text } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
 import kafkajs from "kafkajs";
 import { kafka } from "./connect_kafkajs.mjs";
 
@@ -17,6 +18,20 @@ if (command === "produce") {
   const producer = kafka.producer({ idempotent: true, createPartitioner });
   await producer.connect();
   await producer.sendBatch({ compression, topicMessages: topics.map((topic) => ({ topic, messages })) });
+  await producer.disconnect();
+} else if (command === "pace") {
+  const producer = kafka.producer({ createPartitioner });
+  await producer.connect();
+  const send = () => producer.send({ topic: topics[0], messages: [{ value: "x".repeat(100) }] });
+  await send();
+  const began = performance.now();
+  const sent = [];
+  for (let number = 0; number < Number(settings.records); number++) {
+    const due = began + (1000 * number) / Number(settings.rate);
+    if (due > performance.now()) await sleep(due - performance.now());
+    sent.push(send().then(() => console.log((performance.now() - due) / 1000)));
+  }
+  await Promise.all(sent);
   await producer.disconnect();
 } else if (command === "consume") {
   // `disconnect` waits for the fetch in flight, which takes 5 s by default.

@@ -155,6 +155,13 @@ pub const LEVEL_REBUILDS: u32 = 13;
 pub const LEVEL_CLUSTER_TOKENS: u32 = 13;
 /// The registry lists light agents, and drops those that stay away.
 pub const LEVEL_LIGHT_AGENTS: u32 = 13;
+/// The settings of compaction can change, and the log stores the settings that Kafka clients have set.
+pub const LEVEL_TOPIC_SETTINGS: u32 = 13;
+/// The value of one header may take all the space of a record's metadata.
+pub const LEVEL_LONG_HEADERS: u32 = 13;
+/// The stored state of a Kafka group lists the partitions in which it has offsets.
+#[doc(hidden)]
+pub const LEVEL_OFFSET_INDEX: u32 = 13;
 
 /// The position of the level within the feature bits of a handshake.
 const SHIFT: u32 = 8;

@@ -22,6 +22,7 @@ pub mod fields;
 pub mod has_fields;
 pub mod hints;
 pub mod history;
+pub mod kafka_config;
 pub mod kafka_names;
 pub mod kafka_settings;
 pub mod kv;

@@ -30,7 +30,8 @@ pub const LABEL_BYTES_MAX: usize = 256;
 pub const HEADERS_MAX: usize = 64;
 /// The maximum length of a header name, in bytes.
 pub const HEADER_NAME_BYTES_MAX: usize = 128;
-/// The maximum length of a header value, in bytes.
+/// The length of a header value that every cluster accepts, in bytes. From feature level 13, only
+/// [`RECORD_OVERHEAD_MAX`] limits it.
 pub const HEADER_VALUE_BYTES_MAX: usize = 8192;
 /// The maximum length of an agent name, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -197,14 +198,15 @@ pub fn check_id(what: &'static str, text: &str) -> Result<(), Illegal> {
     check_text(what, text, LABEL_BYTES_MAX)
 }
 
-/// Validates a header: a name of 1 to 128 bytes without control characters, and a value of at most 8,192 bytes.
+/// Validates a header: a name of 1 to 128 bytes without control characters, and a value that fits into a record's
+/// metadata.
 pub fn check_header(name: &str, value: &str) -> Result<(), Illegal> {
     if name.is_empty() {
         return Err(illegal("header name", name, "it is empty"));
     }
     check_text("header name", name, HEADER_NAME_BYTES_MAX)?;
-    if value.len() > HEADER_VALUE_BYTES_MAX {
-        let why = format!("at most {HEADER_VALUE_BYTES_MAX} bytes, this has {}", value.len());
+    if value.len() > RECORD_OVERHEAD_MAX {
+        let why = format!("at most {RECORD_OVERHEAD_MAX} bytes, this has {}", value.len());
         return Err(illegal("header value", value, why));
     }
     Ok(())

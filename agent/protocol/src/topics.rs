@@ -4,9 +4,12 @@
 
 use crate::api::failure::{Code, Effect, Failure};
 use crate::capacity::TableUsage;
-use crate::compaction::{Compaction, CompactionStatus};
+use crate::compaction::{Compaction, CompactionChange, CompactionStatus};
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_COMPACTION, LEVEL_MANY_SHARDS, LEVEL_TOPICS};
+use crate::kafka_config::{ConfigChanges, KafkaConfig};
+use crate::levels::{
+    LEVEL_COMPACTION, LEVEL_KAFKA_TOPICS, LEVEL_MANY_SHARDS, LEVEL_REBUILDS, LEVEL_TOPIC_SETTINGS, LEVEL_TOPICS,
+};
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -205,6 +208,9 @@ with_fields!(
         /// The settings of compaction, or `None` if the topic keeps all records.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub compaction: Option<Compaction>,
+        #[serde(default, skip_serializing_if = "KafkaConfig::is_empty")]
+        #[doc(hidden)]
+        pub kafka_config: KafkaConfig,
     }
 );
 
@@ -334,6 +340,36 @@ pub enum TopicRequest {
         /// The only shard to rebuild, or `None` for all.
         shard: Option<u32>,
     },
+    /// Changes the settings of a topic, and returns the topic. Idempotent. Needs feature level 13.
+    Alter {
+        /// The topic's name.
+        name: String,
+        /// The number of its first shard, so that a retry never changes a newer topic of this name.
+        first_shard: u32,
+        /// The settings that change.
+        change: Box<TopicChange>,
+    },
+}
+
+impl TopicRequest {
+    /// Returns the feature level that an agent must support to decode the request.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::List { .. } | Self::Delete { .. } => LEVEL_TOPICS,
+            Self::Create { options, .. } => options.level(),
+            Self::Alter { .. } | Self::Kafka(KafkaRequest::AlterStream { .. }) => LEVEL_TOPIC_SETTINGS,
+            Self::Kafka(_) => LEVEL_KAFKA_TOPICS,
+            Self::Rebuild { .. } => LEVEL_REBUILDS,
+        }
+    }
+}
+
+/// The arguments of [`TopicRequest::Alter`].
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicChange {
+    pub compaction: CompactionChange,
+    pub kafka_config: ConfigChanges,
 }
 
 /// An idempotent request about a Kafka name, which may mean a topic or a stream, or about the Kafka ports' settings.
@@ -346,6 +382,8 @@ pub enum KafkaRequest {
     Delete { name: String, incarnation: u64 },
     /// Changes settings.
     Configure(Vec<(String, String)>),
+    /// Changes the stored settings of the stream `name`. Needs feature level 13.
+    AlterStream { name: String, changes: ConfigChanges },
 }
 
 /// The arguments of [`KafkaRequest::Create`].

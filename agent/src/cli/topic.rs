@@ -1,5 +1,6 @@
-//! `quorate topic`: creates, lists, shows, compacts and deletes topics.
+//! `quorate topic`: creates, lists, shows, changes, compacts and deletes topics.
 
+mod alter;
 mod compact;
 mod create;
 mod delete;
@@ -24,6 +25,8 @@ pub(crate) enum TopicCommand {
         #[arg(value_name = "NAME", value_parser = parse_topic)]
         name: String,
     },
+    /// Change the settings of a compacted topic; those that are not given stay as they are
+    Alter(alter::AlterArgs),
     /// Start a round of compaction in each shard of a compacted topic, although none is due
     Compact(compact::CompactArgs),
     /// Permanently delete a topic with all its records, on all agents
@@ -40,6 +43,7 @@ pub(super) async fn run(global: &Global, command: &TopicCommand, ui: &Ui) -> Res
         TopicCommand::Create(args) => create::run(&client, args, ui).await,
         TopicCommand::List => show::list(&client, ui).await,
         TopicCommand::Show { name } => show::show(&client, name, ui).await,
+        TopicCommand::Alter(args) => alter::run(&client, args, ui).await,
         TopicCommand::Compact(args) => compact::run(&client, args, ui).await,
         TopicCommand::Delete(args) => delete::run(&client, args, ui).await,
     };

@@ -15,6 +15,7 @@ from local_agents import Fleet
 
 from .agents import Agents
 from .analysis import Anomaly, analyse
+from .coverage import MINIMUMS, count_operations, too_rare
 from .events import Event
 from .nemesis import Nemesis
 from .recreation import Recreation
@@ -25,7 +26,7 @@ from .workload import Workload
 SHORT = ["trim", "drain", "stall", "majority"]
 AFTER_UPGRADE = ["drain", "kill-leader", "trim"]
 # What the port does not prevent below feature level 11.
-UNFENCED = {"two owners", "backward commit", "wrong offset"}
+UNFENCED = {"two owners", "backward commit", "lost commit", "wrong offset"}
 
 
 def report(history: list[Event], anomalies: Iterable[Anomaly], fenced_since: float = 0) -> bool:
@@ -37,10 +38,21 @@ def report(history: list[Event], anomalies: Iterable[Anomaly], fenced_since: flo
             if found[it.kind] <= 3:
                 print(f"{it.kind}: {it.event}; {it.detail}")
     counts = Counter(it.kind for it in history)
-    kinds = ("fault", "deleted", "acked", "failed", "read", "assigned", "committed", "found", "reset")
+    kinds = ("fault", "deleted", "acked", "failed", "read", "assigned", "committed", "found", "moved", "reset")
     print("events:", ", ".join(f"{it} {counts[it]:,}" for it in kinds if counts[it]))
     print("anomalies:", ", ".join(f"{it} {count:,}" for it, count in found.items()) or "none")
     return not found
+
+
+def report_coverage(history: list[Event], args: argparse.Namespace) -> bool:
+    """Prints how often the operations were checked, and returns whether that suffices."""
+    counts = count_operations(history)
+    print("checked:", ", ".join(f"{it} {counts[it]:,}" for it in MINIMUMS))
+    # A run with selected faults may last only seconds.
+    rare = [] if args.fault else too_rare(counts, args.minutes)
+    if rare:
+        print(f"incomplete: too few {', '.join(rare)}")
+    return not rare
 
 
 def report_recreation(history: list[Event]) -> bool:
@@ -89,6 +101,7 @@ def run(nemesis: Nemesis, args: argparse.Namespace) -> bool:
             load.agents.start(name)
     load.note_stored()
     is_valid = report(load.history, analyse(load.history), fenced_since)
+    is_complete &= report_coverage(load.history, args)
     if nemesis.recreation:
         is_valid &= report_recreation(nemesis.recreation.history)
     return is_valid and is_complete

@@ -6,10 +6,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 
-from .events import EARLIEST, SESSION_SECONDS, Event
+from .events import EARLIEST, IDLE_OFFSET_MIN, PLAIN, RETRYING, SESSION_SECONDS, Event, is_idempotent
 
 # When a write counts as delayed. A hasty librdkafka also pauses all its partitions whenever it begins a new epoch.
-DELAY_SECONDS = {"patient": 1, "hasty": 3}
+# The other producers send several requests for each partition, which wait for each other.
+DELAY_SECONDS = {"patient": 1, "hasty": 3, PLAIN: 3, RETRYING: 3}
 # A broker knows the offsets of this many of a producer's latest batches.
 REMEMBERED_BATCHES = 5
 
@@ -34,7 +35,15 @@ def split(events: Iterable[Event], key: Callable[[Event], Key]) -> defaultdict[K
 
 
 def lacks_offset(it: Event) -> bool:
-    return it.kind == "acked" and it.offset == -1
+    return it.kind == "acked" and it.offset == -1 and is_idempotent(it.client)
+
+
+def producer_of(record: Event) -> str:
+    return record.value.split(":")[0]
+
+
+def number_of(record: Event) -> int:
+    return int(record.value.split(":")[1])
 
 
 def check_missing_offsets(reports: list[Event]) -> Iterator[Anomaly]:
@@ -62,25 +71,25 @@ def check_reports(events: list[Event], log: list[Event]) -> Iterator[Anomaly]:
 
 
 def check_order(events: list[Event], log: list[Event], endings: list[Event]) -> Iterator[Anomaly]:
-    """A producer's records are stored once and in order, including those that failed.
+    """Only sent records are stored, and an idempotent producer's once and in order, including those that failed.
 
     After a timeout, a client may resend its outstanding records in a new epoch: Java those of that partition, and
     librdkafka all. So Kafka too may store one again, but never behind its own or a later record's acknowledged copy.
     """
     reports = {it.value: it for it in select(events, "acked", "failed")}
     closed = {it.client for it in select(endings, "closed")}
-    for producer, records in split(log, lambda it: it.value.split(":")[0]).items():
+    for producer, records in split(log, producer_of).items():
         failures = select(endings if ".confluent." in producer else events, "failed")
         timeouts = [it.ended for it in failures if it.client == producer]
         seen: set[int] = set()
         previous = acknowledged = -1
         for it in records:
-            number, report = int(it.value.split(":")[1]), reports.get(it.value)
+            number, report = number_of(it), reports.get(it.value)
             if report is None:
                 if producer in closed:
                     yield Anomaly("unsent record", it)
                 continue
-            if number <= max(previous, acknowledged):
+            if number <= max(previous, acknowledged) and is_idempotent(producer):
                 is_resent = any(report.began < at < report.ended for at in timeouts)
                 if number <= acknowledged or not is_resent:
                     kind = "doubled write" if number in seen else "reordered write"
@@ -89,6 +98,39 @@ def check_order(events: list[Event], log: list[Event], endings: list[Event]) -> 
                 acknowledged = max(acknowledged, number)
             seen.add(number)
             previous = number
+
+
+def check_plain_writes(events: list[Event], log: list[Event]) -> Iterator[Anomaly]:
+    """Without idempotence and retries, a record is stored at most once, and never if a broker has refused it.
+
+    The records of one connection are stored in order, including those that a broker has answered with a timeout. A
+    record may be overtaken only if its producer has abandoned it, or has rerouted the partition meanwhile.
+    """
+    for producer, records in split(log, producer_of).items():
+        if not producer.endswith(f".{PLAIN}"):
+            continue
+        own = [it for it in events if it.client == producer]
+        reports = {it.value: it for it in select(own, "acked", "failed")}
+        refused = {it.value for it in select(own, "refused")}
+        abandoned = {it.value for it in select(own, "abandoned")}
+        reroutes = select(own, "rerouted")
+        earlier: dict[int, Event] = {}
+        highest = -1
+        for it in records:
+            if (report := reports.get(it.value)) is None:
+                continue
+            number = number_of(it)
+            if it.value in refused:
+                yield Anomaly("refused write", report, f"stored at {it.offset}")
+            elif number in earlier:
+                yield Anomaly("doubled write", report, f"stored again at {it.offset}")
+            elif number < highest and it.value not in abandoned:
+                overtaker = earlier[min(other for other in earlier if other > number)]
+                ended = max(report.ended, overtaker.ended)
+                if not any(report.began < each.ended and each.began < ended for each in reroutes):
+                    yield Anomaly("reordered write", report, f"stored at {it.offset}, after {overtaker}")
+            earlier[number] = report
+            highest = max(highest, number)
 
 
 def check_reads(events: list[Event], log: list[Event]) -> Iterator[Anomaly]:
@@ -160,6 +202,43 @@ def check_commits(events: list[Event]) -> Iterator[Anomaly]:
                     yield Anomaly("backward commit", it, f"after {last}")
 
 
+def last_before(events: list[Event], time: float) -> Event | None:
+    """Returns the last of `events` that has ended before `time`. They must be ordered by their ends."""
+    count = bisect.bisect_left(events, time, key=lambda it: it.ended)
+    return events[count - 1] if count else None
+
+
+def check_idle_commits(events: list[Event]) -> Iterator[Anomaly]:
+    """A fetch returns exactly the offset of the last successful commit or seek, or that of a later attempt.
+
+    An uncertain commit may still take effect after a seek, but not after a later successful commit.
+    """
+    writes = select(events, "committed", "uncertain", "moved")
+    commits, successes = select(writes, "committed"), select(writes, "committed", "moved")
+
+    def has_written(write: Event, offset: int) -> bool:
+        return 0 <= offset < IDLE_OFFSET_MIN if write.kind == "moved" else write.offset == offset
+
+    for it in select(events, "found"):
+        last, commit = last_before(successes, it.began), last_before(commits, it.began)
+        if last is None and it.offset == -1:
+            continue
+        first = bisect.bisect_left(writes, commit.began, key=lambda write: write.ended) if commit else 0
+        later = (writes[index] for index in range(first, len(writes)))
+        possible = (each for each in later if last is None or each.kind == "uncertain" or last.began <= each.ended)
+        if any(each.began < it.ended and has_written(each, it.offset) for each in possible):
+            continue
+        sources = [each for each in writes if each.began < it.ended and has_written(each, it.offset)]
+        if last is None or (not sources and it.offset != -1):
+            yield Anomaly("unsent commit", it)
+        elif last.kind == "moved":
+            yield Anomaly("lost seek", it, f"after {last}")
+        elif select(sources, "moved"):
+            yield Anomaly("lost commit after a seek", it, f"after {sources[-1]} and {last}")
+        else:
+            yield Anomaly("lost commit", it, f"after {last}")
+
+
 def check_delays(events: list[Event]) -> Iterator[Anomaly]:
     """A partition without a leader delays no other. A busy machine may delay some records, but not most."""
     for window in select(events, "healthy"):
@@ -187,9 +266,10 @@ def analyse(history: Iterable[Event]) -> Iterator[Anomaly]:
         yield from check_reports(events, log)
         yield from check_missing_offsets(select(events, "acked", "failed"))
         yield from check_order(events, log, endings)
+        yield from check_plain_writes(events, log)
         yield from check_delays(events)
         for identity in ("admin", "team"):
             own = [it for it in events if it.identity == identity or it.kind == "trimmed"]
             yield from check_reads(own, [it for it in log if it.is_visible_to(identity)])
             yield from check_owners(own)
-            yield from check_commits(own)
+            yield from (check_idle_commits if events[0].is_idle else check_commits)(own)

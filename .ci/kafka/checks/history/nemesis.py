@@ -47,7 +47,8 @@ class Nemesis:
             self.faults[fault]()
             self.agents.wait_until_replicated()
         self.agents.spread_leaders()
-        self.load.wait_for_progress()
+        with self.load.seeking():
+            self.load.wait_for_progress()
         print(f"  recovered after {time.monotonic() - began:.0f} s", flush=True)
 
     def announce(self, *words: str) -> None:
@@ -178,7 +179,8 @@ class Nemesis:
             self.agents.start(name)
             self.agents.ask("drain", "--undo", name)
             self.agents.wait_until_replicated()
-            self.load.wait_for_progress()
+            with self.load.seeking():
+                self.load.wait_for_progress()
         level = self.agents.json("status")["feature_level_supported"]
         wait_for(f"the level is {level}", lambda: self.agents.json("autopilot", "state")["feature_level"] == level)
         self.load.wait_for_progress()

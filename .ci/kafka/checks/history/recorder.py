@@ -15,6 +15,10 @@ One driver for each library runs its clients as threads, prints their events, an
 
 PARTITIONS is a list of `TOPIC:PARTITION:OFFSET`, separated by commas. Only `probe` uses the offsets. With the
 partition -1, a producer uses keys, and its library chooses the partitions.
+
+With `invalid.every=N`, a producer gives every Nth record a reserved header, so that brokers refuse its batch. With
+`idle.partitions=PARTITIONS`, each commit of a member also has the next of the `idle.offsets` for those partitions. The
+member fetches them after each successful commit.
 """
 
 import sys
@@ -39,6 +43,10 @@ LIBRARIES = {
 }
 
 
+def listed(offsets: Mapping[Partition, int]) -> str:
+    return ",".join(f"{topic}:{number}:{offset}" for (topic, number), offset in offsets.items())
+
+
 class Recorder(ABC):
     def __init__(self, agents: Agents) -> None:
         self.agents = agents
@@ -55,9 +63,8 @@ class Recorder(ABC):
         self.drivers[client.split(".")[1]].send([" ".join([command, client, *args])])
 
     def launch(self, command: str, client: str, token: str, offsets: Mapping[Partition, int], settings: str) -> None:
-        listed = ",".join(f"{topic}:{number}:{offset}" for (topic, number), offset in offsets.items())
         self.ended.discard(client)
-        self.send(command, client, token, listed, CONNECTION, LIBRARIES[client.split(".")[1]], settings)
+        self.send(command, client, token, listed(offsets), CONNECTION, LIBRARIES[client.split(".")[1]], settings)
 
     def stop(self, clients: Sequence[str]) -> None:
         for it in clients:

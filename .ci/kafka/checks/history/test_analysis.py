@@ -1,11 +1,16 @@
 """Each anomaly is found in a small history, and the similar history that Kafka allows is accepted."""
 
 import unittest
+from collections import Counter
 
 from .analysis import analyse
-from .events import EARLIEST, SESSION_SECONDS, Event
+from .coverage import MINIMUMS, count_operations, too_rare
+from .events import EARLIEST, IDLE, IDLE_OFFSET_MIN, SESSION_SECONDS, Event
 
 JAVA, CONFLUENT, A, B = "admin.java.hasty", "admin.confluent.hasty", "admin.java.a", "admin.java.b"
+PLAIN, RETRYING = "admin.confluent.plain", "admin.confluent.retrying"
+LOW, HIGH = IDLE_OFFSET_MIN, IDLE_OFFSET_MIN + 1
+SEEK = "moved", -1
 
 
 def at(time: float, client: str, kind: str, offset: int = -1, value: str = "-") -> Event:
@@ -26,6 +31,15 @@ def reports(producer: str, *offsets: int | None) -> list[Event]:
 
 def read(time: float, client: str, offset: int) -> Event:
     return at(time, client, "read", offset, f"{JAVA}:{offset}")
+
+
+def idle(*steps: tuple[str, int]) -> list[Event]:
+    """Returns consecutive operations on an idle partition, each with its kind and offset."""
+    return [Event(time, time + 0.5, A, kind, IDLE, 0, offset) for time, (kind, offset) in enumerate(steps)]
+
+
+def commits(*offsets: int) -> list[tuple[str, int]]:
+    return [("committed", it) for it in offsets]
 
 
 class Analysis(unittest.TestCase):
@@ -64,6 +78,36 @@ class Analysis(unittest.TestCase):
         self.expect("doubled write", *reports(CONFLUENT, None, 0), *log(CONFLUENT, 1, 1))
         self.expect("reordered write", *reports(CONFLUENT, None, 0), *log(CONFLUENT, 1, 0))
 
+    def test_acknowledgement_without_idempotence_has_the_exact_offset(self) -> None:
+        for producer in (PLAIN, RETRYING):
+            self.expect(None, *reports(producer, 0, 1), *log(producer, 0, 1))
+            self.expect("wrong offset", *reports(producer, 0, 0), *log(producer, 0, 1))
+            self.expect("wrong offset", *reports(producer, -1, 1), *log(producer, 0, 1))
+            self.expect("lost write", *reports(producer, 0, 1), *log(producer, 0))
+            self.expect("unsent record", *reports(producer, 0), *log(producer, 0, 1), at(9, producer, "closed"))
+
+    def test_only_retries_store_a_record_twice(self) -> None:
+        self.expect(None, *reports(RETRYING, 2, 1), *log(RETRYING, 0, 1, 0))
+        self.expect("doubled write", *reports(PLAIN, 1), *log(PLAIN, 0, 0))
+        excuses = [at(0.5, PLAIN, "rerouted"), at(1, PLAIN, "abandoned", -1, f"{PLAIN}:0")]
+        self.expect("doubled write", *excuses, *reports(PLAIN, None), *log(PLAIN, 0, 0))
+
+    def test_records_of_one_connection_are_stored_in_order(self) -> None:
+        swapped = [*reports(PLAIN, 1, 0), *log(PLAIN, 1, 0)]
+        self.expect("reordered write", *swapped)
+        self.expect(None, *swapped, at(0.5, PLAIN, "rerouted"))
+        for unrelated in (at(-1, PLAIN, "rerouted"), at(3, PLAIN, "rerouted"), at(0.5, RETRYING, "rerouted")):
+            self.expect("reordered write", *swapped, unrelated)
+        late = [*reports(PLAIN, None, 0), *log(PLAIN, 1, 0)]
+        self.expect("reordered write", *late)
+        self.expect(None, *late, at(1, PLAIN, "abandoned", -1, f"{PLAIN}:0"))
+
+    def test_refused_record_is_absent(self) -> None:
+        refusal = at(1, PLAIN, "refused", -1, f"{PLAIN}:0")
+        self.expect(None, *reports(PLAIN, None, 1), *log(PLAIN, 0, 1))
+        self.expect(None, refusal, *reports(PLAIN, None, 0), *log(PLAIN, 1))
+        self.expect("refused write", refusal, *reports(PLAIN, None, 1), *log(PLAIN, 0, 1))
+
     def test_group_reads_every_record(self) -> None:
         start = [*log(JAVA, 0, 1, 2), at(0, A, "assigned"), read(1, A, 0)]
         self.expect(None, *start, at(2, B, "assigned"), read(3, B, 0), read(4, B, 1))
@@ -93,6 +137,41 @@ class Analysis(unittest.TestCase):
         self.expect("backward commit", *start, at(4, B, "found", -1))
         self.expect("backward commit", *start, at(4, B, "assigned"), read(5, B, 0))
         self.expect("unsent commit", *start, at(4, B, "found", 3))
+
+    def test_fetch_returns_the_last_commit_after_a_rewind(self) -> None:
+        self.expect(None, *idle(("found", -1), *commits(HIGH, LOW), ("found", LOW), *commits(HIGH), ("found", HIGH)))
+        self.expect("lost commit", *idle(*commits(HIGH, LOW), ("found", HIGH)))
+        self.expect("lost commit", *idle(*commits(HIGH, LOW, HIGH), ("found", LOW)))
+        self.expect("lost commit", *idle(*commits(HIGH, HIGH), ("found", -1)))
+        self.expect("unsent commit", *idle(*commits(LOW), ("found", HIGH), *commits(HIGH)))
+        self.expect("unsent commit", *idle(*commits(LOW), ("found", 0)))
+
+    def test_unchanged_commit_supersedes_an_uncertain_one(self) -> None:
+        start = [*commits(LOW), ("uncertain", HIGH)]
+        self.expect(None, *idle(*start, ("found", LOW), ("found", HIGH)))
+        self.expect("lost commit", *idle(*start, *commits(LOW), ("found", LOW), ("found", HIGH)))
+
+    def test_unchanged_commit_after_a_seek_is_written(self) -> None:
+        self.expect(None, *idle(*commits(LOW), SEEK, ("found", 0), *commits(LOW), ("found", LOW)))
+        first, seek, second, fetch = idle(*commits(LOW), SEEK, *commits(LOW), ("found", 0))
+        self.expect("lost commit after a seek", first, seek, second, fetch)
+        for offset in (0, LOW):
+            self.expect(None, first, seek, second._replace(began=seek.began), fetch._replace(offset=offset))
+
+    def test_only_a_commit_undoes_a_seek(self) -> None:
+        self.expect(None, *idle(("uncertain", LOW), SEEK, ("found", LOW)))
+        self.expect("lost seek", *idle(*commits(LOW), SEEK, ("found", LOW)))
+
+    def test_only_verified_commits_count_as_coverage(self) -> None:
+        steps = [*commits(HIGH, LOW, HIGH), ("found", HIGH), SEEK, *commits(HIGH), ("found", HIGH)]
+        expected = {"commits after a rewind": 1, "unchanged commits": 1, "unchanged commits after a seek": 1}
+        self.assertEqual(+count_operations(idle(*steps)), expected)
+        self.assertEqual(+count_operations(idle(*(it for it in steps if it[0] != "found"))), {})
+
+    def test_run_needs_each_operation_in_proportion_to_its_length(self) -> None:
+        self.assertEqual(too_rare(count_operations([]), 0), list(MINIMUMS))
+        self.assertEqual(too_rare(Counter(MINIMUMS), 0), [])
+        self.assertEqual(too_rare(Counter(MINIMUMS), 1), list(MINIMUMS))
 
     def test_most_writes_to_a_healthy_partition_are_prompt(self) -> None:
         self.expect(None, at(0, "-", "healthy"), *reports(JAVA, *range(4)), *log(JAVA, *range(4)))

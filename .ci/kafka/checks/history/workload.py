@@ -2,12 +2,15 @@
 
 import itertools
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
 
 from ..cluster import TOPIC
 from .agents import SHARDS, Agents
-from .events import SESSION_SECONDS, Event, Partition
-from .recorder import COMMANDS, Recorder
+from .events import IDLE, IDLE_OFFSET_MIN, PLAIN, RETRYING, SESSION_SECONDS, Event, Partition, is_idempotent
+from .recorder import COMMANDS, Recorder, listed
 
 STREAMS = {"admin": "orders", "team": "invoices"}
 GROUP = "billing"
@@ -19,12 +22,25 @@ PRODUCERS = {
     "hasty": "delivery.timeout.ms=4100 socket.timeout.ms=6000 period.ms=1000 records=1"
     " topic.metadata.refresh.interval.ms=15000",
 }
+BATCH_RECORDS_MAX = 2
+# Without idempotence, each round has three batches for each partition, so that they wait for each other at the agent.
+SMALL_BATCHES = {
+    "confluent": f"batch.num.messages={BATCH_RECORDS_MAX} records={2 * BATCH_RECORDS_MAX + 1}",
+    "java": "batch.size=0 records=3",
+}
+PLAIN_PRODUCERS = {
+    f"admin.confluent.{PLAIN}": "retries=0 delivery.timeout.ms=6000",
+    f"team.java.{PLAIN}": "retries=0 delivery.timeout.ms=6000",
+    f"team.confluent.{RETRYING}": "",
+}
 # The short form must leave time to spare for an unoptimised program on a slow machine.
-SHORT_PRODUCERS = ["admin.java.hasty", "team.confluent.hasty", "admin.confluent.patient"]
+SHORT_PRODUCERS = ["admin.java.hasty", "team.confluent.hasty", "admin.confluent.patient", f"admin.confluent.{PLAIN}"]
 MEMBER = (
     f"group.id={GROUP} session.timeout.ms={SESSION_SECONDS * 1000} heartbeat.interval.ms=500"
     " max.poll.interval.ms=60000 enable.auto.commit=false auto.offset.reset=earliest"
 )
+# A member repeats an offset, rewinds for one commit, returns, and advances.
+IDLE_OFFSETS = [IDLE_OFFSET_MIN + base + it for base in range(0, 100, 10) for it in [*[5] * 6, 0, *[5] * 5]]
 
 
 def partitions(client: str) -> list[Partition]:
@@ -32,12 +48,21 @@ def partitions(client: str) -> list[Partition]:
     return [(STREAMS[client.split(".")[0]], 0), *((TOPIC, it) for it in range(SHARDS))]
 
 
+def idle_partitions(member: str) -> list[Partition]:
+    """Returns a stream and a partition of a topic that no other member of the group uses."""
+    library = member.split(".")[1]
+    return [(f"{IDLE}-{library}", 0), (IDLE, list(COMMANDS).index(library))]
+
+
 class Workload(Recorder):
     def __init__(self, agents: Agents, is_short: bool) -> None:
         super().__init__(agents)
         if agents.topics == "own":
             # In this mode, a stream exists only once it has had a record.
-            agents.ask("append", "native:0", "--stream", STREAMS["admin"])
+            for stream in (STREAMS["admin"], *(f"{IDLE}-{it}" for it in COMMANDS)):
+                agents.ask("append", "native:0", "--stream", stream)
+        agents.ask("topic", "create", IDLE, "--shards", str(len(COMMANDS)))
+        self.idle_shards: list[int] = [it["shard"] for it in agents.shards(IDLE)]
         # By producer, when it sent its last acknowledged record. By identity, the offsets. By member, its share.
         self.sent: dict[tuple[str, Partition], float] = {}
         self.acked: dict[tuple[str, Partition], int] = {}
@@ -45,23 +70,63 @@ class Workload(Recorder):
         self.owned: dict[str, set[Partition]] = {}
         self.numbers = itertools.count(1)
         self.producers = [".".join(it) for it in itertools.product(STREAMS, COMMANDS, PRODUCERS)]
+        self.producers += PLAIN_PRODUCERS
         if is_short:
             self.producers = SHORT_PRODUCERS
         self.member_settings = f"{MEMBER} period.ms={500 if is_short else 200}"
         self.members = [f"{identity}.{library}.member" for identity in STREAMS for library in COMMANDS]
         for it in self.producers:
-            self.start("produce", it, f"enable.idempotence=true linger.ms=20 {PRODUCERS[it.split('.')[2]]}")
+            self.start_producer(it)
         for it in self.members:
-            self.start("consume", it, self.member_settings)
+            self.start_member(it)
 
     def start(self, command: str, client: str, settings: str, offsets: Mapping[Partition, int] | None = None) -> None:
         token = self.agents.tokens[client.split(".")[0]]
         self.launch(command, client, token, offsets or dict.fromkeys(partitions(client), 0), settings)
 
+    def start_producer(self, client: str) -> None:
+        _, library, role = client.split(".")
+        if is_idempotent(client):
+            settings = f"enable.idempotence=true linger.ms=20 {PRODUCERS[role]}"
+        else:
+            settings = "enable.idempotence=false period.ms=1000 invalid.every=23"
+            settings += f" {SMALL_BATCHES[library]} {PLAIN_PRODUCERS[client]}"
+        self.start("produce", client, settings)
+
+    def start_member(self, client: str) -> None:
+        idle = listed(dict.fromkeys(idle_partitions(client), 0))
+        offsets = ",".join(map(str, IDLE_OFFSETS))
+        self.start("consume", client, f"{self.member_settings} idle.partitions={idle} idle.offsets={offsets}")
+
+    def seek(self, identity: str, partition: Partition) -> None:
+        """Moves a group to the start of an idle partition."""
+        topic, number = partition
+        prefix = "" if identity == "admin" else f"{identity}/"
+        if topic == IDLE:
+            consumer = [f"{prefix}{GROUP}", "start", "--shard", str(self.idle_shards[number])]
+        else:
+            consumer = [f"{prefix}{GROUP}:{prefix}{topic}", "start"]
+        began = time.monotonic()
+        self.agents.ask("consumer", "seek", *consumer, "--yes")
+        self.history.append(Event(began, time.monotonic(), f"{identity}.native.operator", "moved", *partition))
+
+    @contextmanager
+    def seeking(self) -> Iterator[None]:
+        """Moves the groups in their idle partitions during the block, while the members keep committing.
+
+        The block must have no fault. A seek that fails could take effect at any later time.
+        """
+        due = [(member.split(".")[0], it) for member in self.members for it in idle_partitions(member)]
+        with ThreadPoolExecutor(2) as pool:
+            seeks = [pool.submit(self.seek, *it) for it in due if it in self.committed]
+            yield
+        for it in seeks:
+            it.result()
+
     def restart(self, members: Sequence[str]) -> None:
         self.stop(members)
         for it in members:
-            self.start("consume", it, self.member_settings)
+            self.start_member(it)
 
     def probe(self, identity: str, offsets: Mapping[Partition, int]) -> list[str]:
         """Starts a reader of each library at these offsets, and returns their names."""
@@ -103,11 +168,22 @@ class Workload(Recorder):
 
     def note_stored(self) -> None:
         for shard, own in self.logs().items():
+            records: dict[Partition, list[Any]] = {it: [] for it in own}
             for it in self.agents.tail("--shard", str(shard)):
                 partition = own[0] if shard else (it["stream"].removeprefix("team/"), 0)
                 # The main log also has the state of the groups.
                 if partition in own:
                     self.note("stored", partition, it["offset"], it["value"])
+                    records[partition].append(it)
+            for partition, stored in records.items():
+                self.note_joined(partition, stored)
+
+    def note_joined(self, partition: Partition, records: list[Any]) -> None:
+        """Finds the appends with more records than a batch can have. The records of an append have the same time."""
+        for (producer, _), run in itertools.groupby(records, lambda it: (it["value"].split(":")[0], it["time"])):
+            offsets = [it["offset"] for it in run]
+            if not is_idempotent(producer) and len(offsets) > BATCH_RECORDS_MAX:
+                self.note("joined", partition, offsets[-1], client=producer)
 
     def finish(self) -> None:
         self.stop(self.producers)

@@ -15,6 +15,9 @@ pub(super) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 const CATCH_UPS_MAX: usize = 4;
 /// Likewise for pages, which do not wait for their clients.
 const SEARCHES_MAX: usize = 16;
+/// The bytes of one identity's Kafka requests that are read ahead beyond the first few of each connection. The rest of
+/// the quota of bodies thus remains for other connections.
+const PIPELINED_BYTES_MAX: usize = BYTES_MAX / 4;
 /// All identities together get as much as this many.
 const IDENTITIES: usize = 4;
 /// The bytes of one kind that all identities together may have in memory.
@@ -24,7 +27,7 @@ pub(super) const TOTAL_BYTES_MAX: usize = IDENTITIES * BYTES_MAX;
 /// The quotas of all identities.
 #[derive(Debug)]
 pub struct Quotas {
-    totals: [Arc<Semaphore>; 10],
+    totals: [Arc<Semaphore>; 11],
     by_name: Mutex<HashMap<String, Weak<Quota>>>,
 }
 
@@ -41,6 +44,7 @@ impl Default for Quotas {
             BYTES_MAX,
             BYTES_MAX,
             BYTES_MAX,
+            PIPELINED_BYTES_MAX,
         ]
         .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
         Self { totals, by_name: Mutex::default() }
@@ -69,6 +73,8 @@ impl Quotas {
                 #[cfg(feature = "kafka")]
                 commits: pool(8, BYTES_MAX),
                 results: pool(9, BYTES_MAX),
+                #[cfg(feature = "kafka")]
+                pipelined: pool(10, PIPELINED_BYTES_MAX),
             };
             let quota = Arc::new(quota);
             by_name.insert(name.into(), Arc::downgrade(&quota));
@@ -100,6 +106,9 @@ pub struct Quota {
     /// Kafka's commits and heartbeats, which must not wait for requests whose responses are not read.
     #[cfg(feature = "kafka")]
     pub(super) commits: Pool,
+    /// Kafka's Produce requests and their responses, once a connection has many that are not answered.
+    #[cfg(feature = "kafka")]
+    pub(super) pipelined: Pool,
 }
 
 impl Quota {

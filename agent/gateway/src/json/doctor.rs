@@ -3,6 +3,7 @@
 use super::shard_health::{self, ShardCounts};
 use super::{consumer_gaps, pin_problems};
 use quorate_client::client::{Client, ClientError};
+use quorate_protocol::diagnosis::reported::AGENT_NOTICES;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, Finding, Severity};
 use quorate_protocol::diagnostics::{ClusterDiagnostics, Problem};
@@ -150,9 +151,9 @@ async fn check_log(log: Client, consumers_timeout: Duration, pins_deadline: Inst
 pub fn diagnose(case: &Case, shards: &ShardCase, authority: AuthorityKind) -> (Diagnosis, Option<ShardCounts>) {
     let mut diagnosis = diagnosis::diagnose_under(case, authority);
     shards.add_to(&mut diagnosis);
-    // The agent that was asked reports a refused reload both in its diagnostics and among its notices.
-    let mut agents = BTreeSet::new();
-    diagnosis.findings.retain(|it| it.cause != Cause::ReloadRefused || agents.insert(it.about.clone()));
+    // The agent that was asked reports its own notices twice.
+    let mut seen = BTreeSet::new();
+    diagnosis.findings.retain(|it| !AGENT_NOTICES.contains(&it.cause) || seen.insert((it.cause, it.about.clone())));
     let counts = ShardCounts::of(shards, diagnosis.agent.as_deref().unwrap_or_default());
     diagnosis.headline.extend(counts.map(|counts| format!("shards    {counts}")));
     (diagnosis, counts)

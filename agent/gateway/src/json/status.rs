@@ -6,6 +6,7 @@ use super::pins::{self, Pin};
 use super::shard_health::{self, ShardCounts};
 use quorate_client::client::{Client, ClientError, Status};
 use quorate_protocol::api::{DiskHealth, Holder, Latency, QueueLoad, ReadLevel, RetentionRequest, ScrubState};
+use quorate_protocol::diagnosis::reported::AGENT_NOTICES;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::diagnosis::{Cause, Finding};
 use quorate_protocol::kv::{STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
@@ -139,7 +140,7 @@ impl From<Finding> for Notice {
         // One code covers all tables, so `quorate explain` cannot name the remedy.
         let text = match finding.next.first() {
             Some(remedy) if finding.cause == Cause::TableNearlyFull => format!("{}; {remedy}", finding.title),
-            _ if finding.cause == Cause::ReloadRefused => finding.evidence.join("; "),
+            _ if AGENT_NOTICES.contains(&finding.cause) => finding.evidence.join("; "),
             _ => finding.title,
         };
         Self { code: finding.cause.code(), text }

@@ -6,6 +6,7 @@ use quorate_protocol::compaction::{Compaction, CompactionStatus};
 use quorate_protocol::duration;
 use quorate_protocol::topics::{MoveInfo, ShardInfo, TopicInfo, TopicState};
 use serde::Serialize;
+use std::fmt;
 
 /// All topics, sorted by name.
 #[derive(Serialize)]
@@ -202,6 +203,13 @@ impl From<Compaction> for CompactionObject {
             max_lag: duration::written(settings.max_lag),
             tombstone_retention: duration::written(settings.tombstone_retention),
         }
+    }
+}
+
+impl fmt::Display for CompactionObject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { min_lag, max_lag, tombstone_retention } = self;
+        write!(f, "minimum lag {min_lag}, maximum lag {max_lag}, retention of tombstones {tombstone_retention}")
     }
 }
 

@@ -12,6 +12,8 @@ use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange,
 use super::registry::Registry;
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
+use quorate_protocol::compaction::Compaction;
+use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::topics::{KafkaTraits, TopicOptions};
 use quorate_protocol::{codec, kafka_names};
 use quorate_raft::Wall;
@@ -43,6 +45,9 @@ pub struct Topic {
     #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
     #[doc(hidden)]
     pub kafka: KafkaTraits,
+    #[serde(default, skip_serializing_if = "KafkaConfig::is_empty")]
+    #[doc(hidden)]
+    pub kafka_config: KafkaConfig,
 }
 
 impl Topic {
@@ -151,6 +156,11 @@ impl Content {
         Some((name, topic))
     }
 
+    /// Returns the settings of compaction of the topic `name`, if it begins with `first_shard`.
+    pub(crate) fn compaction_of(&self, name: &str, first_shard: u32) -> Option<Compaction> {
+        self.topics.get(name).filter(|topic| topic.first_shard == first_shard)?.options.compaction
+    }
+
     /// Returns the shards that are not tombstones.
     pub fn live_shards(&self) -> impl Iterator<Item = (u32, &Shard)> {
         self.shards.iter().filter(|(_, shard)| !shard.is_deleted).map(|(number, shard)| (*number, shard))
@@ -204,8 +214,16 @@ impl Content {
                     return;
                 }
                 let first_shard = self.last_shard + 1;
-                let topic =
-                    Topic { first_shard, options, nonce, record_bytes_max, phase: Phase::Creating, alias, kafka };
+                let topic = Topic {
+                    first_shard,
+                    options,
+                    nonce,
+                    record_bytes_max,
+                    phase: Phase::Creating,
+                    alias,
+                    kafka,
+                    kafka_config: KafkaConfig::default(),
+                };
                 let shards = topic.shards().zip(placement);
                 self.shards.extend(shards.map(|(number, target)| (number, new_shard(registry, nonce, number, target))));
                 self.topics.insert(name, topic);
@@ -215,6 +233,12 @@ impl Content {
                 if let Some(topic) = self.topic_mut(first_shard).filter(|topic| topic.phase == Phase::Creating) {
                     topic.phase = Phase::Ready;
                 }
+            }
+            CatalogCommand::Alter { first_shard, settings } => {
+                let Some(topic) = self.topic_mut(first_shard) else { return };
+                // Readers and backups rely on a topic being compacted for its whole life, or never.
+                topic.options.compaction = topic.options.compaction.map(|old| settings.compaction.unwrap_or(old));
+                topic.kafka_config = settings.kafka_config;
             }
             CatalogCommand::Delete { first_shard } => {
                 let Some(topic) = self.topic_mut(first_shard) else { return };

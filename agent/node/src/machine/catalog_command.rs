@@ -1,6 +1,7 @@
 //! The commands that change the catalog of topics.
 
 use quorate_protocol::compaction::Compaction;
+use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::topics::KafkaTraits;
 use serde::{Deserialize, Serialize};
 
@@ -104,6 +105,22 @@ pub enum CatalogCommand {
     },
     /// Lets agents get shards again, which have committed their removal. Needs feature level 13.
     Readmit(Vec<Readmission>),
+    /// Replaces the settings of a topic. Needs feature level 13.
+    Alter {
+        /// The number of the topic's first shard.
+        first_shard: u32,
+        /// All its settings that can change.
+        settings: Box<TopicSettings>,
+    },
+}
+
+/// The settings of a topic that can change.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicSettings {
+    /// `None` if and only if the topic is not compacted.
+    pub(crate) compaction: Option<Compaction>,
+    pub(crate) kafka_config: KafkaConfig,
 }
 
 /// The permission for an agent to create a new replica of a shard in which it has forgotten its votes.

@@ -1,5 +1,6 @@
 //! The commands that change what Kafka clients see. They are registry entries, and need feature level 12.
 
+use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::kafka_settings::KafkaSettings;
 use serde::{Deserialize, Serialize};
 
@@ -21,4 +22,9 @@ pub enum KafkaCommand {
     },
     /// Hides the records of these streams and deletes their groups' offsets, once no agent has them cached.
     EndDeletions(Vec<String>),
+    /// Replaces the settings of a stream, which then counts as created. Needs feature level 13.
+    AlterStream {
+        name: String,
+        config: KafkaConfig,
+    },
 }

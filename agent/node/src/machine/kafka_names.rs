@@ -16,6 +16,7 @@ use super::traits::{ApplyContext, Machine};
 use quorate_protocol::access::team_of;
 use quorate_protocol::api::kafka_lookup::{Lookup, Meaning, NAMES_MAX, StreamView};
 use quorate_protocol::codec;
+use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::kafka_names::{self, STORE, created_key};
 use quorate_protocol::kafka_settings::KafkaSettings;
 use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
@@ -23,7 +24,7 @@ use quorate_protocol::producer_epoch::{ProducerEpoch, split_incarnation};
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of created streams. They take at most 14 MiB.
+/// The maximum number of created streams. They take at most 14 MiB, plus their settings.
 pub(crate) const CREATED_MAX: u64 = 65_536;
 /// The number of later changes after which a deleted name is forgotten, unless its stream has had records. The limit on
 /// streams bounds those names.
@@ -53,6 +54,8 @@ struct Name {
     start: u64,
     hidden_records: u64,
     follows_shards: bool,
+    #[serde(default, skip_serializing_if = "KafkaConfig::is_empty")]
+    config: KafkaConfig,
 }
 
 impl Name {
@@ -119,6 +122,11 @@ impl KafkaNames {
         self.names.get(name.as_bytes()).map_or(0, |known| known.incarnation)
     }
 
+    /// Returns the settings of the stream `name`, or `None` if storing them would add a created stream.
+    pub(crate) fn config(&self, name: &str) -> Option<&KafkaConfig> {
+        self.names.get(name.as_bytes()).map(|known| &known.config)
+    }
+
     pub(crate) fn created_count(&self) -> u64 {
         self.names.weight()
     }
@@ -154,15 +162,26 @@ impl KafkaNames {
         let meaning = |name: &String| match team_of(client) {
             None => self.meaning(from, name),
             Some(_) if from.topic(name).is_some() => Meaning::Topic { incarnation: 0 },
-            // Neither deletions nor the settings apply to a team's streams.
-            Some(team) => {
-                let is_implicit = from.log.stream(&format!("{team}/{name}")).is_none();
-                let follows_shards = self.names.get(name.as_bytes()).is_some_and(|known| known.follows_shards);
-                Meaning::Stream(StreamView { is_implicit, follows_shards, ..StreamView::default() })
-            }
+            Some(team) => self.meaning_for_team(from, team, name),
         };
         let version = (from.level >= LEVEL_KAFKA_TOPICS).then(|| self.version + u64::from(from.catalog.last_shard));
         Lookup { version, settings: self.settings, meanings: names.iter().take(NAMES_MAX).map(meaning).collect() }
+    }
+
+    /// Returns what `name`, which is no topic, means to the members of `team`. No deletion hides their records.
+    fn meaning_for_team(&self, from: Sources<'_>, team: &str, name: &str) -> Meaning {
+        let known = self.names.get(name.as_bytes());
+        let is_implicit = from.log.stream(&format!("{team}/{name}")).is_none();
+        // A running producer would start a stream, which would keep the admin from creating the topic again.
+        if is_implicit
+            && known.is_some()
+            && self.settings.has_own_topics()
+            && let deleted @ (Meaning::Deleting | Meaning::Absent) = self.meaning(from, name)
+        {
+            return deleted;
+        }
+        let follows_shards = known.is_some_and(|known| known.follows_shards);
+        Meaning::Stream(StreamView { is_implicit, follows_shards, ..StreamView::default() })
     }
 
     /// Returns what `name` means to a client without a team.
@@ -186,7 +205,10 @@ impl KafkaNames {
         match known.status {
             Status::Deleting => Meaning::Deleting,
             Status::Deleted if !known.has_visible_records(from.log) => Meaning::Absent,
-            _ => Meaning::Stream(StreamView { incarnation, start, follows_shards, is_implicit: false }),
+            _ => {
+                let batch_bytes_max = known.config.batch_bytes_max();
+                Meaning::Stream(StreamView { incarnation, start, follows_shards, is_implicit: false, batch_bytes_max })
+            }
         }
     }
 
@@ -223,6 +245,10 @@ impl KafkaNames {
                 deleting.follows_shards |= first_shard.is_some();
                 self.names.insert(deleting);
             }
+            KafkaCommand::AlterStream { name, config } => {
+                let status = self.names.get(name.as_bytes()).map_or(Status::Created, |known| known.status);
+                self.names.insert(Name { status, config, ..self.get_or_new(&name) });
+            }
             KafkaCommand::EndDeletions(names) => {
                 for name in names {
                     let known = self.get_or_new(&name);
@@ -247,6 +273,7 @@ impl KafkaNames {
 
     fn end_deletion(&mut self, log: &LogMachine, consumers: &mut Consumers, mut known: Name) {
         known.status = Status::Deleted;
+        known.config = KafkaConfig::default();
         known.hide_records(log);
         consumers.remove_group_offsets(&known.name);
         self.names.insert(known);

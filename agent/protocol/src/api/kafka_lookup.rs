@@ -1,8 +1,9 @@
 //! The queries for what names mean to Kafka clients.
 
 use super::{Protocol, QueryProtocol};
+use crate::kafka_config::KafkaConfig;
 use crate::kafka_settings::KafkaSettings;
-use crate::levels::LEVEL_KAFKA_TOPICS;
+use crate::levels::{LEVEL_KAFKA_TOPICS, LEVEL_TOPIC_SETTINGS};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -77,6 +78,9 @@ pub struct StreamView {
     pub follows_shards: bool,
     /// Whether the stream was neither created nor written. A topic can still take its name.
     pub is_implicit: bool,
+    /// The stream's `max.message.bytes`, if a client has set that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_bytes_max: Option<u32>,
 }
 
 /// Lists the streams that Kafka clients have created from [`LEVEL_KAFKA_TOPICS`] on.
@@ -93,4 +97,19 @@ impl QueryProtocol for CreatedStreamProtocol {
     type Query = String;
     /// Up to [`NAMES_MAX`] names, in order.
     type Response = Vec<String>;
+}
+
+/// Reads the settings that Kafka clients have set for a stream.
+#[derive(Debug)]
+pub struct StreamConfigProtocol;
+
+impl Protocol for StreamConfigProtocol {
+    const ID: u16 = 19;
+    const LEVEL: u32 = LEVEL_TOPIC_SETTINGS;
+}
+
+impl QueryProtocol for StreamConfigProtocol {
+    /// The name of the stream.
+    type Query = String;
+    type Response = KafkaConfig;
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The settings of a compacted topic, which keeps at least the last record of each key. They never change.
+/// The settings of a compacted topic, which keeps at least the last record of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Compaction {
@@ -25,7 +25,7 @@ pub struct Compaction {
     pub max_lag: Duration,
     /// How long a tombstone is kept after the first round that has seen it. One day by default.
     pub tombstone_retention: Duration,
-    /// Whether a Kafka client has created the topic with `cleanup.policy=compact,delete`.
+    /// Whether a Kafka client has given the topic `cleanup.policy=compact,delete`.
     #[doc(hidden)]
     pub allows_deletion: bool,
 }
@@ -70,6 +70,59 @@ impl Compaction {
             max_lag,
             tombstone_retention: tombstone_retention.unwrap_or(default.tombstone_retention),
             ..default
+        }
+    }
+}
+
+/// A change of the settings of a compacted topic. The settings that it does not name keep their values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CompactionChange {
+    /// The new [`Compaction::min_lag`].
+    pub min_lag: Option<Duration>,
+    /// The new [`Compaction::max_lag`].
+    pub max_lag: Option<Duration>,
+    /// The new [`Compaction::tombstone_retention`].
+    pub tombstone_retention: Option<Duration>,
+    #[doc(hidden)]
+    pub allows_deletion: Option<bool>,
+}
+
+impl CompactionChange {
+    /// Changes the minimum lag.
+    #[must_use]
+    pub fn min_lag(self, min_lag: Duration) -> Self {
+        Self { min_lag: Some(min_lag), ..self }
+    }
+
+    /// Changes the maximum lag. A longer minimum lag takes precedence.
+    #[must_use]
+    pub fn max_lag(self, max_lag: Duration) -> Self {
+        Self { max_lag: Some(max_lag), ..self }
+    }
+
+    /// Changes the retention of tombstones, also of those that are stored already.
+    #[must_use]
+    pub fn tombstone_retention(self, tombstone_retention: Duration) -> Self {
+        Self { tombstone_retention: Some(tombstone_retention), ..self }
+    }
+
+    /// Returns the change of the minimum lag, the maximum lag and the retention of tombstones, as far as they are given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of([min_lag, max_lag, tombstone_retention]: [Option<Duration>; 3]) -> Self {
+        Self { min_lag, max_lag, tombstone_retention, allows_deletion: None }
+    }
+
+    /// Returns `settings` with this change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn applied_to(self, settings: Compaction) -> Compaction {
+        Compaction {
+            min_lag: self.min_lag.unwrap_or(settings.min_lag),
+            max_lag: self.max_lag.unwrap_or(settings.max_lag),
+            tombstone_retention: self.tombstone_retention.unwrap_or(settings.tombstone_retention),
+            allows_deletion: self.allows_deletion.unwrap_or(settings.allows_deletion),
         }
     }
 }

@@ -233,6 +233,8 @@ causes! {
     Reported = 190, Warning, "an agent reports a problem";
     /// An agent has refused its configuration at the last reload, and runs with an earlier one.
     ReloadRefused = 158, Warning, "an agent has refused its new configuration";
+    /// Kafka producers send compressed batches to a topic whose limit on bytes counts the expanded records.
+    LimitCountsExpanded = 159, Warning, "a limit on bytes counts the expanded size of compressed records";
     /// Leaders keep handing leadership over.
     HandoverChurn = 153, Warning, "leadership is handed over too often";
     /// A connected learner receives none of the entries that it lacks.

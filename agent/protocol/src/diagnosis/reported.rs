@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 10] = [
+pub const NOTICES: [Cause; 11] = [
     Cause::ConsumerLostRecords,
     Cause::PinBlocksRetention,
     Cause::ReplicaDiverged,
@@ -19,7 +19,10 @@ pub const NOTICES: [Cause; 10] = [
     Cause::TokenEndsSoon,
     Cause::ClientLockedOut,
     Cause::ReloadRefused,
+    Cause::LimitCountsExpanded,
 ];
+/// The notices that an agent reports only about itself, both in its diagnostics and in its list of topics.
+pub const AGENT_NOTICES: [Cause; 2] = [Cause::ReloadRefused, Cause::LimitCountsExpanded];
 /// How long the owner of a pin that blocks retention is given to move it. A replica starts a snapshot within about four
 /// seconds.
 pub const PIN_GRACE: Duration = Duration::from_secs(6);
@@ -51,7 +54,7 @@ pub(super) fn topics_by_shard<'a>(topics: impl Iterator<Item = &'a TopicInfo>) -
     shards.chain([(0, None)]).collect()
 }
 
-/// Describes a notice about credentials, whose text names them, or about one agent's configuration.
+/// Describes a notice about credentials, whose text names them, or about one agent.
 pub(super) fn of_access(notice: &LogProblem) -> Finding {
     let cause = cause_of(notice.code.as_deref());
     let about = if notice.agent.is_empty() { "access" } else { &notice.agent };
@@ -118,6 +121,9 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::ReloadRefused => finding
             .next(format!("correct the file on {about} before it restarts: `quorate agent --check` with the agent's flags and environment validates it"))
             .next("then send SIGHUP again"),
+        Cause::LimitCountsExpanded => finding
+            .next("raise retention.bytes by the ratio of compression, or limit the topic by retention.ms instead")
+            .next("or, if the limit is meant for the expanded size: set compression.type=none in the producers"),
         Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
         Cause::ReplicaDiverged => {
             finding.next("see the difference and the way out: `quorate machine show NAME`")

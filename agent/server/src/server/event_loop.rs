@@ -25,6 +25,7 @@ use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::diagnostics::ClusterDiagnostics;
+use quorate_protocol::diagnostics::Problem;
 use quorate_protocol::events::{Event, PATHS_QUERY};
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
@@ -582,6 +583,7 @@ impl EventLoop {
                 let of_ports = port_tables::measure(&self.context);
                 topics.nearly_full.extend(of_ports.into_iter().filter(TableUsage::is_nearly_full));
                 topics.access_notices.extend(self.diagnostics.reload_notice());
+                topics.access_notices.extend(port_tables::notice(&self.context));
                 Response::Topics(topics)
             }
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
@@ -608,6 +610,10 @@ impl EventLoop {
         report.own.cluster = self.cluster.to_string();
         report.own.disk.health.scrub = self.main.disk.scrub_state();
         self.diagnostics.fill_diagnostics(&mut report.own, &self.endpoint, &self.data, self.node.access_table());
+        report
+            .own
+            .problems
+            .extend(port_tables::notice(&self.context).map(|it| Problem { code: it.code, text: it.text }));
         let permit =
             Arc::clone(&self.diagnostics_fanouts).try_acquire_owned().ok().filter(|_| !report.others.is_empty());
         let Some(permit) = permit else {

@@ -6,9 +6,7 @@ use crate::cli::shard_moves::describe_move;
 use crate::cli::table::{cell, table};
 use crate::cli::target::lookup_error;
 use quorate_client::client::{Client, ClientError};
-use quorate_gateway::json::topic::{
-    CompactionObject, ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures,
-};
+use quorate_gateway::json::topic::{ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicResponse, TopicState};
 
@@ -82,10 +80,8 @@ pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), Cli
     let header: Vec<&str> = header.into_iter().chain(of_compaction).collect();
     let rows = object.shards.iter().map(|shard| shard_cells(shard).into_iter().take(header.len()));
     ui.line(&table(header.iter().copied(), rows))?;
-    if let Some(CompactionObject { min_lag, max_lag, tombstone_retention }) = &object.compaction {
-        ui.note(&format!(
-            "minimum lag {min_lag}, maximum lag {max_lag}, retention of tombstones {tombstone_retention}"
-        ));
+    if let Some(settings) = &object.compaction {
+        ui.note(&settings.to_string());
     }
     if matches!(topic.state, TopicState::Degraded | TopicState::Unavailable) {
         ui.note(&format!("the topic {name} is {}; `quorate doctor` shows why", topic.state));

@@ -87,6 +87,7 @@ const ROWS: &[Row] = &[
     ("GET /v1/topics", "", Given::Nothing, Need::Role(Role::Read)),
     ("POST /v1/topics/create?name=table&shards=1&compact=true", "", Given::Nothing, Need::NoTeam(Role::Admin)),
     ("POST /v1/topics/compact?name=table", "", Given::Nothing, Need::NoTeam(Role::Admin)),
+    ("POST /v1/topics/alter?name=table&min_lag=1m", "", Given::Nothing, Need::NoTeam(Role::Admin)),
     ("GET /v1/doctor", "", Given::Nothing, Need::NoTeam(Role::Read)),
     ("GET /v1/events", "", Given::Nothing, Need::NoTeam(Role::Read)),
     ("GET /v1/events?type=record:{name}", "", Given::Record, Need::NoTeam(Role::Read)),

@@ -7,6 +7,7 @@ use super::requests::{self, LATEST};
 use crate::harness::cluster::Cluster;
 use bytes::Bytes;
 use kafka_protocol::ResponseError::{InvalidConfig, InvalidRecord, PolicyViolation};
+use quorate::api::RetentionRequest;
 
 /// Returns the keys and values of all partitions, up to their current ends.
 pub(crate) fn read_partitions(
@@ -30,8 +31,8 @@ pub(crate) fn read_partitions(
 }
 
 #[test]
-fn settings_of_compaction_are_described_as_given_and_never_change() {
-    let (_cluster, mut kafka) = dev_agent();
+fn settings_of_compaction_are_described_as_given_and_compaction_is_never_removed() {
+    let (cluster, mut kafka) = dev_agent();
     let settings = [
         ("cleanup.policy", "compact,delete"),
         ("min.compaction.lag.ms", "5"),
@@ -43,14 +44,16 @@ fn settings_of_compaction_are_described_as_given_and_never_change() {
     for (key, value) in settings {
         assert_eq!((described[key].as_str(), alter(&mut kafka, "both", key, Some(value))), (value, Ok(())));
     }
-    for (key, value) in [("cleanup.policy", "delete"), ("delete.retention.ms", "1"), ("retention.bytes", "5000000")] {
+    for (key, value) in [("cleanup.policy", "delete"), ("retention.bytes", "5000000")] {
         assert_eq!(alter(&mut kafka, "both", key, Some(value)), Err(InvalidConfig), "{key}");
     }
     assert_eq!(alter(&mut kafka, "both", "retention.ms", Some("7200000")), Ok(()));
     // Without `delete`, an age limit must not delete live keys.
     create(&mut kafka, "table", 2, &[("cleanup.policy", "compact"), ("retention.ms", "1000")]).unwrap();
-    assert_eq!(alter(&mut kafka, "table", "retention.ms", Some("1000")), Err(InvalidConfig));
-    assert_eq!(retention(&mut kafka, "table"), [-1, -1]);
+    assert_eq!(alter(&mut kafka, "table", "retention.ms", Some("2000")), Ok(()));
+    assert_eq!(retention(&mut kafka, "table"), [2000, -1]);
+    let shard = cluster.block_on(cluster.client("n1").topic("table")).unwrap().shards()[0].clone();
+    assert!(cluster.block_on(shard.keep(RetentionRequest::Show)).unwrap().policy.is_off());
     assert_eq!(trim(&mut kafka, ("table", 0), -1), Err(PolicyViolation));
 }
 

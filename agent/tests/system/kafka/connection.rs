@@ -42,7 +42,7 @@ served! {
     ListOffsets, ListOffsetsRequest, ListOffsetsResponse, 1..=5;
     Metadata, MetadataRequest, MetadataResponse, 0..=8;
     OffsetCommit, OffsetCommitRequest, OffsetCommitResponse, 2..=7;
-    OffsetFetch, OffsetFetchRequest, OffsetFetchResponse, 1..=5;
+    OffsetFetch, OffsetFetchRequest, OffsetFetchResponse, 1..=7;
     FindCoordinator, FindCoordinatorRequest, FindCoordinatorResponse, 0..=2;
     JoinGroup, JoinGroupRequest, JoinGroupResponse, 0..=5;
     Heartbeat, HeartbeatRequest, HeartbeatResponse, 0..=3;

@@ -4,8 +4,12 @@ use super::batch::Batch;
 use super::connection::outcome;
 use super::fixture::{append, cluster_of, dev_agent, log_in, token};
 use super::requests::{Member, commit_outcome, committed, is_retriable, offset_fetch, retry};
+use crate::harness::cluster::wait_until;
 use crate::topics::fixture::{create_topic, shard_client};
-use kafka_protocol::ResponseError::{IllegalGeneration, NotCoordinator, TopicAuthorizationFailed, UnknownMemberId};
+use kafka_protocol::ResponseError::{
+    CoordinatorLoadInProgress, IllegalGeneration, NotCoordinator, StaleMemberEpoch, TopicAuthorizationFailed,
+    UnknownMemberId,
+};
 use quorate::api::{ConsumerRequest, Start};
 use quorate_protocol::consumers::FencedCommit;
 use std::time::Duration;
@@ -146,13 +150,32 @@ fn offset_fetch_seek_and_drop_refuse_commits_in_flight() {
 }
 
 #[test]
-fn only_the_coordinator_returns_offsets() {
+fn other_broker_returns_named_offsets_behind_the_fence_of_the_coordinator() {
     let (cluster, mut kafka) = dev_agent();
-    let locks = cluster.client("n1").kv("kafka");
-    let lock = cluster.block_on(locks.lock("workers", Duration::from_secs(60))).unwrap();
-    assert_eq!(kafka.committed("workers", ORDERS), Err(NotCoordinator));
-    cluster.block_on(lock.release()).unwrap();
+    let main = cluster.client("n1");
+    let lock = cluster.block_on(main.kv("kafka").lock("workers", Duration::from_secs(60))).unwrap();
+    let listed = kafka.call(&offset_fetch("workers", ORDERS).with_topics(None));
+    assert_eq!(outcome(listed.error_code), Err(NotCoordinator));
     assert_eq!(kafka.committed("workers", ORDERS), Ok(-1));
+    let deposed = cluster.block_on(main.fence_consumer("workers:orders", None, lock.token() - 1)).unwrap_err();
+    assert!(deposed.to_string().contains("a later coordinator"));
+}
+
+/// librdkafka would not repeat the request after `NOT_COORDINATOR`, and then hold its partitions without reading.
+#[test]
+fn drained_coordinator_makes_a_consumer_repeat_its_offset_fetch_elsewhere() {
+    let cluster = cluster_of(3);
+    let mut kafka = log_in(&cluster, "n2", &token(&cluster, "app", "append"));
+    kafka.join_alone("workers");
+    cluster.run_via("n1", &["drain", "n2", "--when-safe", "--timeout", "60s"]).ok();
+    assert_eq!(kafka.committed("workers", ORDERS), Err(CoordinatorLoadInProgress));
+    let of_librdkafka = kafka.call(&offset_fetch("workers", ORDERS).with_require_stable(true));
+    assert_eq!(outcome(of_librdkafka.error_code), Err(CoordinatorLoadInProgress));
+    assert_eq!(outcome(of_librdkafka.topics[0].partitions[0].error_code), Err(StaleMemberEpoch));
+    wait_until("the connection closes during a request", || {
+        kafka.send(&offset_fetch("workers", ORDERS));
+        kafka.read_frame().is_none().then_some(())
+    });
 }
 
 #[test]

@@ -286,3 +286,23 @@ fn consumer_that_has_paused_learns_its_lag() {
         (page.high_watermark == next).then_some(())
     });
 }
+
+#[test]
+fn responses_have_the_start_offset_unless_it_could_mislead() {
+    let (cluster, mut kafka) = dev_agent();
+    super::admin::create(&mut kafka, "sharded", 2, &[]).unwrap();
+    let sharded = ("sharded", 0);
+    let starts = |kafka: &mut Connection, partition| {
+        let produced = kafka.call(&requests::produce(partition, &Batch::of(&["a", "b"]))).responses.remove(0);
+        let produced = &produced.partition_responses[0];
+        let fetch = requests::fetch(&[(partition, produced.base_offset)]).with_max_wait_ms(requests::LONG_MS);
+        [produced.log_start_offset, kafka.call(&fetch).responses[0].partitions[0].log_start_offset]
+    };
+    assert_eq!([ORDERS, sharded].map(|partition| starts(&mut kafka, partition)), [[0, 0]; 2]);
+    super::admin::trim(&mut kafka, sharded, 1).unwrap();
+    cluster.run(&["log", "trim", "--before", "1", "--yes"]).ok();
+    // A stream may have lost none of the records before the log's first offset.
+    assert_eq!([ORDERS, sharded].map(|partition| starts(&mut kafka, partition)), [[-1, -1], [1, 1]]);
+    cluster.run(&["stream", "keep", "default", "--topic", "sharded", "--records", "1", "--yes"]).ok();
+    wait_until("hidden records make the start unknown", || (starts(&mut kafka, sharded) == [-1, -1]).then_some(()));
+}

@@ -204,3 +204,21 @@ fn message_formats_0_and_1_are_refused() {
     }
     assert!(stored_values(&cluster, "orders").is_empty());
 }
+
+#[test]
+fn header_may_fill_the_metadata_and_survives_an_export() {
+    let (cluster, mut kafka) = dev_agent();
+    let traced = |bytes| Message::of("failed").header("trace", "x".repeat(bytes));
+    let messages = [traced(65_000), Message::of("binary").header("trace", vec![0xff; 48_000])];
+    assert_eq!(kafka.produce(ORDERS, &Batch::new(&[traced(65_536)])), Err(InvalidRecord));
+    let batch = Batch::new(&messages).by(kafka.new_producer(), 0, 0);
+    kafka.produce(ORDERS, &batch).unwrap();
+    let file = cluster.path("copy.ndjson");
+    cluster.run(&["export", file.to_str().unwrap(), "--stream", "orders"]).ok();
+    let exported = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, exported.replace(r#""stream":"orders""#, r#""stream":"copy""#)).unwrap();
+    cluster.run(&["import", file.to_str().unwrap()]).ok();
+    for name in ["orders", "copy"] {
+        assert!(kafka.read((name, 0), 0).iter().map(|record| &record.message).eq(&messages), "{name}");
+    }
+}

@@ -45,7 +45,7 @@ fn described_settings_are_accepted_and_others_are_refused_by_name() {
     let settings = Vec::from_iter(described.iter().map(|(key, value)| (key.as_str(), value.as_str())));
     assert_eq!(create(&mut kafka, "copy", 1, &settings), Ok(()));
     assert_eq!(create(&mut kafka, "forever", 1, &[("retention.ms", &i64::MAX.to_string())]), Ok(()));
-    assert_eq!(retention(&mut kafka, "forever"), [-1, -1]);
+    assert_eq!(retention(&mut kafka, "forever"), [i64::MAX, -1]);
     for setting in [
         ("retention.bytes", "1000"),
         ("retention.ms", "-2"),

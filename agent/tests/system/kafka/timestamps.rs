@@ -1,11 +1,13 @@
 //! Tests topics that keep their producers' timestamps.
 
-use super::admin::{create, trim};
+use super::admin::{alter, create, trim};
 use super::batch::{Batch, Message};
 use super::connection::Connection;
 use super::fixture::{OWN, append, dev_agent, dev_agent_with};
 use super::requests::{self, Partition, retry};
-use kafka_protocol::ResponseError::InvalidRecord;
+use crate::harness::cluster::wait_until;
+use kafka_protocol::ResponseError::{InvalidRecord, InvalidTimestamp};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 const STAMPED: Partition = ("stamped", 0);
 /// The time with which ListOffsets asks for the record with the latest timestamp.
@@ -70,5 +72,32 @@ fn search_by_time_finds_the_first_offset_that_is_late_enough() {
     for first in [0, 2, 8, 12] {
         trim(&mut kafka, STAMPED, first as i64).unwrap();
         check(&mut kafka, &times, first);
+    }
+}
+
+#[test]
+fn batch_that_would_expire_before_its_timestamp_is_refused_unless_it_is_stored() {
+    let (_cluster, mut kafka) = dev_agent_with(&OWN);
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+    let due_in =
+        |minutes: i64| Batch::stamped(&vec![Message::of("job"); 2], |at| now_ms + at as i64 * minutes * 60_000);
+    create(&mut kafka, "stamped", 1, &[]).unwrap();
+    let producer = kafka.new_producer();
+    assert_eq!(kafka.produce(STAMPED, &due_in(90).by(producer, 0, 0)), Ok(0));
+
+    alter(&mut kafka, "stamped", "retention.ms", Some("3600000")).unwrap();
+    let refusal = wait_until("the limit is known", || kafka.produce(STAMPED, &due_in(90)).err());
+    assert_eq!(refusal, InvalidTimestamp);
+    assert_eq!(kafka.produce(STAMPED, &due_in(90).by(producer, 0, 0)), Ok(0));
+    assert_eq!(kafka.produce(STAMPED, &due_in(90).by(producer, 0, 2)), Err(InvalidTimestamp));
+    kafka.produce(STAMPED, &due_in(61).by(producer, 0, 2)).unwrap();
+    alter(&mut kafka, "stamped", "retention.ms", None).unwrap();
+    kafka.produce(STAMPED, &due_in(90)).unwrap();
+
+    let inactive = [("cleanup.policy", "compact"), ("retention.ms", "1000")];
+    let unstamped = [("message.timestamp.type", "LogAppendTime"), ("retention.ms", "1000")];
+    for (name, settings) in [("table", inactive), ("plain", unstamped)] {
+        create(&mut kafka, name, 1, &settings).unwrap();
+        kafka.produce((name, 0), &Batch::stamped(&[Message::of("job").key("key")], |_| i64::MAX)).unwrap();
     }
 }

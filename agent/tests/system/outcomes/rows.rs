@@ -130,6 +130,10 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         acknowledged("topic compact table", MACHINE).after(&["topic create table --shards 1 --compact"]).no_team(ADMIN),
         acknowledged("POST /v1/topics/compact?name=table", MACHINE).after(&["topic create table --shards 1 --compact"])
             .no_team(ADMIN),
+        acknowledged("topic alter lags --max-lag 1d", "Alter {").after(&["topic create lags --shards 1 --compact"])
+            .no_team(ADMIN),
+        acknowledged("POST /v1/topics/alter?name=times&tombstone_retention=2d", "Alter {")
+            .after(&["topic create times --shards 1 --compact"]).no_team(ADMIN),
         row("topic delete deleted --yes", "Delete {", "topic deleted").after(&["topic create deleted --shards 1"])
             .no_team(ADMIN).at(AfterReads),
         row("log keep --topic sharded --records 9 --yes", "ask: Keep", "policies of shards")

@@ -159,11 +159,14 @@ impl Topic {
         self.last_report().shards.iter().map(|shard| hex::encode(shard.log_id)).collect()
     }
 
-    /// Returns whether the connected agent still lists this topic, and not a newer one of the same name.
+    /// Returns whether the connected agent still lists this topic, and not a newer one of the same name. If so, its
+    /// description becomes the [last report](Self::last_report).
     #[doc(hidden)]
     pub async fn is_current(&self) -> bool {
         let listed = self.0.shards[0].list_topics(TopicFilter::Name(self.0.name.clone()), false).await;
-        listed.is_ok_and(|found| found.topics.iter().any(|topic| is_same_topic(topic, &self.last_report())))
+        let mut topics = listed.into_iter().flat_map(|found| found.topics);
+        let current = topics.find(|topic| is_same_topic(topic, &self.last_report()));
+        current.map(|topic| self.0.routes.update(topic)).is_some()
     }
 
     /// Returns whether a request has found the topic deleted.

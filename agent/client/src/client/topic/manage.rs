@@ -1,4 +1,4 @@
-//! Creates, deletes, lists and finds topics.
+//! Creates, changes, deletes, lists and finds topics.
 
 use super::handle::Topic;
 use crate::client::error::ClientError;
@@ -10,9 +10,10 @@ use crate::client::session::Expectation;
 use crate::client::shard_stream::{REQUIRED_LEVEL, list};
 use crate::client::{Client, new_long_nonce, unexpected};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
-use quorate_protocol::levels::{LEVEL_KAFKA_TOPICS, LEVEL_REBUILDS};
+use quorate_protocol::compaction::{CompactionChange, not_compacted};
 use quorate_protocol::topics::{
-    KafkaRequest, TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name,
+    KafkaRequest, TopicChange, TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState,
+    check_topic_name,
 };
 use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
@@ -69,6 +70,48 @@ impl Client {
         Ok(CreatedTopic { info, is_new: response.is_created })
     }
 
+    /// Changes the settings of a compacted topic, and returns the topic with the new ones. Its shards follow as soon as
+    /// their agents have learned of the change. Requires the role `admin`, and feature level 13.
+    ///
+    /// ```no_run
+    /// # mod quorate { pub use quorate_client::client; pub use quorate_protocol::compaction as topics; }
+    /// # async fn example(client: quorate::client::Client) -> Result<(), quorate::client::ClientError> {
+    /// use quorate::topics::CompactionChange;
+    /// use std::time::Duration;
+    ///
+    /// client.alter_compaction("prices", CompactionChange::default().min_lag(Duration::from_secs(3600))).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails with [`Code::NotFound`] if there is no such topic, and with [`Code::Refused`] if it is not compacted.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the settings may still change. It is safe to repeat the call.
+    pub async fn alter_compaction(&self, name: &str, change: CompactionChange) -> Result<TopicInfo, ClientError> {
+        let topic = self.current_topic(name).await?;
+        if topic.compaction.is_none() {
+            return Err(ClientError::Failed(not_compacted()));
+        }
+        self.alter_topic(&topic, TopicChange { compaction: change, ..TopicChange::default() }).await
+    }
+
+    /// Changes the settings of `topic`, but never those of a newer topic of the same name.
+    #[doc(hidden)]
+    pub async fn alter_topic(&self, topic: &TopicInfo, change: TopicChange) -> Result<TopicInfo, ClientError> {
+        let first_shard = topic.shards.first().ok_or_else(|| unexpected("topics"))?.shard;
+        let request = TopicRequest::Alter { name: topic.name.clone(), first_shard, change: Box::new(change) };
+        self.change_topics(request).await?.topics.pop().ok_or_else(|| unexpected("topics"))
+    }
+
+    /// Returns the topic `name` as the main log's leader knows it.
+    #[doc(hidden)]
+    pub async fn current_topic(&self, name: &str) -> Result<TopicInfo, ClientError> {
+        check_topic_name(name).map_err(ClientError::Failed)?;
+        let mut found = self.list_topics(TopicFilter::Name(name.into()), true).await?;
+        found.topics.pop().ok_or_else(|| unexpected("topics"))
+    }
+
     /// Deletes a topic with all its records, and waits until most replicas of each shard are gone. Requires the role
     /// `admin`.
     ///
@@ -79,9 +122,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the topic may still be deleted.
     pub async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
-        check_topic_name(name).map_err(ClientError::Failed)?;
-        let found = self.list_topics(TopicFilter::Name(name.into()), true).await?;
-        self.delete_exact_topic(found.topics.first().ok_or_else(|| unexpected("topics"))?).await
+        self.delete_exact_topic(&self.current_topic(name).await?).await
     }
 
     /// Deletes `topic`, but never a newer topic of the same name. Succeeds if it was deleted already.
@@ -100,7 +141,7 @@ impl Client {
         self.change_topics(TopicRequest::Rebuild { agent: agent.into(), shard }).await.map(drop)
     }
 
-    /// Creates or deletes a Kafka name, or changes the Kafka settings.
+    /// Creates, changes or deletes a Kafka name, or changes the Kafka settings.
     #[doc(hidden)]
     pub async fn kafka_request(&self, request: KafkaRequest) -> Result<TopicResponse, ClientError> {
         self.change_topics(TopicRequest::Kafka(request)).await
@@ -216,14 +257,14 @@ impl Client {
 
     async fn topic_request(&self, request: &TopicRequest, retries: Retries) -> Result<TopicResponse, ClientError> {
         let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
-        let level = match request {
-            TopicRequest::Kafka(_) => RequiredLevel { level: LEVEL_KAFKA_TOPICS, what: "serve this request" },
-            TopicRequest::Rebuild { .. } => RequiredLevel { level: LEVEL_REBUILDS, what: "rebuild replicas" },
-            TopicRequest::Create { options, .. } if options.compaction.is_some() => {
-                RequiredLevel { level: options.level(), what: "compact topics" }
-            }
-            _ => REQUIRED_LEVEL,
+        let what = match request {
+            TopicRequest::Kafka(_) => "serve this request",
+            TopicRequest::Rebuild { .. } => "rebuild replicas",
+            TopicRequest::Alter { .. } => "change the settings of topics",
+            TopicRequest::Create { options, .. } if options.compaction.is_some() => "compact topics",
+            _ => REQUIRED_LEVEL.what,
         };
+        let level = RequiredLevel { level: request.level(), what };
         match self.request(retries.at_level(level), kind).await? {
             Response::Topics(response) => Ok(response),
             _ => Err(unexpected("topics")),

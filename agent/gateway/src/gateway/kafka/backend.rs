@@ -11,6 +11,8 @@ pub enum Privilege<'a> {
     ManageTopics,
     /// To make a deleted name a stream again.
     ReviveStreams,
+    /// To read the stream with this name.
+    ReadStream(&'a str),
     /// To list all consumers.
     ListConsumers,
     /// To change the position of the consumer with this name.
@@ -24,6 +26,10 @@ pub trait KafkaBackend: Backend {
 
     /// Returns the percentage of each bounded table that one team may fill.
     fn team_share_percent(&self) -> u8;
+
+    /// Returns the first offset of this agent's replica of a log. Returns `None` if there is no current replica, or if
+    /// stream policies may hide later records.
+    fn first_offset(&self, shard: u32) -> Option<u64>;
 
     /// Returns the client through which callers without a token create topics, if there are such callers.
     fn anonymous_admin(&self) -> Option<Client>;

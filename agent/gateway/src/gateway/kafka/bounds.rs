@@ -1,7 +1,8 @@
 //! Finds the earliest and the latest offset of a partition, and serves ListOffsets.
 //!
 //! A stream begins after its last deleted or hidden record. Its first retained record is no substitute, because the
-//! offsets between the two belong to consumers that have missed nothing. A whole shard begins at its first visible record.
+//! offsets between the two belong to consumers that have missed nothing. A whole shard begins at its first visible record,
+//! and so does a partition of two streams.
 
 use super::codec::response::Position;
 use super::error::{Error, ErrorCode};
@@ -13,9 +14,12 @@ use quorate_protocol::api::deletions::DeletedEnd;
 impl Partition {
     /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached.
     pub(super) async fn high_watermark(&self, log_end: u64) -> Result<u64, ClientError> {
-        let Some(stream) = &self.stream else { return Ok(log_end) };
-        let info = self.log.stream_info(stream).await?;
-        Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)).max(self.view.start))
+        let mut end = if self.stream.is_some() { self.view.start } else { log_end };
+        for stream in self.streams() {
+            let info = self.log.stream_info(stream).await?;
+            end = end.max(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)));
+        }
+        Ok(end)
     }
 
     /// Serves ListOffsets for this partition. The result is linearizable.
@@ -44,10 +48,9 @@ impl Partition {
     }
 
     async fn first_appended_from(&self, time_ms: i64) -> Result<Position, ClientError> {
-        let stream = self.stream.as_deref();
-        let mut found = self.log.first_from(Start::Time(time_ms.saturating_mul(1000)), stream).await?;
+        let mut found = self.first_from(Start::Time(time_ms.saturating_mul(1000))).await?;
         if found.as_ref().is_some_and(|item| item.offset < self.view.start) {
-            found = self.log.first_from(Start::Offset(self.view.start), stream).await?;
+            found = self.first_from(Start::Offset(self.view.start)).await?;
         }
         Ok(found.map_or(Position::NONE, |item| Position::new(item.offset, item.time)))
     }
@@ -77,14 +80,14 @@ impl Partition {
 
     /// Returns the lowest offset that may be fetched, or `None` if that is the high watermark.
     async fn earliest(&self) -> Result<Option<u64>, ClientError> {
-        let stream = match &self.stream {
+        let stream = match self.only_stream() {
             Some(stream) if self.log.is_fencing().await? => stream,
             None if self.log.is_compacted() => {
                 return Ok(Some(self.log.base_info(None, ReadLevel::Linear).await?.first));
             }
-            stream => return Ok(self.log.first_from(Start::First, stream.as_deref()).await?.map(|item| item.offset)),
+            _ => return Ok(self.first_from(Start::First).await?.map(|item| item.offset)),
         };
-        let from = TailFrom { stream: Some(stream.clone()), read: ReadLevel::Linear, ..TailFrom::default() };
+        let from = TailFrom { stream: Some(stream.into()), read: ReadLevel::Linear, ..TailFrom::default() };
         let (mut tail, mut hidden_end) = (self.log.tail_only(from, RecordFilter::with_placeholders()), None);
         while let Some(item) = tail.next().await.transpose()? {
             match item.stored.seq {
@@ -99,9 +102,9 @@ impl Partition {
 
     /// Returns where a reader at `position` continues after its tail has reported a trim up to `first`.
     pub(super) async fn skip_trim(&self, position: u64, first: u64) -> Result<u64, Error> {
-        let stream = self.stream.as_ref().ok_or(ErrorCode::OffsetOutOfRange)?;
+        self.stream.as_ref().ok_or(ErrorCode::OffsetOutOfRange)?;
         let end = match self.log.is_fencing().await.map_err(Error::of_read)? {
-            true => self.log.deleted_end(stream).await.map_err(Error::of_read)?,
+            true => self.deleted_end().await.map_err(Error::of_read)?,
             false => DeletedEnd { min: 0, max: 0, log_first: first },
         };
         if (end.max..end.log_first).contains(&position) {
@@ -110,15 +113,25 @@ impl Partition {
         Err(if position < end.min { ErrorCode::OffsetOutOfRange } else { ErrorCode::NotLeaderOrFollower }.into())
     }
 
-    /// Returns whether the hidden record at `offset` precedes the earliest offset. In a whole shard, it may follow visible
-    /// records of other streams, which must stay readable. `oldest` caches where the search for those starts.
+    /// Returns the bounds of the offset after the last deleted record of any of the partition's streams.
+    async fn deleted_end(&self) -> Result<DeletedEnd, ClientError> {
+        let mut all = DeletedEnd { min: 0, max: 0, log_first: u64::MAX };
+        for stream in self.streams() {
+            let DeletedEnd { min, max, log_first } = self.log.deleted_end(stream).await?;
+            all = DeletedEnd { min: min.max(all.min), max: max.max(all.max), log_first: log_first.min(all.log_first) };
+        }
+        Ok(all)
+    }
+
+    /// Returns whether the hidden record at `offset` precedes the earliest offset. It may follow visible records
+    /// of the partition's other streams, which must stay readable. `oldest` caches where the search for those starts.
     pub(super) async fn begins_after(&self, offset: u64, oldest: &mut u64) -> Result<bool, ClientError> {
         let is_fencing = self.log.is_fencing().await?;
-        if !is_fencing || self.stream.is_some() {
+        if !is_fencing || self.only_stream().is_some() {
             return Ok(is_fencing);
         }
-        let visible = match self.log.first_from(Start::Offset(*oldest), None).await {
-            Err(error) if self.log.is_trim(&error) => self.log.first_from(Start::First, None).await,
+        let visible = match self.first_from(Start::Offset(*oldest)).await {
+            Err(error) if self.log.is_trim(&error) => self.first_from(Start::First).await,
             found => found,
         };
         *oldest = visible?.map_or(u64::MAX, |item| item.offset);

@@ -8,7 +8,9 @@ use super::codec::response::Response;
 use super::commit_run::CommitRun;
 use super::fetch::Followers;
 use super::frame::{Close, read_body, read_head, write, write_frame};
+use super::offset_retries::OffsetRetries;
 use super::pauses::Backlog;
+use super::pipeline::{Pipeline, Slot, elements_max, memory_of, memory_of_lists};
 use super::port::Port;
 use super::produce::Lanes;
 use super::redirect::Redirect;
@@ -31,8 +33,6 @@ use tokio::time::{Instant, timeout};
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open between requests. Clients close theirs after nine minutes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The number of requests that are read ahead. An idempotent producer has five in flight.
-const PIPELINE_MAX: usize = 8;
 /// Requests up to this size need no quota, so that heartbeats do not wait behind the batches of other connections.
 const FREE_REQUEST_BYTES: usize = 512;
 /// The memory of a small commit and its response, as a multiple of its size.
@@ -45,6 +45,9 @@ enum Job {
     Commits(Arc<CommitRun>),
     Close(Close),
 }
+
+/// A job with its slot in the [`Pipeline`], which bounds their number.
+type Queued = (Job, Option<Slot>);
 
 struct Connection<'a> {
     port: &'a Arc<Port>,
@@ -89,7 +92,7 @@ impl Connection<'_> {
                 Err(_) => return Close::Quietly,
             };
         self.accepted.authenticated.set();
-        let ((mut from, mut to), (jobs, queue)) = (tokio::io::split(stream), mpsc::channel(PIPELINE_MAX));
+        let ((mut from, mut to), (jobs, queue)) = (tokio::io::split(stream), mpsc::unbounded_channel());
         let session = Session {
             port: self.port,
             caller: &caller,
@@ -103,7 +106,7 @@ impl Connection<'_> {
                 return close;
             }
             // The requests before the faulty one are still answered.
-            let _ = jobs.send(Job::Close(close)).await;
+            let _ = jobs.send((Job::Close(close), None));
             std::future::pending().await
         };
         tokio::select! {
@@ -119,27 +122,29 @@ impl Connection<'_> {
         from: &mut (impl AsyncRead + Unpin),
         caller: &Arc<Caller>,
         mut first_request: Option<Head>,
-        jobs: &mpsc::Sender<Job>,
+        jobs: &mpsc::UnboundedSender<Queued>,
     ) -> Result<Infallible, Close> {
         let (mut lanes, mut backlog) = (Lanes::default(), Backlog::new(&self.port.pauses, Instant::now()));
         let mut last_run: Option<Arc<CommitRun>> = None;
+        let pipeline = Pipeline::new();
         loop {
-            let slot = jobs.reserve().await.map_err(|_| Close::Quietly)?;
             let idle_since = Instant::now();
             let head = match first_request.take() {
                 Some(head) => head,
                 None => read_head(from).await?,
             };
             let (awaited, mut permit) = (idle_since..Instant::now(), None);
+            let mut slot = pipeline.reserve(head, &caller.quota).await;
             let pool = match head.key {
                 key::OFFSET_COMMIT | key::HEARTBEAT => &caller.quota.commits,
                 _ => &caller.quota.bodies,
             };
             if head.body_bytes > FREE_REQUEST_BYTES || head.key == key::PRODUCE {
-                permit = Some(pool.wait_for(memory_of(head, head.body_bytes / 16)).await);
+                permit = Some(pool.wait_for(memory_of(head, elements_max(head))).await);
             }
             let (request, elements) = read_body(from, head).await?;
             permit.iter_mut().for_each(|permit| permit.shrink_to(memory_of(head, elements)));
+            slot.shrink_to(head, elements);
             let delay = backlog.delay(awaited, Instant::now());
             let open_run = last_run.take();
             let job = match request {
@@ -156,7 +161,7 @@ impl Connection<'_> {
                 }
                 Request::Produce(request) => {
                     let (port, peer, is_awaited) = (Arc::clone(self.port), self.peer, request.acks != 0);
-                    let appended = lanes.queue(caller, (request, head.version), delay, port.backend.clone());
+                    let appended = lanes.queue(caller, (request, head.version), delay, &port);
                     let response = tokio::spawn(async move {
                         let response = Response::Produce(appended.await);
                         port.observe(peer, head, &response);
@@ -169,7 +174,7 @@ impl Connection<'_> {
                 }
                 request => Job::Waiting(head, Box::new(request), permit),
             };
-            slot.send(job);
+            jobs.send((job, Some(slot))).map_err(|_| Close::Quietly)?;
         }
     }
 
@@ -177,9 +182,10 @@ impl Connection<'_> {
         &self,
         to: &mut (impl AsyncWrite + Unpin),
         session: &Session<'_>,
-        mut queue: mpsc::Receiver<Job>,
+        mut queue: mpsc::UnboundedReceiver<Queued>,
     ) -> Result<Infallible, Close> {
         let mut redirect = Redirect::default();
+        let mut offset_retries = OffsetRetries::default();
         loop {
             let idle_since = Instant::now();
             let next = tokio::select! {
@@ -188,7 +194,7 @@ impl Connection<'_> {
                 () = redirect.due() => None,
                 () = self.accepted.displaced(|idle_time| idle_since.elapsed() >= idle_time) => None,
             };
-            match next.ok_or(Close::Quietly)? {
+            match next.map(|(job, _slot)| job).ok_or(Close::Quietly)? {
                 Job::Close(close) => return Err(close),
                 Job::Commits(run) => {
                     let (requests, heads): (_, Vec<_>) = run.take().into_iter().unzip();
@@ -199,9 +205,11 @@ impl Connection<'_> {
                     }
                 }
                 Job::Waiting(head, request, memory) => {
-                    let observe = |response: &Response| {
+                    let requires_stable = matches!(*request, Request::OffsetFetch { requires_stable: true, .. });
+                    let observe = |response: &mut Response| {
                         self.port.observe(self.peer, head, response);
                         redirect.observe(response);
+                        offset_retries.adjust(response, requires_stable, Instant::now())
                     };
                     let reserved = Box::pin(reserved::serve(session, head, *request, memory, observe)).await?;
                     write_frame(to, &reserved.frame).await?;
@@ -220,14 +228,4 @@ impl Connection<'_> {
             }
         }
     }
-}
-
-/// Estimates the memory for serving a request. Each of the `elements` of its lists becomes a value or a future, of which
-/// only some exist at a time.
-fn memory_of(head: Head, elements: usize) -> usize {
-    head.body_bytes + memory_of_lists(elements)
-}
-
-fn memory_of_lists(elements: usize) -> usize {
-    (elements << 10).min(1 << 20)
 }

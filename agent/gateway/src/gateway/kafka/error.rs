@@ -34,6 +34,7 @@ pub(crate) enum ErrorCode {
     RebalanceInProgress = 27,
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
+    InvalidTimestamp = 32,
     UnsupportedSaslMechanism = 33,
     IllegalSaslState = 34,
     UnsupportedVersion = 35,
@@ -58,6 +59,7 @@ pub(crate) enum ErrorCode {
     FencedInstanceId = 82,
     GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
+    StaleMemberEpoch = 113,
 }
 
 /// The error of a request, or of one of its partitions.

@@ -1,11 +1,12 @@
 //! Serves Fetch. A connection keeps following its partitions between requests.
 
+use super::backend::KafkaBackend;
 use super::codec::request::{ByTopic, Fetch, FetchFrom};
 use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
 use super::follower::Follower;
 use super::names::check_name;
-use super::partition::map_partitions;
+use super::partition::{has_default_grant, map_partitions};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use futures_util::future::join_all;
@@ -67,12 +68,14 @@ impl Followers {
         &self,
         caller: &Arc<Caller>,
         request: Fetch,
+        backend: &dyn KafkaBackend,
     ) -> (ByTopic<Result<Fetched, Error>>, Permit) {
+        let has_grant = has_default_grant(backend, caller);
         let mut resumed =
-            map_partitions(request.partitions, |name, index, from| (self.resume(name, index, &from), from));
+            map_partitions(request.partitions, |name, index, from| (self.resume(name, index, &from, has_grant), from));
         drop_replaced(caller, &mut resumed).await;
         let mut partitions = map_partitions(resumed, |name, index, (follower, from)| {
-            let follower = follower.map_or_else(|| self.start(caller, (name, index), &from), Ok)?;
+            let follower = follower.map_or_else(|| self.start(caller, (name, index), &from, has_grant), Ok)?;
             Ok((follower, size(from.bytes_max)))
         });
         let (mut bytes_left, wait) =
@@ -83,7 +86,7 @@ impl Followers {
         let mut is_empty = true;
         let response = map_partitions(partitions, |name, index, partition| {
             let (mut follower, bytes_max) = partition?;
-            let fetched = follower.take(bytes_max.min(bytes_left), is_empty)?;
+            let fetched = follower.take(bytes_max.min(bytes_left), is_empty, backend)?;
             let taken: usize = fetched.batches.iter().map(|batch| batch.len()).sum();
             (bytes_left, is_empty) = (bytes_left.saturating_sub(taken), is_empty && taken == 0);
             follower.used_at = Instant::now();
@@ -94,14 +97,20 @@ impl Followers {
         (response, permit)
     }
 
-    /// Takes the follower that has stopped at the requested offset.
-    fn resume(&self, name: &str, index: i32, from: &FetchFrom) -> Option<Follower> {
+    /// Takes the follower that has stopped at the requested offset, unless the grants have changed since.
+    fn resume(&self, name: &str, index: i32, from: &FetchFrom, has_grant: bool) -> Option<Follower> {
         let mut follower = self.resting().remove(&(name.into(), index))?;
         follower.mark_used();
-        (Ok(follower.offset) == u64::try_from(from.offset)).then_some(follower)
+        (Ok(follower.offset) == u64::try_from(from.offset) && follower.has_grant == has_grant).then_some(follower)
     }
 
-    fn start(&self, caller: &Arc<Caller>, (name, index): (&str, i32), from: &FetchFrom) -> Result<Follower, Error> {
+    fn start(
+        &self,
+        caller: &Arc<Caller>,
+        (name, index): (&str, i32),
+        from: &FetchFrom,
+        has_grant: bool,
+    ) -> Result<Follower, Error> {
         check_name(caller, name).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
         let offset = u64::try_from(from.offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
         let reader = caller.quota.try_reader().or_else(|_| {
@@ -111,7 +120,7 @@ impl Followers {
         });
         // Clients would retry a temporary error without reporting it.
         let reader = reader.map_err(|why| Error::new(ErrorCode::PolicyViolation, why))?;
-        Ok(Follower::start(caller, (name, index), offset, reader))
+        Ok(Follower::start(caller, (name, index), offset, has_grant, reader))
     }
 }
 

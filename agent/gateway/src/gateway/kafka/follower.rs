@@ -1,11 +1,13 @@
 //! Follows one partition in a task of its own, so that a slow or unavailable log delays no other.
 
+use super::backend::KafkaBackend;
 use super::codec::batch::{BatchWriter, Timestamp};
 use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
 use super::names::{poll_version, resolve};
-use super::partition::{Identity, Partition};
+use super::partition::{Extent, Identity, Partition};
 use super::record::to_batches;
+use super::single_table::SingleTable;
 use super::watermark::Watermark;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
@@ -44,11 +46,13 @@ pub(super) struct Follower {
     /// The offset that the next fetch must name to continue.
     pub(super) offset: u64,
     pub(super) used_at: Instant,
+    /// Whether the caller's team had a grant for the stream `default` at the start.
+    pub(super) has_grant: bool,
     /// The updates are boxed, because a channel allocates space for 32 messages.
     updates: mpsc::Receiver<Box<Update>>,
     watermark: Arc<Watermark>,
     /// The partition that the task reads, once it has found it.
-    origin: Arc<OnceLock<Identity>>,
+    origin: Arc<OnceLock<(Identity, Extent)>>,
     batches: VecDeque<Buffered>,
     /// The size of `batches`.
     bytes: usize,
@@ -58,14 +62,21 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn start(caller: &Arc<Caller>, (name, index): (&str, i32), offset: u64, reader: Permit) -> Self {
+    pub(super) fn start(
+        caller: &Arc<Caller>,
+        (name, index): (&str, i32),
+        offset: u64,
+        has_grant: bool,
+        reader: Permit,
+    ) -> Self {
         let (sender, updates) = mpsc::channel(1);
         let watermark = Arc::<Watermark>::default();
-        let origin = Arc::<OnceLock<Identity>>::default();
+        let origin = Arc::<OnceLock<(Identity, Extent)>>::default();
         let task = Task {
             caller: Arc::clone(caller),
             name: name.into(),
             index,
+            has_grant,
             sender,
             watermark: Arc::clone(&watermark),
             origin: Arc::clone(&origin),
@@ -80,6 +91,7 @@ impl Follower {
         Self {
             offset,
             used_at,
+            has_grant,
             updates,
             watermark,
             origin,
@@ -93,7 +105,7 @@ impl Follower {
 
     /// Returns whether the records that were read ahead belong to a topic that no longer has the name.
     pub(super) async fn is_replaced(&self, caller: &Caller, name: &str, index: i32) -> bool {
-        let Some(origin) = self.origin.get() else { return false };
+        let Some((origin, _)) = self.origin.get() else { return false };
         match Partition::locate(caller, name, index).await {
             Ok(current) => *origin != current.identity(),
             Err(error) => error.code == ErrorCode::UnknownTopicOrPartition,
@@ -145,12 +157,20 @@ impl Follower {
     }
 
     /// Takes the batches that fit into `bytes_max`, and with `at_least_one` the first in any case.
-    pub(super) fn take(&mut self, bytes_max: usize, at_least_one: bool) -> Result<Fetched, Error> {
+    pub(super) fn take(
+        &mut self,
+        bytes_max: usize,
+        at_least_one: bool,
+        backend: &dyn KafkaBackend,
+    ) -> Result<Fetched, Error> {
         if let Some(error) = self.error() {
             return Err(error.clone());
         }
         // Past the last record of a stream, the client is at the end too.
         let high_watermark = self.watermark.get().map(|end| end.max(self.offset));
+        // Records that were read ahead of a trim are still delivered, so the client has not lost them.
+        let log_start = high_watermark.and(self.origin.get()).and_then(|(_, extent)| extent.log_start(backend));
+        let log_start = log_start.filter(|start| *start <= self.offset);
         let (mut batches, mut taken) = (Vec::new(), 0);
         // The partition may end with records that are skipped. An empty batch moves the client past them.
         if let Some(end) = high_watermark.filter(|end| self.bytes == 0 && self.offset < *end && *end <= self.read_until)
@@ -165,7 +185,7 @@ impl Follower {
             (taken, self.bytes, self.offset) = (taken + bytes.len(), self.bytes - bytes.len(), end);
             batches.push(bytes);
         }
-        Ok(Fetched { high_watermark, batches })
+        Ok(Fetched { log_start, high_watermark, batches })
     }
 }
 
@@ -173,9 +193,10 @@ struct Task {
     caller: Arc<Caller>,
     name: String,
     index: i32,
+    has_grant: bool,
     sender: mpsc::Sender<Box<Update>>,
     watermark: Arc<Watermark>,
-    origin: Arc<OnceLock<Identity>>,
+    origin: Arc<OnceLock<(Identity, Extent)>>,
 }
 
 impl Task {
@@ -189,8 +210,8 @@ impl Task {
             last_shard: self.caller.last_shard.subscribe(),
             version: self.caller.streams.version.subscribe(),
         };
-        let partition = self.find().await?;
-        self.origin.get_or_init(|| partition.identity());
+        let partition = self.find().await?.for_reader(self.has_grant);
+        self.origin.get_or_init(|| (partition.identity(), partition.extent()));
         let follow = async {
             let opening = Box::pin(self.open(&partition, offset)).await?;
             tokio::select! {
@@ -225,15 +246,24 @@ impl Task {
         let (Partition { log, stream, .. }, pool, mut reserved) = (partition, &self.caller.quota.read_ahead, None);
         let mut oldest_visible = 0;
         let mut reported = position;
+        let mut table = Box::pin(SingleTable::of(partition, &self.name)).await?;
         'open: loop {
-            let (mut tails, from) =
-                (Tails::default(), TailFrom { stream: stream.clone(), follow: true, ..TailFrom::default() });
+            let (mut tails, from) = (
+                Tails::default(),
+                TailFrom { stream: partition.only_stream().map(Into::into), follow: true, ..TailFrom::default() },
+            );
             tails.add_at(log, from, &RecordFilter::with_placeholders(), Cursor { position, next_seq: None });
             let error = loop {
                 tails.fill().await;
                 drop(opening.take());
                 let Batch { mut items, end, is_behind, error, .. } =
                     tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                if !items.as_slice().iter().all(|item| partition.selects(item)) {
+                    items = items.filter(|item| partition.selects(item)).collect::<Vec<_>>().into_iter();
+                }
+                if let Some(table) = &mut table {
+                    items.as_slice().iter().try_for_each(|item| table.admit(&item.stored.record.stream))?;
+                }
                 // A stream ends with its last record, and a whole shard with its log.
                 let last = items.as_slice().last().map(|item| item.offset + 1);
                 self.watermark.raise_to(if stream.is_some() { last } else { end }.unwrap_or(0));

@@ -5,13 +5,16 @@
 //! |---|---|
 //! | `backend` | what the port needs from the agent |
 //! | `codec`, `error` | the wire format |
-//! | `connection`, `frame`, `sasl`, `redirect`, `session`, `port` | connections, their authentication and their requests |
+//! | `connection`, `frame`, `pipeline`, `sasl`, `session`, `port` | connections, their authentication and their requests |
+//! | `redirect`, `offset_retries` | making clients turn to another broker |
 //! | `reserved` | the memory of large responses |
 //! | `names`, `partition`, `record`, `brokers`, `broker_ids` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `stream_list` | describing topics |
 //! | `admin` | the requests of administration tools |
-//! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
-//! | `fetch`, `follower`, `bounds`, `time_index` | reads, and the offsets that they may start at |
+//! | `produce`, `lane`, `submission` | Produce, the order of a partition's batches, and the checks of each batch |
+//! | `sequence`, `pauses` | idempotent producers, and batches that have outlasted a pause |
+//! | `policies`, `expansion` | what the retention of a topic means for its producers |
+//! | `fetch`, `follower`, `single_table`, `bounds`, `time_index` | reads, and the offsets that they may start at |
 //! | `group`, `commit_run` | consumer groups |
 
 mod admin;
@@ -23,14 +26,19 @@ mod codec;
 mod commit_run;
 mod connection;
 mod error;
+mod expansion;
 mod fetch;
 mod follower;
 mod frame;
 mod group;
+mod lane;
 mod metadata;
 mod names;
+mod offset_retries;
 mod partition;
 mod pauses;
+mod pipeline;
+mod policies;
 mod port;
 mod produce;
 mod record;
@@ -39,7 +47,9 @@ mod reserved;
 mod sasl;
 mod sequence;
 mod session;
+mod single_table;
 mod stream_list;
+mod submission;
 mod time_index;
 mod watermark;
 

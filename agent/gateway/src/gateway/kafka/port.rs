@@ -4,8 +4,10 @@ use super::backend::KafkaBackend;
 use super::codec::request::Head;
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
+use super::expansion::Expansions;
 use super::group::coordinator::Coordinator;
 use super::pauses::Pauses;
+use super::policies::Policies;
 use super::time_index::TimeIndexes;
 use quorate_client::client::Client;
 use quorate_protocol::capacity::TableUsage;
@@ -55,6 +57,8 @@ pub struct Port {
     pub(super) cluster: String,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) pauses: Pauses,
+    pub(super) policies: Arc<Policies>,
+    pub(super) expansions: Arc<Expansions>,
     pub(super) time_indexes: TimeIndexes,
     /// Each open connection holds a clone.
     pub(super) connections: Arc<()>,
@@ -66,12 +70,15 @@ impl Port {
     /// Creates the state of the port of the agent `name`. `own_client` has the agent's identity.
     pub fn new(backend: Arc<dyn KafkaBackend>, cluster: String, name: String, own_client: &Client) -> Self {
         let coordinator = Arc::new(Coordinator::new(name, own_client, backend.clone()));
+        let policies = Arc::new(Policies::new(coordinator.client.clone()));
         let (connections, counters, warned_at) = Default::default();
         Self {
             backend,
             cluster,
             coordinator,
             pauses: Pauses::new(Instant::now()),
+            expansions: Arc::new(Expansions::new(Arc::clone(&policies))),
+            policies,
             time_indexes: TimeIndexes::new(),
             connections,
             counters,
@@ -87,6 +94,11 @@ impl Port {
     /// Returns how full the bounded tables of the port are.
     pub fn tables(&self) -> Vec<TableUsage> {
         self.coordinator.tables()
+    }
+
+    /// Returns the notice that names the topics whose limit on bytes counts the expanded size of compressed batches.
+    pub fn expansion_notice(&self) -> Option<String> {
+        self.expansions.notice()
     }
 
     /// Returns the current values of the counters.

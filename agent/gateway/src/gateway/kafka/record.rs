@@ -25,11 +25,20 @@ pub(super) struct Destination<'a> {
     pub(super) value_bytes_max: usize,
 }
 
+/// A produced batch in the log's format.
+pub(super) struct Converted {
+    pub(super) batch: Bytes,
+    /// The latest of its producer's timestamps.
+    pub(super) latest_ms: i64,
+}
+
 /// Converts a produced batch to a valid native one.
-pub(super) fn to_native(batch: &Batch, to: &Destination<'_>) -> Result<Bytes, Error> {
+pub(super) fn to_native(batch: &Batch, to: &Destination<'_>) -> Result<Converted, Error> {
     let (mut native, mut record) = (BytesMut::new(), Record { stream: to.stream.into(), ..Record::default() });
     let mut last_time_ms = None;
+    let mut latest_ms = i64::MIN;
     batch.for_each(|produced, time_ms| {
+        latest_ms = latest_ms.max(time_ms);
         // Most records have the timestamp of the one before, whose last header it is.
         let reused = record.headers.pop().filter(|_| last_time_ms == Some(time_ms));
         fill(&mut record, produced, to.accepts_keys)?;
@@ -44,7 +53,7 @@ pub(super) fn to_native(batch: &Batch, to: &Destination<'_>) -> Result<Bytes, Er
         })?;
         add_to_batch(&mut native, &record).map_err(|_| Error::batch_too_large())
     })?;
-    Ok(native.freeze())
+    Ok(Converted { batch: native.freeze(), latest_ms })
 }
 
 fn check_room_for_timestamp(record: &Record) -> Result<(), Error> {

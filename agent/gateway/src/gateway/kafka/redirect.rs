@@ -53,7 +53,7 @@ fn is_failed_lookup(response: &Response) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::kafka::codec::response::{Metadata, Position, Replicas};
+    use crate::gateway::kafka::codec::response::{Metadata, Position, Produced, Replicas};
 
     #[test]
     fn only_agent_that_may_be_cut_off_redirects_and_later_if_it_serves_a_partition() {
@@ -68,7 +68,7 @@ mod tests {
             (metadata(Some(1)), None),
             (metadata(None), Some(DELAY)),
             (produced(Err(ErrorCode::NotLeaderOrFollower.into())), Some(DELAY)),
-            (produced(Ok(Position::NONE)), Some(DELAY_IF_SERVING)),
+            (produced(Ok(Produced { position: Position::NONE, log_start: None })), Some(DELAY_IF_SERVING)),
             (metadata(None), Some(DELAY_IF_SERVING)),
         ] {
             redirect.observe(&response);

@@ -17,24 +17,25 @@ pub(super) struct Reserved {
     _memory: [Option<Permit>; 2],
 }
 
-/// Serves a request for which `memory` is reserved, and shows its response to `observe`. If the quota is used up, a read
-/// drops its response while it waits, and is then served again.
+/// Serves a request for which `memory` is reserved, and shows its response to `observe`, which may change it unless
+/// the request is a large read. If the quota is used up, such a read drops its response while it waits, and is then served
+/// again.
 pub(super) async fn serve(
     session: &Session<'_>,
     head: Head,
     mut request: Request,
     memory: Option<Permit>,
-    observe: impl FnOnce(&Response),
+    observe: impl FnOnce(&mut Response) -> Result<(), Close>,
 ) -> Result<Reserved, Close> {
     let quota = &session.caller.quota;
     let mut awaited = None;
     loop {
         let repetition = repetition_of(&request);
         let served = session.serve(request, head.body_bytes).await;
-        let (response, records) =
+        let (mut response, records) =
             served.map_err(|error| Close::Because("a request has failed", format!(": {error}")))?;
         let Some(repetition) = repetition else {
-            observe(&response);
+            observe(&mut response)?;
             if records.is_some() {
                 return Ok(Reserved { frame: response.encode(head), _memory: [memory, records] });
             }
@@ -45,7 +46,7 @@ pub(super) async fn serve(
         let is_covered = is_covered(bytes, memory.as_ref());
         let page = if is_covered { None } else { quota.pages.try_cover(bytes, awaited) };
         if is_covered || page.is_some() {
-            observe(&response);
+            observe(&mut response)?;
             return Ok(Reserved { frame, _memory: [memory, page] });
         }
         drop((response, frame));
@@ -89,8 +90,8 @@ fn repetition_of(request: &Request) -> Option<Request> {
         Request::DescribeConfigs(resources) => Request::DescribeConfigs(resources.clone()),
         Request::ListGroups { states } => Request::ListGroups { states: states.clone() },
         Request::DescribeGroups(names) => Request::DescribeGroups(names.clone()),
-        Request::OffsetFetch { group, partitions: None } => {
-            Request::OffsetFetch { group: group.clone(), partitions: None }
+        Request::OffsetFetch { group, partitions: None, requires_stable } => {
+            Request::OffsetFetch { group: group.clone(), partitions: None, requires_stable: *requires_stable }
         }
         _ => return None,
     })

@@ -6,6 +6,7 @@
 //! their progress, which the log stores for the next agent.
 
 use super::codec::batch::{Batch, ProducerId};
+use super::error::{Error, ErrorCode};
 use super::partition::{Identity, Partition};
 use bytes::Bytes;
 use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Code, Effect, Failure, Idempotency};
@@ -29,9 +30,34 @@ pub(super) struct ProducerState {
     count: u64,
     /// The sequence number of its first record.
     base: u32,
+    /// Whether the log remembers the offsets of several batches, which it does from feature level 11.
+    remembers_batches: bool,
 }
 
 impl ProducerState {
+    /// Returns whether `batch` is the producer's next one for `partition`.
+    fn is_continued_by(&self, partition: Identity, batch: &Batch) -> bool {
+        (Some(self.producer), self.partition) == (batch.producer, partition)
+            && self.position_of(batch.sequence) == self.count
+    }
+
+    /// Returns whether `batch` can be sent with [`append_next`], even while earlier ones are in flight.
+    pub(super) fn can_pipeline(&self, partition: Identity, batch: &Batch) -> bool {
+        self.remembers_batches && self.count > 0 && self.is_continued_by(partition, batch)
+    }
+
+    /// Counts the records of the producer's next batch.
+    pub(super) fn advance(&mut self, batch: &Batch) {
+        self.count += batch.count as u64;
+    }
+
+    /// Returns the options that append a batch of the native producer `name` after `at` records.
+    fn options(&self, name: String, at: u64) -> AppendOptions {
+        let mut options = AppendOptions::new(Some(Idempotency::Producer { name, token: self.token, at }), Vec::new());
+        options.progress = (self.base > 0).then_some(Progress { lines: self.base.into(), hash: 0 });
+        options
+    }
+
     /// Returns the number of records that precede the one with the number `sequence`.
     fn position_of(&self, sequence: u32) -> u64 {
         position(self.count, sequence.wrapping_sub(self.base))
@@ -50,6 +76,44 @@ pub(super) enum Mismatch {
     OutOfOrder,
 }
 
+impl From<Mismatch> for Error {
+    fn from(mismatch: Mismatch) -> Self {
+        Self::from(match mismatch {
+            Mismatch::Duplicate => ErrorCode::DuplicateSequenceNumber,
+            Mismatch::OlderEpoch => ErrorCode::InvalidProducerEpoch,
+            Mismatch::UnknownProducer => ErrorCode::UnknownProducerId,
+            Mismatch::OutOfOrder => ErrorCode::OutOfOrderSequenceNumber,
+        })
+    }
+}
+
+/// Appends `native`, the converted `batch`, as the next one after `state`. Returns `None` if the log has not accepted it
+/// as that. [`append_in_sequence`] then finds the reason.
+pub(super) async fn append_next(
+    partition: &Partition,
+    (state, topic): (ProducerState, &str),
+    (batch, native): (&Batch, &Bytes),
+) -> Result<Option<Appended>, ClientError> {
+    let topic = &with_incarnation(topic, partition.view.incarnation);
+    let name = ProducerEpoch { id: state.producer.id, epoch: state.producer.epoch, topic }.name();
+    match partition.log.append_batch(&state.options(name, state.count), native, batch.count).await {
+        Ok(appended) => Ok(Some(appended).filter(|it| it.last - it.first + 1 == batch.count as u64)),
+        Err(
+            ClientError::Failed(Failure { code: Code::Refused, effect: Effect::NotApplied, .. })
+            | ClientError::Fenced { effect: Effect::NotApplied, .. },
+        ) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether `batch` has an idempotent producer, and the log has all its records.
+pub(super) async fn is_stored(partition: &Partition, topic: &str, batch: &Batch) -> Result<bool, ClientError> {
+    let Some(ProducerId { id, epoch }) = batch.producer else { return Ok(false) };
+    let topic = &with_incarnation(topic, partition.view.incarnation);
+    let opened = open(partition, ProducerEpoch { id, epoch, topic }, batch.sequence).await?;
+    Ok(opened.is_some_and(|state| state.position_of(batch.sequence) + batch.count as u64 <= state.count))
+}
+
 /// Appends `native`, the converted `batch`, unless the log has it already. `cached` saves opening the producer.
 pub(super) async fn append_in_sequence(
     partition: &Partition,
@@ -63,11 +127,7 @@ pub(super) async fn append_in_sequence(
     let (name, deadline) = (epoch.name(), Instant::now() + log.timeout());
     // Boxed, so that the usual append needs no memory for it.
     let open = || Box::pin(open(partition, epoch, batch.sequence));
-    let is_next = |state: &ProducerState| {
-        (state.producer, state.partition) == (producer, partition.identity())
-            && state.position_of(batch.sequence) == state.count
-    };
-    let state = match cached.take().filter(is_next) {
+    let state = match cached.take().filter(|state| state.is_continued_by(partition.identity(), batch)) {
         None => open().await?,
         state => state,
     };
@@ -77,9 +137,7 @@ pub(super) async fn append_in_sequence(
         return Err(ClientError::TimedOut { why: "the producer was not opened in time".into() });
     };
     let (at, records) = (state.position_of(batch.sequence), batch.count as u64);
-    let mut options = AppendOptions::new(Some(Idempotency::Producer { name, token: state.token, at }), Vec::new());
-    options.progress = (state.base > 0).then_some(Progress { lines: state.base.into(), hash: 0 });
-    let result = log.with_timeout(left).append_batch(&options, native, batch.count).await;
+    let result = log.with_timeout(left).append_batch(&state.options(name, at), native, batch.count).await;
     let in_flight = || ClientError::TimedOut { why: "an earlier batch was still in flight".into() };
     // Another batch may have become the first, and the log would take this one for its duplicate.
     if result.is_ok() && partition.traits.is_successor && state.count == 0 {
@@ -153,6 +211,7 @@ async fn open(
         token: opened.token,
         count: opened.appended,
         base,
+        remembers_batches: log.is_fencing().await?,
     }))
 }
 

@@ -8,7 +8,7 @@ use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::group::{self, Group};
 use super::metadata;
-use super::partition::{Partition, serve_partitions};
+use super::partition::{Partition, has_default_grant, serve_partitions};
 use super::port::Port;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
@@ -44,7 +44,7 @@ impl Session<'_> {
         let no_transactions = || Error::no_transactions(ErrorCode::TransactionalIdAuthorizationFailed);
         let response = match request {
             Request::Fetch(request) => {
-                let (topics, permit) = self.followers.fetch(caller, request).await;
+                let (topics, permit) = self.followers.fetch(caller, request, &*port.backend).await;
                 return Ok((Response::Fetch(topics), Some(permit)));
             }
             Request::Produce(_) => unreachable!("batches are queued when they arrive"),
@@ -66,8 +66,9 @@ impl Session<'_> {
                 Response::DescribeConfigs(results)
             }
             Request::ListOffsets { times } => {
+                let has_grant = has_default_grant(&*port.backend, caller);
                 let list = |name: String, index, time_ms| async move {
-                    let partition = Partition::find(caller, &name, index).await;
+                    let partition = Partition::find(caller, &name, index).await.map(|it| it.for_reader(has_grant));
                     let partition = partition.map_err(|error| error.retriable_as(ErrorCode::NotLeaderOrFollower))?;
                     let search = async {
                         let _search = caller.quota.searches.wait_for(1).await;
@@ -120,7 +121,7 @@ impl Session<'_> {
             Request::OffsetDelete { group: name, partitions } => {
                 Response::OffsetDelete(async { group(&name).await?.delete_offsets(partitions).await }.await)
             }
-            Request::OffsetFetch { group, partitions } => {
+            Request::OffsetFetch { group, partitions, .. } => {
                 Group::fetch_offsets(coordinator, caller, &group, partitions).await
             }
         };

@@ -39,8 +39,8 @@ struct Block {
     bytes: usize,
 }
 
-/// The id of a log, and the stream that is read from it.
-type Key = (String, Option<String>);
+/// The id of a log, and the streams that are read from it.
+type Key = (String, Vec<String>);
 /// Consecutive blocks. A search holds the lock.
 type Index = Arc<tokio::sync::Mutex<Vec<Block>>>;
 
@@ -61,7 +61,7 @@ impl TimeIndexes {
     /// A long search fails with an error that clients retry, and continues in the background.
     pub(super) async fn search(&self, partition: &Partition, wanted: Wanted) -> Result<Position, Error> {
         let log_id = partition.log.log_id().await.map_err(Error::of_read)?;
-        let index = self.index((log_id, partition.stream.clone()));
+        let index = self.index((log_id, partition.streams().map(Into::into).collect()));
         let search = Search { partition: partition.clone(), reads: Arc::clone(&self.reads) };
         let searched = async {
             let mut blocks = index.lock_owned().await;
@@ -92,9 +92,8 @@ struct Search {
 
 impl Search {
     async fn run(&self, blocks: &mut Vec<Block>, wanted: Wanted) -> Result<Option<Position>, ClientError> {
-        let Partition { log, stream, .. } = &self.partition;
-        let end = log.barrier().await?;
-        let first = log.first_from(Start::First, stream.as_deref()).await?.map_or(end, |item| item.offset);
+        let end = self.partition.log.barrier().await?;
+        let first = self.partition.first_from(Start::First).await?.map_or(end, |item| item.offset);
         blocks.retain(|block| block.offsets.end > first);
         if let Some(oldest) = blocks.first_mut() {
             oldest.offsets.start = first;
@@ -129,8 +128,8 @@ impl Search {
         let Partition { log, stream, .. } = &self.partition;
         let _read = self.reads.acquire().await;
         let start = Start::Offset(offsets.start);
-        let mut tail =
-            log.tail(TailFrom { start, stream: stream.clone(), read: ReadLevel::Linear, ..TailFrom::default() });
+        let tailed = self.partition.only_stream().map(Into::into);
+        let mut tail = log.tail(TailFrom { start, stream: tailed, read: ReadLevel::Linear, ..TailFrom::default() });
         let mut block = Block { offsets, latest_ms: i64::MIN, bytes: 0 };
         while let Some(mut item) = tail.next().await.transpose()?.filter(|item| item.offset < block.offsets.end) {
             if from_ms.is_none() && block.bytes >= BLOCK_BYTES {
@@ -138,7 +137,7 @@ impl Search {
                 break;
             }
             block.bytes += item.stored.record.encoded_len();
-            if stream.is_none() && item.is_dead_letter() {
+            if stream.is_none() && item.is_dead_letter() || !self.partition.selects(&item) {
                 continue;
             }
             let time_ms = take_timestamp(&mut item, self.partition.traits.keeps_timestamps).ms();

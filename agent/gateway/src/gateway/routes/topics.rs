@@ -1,20 +1,21 @@
-//! The routes that create topics and start their compaction.
+//! The routes that create topics, change their settings and start their compaction.
 
 use crate::gateway::call::Call;
 use crate::gateway::problem::Problem;
 use crate::gateway::query::DurationParam;
 use crate::gateway::response::Json;
 use crate::gateway::route_table::{Routes, routes};
-use crate::json::topic::{CreatedObject, RoundsObject};
+use crate::json::topic::{CreatedObject, RoundsObject, TopicObject};
 use axum::response::{IntoResponse, Response};
 use quorate_certs::Role;
-use quorate_protocol::compaction::Compaction;
+use quorate_protocol::compaction::{Compaction, CompactionChange};
 use quorate_protocol::topics::TopicOptions;
 use serde::Deserialize;
 
 pub(super) fn routes() -> Routes {
     routes! {
         post "/v1/topics/create" => create,
+        post "/v1/topics/alter" => alter,
         post "/v1/topics/compact" => compact,
     }
 }
@@ -38,6 +39,22 @@ struct CreateParams {
     #[cfg_attr(test, param(inline))]
     max_lag: Option<DurationParam>,
     /// With `compact`: how long a tombstone is kept after its first round; a day by default.
+    #[cfg_attr(test, param(inline))]
+    tombstone_retention: Option<DurationParam>,
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+struct AlterParams {
+    /// The name of a compacted topic.
+    name: String,
+    /// How long every record is kept.
+    #[cfg_attr(test, param(inline))]
+    min_lag: Option<DurationParam>,
+    /// After how long new records are compacted, even if they are few.
+    #[cfg_attr(test, param(inline))]
+    max_lag: Option<DurationParam>,
+    /// How long a tombstone is kept after its first round.
     #[cfg_attr(test, param(inline))]
     tombstone_retention: Option<DurationParam>,
 }
@@ -76,6 +93,24 @@ async fn create(call: Call<CreateParams>) -> Result<Response, Problem> {
     call.require(Role::Admin)?;
     let created = call.client.create_topic(&call.params.name, options).await.map_err(Problem::of_write)?;
     Ok(Json(CreatedObject::of(&created)).into_response())
+}
+
+/// Changes the settings of a compacted topic.
+///
+/// It needs the role `admin`. The settings that are not given stay as they are.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/topics/alter", tag = "cluster", operation_id = "alter_topic", params(AlterParams),
+    responses((status = OK, description = "The topic, with its new settings.", body = TopicObject))
+))]
+async fn alter(call: Call<AlterParams>) -> Result<Response, Problem> {
+    let AlterParams { name, min_lag, max_lag, tombstone_retention } = &call.params;
+    let change = CompactionChange::of([*min_lag, *max_lag, *tombstone_retention].map(|param| Some(param?.0)));
+    if change == CompactionChange::default() {
+        return Err(Problem::usage("the request changes nothing", "add min_lag, max_lag or tombstone_retention"));
+    }
+    call.require(Role::Admin)?;
+    let topic = call.client.alter_compaction(name, change).await.map_err(Problem::of_write)?;
+    Ok(Json(TopicObject::of(&topic)).into_response())
 }
 
 /// Starts a round of compaction in each shard of a topic.

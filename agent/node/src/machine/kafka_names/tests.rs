@@ -74,3 +74,20 @@ fn old_deleted_name_is_forgotten_unless_its_stream_has_had_records() {
     log.delete("recent");
     assert_eq!(Vec::from_iter(log.names.names.iter().map(|known| &*known.name)), ["hidden", "recent", "rewritten"]);
 }
+
+#[test]
+fn settings_of_a_stream_survive_a_checkpoint_and_end_with_its_deletion() {
+    let mut log = Log::default();
+    log.append("orders");
+    let config = KafkaConfig::default().with(&[("max.message.bytes".into(), Some("500".into()))].into()).unwrap();
+    log.execute(KafkaCommand::AlterStream { name: "orders".into(), config });
+    let limited = StreamView { batch_bytes_max: Some(500), ..StreamView::default() };
+    assert_eq!(log.meaning("orders"), Meaning::Stream(limited));
+    let mut loaded = KafkaNames::default();
+    log.names.save(&mut |item| loaded.load(item).ok_or(())).unwrap();
+    assert_eq!(loaded, log.names);
+
+    log.delete("orders");
+    log.append("orders");
+    assert!(matches!(log.meaning("orders"), Meaning::Stream(StreamView { batch_bytes_max: None, .. })));
+}

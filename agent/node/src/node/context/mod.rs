@@ -114,9 +114,15 @@ impl Context {
         host.has_seen_log && self.log_id.is_none()
     }
 
-    /// Returns the settings of compaction, if this log is a shard of a compacted topic.
-    pub(crate) fn compaction(&self) -> Option<Compaction> {
-        self.shard.as_ref()?.compaction
+    /// Returns whether this log is a shard of a compacted topic.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.shard.as_ref().is_some_and(|shard| shard.is_compacted)
+    }
+
+    /// Returns the settings of compaction according to this agent's catalog, if this log is compacted.
+    pub(crate) fn compaction(&self, host: &Host) -> Option<Compaction> {
+        let shard = self.shard.as_ref().filter(|shard| shard.is_compacted)?;
+        host.shards.content().compaction_of(&shard.topic, shard.first_shard)
     }
 
     /// Returns whether this disk is full, and only entries that use its reserve can free space.

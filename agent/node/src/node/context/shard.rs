@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_protocol::api::{Code, Failure, Reason};
-use quorate_protocol::compaction::Compaction;
 use quorate_protocol::limits::shown;
 use quorate_protocol::record;
 use quorate_protocol::topics::shard_index;
@@ -14,7 +13,7 @@ pub(crate) struct ShardIdentity {
     pub(crate) topic: String,
     pub(crate) first_shard: u32,
     pub(crate) shards: u32,
-    pub(crate) compaction: Option<Compaction>,
+    pub(crate) is_compacted: bool,
 }
 
 impl ShardIdentity {
@@ -23,7 +22,7 @@ impl ShardIdentity {
     pub(crate) fn check_keys(&self, batch: &Bytes) -> Result<(), Failure> {
         for outline in record::outlines(batch).into_iter().flatten().flatten() {
             let Some(key) = outline.key().ok().filter(|key| !key.is_empty()) else {
-                if self.compaction.is_some() && !outline.read(batch).is_ok_and(|stored| stored.record.has_kafka_key()) {
+                if self.is_compacted && !outline.read(batch).is_ok_and(|stored| stored.record.has_kafka_key()) {
                     let what = format!("a record has no key, but the topic {} is compacted", self.topic);
                     return Err(Reason::NeedsKey.refusal(Code::Invalid, what, ""));
                 }
@@ -47,7 +46,7 @@ mod tests {
     use quorate_protocol::record::Record;
 
     fn shard(number: u32) -> ShardIdentity {
-        ShardIdentity { number, topic: "orders".into(), first_shard: 5, shards: 4, compaction: None }
+        ShardIdentity { number, topic: "orders".into(), first_shard: 5, shards: 4, is_compacted: false }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::node::group::QuorumShortfall;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Verdict;
 use quorate_protocol::api::{Code, Verb};
-use quorate_protocol::topics::{KafkaRequest, TopicOptions};
+use quorate_protocol::topics::{KafkaRequest, TopicChange, TopicOptions};
 use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
@@ -29,11 +29,13 @@ pub(super) enum OperationKind {
     Configure { set: Vec<(String, String)> },
     /// An operator creates a topic.
     CreateTopic { name: String, options: TopicOptions, nonce: [u8; 16] },
+    /// An operator changes the settings of the topic that begins with this shard.
+    AlterTopic { name: String, first_shard: u32, change: Box<TopicChange> },
     /// An operator deletes the topic that begins with this shard.
     DeleteTopic { name: String, first_shard: u32 },
     /// An operator rebuilds the lost replicas of an agent, or that of one shard.
     Rebuild { name: String, node: u64, shard: Option<u32> },
-    /// A client creates or deletes a Kafka name, or changes the Kafka settings.
+    /// A client creates, changes or deletes a Kafka name, or changes the Kafka settings.
     Kafka(KafkaRequest),
 }
 

@@ -20,9 +20,7 @@ use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
 use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
 use quorate_protocol::kafka_names;
-use quorate_protocol::levels::{
-    LEVEL_FENCING, LEVEL_KAFKA_TOPICS, LEVEL_OPERATE, LEVEL_REBUILDS, LEVEL_SETTINGS, LEVEL_TOPICS,
-};
+use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_OPERATE, LEVEL_SETTINGS};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{KafkaCreation, KafkaRequest, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
@@ -48,7 +46,8 @@ impl PendingOperations {
             let kind = kind?;
             // Creations may wait for an agent that is down, and must not keep an operator from removing it.
             let is_kafka = |kind: &OperationKind| {
-                matches!(kind, OperationKind::Kafka(KafkaRequest::Create(_) | KafkaRequest::Delete { .. }))
+                matches!(kind, OperationKind::AlterTopic { .. })
+                    || matches!(kind, OperationKind::Kafka(request) if !matches!(request, KafkaRequest::Configure(_)))
             };
             let similar = queue.iter().filter(|other| is_kafka(&other.request.kind) == is_kafka(&kind));
             if similar.count() >= PENDING_MAX && !matches!(kind, OperationKind::Leave { .. }) {
@@ -133,7 +132,7 @@ impl PendingOperations {
         self.add(cx, now, from, checked.map(|()| OperationKind::Configure { set }));
     }
 
-    /// Queues the creation or deletion of a topic, or lists topics at once.
+    /// Queues the creation, change or deletion of a topic, or lists topics at once.
     pub(super) fn topics(
         &mut self,
         host: &Host,
@@ -142,25 +141,28 @@ impl PendingOperations {
         from: (Requester, Mono),
         request: TopicRequest,
     ) {
+        let level = request.level();
         let kind = match request {
             TopicRequest::List { filter, .. } => {
                 let listed = report::topics(host, cx.state.catalog.content(), &filter);
                 return cx.respond(from.0, listed.map(LeaderResponse::from));
             }
             TopicRequest::Create { name, options, nonce } => {
-                let level =
-                    if kafka_names::is_alias(&name) { LEVEL_FENCING } else { LEVEL_TOPICS }.max(options.level());
+                let level = if kafka_names::is_alias(&name) { level.max(LEVEL_FENCING) } else { level };
                 let checked = options.check(&kafka_names::native(&name)).and_then(|()| cx.needs_level(host, level));
                 checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
             }
             TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
+            TopicRequest::Alter { name, first_shard, change } => {
+                cx.needs_level(host, level).map(|()| OperationKind::AlterTopic { name, first_shard, change })
+            }
             TopicRequest::Kafka(request) => {
-                let checked = kafka::precheck(&request).and_then(|()| cx.needs_level(host, LEVEL_KAFKA_TOPICS));
+                let checked = kafka::precheck(&request).and_then(|()| cx.needs_level(host, level));
                 checked.map(|()| OperationKind::Kafka(request))
             }
             TopicRequest::Rebuild { agent: name, shard } => {
                 let find = |()| cx.node_named(host, &name).ok_or_else(|| cx.unknown_name(host, &name));
-                let node = cx.needs_level(host, LEVEL_REBUILDS).and_then(find);
+                let node = cx.needs_level(host, level).and_then(find);
                 node.map(|node| OperationKind::Rebuild { name, node, shard })
             }
         };
@@ -212,6 +214,9 @@ impl PendingOperations {
                 return topics::create(group, (name, *options, *nonce), operation.since);
             }
             OperationKind::DeleteTopic { name, first_shard } => return topics::delete(group, name, *first_shard),
+            OperationKind::AlterTopic { name, first_shard, change } => {
+                return topics::alter(group, name, *first_shard, change);
+            }
             OperationKind::Kafka(request) => return kafka::validate(group, request, operation.since),
             OperationKind::Rebuild { name, node, shard } => {
                 return rebuild::rebuild(group, (name, *node), *shard, (operation.since, operation.is_proposed));
@@ -263,6 +268,7 @@ impl PendingOperations {
         });
         self.queue.leadership_lost(cx, |operation| match operation.kind {
             OperationKind::CreateTopic { .. }
+            | OperationKind::AlterTopic { .. }
             | OperationKind::DeleteTopic { .. }
             | OperationKind::Rebuild { .. }
             | OperationKind::Kafka(_) => {
@@ -334,7 +340,9 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
             return progress_timeout(operation, cx.state.catalog.content().live_shards().any(is_rebuilt));
         }
         OperationKind::Leave { .. } | OperationKind::Forget { .. } => return still_pending(),
-        OperationKind::Configure { .. } | OperationKind::Kafka(KafkaRequest::Configure(_)) => {
+        OperationKind::Configure { .. }
+        | OperationKind::AlterTopic { .. }
+        | OperationKind::Kafka(KafkaRequest::Configure(_) | KafkaRequest::AlterStream { .. }) => {
             return not_committed(cx.leading.no_space.as_ref(), "the change of the settings");
         }
     };

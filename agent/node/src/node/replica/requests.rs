@@ -15,10 +15,8 @@ use crate::node::message::{LeaderRequest, LeaderResponse};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
 use quorate_protocol::kv::request::KeysRequest;
 use quorate_protocol::levels::{
-    LEVEL_ACCESS, LEVEL_DEDUP, LEVEL_KAFKA_TOPICS, LEVEL_KEYS, LEVEL_PRODUCER_PROGRESS, LEVEL_REBUILDS,
-    LEVEL_STRICT_IDS, LEVEL_TOPICS,
+    LEVEL_ACCESS, LEVEL_DEDUP, LEVEL_KEYS, LEVEL_PRODUCER_PROGRESS, LEVEL_STRICT_IDS, LEVEL_TOPICS,
 };
-use quorate_protocol::topics::TopicRequest;
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
 
@@ -204,10 +202,8 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Keys(request) if request.has_id_for_prefix() => Some(LEVEL_STRICT_IDS),
         LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
         LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
-        LeaderRequest::Topics(TopicRequest::Create { options, .. }) => Some(options.level()),
-        LeaderRequest::Topics(TopicRequest::Kafka(_)) => Some(LEVEL_KAFKA_TOPICS),
-        LeaderRequest::Topics(TopicRequest::Rebuild { .. }) => Some(LEVEL_REBUILDS),
-        LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
+        LeaderRequest::Topics(request) => Some(request.level()),
+        LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),
         LeaderRequest::Enrol(_) | LeaderRequest::Join(..) => Some(LEVEL_ACCESS),
         LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PRODUCER_PROGRESS)),

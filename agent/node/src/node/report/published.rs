@@ -58,7 +58,7 @@ impl Publisher {
             next.readable = cx.state.log.next_offset() + u64::from(mutant!(Canary));
             next.readable_index = cx.applied.index;
             next.first = log.first_offset(cx);
-            if cx.compaction().is_some() {
+            if cx.is_compacted() {
                 next.base = Arc::clone(&cx.state.keep.compaction.base);
             }
         }

@@ -77,6 +77,7 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
         alias,
         kafka: topic.kafka,
         compaction: topic.options.compaction,
+        kafka_config: topic.kafka_config.clone(),
     }
     .build()
 }

@@ -307,7 +307,7 @@ impl Shards {
             topic: name.to_owned(),
             first_shard,
             shards,
-            compaction: topic.options.compaction,
+            is_compacted: topic.options.compaction.is_some(),
         };
         self.openings += 1;
         let random = [host.options.seed, host.boot(), key.seed, self.openings].map(u64::to_le_bytes);
@@ -529,5 +529,8 @@ fn concerned_shards<'a>(old: &'a Content, new: &'a Content) -> impl Iterator<Ite
         let has_changed_holder = || shard.holders.iter().any(|node| old.holders.get(node) != new.holders.get(node));
         concerns_all || old.shards.get(number) != Some(shard) || has_changed_holder()
     };
-    new.shards.iter().filter(is_concerned).map(|(_, shard)| shard.seed())
+    let altered =
+        new.topics.iter().filter(|(name, it)| old.compaction_of(name, it.first_shard) != it.options.compaction);
+    let altered = altered.flat_map(|(_, topic)| new.shards.range(topic.shards()));
+    new.shards.iter().filter(is_concerned).chain(altered).map(|(_, shard)| shard.seed())
 }

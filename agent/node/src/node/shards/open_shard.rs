@@ -353,7 +353,7 @@ impl OpenShard {
             counts: cx.counts.all(now.mono),
             space: cx.disk.status(host.options.disk_reserve_bytes),
             lags: largest_lags(cx),
-            compaction: cx.compaction().map(|_| cx.state.keep.compaction.status()),
+            compaction: cx.is_compacted().then(|| cx.state.keep.compaction.status()),
         }
     }
 
@@ -400,7 +400,7 @@ impl OpenShard {
             placement: cx.state.registry.placement().clone(),
             progress: self.duties.progress.measure(&group),
             down_links: group.down_links(),
-            compaction: cx.compaction().map(|_| cx.state.keep.compaction.status()),
+            compaction: cx.is_compacted().then(|| cx.state.keep.compaction.status()),
         })
     }
 

@@ -113,6 +113,16 @@ pub(in crate::diagnosis) const CannotCompact: Page = Page {
     avoid: "Do not trim the shard to gain space unless its oldest keys may be lost: a trim also deletes live records.",
 };
 
+pub(in crate::diagnosis) const LimitCountsExpanded: Page = Page {
+    meaning: "Records are stored uncompressed, so a topic's retention.bytes counts their expanded size. With the same limit, the topic retains fewer records than it would on Kafka.",
+    detection: "The agent's Kafka port has received a compressed batch for a topic with that limit within the last ten minutes.",
+    steps: &[
+        "Multiply retention.bytes by the ratio of compression, or limit the topic by retention.ms instead.",
+        "If the limit is meant for the expanded size, set compression.type=none in the producers. That ends the notice.",
+    ],
+    avoid: "Do not copy the limit from a Kafka cluster unchanged: slow consumers would lose records sooner.",
+};
+
 pub(in crate::diagnosis) const StreamsNearLimit: Page = Page {
     meaning: "A log counts every stream name that was ever used, because sequence numbers must not restart. At the limit, appends to new streams are refused. Existing streams continue to work.",
     detection: "The main log or a shard has 800,000 of its million streams, or a team has 80% of its share.",

@@ -37,6 +37,7 @@ pub(super) fn topic(states: &[TopicState]) -> ShardCase {
             shards,
             alias: None,
             kafka: Default::default(),
+            kafka_config: Default::default(),
         }],
         ..ShardCase::default()
     }

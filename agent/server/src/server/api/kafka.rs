@@ -10,6 +10,7 @@ use quorate_gateway::gateway::caller::Caller;
 use quorate_gateway::gateway::kafka::{self, KafkaBackend, Port, Privilege};
 use quorate_gateway::gateway::listener::{Listener, Tls};
 use quorate_node::machine::access::AccessTable;
+use quorate_node::node::Published;
 use quorate_protocol::access::TEAM_SHARE_PERCENT_DEFAULT;
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, LookupProtocol};
 use quorate_protocol::api::{Code, Effect, Failure};
@@ -81,6 +82,14 @@ impl KafkaBackend for AgentBackend {
 
     fn team_share_percent(&self) -> u8 {
         self.context.access.borrow().as_ref().map_or(TEAM_SHARE_PERCENT_DEFAULT, AccessTable::team_share_percent)
+    }
+
+    fn first_offset(&self, shard: u32) -> Option<u64> {
+        let first_of = |it: &Published| (it.has_log && it.current && it.hidden.1.is_empty()).then_some(it.first);
+        match shard {
+            0 => first_of(&self.context.published.borrow()),
+            _ => first_of(&*self.context.shards.borrow().published(shard)?),
+        }
     }
 
     fn anonymous_admin(&self) -> Option<Client> {

@@ -242,6 +242,7 @@ mod tests {
             phase: Phase::Ready,
             alias: None,
             kafka: Default::default(),
+            kafka_config: Default::default(),
         };
         let shard = Shard {
             log_id: [4; 16],

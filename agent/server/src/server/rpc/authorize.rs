@@ -103,6 +103,7 @@ pub(super) fn authorize_privilege(
     let (role, target) = match privilege {
         Privilege::ManageTopics => (Role::Admin, Target::Cluster),
         Privilege::ReviveStreams => (Role::Append, Target::AllData),
+        Privilege::ReadStream(stream) => (Role::Read, Target::Records(Selection::Stream(stream))),
         Privilege::ListConsumers => (Role::Read, Target::OwnNames),
         Privilege::MoveConsumer(name) => (Role::Append, Target::Consumer(name)),
     };
@@ -194,6 +195,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             RequestKind::Topics { request, .. } => match request {
                 TopicRequest::List { .. } => (Role::Read, Target::Public),
                 TopicRequest::Create { .. }
+                | TopicRequest::Alter { .. }
                 | TopicRequest::Delete { .. }
                 | TopicRequest::Kafka(_)
                 | TopicRequest::Rebuild { .. } => (Role::Admin, Target::Cluster),

@@ -23,6 +23,13 @@ pub(in crate::server) struct ShardTable {
 }
 
 impl ShardTable {
+    /// Returns the state of this agent's open replica of the shard `number`.
+    #[cfg(feature = "kafka")]
+    pub(in crate::server) fn published(&self, number: u32) -> Option<Arc<Published>> {
+        let (_, shard) = self.open.range(ShardKey { number, seed: 0 }..=ShardKey { number, seed: u64::MAX }).next()?;
+        Some(Arc::clone(&shard.published.borrow()))
+    }
+
     pub(in crate::server) fn set_leaderless(&self, logs: &BTreeSet<u32>) {
         self.leaderless.send_modify(|since| {
             *since = logs.iter().map(|log| (*log, since.get(log).copied().unwrap_or_else(Instant::now))).collect();

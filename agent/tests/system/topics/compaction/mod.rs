@@ -31,6 +31,28 @@ fn single_agent() -> Cluster {
     cluster
 }
 
+#[test]
+fn altered_settings_take_effect_and_unnamed_ones_stay() {
+    let mut cluster = Cluster::of(1);
+    run(&cluster, "topic create t --shards 2 --compact --min-lag 1h --tombstone-retention 2d").ok();
+    run(&cluster, "topic create plain --shards 1").ok();
+    for (line, code) in [("t", 2), ("plain --min-lag 1s", 10), ("missing --min-lag 1s", 8)] {
+        assert_eq!(run(&cluster, &format!("topic alter {line}")).code, code, "{line}");
+    }
+    assert!(run(&cluster, "topic alter t --max-lag 30m").err.contains("takes precedence"));
+    update(&cluster, "key=old key=new");
+    let expected = serde_json::json!({"min_lag": "0s", "max_lag": "30m", "tombstone_retention": "2d"});
+    assert_eq!(run(&cluster, "topic alter t --min-lag 0s --format json").json()["compaction"], expected);
+    run(&cluster, "topic compact t --wait").ok();
+    assert!(!run(&cluster, "tail --topic t -o start").out.contains("old"));
+
+    cluster.stop("n1");
+    cluster.restart("n1", &[]);
+    assert_eq!(run(&cluster, "topic show t --format json").json()["compaction"], expected);
+    let repeated = run(&cluster, "topic create t --shards 2 --compact --min-lag 1h");
+    assert!(repeated.err.contains("quorate topic alter"), "{}", repeated.err);
+}
+
 /// Runs a command at `n1`. A word such as `@file` is a path in the cluster's directory.
 #[track_caller]
 fn run(cluster: &Cluster, line: &str) -> CommandOutput {

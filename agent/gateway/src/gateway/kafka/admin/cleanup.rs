@@ -1,8 +1,8 @@
-//! Maps `cleanup.policy` and the settings of compaction, which are fixed when a topic is created.
+//! Maps `cleanup.policy` and the settings of compaction.
 
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use quorate_client::client::{Client, ClientError};
-use quorate_protocol::compaction::Compaction;
+use quorate_protocol::compaction::{Compaction, CompactionChange};
 use quorate_protocol::retention::RetentionRequest;
 use std::time::Duration;
 
@@ -63,17 +63,31 @@ impl Cleanup {
         (self.compacts == Some(true)).then_some(settings)
     }
 
-    /// Checks that the request changes nothing about the `current` settings of a topic.
-    pub(super) fn check_unchanged(self, current: Option<Compaction>) -> Result<(), Error> {
-        let mut pairs = current.into_iter().flat_map(durations_of).zip(self.durations);
-        let is_same = pairs.all(|(current, wanted)| wanted.is_none_or(|it| it.as_millis() == current.as_millis()));
-        let has_policy = current.is_some_and(|it| !it.allows_deletion) || self.deletes != Some(false);
-        if is_same && has_policy && self.compacts.is_none_or(|compacts| compacts == current.is_some()) {
+    /// Returns the change of a compacted topic's settings.
+    pub(super) fn change(self) -> CompactionChange {
+        let mut change = CompactionChange::of(self.durations);
+        change.allows_deletion = self.deletes;
+        change
+    }
+
+    /// Checks that the request leaves a topic compacted if it is, and with a policy that deletes if it is not.
+    pub(super) fn check_kind(self, is_compacted: bool) -> Result<(), Error> {
+        if self.compacts.is_none_or(|compacts| compacts == is_compacted)
+            && (is_compacted || self.deletes != Some(false))
+        {
             return Ok(());
         }
-        Err(Error::new(
-            ErrorCode::InvalidConfig,
-            "compaction and its durations are chosen when a topic is created, and never change",
-        ))
+        let why = "compaction is chosen when a topic is created; create another topic, and copy the records";
+        Err(Error::new(ErrorCode::InvalidConfig, format!("{POLICY} cannot change that way: {why}")))
+    }
+
+    /// Checks that the request needs no change of the `current` settings, which older agents could not store.
+    pub(super) fn check_unchanged(self, current: Compaction) -> Result<(), Error> {
+        let mut pairs = durations_of(current).into_iter().zip(self.durations);
+        let is_same = pairs.all(|(current, wanted)| wanted.is_none_or(|it| it.as_millis() == current.as_millis()));
+        if is_same && !(current.allows_deletion && self.deletes == Some(false)) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorCode::InvalidConfig, "changing the settings of compaction needs all agents to be upgraded"))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::older_levels::{self, already_exists};
 use super::rights::Rights;
-use super::settings::{self, Wanted};
+use super::settings::{self, Initial, Wanted};
 use super::together::together;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::backend::Privilege;
@@ -12,6 +12,7 @@ use crate::gateway::kafka::names::{change_failed, look_up_for_change, lookup_fai
 use quorate_client::client::{Client, ClientError, Effect, new_long_nonce};
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, Lookup, Meaning};
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
+use quorate_protocol::kafka_config::{ConfigChanges, MAX_MESSAGE_BYTES};
 use quorate_protocol::kafka_names;
 use quorate_protocol::kafka_settings::KafkaSettings;
 use quorate_protocol::log;
@@ -24,7 +25,7 @@ use tokio::time::{sleep, timeout};
 const AUTOMATIC_WAIT: Duration = Duration::from_secs(2);
 /// The creation continues for this long, because the leader may wait some seconds for the reports of agents.
 const AUTOMATIC_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an agent tries to set the retention of a topic whose creation has outlasted its request.
+/// How long an agent tries to apply the settings of a topic whose creation has outlasted its request.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Creates `topics`, or only validates them. Returns their results in order.
@@ -42,8 +43,9 @@ pub(crate) async fn create(
         return validate(rights.caller, &admin, topics).await;
     }
     let created = together(topics.len(), |at| create_one(rights.caller, &admin, &topics[at], None)).await;
-    // Other agents may still take a new topic's name for a stream.
-    if created.iter().flatten().any(|shards| *shards > 0) {
+    // Other agents may still take a new topic's name for a stream, or have a stream's view without its limit.
+    let has_limit = |topic: &NewTopic| topic.settings.iter().any(|(key, _)| key == MAX_MESSAGE_BYTES);
+    if created.iter().flatten().any(|shards| *shards > 0) || topics.iter().any(has_limit) {
         sleep(LOOKUP_TTL).await;
     }
     created.into_iter().map(|result| result.map(drop)).collect()
@@ -79,18 +81,18 @@ async fn create_one(
     } else if !lookup.meanings[0].is_free() && lookup.meanings[0] != Meaning::Deleting {
         return Err(already_exists(topic, matches!(lookup.meanings[0], Meaning::Stream(_))));
     }
-    let (mut creation, policy) = Box::pin(plan(admin, topic, &lookup)).await?;
+    let (mut creation, initial) = Box::pin(plan(admin, topic, &lookup)).await?;
     creation.validate_after = validate_after;
     let shards = creation.options.map_or(0, |options| options.shards);
     let is_created = match lookup.has_level() {
-        true => Box::pin(submit(admin, creation, policy)).await?,
-        false => Box::pin(older_levels::create(admin, creation, policy)).await?,
+        true => Box::pin(submit(admin, creation, initial)).await?,
+        false => Box::pin(older_levels::create(admin, creation, initial)).await?,
     };
     if is_created { Ok(shards) } else { Err(ErrorCode::TopicAlreadyExists.into()) }
 }
 
-/// Validates the request, and decides between a stream and shards. Also returns the retention policy to set.
-async fn plan(admin: &Client, topic: &NewTopic, lookup: &Lookup) -> Result<(KafkaCreation, Policy), Error> {
+/// Validates the request, and decides between a stream and shards. Also returns the settings to apply afterwards.
+async fn plan(admin: &Client, topic: &NewTopic, lookup: &Lookup) -> Result<(KafkaCreation, Initial), Error> {
     let name = &topic.name;
     let mut wanted = Wanted::default();
     for (key, value) in &topic.settings {
@@ -109,7 +111,8 @@ async fn plan(admin: &Client, topic: &NewTopic, lookup: &Lookup) -> Result<(Kafk
     if !has_shards {
         wanted.check_for_stream(admin).await?;
     }
-    Ok((creation_of(name, has_shards.then_some(options), keeps_timestamps)?, policy))
+    let texts = if settings::are_stored(admin).await? { wanted.texts } else { ConfigChanges::new() };
+    Ok((creation_of(name, has_shards.then_some(options), keeps_timestamps)?, Initial { policy, texts }))
 }
 
 /// Returns whether the deleted stream `name` has another policy than `wanted`. That policy also binds native readers, so
@@ -140,28 +143,31 @@ fn options_of(topic: &NewTopic, settings: KafkaSettings) -> Result<TopicOptions,
     Ok(options)
 }
 
-/// Asks the leader for `creation`, and sets the retention. Returns `false` if the name exists.
+/// Asks the leader for `creation`, and applies the settings. Returns `false` if the name exists.
 ///
 /// That continues after a timeout or a closed connection, because a retry would get `TOPIC_ALREADY_EXISTS`.
-async fn submit(admin: &Client, creation: KafkaCreation, policy: Policy) -> Result<bool, Error> {
-    let policy = if creation.validate_after.is_some() { Policy::default() } else { policy };
+async fn submit(admin: &Client, creation: KafkaCreation, initial: Initial) -> Result<bool, Error> {
+    let initial = if creation.validate_after.is_some() { Initial::default() } else { initial };
     let mut admin = admin.clone();
     let (respond, response) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
         let attempt = async |admin: Client| {
             let mut created = admin.kafka_request(KafkaRequest::Create(creation.clone())).await?;
             if created.is_created {
-                let applied = settings::apply(&admin, &creation.name, created.topics.pop(), policy).await;
+                let applied = initial.apply(&admin, &creation.name, created.topics.pop()).await;
                 return Ok(applied.map(|()| true));
             }
             Ok(Ok(false))
         };
         let result = attempt(admin.clone()).await;
-        let may_lack_policy = matches!(&result, Err(error) if ClientError::effect(error) == Effect::Unknown);
+        let may_lack_settings = matches!(&result, Err(error) if ClientError::effect(error) == Effect::Unknown);
         let _ = respond.send(result.unwrap_or_else(|error| Err(change_failed(error))));
         admin = admin.with_timeout(COMPLETION_TIMEOUT);
-        if may_lack_policy && !policy.is_off() && !matches!(attempt(admin).await, Ok(Ok(_))) {
-            log::warn!("the Kafka topic {} may exist without its retention; check its settings", creation.name);
+        if may_lack_settings && !initial.is_empty() && !matches!(attempt(admin).await, Ok(Ok(_))) {
+            log::warn!(
+                "the Kafka topic {} may exist without its retention and other settings; check them",
+                creation.name
+            );
         }
     });
     response.await.unwrap_or(Err(ErrorCode::RequestTimedOut.into()))
@@ -186,7 +192,7 @@ pub(crate) async fn create_automatically(
     let create = |at: usize| async move {
         let has_shards = is_own || has_other_policy(creator, names[at], Policy::default()).await?;
         let options = has_shards.then(|| TopicOptions::new(settings.default_partitions()));
-        let created = submit(creator, creation_of(names[at], options, is_own)?, Policy::default());
+        let created = submit(creator, creation_of(names[at], options, is_own)?, Initial::default());
         timeout(AUTOMATIC_WAIT, created).await.map_err(|_| ErrorCode::RequestTimedOut)?.map(drop)
     };
     let mut results = together(names.len(), create).await;

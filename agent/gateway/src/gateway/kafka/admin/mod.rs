@@ -6,7 +6,7 @@
 //! | `create_topics`, `delete_topics`, `delete_records` | those requests, and automatic creation |
 //! | `together` | serving the topics of one request at the same time |
 //! | `older_levels` | creation and deletion below feature level 12 |
-//! | `settings`, `describe_configs`, `alter_configs` | what Kafka's settings mean here, and the requests about them |
+//! | `settings`, `cleanup`, `describe_configs`, `alter_configs` | what Kafka's settings mean here, and the requests about them |
 
 pub(super) mod alter_configs;
 mod cleanup;

@@ -1,14 +1,13 @@
 //! Creates and deletes topics below feature level 12. The leader then knows only topics with shards: a created stream is
 //! remembered in a key, and one that has had records cannot be deleted.
 
-use super::settings;
+use super::settings::{self, Initial};
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::NewTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{READ_TIMEOUT, RETRY_DELAY, change_failed, confirmed_topics, lookup_failed};
 use quorate_client::client::{Client, ClientError, Code, CreatedTopic, Failure};
 use quorate_protocol::kafka_names::{STORE, created_key, would_hide};
-use quorate_protocol::retention::Policy;
 use quorate_protocol::topics::{KafkaCreation, TopicInfo, TopicOptions, check_topic_name};
 use tokio::time::{Instant, sleep};
 
@@ -48,7 +47,7 @@ pub(super) async fn check_free(caller: &Caller, new: &NewTopic) -> Result<(), Er
 }
 
 /// Creates a topic or a stream, and sets its retention. Returns `false` if the name exists.
-pub(super) async fn create(admin: &Client, creation: KafkaCreation, policy: Policy) -> Result<bool, Error> {
+pub(super) async fn create(admin: &Client, creation: KafkaCreation, initial: Initial) -> Result<bool, Error> {
     let KafkaCreation { name, options, validate_after, .. } = &creation;
     if options.is_some() {
         let hidden = admin.streams_hidden_by(name).await.map_err(lookup_failed)?;
@@ -73,7 +72,7 @@ pub(super) async fn create(admin: &Client, creation: KafkaCreation, policy: Poli
             _ => return Ok(false),
         },
     };
-    settings::apply(admin, name, topic, policy).await.map(|()| true)
+    initial.apply(admin, name, topic).await.map(|()| true)
 }
 
 /// Creates a topic. The leader refuses that while too many agents are away, as they are during an upgrade.

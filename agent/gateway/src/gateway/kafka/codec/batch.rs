@@ -91,6 +91,11 @@ impl Batch {
         Ok(Self { producer, sequence: sequence as u32, count: count as usize, base_time_ms, codec, records })
     }
 
+    /// Returns the size of the batch as its producer has sent it.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        HEADER_BYTES + self.records.len()
+    }
+
     pub(crate) fn is_compressed(&self) -> bool {
         self.codec != 0
     }

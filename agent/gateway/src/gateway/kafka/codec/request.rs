@@ -22,7 +22,7 @@ pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>, &str); 26] = [
     (key::LIST_OFFSETS, 1..=5, "ListOffsets"),
     (key::METADATA, 0..=8, "Metadata"),
     (key::OFFSET_COMMIT, 2..=7, "OffsetCommit"),
-    (key::OFFSET_FETCH, 1..=5, "OffsetFetch"),
+    (key::OFFSET_FETCH, 1..=7, "OffsetFetch"),
     (key::FIND_COORDINATOR, 0..=2, "FindCoordinator"),
     (key::JOIN_GROUP, 0..=5, "JoinGroup"),
     (key::HEARTBEAT, 0..=3, "Heartbeat"),
@@ -169,6 +169,8 @@ pub(crate) enum Request {
     OffsetFetch {
         group: String,
         partitions: Option<ByTopic<()>>,
+        /// Consumers set this to wait for transactions. There are none, so it only affects the form of errors.
+        requires_stable: bool,
     },
 }
 
@@ -328,8 +330,16 @@ impl Request {
                 Self::OffsetCommit { group, sender, offsets }
             }
             key::OFFSET_FETCH => {
-                let topic = |from: &mut Decoder| Ok((from.string()?, from.array(|from| Ok((from.i32()?, ())))?));
-                Self::OffsetFetch { group: from.string()?, partitions: from.nullable_array(topic)? }
+                from.end_header(version >= 6)?;
+                let topic = |from: &mut Decoder| {
+                    let topic = (from.string()?, from.array(|from| Ok((from.i32()?, ())))?);
+                    from.skip_tags().map(|()| topic)
+                };
+                Self::OffsetFetch {
+                    group: from.string()?,
+                    partitions: from.nullable_array(topic)?,
+                    requires_stable: version >= 7 && from.i8()? != 0,
+                }
             }
             _ => match Format::of(head.key, head.version) {
                 Some(format) => Self::Unsupported(format.refuse(version, from)?),

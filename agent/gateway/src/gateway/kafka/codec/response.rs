@@ -16,7 +16,7 @@ pub(crate) enum Response {
     SaslAuthenticate(Result<(), Error>),
     Metadata(Metadata),
     InitProducerId(Result<i64, Error>),
-    Produce(ByTopic<Result<Position, Error>>),
+    Produce(ByTopic<Result<Produced, Error>>),
     Fetch(ByTopic<Result<Fetched, Error>>),
     ListOffsets(ByTopic<Result<Position, Error>>),
     CreateTopics(Vec<(String, Result<(), Error>)>),
@@ -87,8 +87,19 @@ impl Position {
     }
 }
 
+/// The acknowledgement of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Produced {
+    /// The position of its first record.
+    pub(crate) position: Position,
+    /// The partition's earliest offset, if it is known.
+    pub(crate) log_start: Option<u64>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Fetched {
+    /// The partition's earliest offset, if it is known.
+    pub(crate) log_start: Option<u64>,
     /// `None` while it is unknown.
     pub(crate) high_watermark: Option<u64>,
     pub(crate) batches: Vec<Bytes>,
@@ -122,7 +133,8 @@ impl Response {
             results.iter().filter_map(|(_, result)| result.as_ref().err()).collect()
         }
         match self {
-            Self::Produce(topics) | Self::ListOffsets(topics) => of_partitions(topics),
+            Self::Produce(topics) => of_partitions(topics),
+            Self::ListOffsets(topics) => of_partitions(topics),
             Self::Fetch(topics) => of_partitions(topics),
             Self::OffsetCommit(topics) | Self::OffsetDelete(Ok(topics)) => of_partitions(topics),
             Self::DeleteRecords(topics) => of_partitions(topics),
@@ -294,13 +306,17 @@ impl Frame {
         put_i32_if(out, *version >= 8, cluster_operations.unwrap_or(OPERATIONS_UNKNOWN));
     }
 
-    fn produce(&mut self, topics: &ByTopic<Result<Position, Error>>) {
+    fn produce(&mut self, topics: &ByTopic<Result<Produced, Error>>) {
         let version = self.version;
         self.by_topic(topics, |out, result| {
-            let Position { offset, time_ms } = *result.as_ref().unwrap_or(&Position::NONE);
-            // Without a start offset, Java's producer resends the batch unchanged instead of starting a new epoch.
-            let is_unknown = result.as_ref().is_err_and(|error| error.code == ErrorCode::UnknownProducerId);
-            let (log_start, record_errors) = (if is_unknown { 0 } else { -1 }, 0);
+            let Position { offset, time_ms } = result.as_ref().map_or(Position::NONE, |produced| produced.position);
+            let log_start = match result {
+                Ok(produced) => offset_or_unknown(produced.log_start),
+                // Without a start offset, Java's producer resends the batch unchanged instead of starting a new epoch.
+                Err(Error { code: ErrorCode::UnknownProducerId, .. }) => 0,
+                Err(_) => -1,
+            };
+            let record_errors = 0;
             put_code(out, result);
             out.put_i64(offset);
             put_i64_if(out, version >= 2, time_ms);
@@ -326,8 +342,10 @@ impl Frame {
         self.zeros_from(7, 6);
         let version = self.version;
         self.by_topic(topics, |out, result| {
-            let end = result.as_ref().ok().and_then(|fetched| fetched.high_watermark).map_or(-1, |end| end as i64);
-            let (last_stable, log_start, aborted_transactions, preferred_replica) = (end, -1, 0, -1);
+            let fetched = result.as_ref().ok();
+            let end = offset_or_unknown(fetched.and_then(|fetched| fetched.high_watermark));
+            let log_start = offset_or_unknown(fetched.and_then(|fetched| fetched.log_start));
+            let (last_stable, aborted_transactions, preferred_replica) = (end, 0, -1);
             put_code(out, result);
             out.put_i64(end);
             out.put_i64(last_stable);
@@ -383,19 +401,29 @@ impl Frame {
     }
 
     fn offset_fetch(&mut self, result: &Result<(), Error>, topics: &ByTopic<Result<Committed, Error>>) {
+        let (version, is_flexible) = (self.version, self.version >= 6);
+        self.out.put_tags(is_flexible);
         self.throttle_time_from(3);
-        let version = self.version;
-        self.by_topic(topics, |out, result| {
-            let Committed { offset, note } = result.as_ref().unwrap_or(&Committed::NONE);
-            out.put_i64(*offset);
-            put_i32_if(out, version >= 5, note.as_ref().map_or(-1, |note| note.leader_epoch));
-            out.put_string(note.as_ref().map_or("", |note| &note.metadata));
-            put_code(out, result);
+        self.out.put_structures(is_flexible, topics, |out, (name, partitions)| {
+            out.put_string_as(is_flexible, Some(name));
+            out.put_structures(is_flexible, partitions, |out, (index, result)| {
+                let Committed { offset, note } = result.as_ref().unwrap_or(&Committed::NONE);
+                out.put_i32(*index);
+                out.put_i64(*offset);
+                put_i32_if(out, version >= 5, note.as_ref().map_or(-1, |note| note.leader_epoch));
+                out.put_string_as(is_flexible, Some(note.as_ref().map_or("", |note| &note.metadata)));
+                put_code(out, result);
+            });
         });
         if version >= 2 {
             put_code(&mut self.out, result);
         }
+        self.out.put_tags(is_flexible);
     }
+}
+
+fn offset_or_unknown(offset: Option<u64>) -> i64 {
+    offset.map_or(-1, |offset| offset as i64)
 }
 
 fn put_i64_if(out: &mut Vec<u8>, is_present: bool, value: i64) {

@@ -1,7 +1,8 @@
 //! Serves OffsetCommit, OffsetFetch and OffsetDelete.
 
 use super::coordinator::Coordinator;
-use super::{Group, offsets};
+use super::offsets::Prepared;
+use super::{Group, offsets, store};
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::{ByTopic, Committed, Sender};
 use crate::gateway::kafka::codec::response::Response;
@@ -9,7 +10,7 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::look_up;
 use crate::gateway::kafka::partition::{map_partitions, serve_partitions};
 use quorate_protocol::consumers::CommitNote;
-use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::{LEVEL_KAFKA_TOPICS, LEVEL_OFFSET_INDEX};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::BTreeMap;
@@ -20,6 +21,13 @@ type Table<T> = BTreeMap<String, BTreeMap<i32, T>>;
 
 fn values<T>(topics: &ByTopic<T>) -> impl Iterator<Item = &T> {
     topics.iter().flat_map(|(_, all)| all).map(|(_, value)| value)
+}
+
+/// Iterates over the partitions whose values `selects` accepts.
+fn partitions_with<T>(topics: &ByTopic<T>, selects: impl Fn(&T) -> bool + Copy) -> impl Iterator<Item = (&str, i32)> {
+    topics.iter().flat_map(move |(topic, all)| {
+        all.iter().filter(move |(_, value)| selects(value)).map(|(index, _)| (topic.as_str(), *index))
+    })
 }
 
 fn has_large_metadata(committed: &Committed) -> bool {
@@ -81,12 +89,14 @@ impl Group<'_> {
         sender: &Sender,
         offsets: Table<Committed>,
     ) -> Result<Table<Result<(), Error>>, Error> {
-        let order = self.coordinator.number_commit(&self.name)?;
         let check = || self.with_members(|members, now| members.begin_commit(now, &self.caller.name, sender));
         let _committing = check()?;
         let offsets = offsets.into_iter().map(|(topic, all)| (topic, Vec::from_iter(all))).collect();
-        let prepare = |topic: String, index, offset| async move {
-            offsets::prepare(self.caller, &self.name, &topic, index, offset, order).await
+        let (order, offsets) = self.coordinator.begin_commit(&self.name, |order, last| {
+            map_partitions(offsets, |topic, index, offset| (offset, last.begin(topic, index, order.counter)))
+        })?;
+        let prepare = |topic: String, index, commit| async move {
+            offsets::prepare(self.caller, &self.name, (&topic, index), commit, order).await
         };
         let prepared = self.while_coordinating(order.token, serve_partitions(offsets, prepare)).await?;
         // The group may have rebalanced meanwhile, and the partitions' new owners may have read their offsets.
@@ -94,7 +104,17 @@ impl Group<'_> {
         // The group is marked before the write, because its client may disconnect meanwhile.
         let mark = |value| self.with_members(|members, _| Ok(members.set_may_have_offsets(value)));
         let is_first = values(&prepared).any(Result::is_ok) && mark(true)?;
-        let stored = serve_partitions(prepared, |_, _, commit| async move { commit?.store(self.caller).await }).await;
+        let is_for_shard = |it: &Result<Option<Prepared>, Error>| matches!(it, Ok(Some(it)) if it.is_in_shard());
+        let written = Vec::from_iter(partitions_with(&prepared, is_for_shard));
+        if !written.is_empty() {
+            self.coordinator.update_index(&self.name, order.token, |index| index.add(written)).await?;
+            check()?;
+        }
+        let store = |_, _, commit: Result<Option<Prepared>, Error>| async move {
+            let Some(commit) = commit? else { return Ok(()) };
+            commit.store(self.caller).await
+        };
+        let stored = serve_partitions(prepared, store).await;
         self.check_token(order.token)?;
         if is_first && values(&stored).all(|result| result.as_ref().is_err_and(offsets::is_refusal)) {
             mark(false)?;
@@ -141,10 +161,10 @@ impl Group<'_> {
     ) -> Response {
         let fetched = async {
             match Group::authorized(coordinator, caller, group) {
+                // An agent that is drained may serve no reads.
+                Ok(_) if coordinator.is_leaving() => Err(ErrorCode::NotCoordinator.into()),
                 Ok(group) if offsets::is_fencing(caller, &caller.client).await? => {
-                    let group = group.claimed().await?;
-                    let token = coordinator.token(&group.name)?;
-                    group.while_coordinating(token, group.read_offsets(partitions.clone(), Some(token))).await?
+                    group.read_fenced_offsets(partitions.clone()).await
                 }
                 // A caller that cannot commit needs no fence. Its own client checks its right to read.
                 Ok(_) | Err(Error { code: ErrorCode::GroupAuthorizationFailed, .. }) => {
@@ -163,17 +183,63 @@ impl Group<'_> {
         }
     }
 
+    /// Reads offsets that no earlier coordinator can change afterwards.
+    async fn read_fenced_offsets(&self, partitions: Option<ByTopic<()>>) -> Result<ByTopic<Committed>, Error> {
+        self.claim().await?;
+        match self.coordinator.token(&self.name) {
+            Ok(token) => self.while_coordinating(token, self.read_offsets(partitions, Some(token))).await?,
+            // The coordinator has just changed. Serving the consumer here spares it an error that it may not retry.
+            Err(_) if partitions.is_some() => {
+                let token = self.while_led(self.coordinator.current_token(&self.name)).await?;
+                self.read_offsets(partitions, Some(token)).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     async fn read_offsets(
         &self,
         partitions: Option<ByTopic<()>>,
         token: Option<u64>,
     ) -> Result<ByTopic<Committed>, Error> {
-        let (caller, group) = (self.caller, self.name.as_str());
         let partitions = match partitions {
             Some(partitions) => partitions,
             // Searching first keeps fences out of the topics that the group does not read.
-            None => offsets::committed(caller, group).await?,
+            None => Box::pin(self.partitions_with_offsets()).await?,
         };
-        offsets::fetch(caller, group, partitions, token).await
+        offsets::fetch(self.caller, &self.name, partitions, token).await
+    }
+
+    /// Returns the partitions in which the group has an offset, ordered by topic.
+    async fn partitions_with_offsets(&self) -> Result<ByTopic<()>, Error> {
+        let (caller, group) = (self.caller, self.name.as_str());
+        let streams = offsets::committed(caller, group, offsets::candidate_streams(caller, group).await?).await?;
+        let shards = self.shards_with_offsets().await?;
+        // A topic hides the stream of its name, whose consumer then yields the offset of the topic's first partition.
+        Ok(BTreeMap::from_iter(streams.into_iter().chain(shards)).into_iter().collect())
+    }
+
+    /// Finds the group's offsets in shards by its index. Without one, it searches all shards, and completes the index.
+    async fn shards_with_offsets(&self) -> Result<ByTopic<()>, Error> {
+        let (caller, group, main) = (self.caller, self.name.as_str(), &self.coordinator.client);
+        let search =
+            async |index| offsets::committed(caller, group, offsets::candidate_shards(caller, index).await?).await;
+        let stored = match offsets::has_level(caller, main, LEVEL_OFFSET_INDEX).await? {
+            true => offsets::while_led(caller, main, store::read(main, group)).await?,
+            false => None,
+        };
+        let Some(stored) = stored else { return search(None).await };
+        if let Some(index) = &stored.offset_index {
+            return search(Some(index)).await;
+        }
+        // Only the coordinator knows the commits during the search. If another agent is that, the index must wait.
+        let token = self.claim().await.and_then(|()| self.coordinator.token(group));
+        let found = search(None).await?;
+        if let Ok(token) = token {
+            let partitions = Vec::from_iter(partitions_with(&found, |()| true));
+            // The result is right even if the index is not stored.
+            let _ = self.coordinator.update_index(group, token, |index| index.complete(partitions)).await;
+        }
+        Ok(found)
     }
 }

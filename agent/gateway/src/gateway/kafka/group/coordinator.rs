@@ -2,10 +2,12 @@
 //!
 //! When the lock ends, the members find the next coordinator, which continues with what this one has stored.
 
+use super::last_commits::LastCommits;
 use super::member::CONSUMER;
 use super::membership::Membership;
+use super::offset_index::OffsetIndex;
 use super::shares::{Charge, Priority, Shared};
-use super::store::{self, GroupKey, STORE};
+use super::store::{self, GroupKey, STORE, Stored};
 use super::use_reports::{Use, UseReports};
 use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::broker_ids::IdCache;
@@ -52,8 +54,16 @@ struct Group {
     used_at: Instant,
     /// The number of commits that have begun under this lock.
     commits: u64,
+    last_commits: LastCommits,
+    offset_index: OffsetIndex,
     /// Wakes the group's task, because a deadline may have changed or the group was removed.
     changed: Arc<Notify>,
+}
+
+impl Group {
+    fn is_unsaved(&self) -> bool {
+        self.membership.is_unsaved() || self.offset_index.is_unsaved()
+    }
 }
 
 /// The position of a commit among all commits of its group. A log stores an offset only if this is higher than before.
@@ -130,7 +140,7 @@ impl Coordinator {
         Ok(brokers.named(&self.agent).is_some_and(|own| Some(own) == brokers.choose(0)))
     }
 
-    fn is_leaving(&self) -> bool {
+    pub(super) fn is_leaving(&self) -> bool {
         *self.is_resigning.borrow() || self.backend.why_reads_are_refused().is_some()
     }
 
@@ -154,8 +164,7 @@ impl Coordinator {
         {
             let client = self.client.with_timeout(WRITE_TIMEOUT);
             let (key, stored) = Box::pin(GroupKey::load(client, &lock)).await.map_err(unavailable)?;
-            let membership = Membership::restore(Instant::now(), stored).with_initial_delay(INITIAL_REBALANCE_DELAY);
-            self.begin(name, lock, key, membership, (permit, charge));
+            self.begin(name, lock, key, stored, (permit, charge));
         }
         Ok(())
     }
@@ -252,7 +261,7 @@ impl Coordinator {
         caller: &str,
     ) -> Result<Option<GroupDescription>, Error> {
         if self.locks.holder(name).await.map_err(unavailable)?.is_none() {
-            if !store::has_members(&self.client, name).await.map_err(unavailable)? {
+            if store::read(&self.client, name).await.map_err(unavailable)?.is_none_or(|it| it.members.is_empty()) {
                 return Ok(None);
             }
             // Stored members expire only at a coordinator.
@@ -279,12 +288,37 @@ impl Coordinator {
         self.with_group(name, |group| Ok(group.lock.token()))
     }
 
-    /// Assigns a new commit of the group `name` its position, after all that have begun earlier.
-    pub(super) fn number_commit(&self, name: &str) -> Result<CommitOrder, Error> {
+    /// Returns the fencing token of the lock of the group `name`, whichever agent holds it.
+    pub(super) async fn current_token(&self, name: &str) -> Result<u64, Error> {
+        Ok(self.locks.holder(name).await.map_err(unavailable)?.ok_or(ErrorCode::NotCoordinator)?.token)
+    }
+
+    /// Assigns a new commit of the group `name` its position, and passes that to `begin` before any later commit begins.
+    pub(super) fn begin_commit<T>(
+        &self,
+        name: &str,
+        begin: impl FnOnce(CommitOrder, &LastCommits) -> T,
+    ) -> Result<(CommitOrder, T), Error> {
         self.with_group(name, |group| {
             group.commits += 1;
-            Ok(CommitOrder { token: group.lock.token(), counter: group.commits })
+            let order = CommitOrder { token: group.lock.token(), counter: group.commits };
+            Ok((order, begin(order, &group.last_commits)))
         })
+    }
+
+    /// Changes the index of the group `name`, whose lock must have `token`. Resolves once the index is stored.
+    pub(super) async fn update_index(
+        &self,
+        name: &str,
+        token: u64,
+        change: impl FnOnce(&mut OffsetIndex),
+    ) -> Result<(), Error> {
+        let saved = with_token(&mut self.groups(), name, token).map(|group| {
+            change(&mut group.offset_index);
+            group.changed.notify_one();
+            group.offset_index.saved()
+        });
+        if saved.ok_or(ErrorCode::NotCoordinator)?.await { Ok(()) } else { Err(ErrorCode::NotCoordinator.into()) }
     }
 
     /// Calls `change` with the group `name` and marks it as used, if this agent holds its lock.
@@ -320,12 +354,21 @@ impl Coordinator {
         name: &str,
         lock: Lock,
         key: GroupKey,
-        membership: Membership,
+        mut stored: Stored,
         permit: (OwnedSemaphorePermit, Charge),
     ) {
         let token = lock.token();
         let changed = Arc::new(Notify::new());
-        let group = Group { lock, membership, used_at: Instant::now(), commits: 0, changed: Arc::clone(&changed) };
+        let index = if let Stored::Known(group) = &mut stored { group.offset_index.take() } else { None };
+        let group = Group {
+            lock,
+            membership: Membership::restore(Instant::now(), stored).with_initial_delay(INITIAL_REBALANCE_DELAY),
+            used_at: Instant::now(),
+            commits: 0,
+            last_commits: LastCommits::default(),
+            offset_index: OffsetIndex::restore(index),
+            changed: Arc::clone(&changed),
+        };
         self.groups().insert(name.into(), group);
         log::debug!("this agent coordinates the Kafka group {}", shown(name));
         let this = Arc::clone(self);
@@ -375,19 +418,23 @@ impl Coordinator {
 
     /// Saves a group if that is due. Returns `false` if this agent must release the group.
     async fn save(&self, name: &str, token: u64, key: &mut GroupKey) -> bool {
-        let stored = match with_token(&mut self.groups(), name, token) {
-            Some(group) if group.membership.is_unsaved() || key.due_at <= Instant::now() => {
-                group.membership.begin_save()
+        let (mut stored, (index, version)) = match with_token(&mut self.groups(), name, token) {
+            Some(group) if group.is_unsaved() || key.due_at <= Instant::now() => {
+                (group.membership.begin_save(), group.offset_index.begin_save())
             }
             Some(_) => return true,
             None => return false,
         };
+        if let Stored::Known(group) = &mut stored {
+            group.offset_index = index;
+        }
         let is_saved = key.save(stored).await.unwrap_or_else(|error| {
             log::warn!("this agent cannot store the Kafka group {}, and releases it: {}", shown(name), error.what());
             false
         });
         if is_saved && let Some(group) = with_token(&mut self.groups(), name, token) {
             group.membership.end_save(Instant::now());
+            group.offset_index.end_save(version);
         }
         is_saved
     }
@@ -401,7 +448,7 @@ impl Coordinator {
         let mut groups = self.groups();
         let group = with_token(&mut groups, name, token).filter(|group| !group.lock.is_lost())?;
         let next_expiry = group.membership.expire(now);
-        if group.membership.is_unsaved() {
+        if group.is_unsaved() {
             return Some(now);
         }
         if group.membership.is_empty() && now >= group.used_at + UNUSED_MAX {

@@ -143,6 +143,7 @@ impl Membership {
             leader: self.leader.clone(),
             is_rebalancing: !matches!(self.phase, Phase::Stable | Phase::Saving),
             members: self.members.iter().map(|(id, member)| member.to_stored(id, &protocol)).collect(),
+            offset_index: None,
         })
     }
 

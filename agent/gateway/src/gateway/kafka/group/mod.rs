@@ -8,6 +8,7 @@
 //! | `expiry` | deleting idle groups |
 //! | `membership`, `member`, `activity` | the rebalance protocol |
 //! | `offsets` | committed offsets |
+//! | `offset_index`, `last_commits` | which partitions have offsets, and which commits change nothing |
 //! | `shares` | each team's share of the coordinator |
 //! | `store` | the members, for the next coordinator |
 //! | `use_reports` | when the group was last used |
@@ -17,8 +18,10 @@ pub(super) mod admin;
 mod commits;
 pub(super) mod coordinator;
 pub(super) mod expiry;
+mod last_commits;
 mod member;
 mod membership;
+mod offset_index;
 mod offsets;
 mod shares;
 mod store;
@@ -94,7 +97,11 @@ impl<'a> Group<'a> {
     /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
     /// to another one, without asking it.
     pub(super) async fn claimed(self) -> Result<Self, Error> {
-        self.while_led(self.coordinator.claim(&self.name, &self.caller.name)).await.map(|()| self)
+        self.claim().await.map(|()| self)
+    }
+
+    async fn claim(&self) -> Result<(), Error> {
+        self.while_led(self.coordinator.claim(&self.name, &self.caller.name)).await
     }
 
     /// Runs `lookup`, which may need the group's lock, while the main log has a leader.

@@ -2,9 +2,12 @@
 //! log.
 //!
 //! A commit has two steps. The first writes the coordinator's token to the log if necessary, and reads the epoch of the
-//! fence. The second is conditional on both. Below feature level 11, it is an unconditional seek.
+//! fence. The second is conditional on both. It is left out if the first shows that the commit changes nothing. Below
+//! feature level 11, it is an unconditional seek.
 
 use super::coordinator::CommitOrder;
+use super::last_commits::{RunningCommit, StoredCommit};
+use super::offset_index::Partitions;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::{ByTopic, Committed};
 use crate::gateway::kafka::error::{Error, ErrorCode};
@@ -13,13 +16,16 @@ use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitio
 use quorate_client::client::{Class, Client, ClientError, Code, Start, new_nonce};
 use quorate_protocol::api::group_offsets::CommitNoteProtocol;
 use quorate_protocol::api::{Commit, ConsumerRequest, TailFrom};
+use quorate_protocol::codec;
 use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_KAFKA_TOPICS};
 use quorate_protocol::topics::{TopicInfo, TopicState::Deleting};
-use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// The maximum number of streams whose offsets are returned for a request that names none.
 const STREAMS_MAX: usize = 1000;
+/// The number of consumers in the first page of a group's streams. Most groups read fewer.
+const FIRST_PAGE: usize = 16;
 /// The error of a commit for which the log has no capacity.
 const COMMIT_REFUSED: ErrorCode = ErrorCode::UnknownServerError;
 
@@ -148,25 +154,37 @@ pub(super) async fn delete(caller: &Caller, group: &str, topic: &str, index: i32
     })
 }
 
-/// Returns the partitions in which the group has an offset. It writes no fence.
-pub(super) async fn committed(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
-    let mut topics = fetch(caller, group, candidates(caller, group).await?, None).await?;
+/// Returns those of `candidates` in which the group has an offset. It writes no fence.
+pub(super) async fn committed(caller: &Caller, group: &str, candidates: ByTopic<()>) -> Result<ByTopic<()>, Error> {
+    let mut topics = fetch(caller, group, candidates, None).await?;
     topics.iter_mut().for_each(|(_, all)| all.retain(|(_, committed)| committed.offset != -1));
     topics.retain(|(_, all)| !all.is_empty());
     Ok(map_partitions(topics, |_, _, _| ()))
 }
 
-/// Returns the partitions in which the group may have offsets: all those of topics, and its streams.
-async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
+/// Returns the streams for which the main log has a consumer of `group`.
+pub(super) async fn candidate_streams(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
     let main = caller.client.with_timeout(READ_TIMEOUT);
     let prefix = format!("{group}:{}", scoped(caller, ""));
     while_led(caller, &main, main.barrier()).await?;
-    let consumers = while_led(caller, &main, main.consumers_after(&prefix, STREAMS_MAX)).await?;
+    let mut consumers = while_led(caller, &main, main.consumers_after(&prefix, FIRST_PAGE)).await?;
+    if consumers.get(FIRST_PAGE - 1).is_some_and(|last| last.name.starts_with(&prefix)) {
+        consumers = while_led(caller, &main, main.consumers_after(&prefix, STREAMS_MAX)).await?;
+    }
     let streams = consumers.iter().filter_map(|consumer| consumer.name.strip_prefix(&prefix));
-    let mut sizes: BTreeMap<_, _> =
-        streams.filter(|name| check_name(caller, name).is_ok()).map(|name| (name.to_owned(), 1)).collect();
-    sizes.extend(live_topics(caller).await?.iter().map(|it| (it.kafka_name().into(), it.shards.len() as i32)));
-    Ok(sizes.into_iter().map(|(name, size)| (name, (0..size).map(|index| (index, ())).collect())).collect())
+    Ok(streams.filter(|name| check_name(caller, name).is_ok()).map(|name| (name.to_owned(), vec![(0, ())])).collect())
+}
+
+/// Returns the partitions in `index` that exist, or without one those of all topics with shards.
+pub(super) async fn candidate_shards(caller: &Caller, index: Option<&Partitions>) -> Result<ByTopic<()>, Error> {
+    let names = index.map(|index| Vec::from_iter(index.keys().map(String::as_str)));
+    let topics = confirmed_topics(caller, names.as_deref()).await.map_err(failed)?;
+    let partitions = topics.iter().filter(|topic| topic.state != Deleting).map(|topic| {
+        let name = topic.kafka_name();
+        let is_listed = |at: &i32| index.is_none_or(|index| index.get(name).is_some_and(|all| all.contains(at)));
+        (name.to_owned(), Vec::from_iter((0..topic.shards.len() as i32).filter(is_listed).map(|at| (at, ()))))
+    });
+    Ok(partitions.filter(|(_, all)| !all.is_empty()).collect())
 }
 
 /// Returns the topics that can have offsets. A deletion lasts until all holders have confirmed it.
@@ -184,17 +202,19 @@ pub(super) struct Prepared {
     log: Client,
     commit: FencedCommit,
     is_fenced: bool,
+    running: RunningCommit,
+    /// See [`StoredCommit::content`].
+    content: u128,
 }
 
-/// Performs the first step of a commit.
+/// Performs the first step of a commit. Returns `None` if the log has the same commit already.
 pub(super) async fn prepare(
     caller: &Caller,
     group: &str,
-    topic: &str,
-    index: i32,
-    Committed { offset, mut note }: Committed,
+    (topic, index): (&str, i32),
+    (Committed { offset, mut note }, running): (Committed, RunningCommit),
     CommitOrder { token, counter }: CommitOrder,
-) -> Result<Prepared, Error> {
+) -> Result<Option<Prepared>, Error> {
     let partition = find_partition(caller, topic, index).await?;
     let name = consumer_name(group, &partition);
     let log = partition.log.with_timeout(WRITE_TIMEOUT);
@@ -208,18 +228,33 @@ pub(super) async fn prepare(
     }
     // kafkajs resets a group by committing -1 or -2. Clients interpret them differently, so they are stored exactly.
     let position = offset.cast_unsigned();
-    let epoch =
-        async { if is_fenced { Ok(log.fence_consumer(&name, stream.clone(), token).await?.epoch) } else { Ok(0) } };
+    let content = xxh3_128(&codec::encode(&(log.shard_number(), &name, position, &note)));
+    let fence = || log.fence_consumer(&name, stream.clone(), token);
+    if let Some(previous) = running.previous.filter(|previous| previous.content == content) {
+        // While its epoch lasts, only this coordinator changes the consumer.
+        let raised = caller.leaders.while_led(log.shard_number(), fence()).await.map_err(failed)?;
+        let raised = raised.map_err(|error| write_failed(error, COMMIT_REFUSED))?;
+        if raised.epoch == previous.epoch && raised.consumer.is_some_and(|consumer| consumer.position == position) {
+            running.stored(previous);
+            return Ok(None);
+        }
+    }
+    let epoch = async { if is_fenced { Ok(fence().await?.epoch) } else { Ok(0) } };
     let both = async { tokio::try_join!(epoch, next_sequence_number(&partition, position)) };
     let both = caller.leaders.while_led(log.shard_number(), both).await.map_err(failed)?;
     let (epoch, number) = both.map_err(|error| write_failed(error, COMMIT_REFUSED))?;
     let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new(), note };
-    Ok(Prepared { log, commit, is_fenced })
+    Ok(Some(Prepared { log, commit, is_fenced, running, content }))
 }
 
 impl Prepared {
+    pub(super) fn is_in_shard(&self) -> bool {
+        self.log.shard_number() > 0
+    }
+
     pub(super) async fn store(self, caller: &Caller) -> Result<(), Error> {
-        let Self { log, commit, is_fenced } = self;
+        let Self { log, commit, is_fenced, running, content } = self;
+        let epoch = commit.epoch;
         let stored = if is_fenced {
             // Only a fenced commit can be abandoned, because it cannot overwrite a later one.
             let request = log.consumer_request(ConsumerRequest::FencedCommit(commit));
@@ -228,6 +263,9 @@ impl Prepared {
             // In a task of its own, so that a client that disconnects does not leave a new consumer owned.
             tokio::spawn(move_consumer(log, commit)).await.map_err(|_| ErrorCode::NotCoordinator)?
         };
+        if is_fenced && stored.is_ok() {
+            running.stored(StoredCommit { content, epoch });
+        }
         stored.map_err(|error| match error.class() {
             // After a retriable error, the client would repeat the commit and undo the seek that has refused it.
             Class::Code(Code::NotFound) if is_fenced => Error::new(ErrorCode::RebalanceInProgress, error),

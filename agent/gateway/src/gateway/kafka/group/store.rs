@@ -1,8 +1,9 @@
-//! Stores a group's members for its next coordinator, in the key `quorate/groups/GROUP`. No team can write the key,
+//! Stores a group's members and its index of offsets for its next coordinator, in the key `quorate/groups/GROUP`. No team can write the key,
 //! but it counts towards the share of the group's team.
 //!
 //! The value is a [`Value`] as MessagePack with field names. Any other value means that the members are unknown.
 
+use super::offset_index::Partitions;
 use super::shares::Priority;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -44,6 +45,9 @@ pub(super) struct Snapshot {
     pub(super) leader: String,
     pub(super) is_rebalancing: bool,
     pub(super) members: Vec<StoredMember>,
+    /// All partitions with shards in which the group may have offsets, if they are known. Needs feature level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) offset_index: Option<Partitions>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -127,8 +131,9 @@ impl GroupKey {
         let log_id = self.client.log_id().await?;
         let is_too_large = |error: &ClientError| matches!(error.class(), Class::Code(Code::Refused | Code::Invalid));
         match self.write(Some((encode(group.clone(), log_id.clone()), ttl))).await {
-            // The next coordinator can continue without the subscriptions.
+            // The next coordinator can continue without the index and the subscriptions.
             Err(error) if is_too_large(&error) => {
+                group.offset_index = None;
                 group.members.iter_mut().for_each(|member| member.subscription.clear())
             }
             result => return result,
@@ -161,9 +166,11 @@ impl GroupKey {
     }
 }
 
-pub(super) async fn has_members(client: &Client, group: &str) -> Result<bool, ClientError> {
-    let Some(found) = client.kv(STORE).get(&members_key(group)).await? else { return Ok(false) };
-    Ok(matches!(decode(&found.value, &client.log_id().await?), Stored::Known(it) if !it.members.is_empty()))
+/// Returns the state of `group` as its last coordinator has stored it, if that is known.
+pub(super) async fn read(client: &Client, group: &str) -> Result<Option<Snapshot>, ClientError> {
+    let Some(found) = client.kv(STORE).get(&members_key(group)).await? else { return Ok(None) };
+    let Stored::Known(group) = decode(&found.value, &client.log_id().await?) else { return Ok(None) };
+    Ok(Some(group))
 }
 
 /// Returns how far `group` may exceed its team's shares, according to what is stored of it.

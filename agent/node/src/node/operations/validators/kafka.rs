@@ -1,4 +1,4 @@
-//! Validates the creation and deletion of Kafka names, and changes of the Kafka ports' settings.
+//! Validates the creation, change and deletion of Kafka names, and changes of the Kafka ports' settings.
 
 use super::topic_holders::Away;
 use super::topics;
@@ -12,6 +12,7 @@ use crate::node::queue::Verdict;
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, Meaning};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::capacity::Table;
+use quorate_protocol::kafka_config::ConfigChanges;
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::shown;
 use quorate_protocol::topics::{KafkaCreation, KafkaRequest, TopicOptions, TopicResponse};
@@ -21,7 +22,9 @@ use std::collections::BTreeMap;
 /// Checks what does not depend on the state.
 pub(in super::super) fn precheck(request: &KafkaRequest) -> Result<(), Failure> {
     match request {
-        KafkaRequest::Create(KafkaCreation { name, .. }) | KafkaRequest::Delete { name, .. }
+        KafkaRequest::Create(KafkaCreation { name, .. })
+        | KafkaRequest::Delete { name, .. }
+        | KafkaRequest::AlterStream { name, .. }
             if !kafka_names::is_valid(name) =>
         {
             Err(not_applied(Code::Invalid, format!("{} is not a valid Kafka name", shown(name)), "correct it"))
@@ -38,6 +41,7 @@ pub(in super::super) fn validate(group: &Group<'_>, request: &KafkaRequest, sinc
     match request {
         KafkaRequest::Create(creation) => create(group, creation, since),
         KafkaRequest::Delete { name, incarnation } => delete(group, name, *incarnation),
+        KafkaRequest::AlterStream { name, changes } => alter_stream(group, name, changes),
         KafkaRequest::Configure(changes) => match group.state.kafka.settings().with(changes) {
             Ok(settings) if settings == group.state.kafka.settings() => done(false),
             Ok(settings) => write(KafkaCommand::Configure(settings), "changing the Kafka settings".into()),
@@ -94,14 +98,35 @@ fn create(group: &Group<'_>, creation: &KafkaCreation, since: Mono) -> Verdict {
 
 fn create_stream(names: &KafkaNames, KafkaCreation { name, nonce, validate_after, .. }: &KafkaCreation) -> Verdict {
     if names.created_count() >= CREATED_MAX {
-        let Table { rows, remedy, .. } = Table::KAFKA_STREAMS;
-        return Verdict::refused(format!("the cluster has the maximum of {CREATED_MAX} {rows}"), remedy);
+        return too_many_streams();
     }
     if validate_after.is_some() {
         return done(true);
     }
     let why = format!("creating the Kafka topic {name} as a stream");
     write(KafkaCommand::CreateStream { name: name.clone(), nonce: *nonce }, why)
+}
+
+fn too_many_streams() -> Verdict {
+    let Table { rows, remedy, .. } = Table::KAFKA_STREAMS;
+    Verdict::refused(format!("the cluster has the maximum of {CREATED_MAX} {rows}"), remedy)
+}
+
+fn alter_stream(group: &Group<'_>, name: &str, changes: &ConfigChanges) -> Verdict {
+    let names = &group.state.kafka;
+    if !matches!(names.meaning(group.state.name_sources(), name), Meaning::Stream(_)) {
+        return Verdict::refused(format!("{name} was deleted or replaced during the change"), "describe it again");
+    }
+    let current = names.config(name).cloned().unwrap_or_default();
+    match current.with(changes) {
+        Err(failure) => Verdict::Refused(failure),
+        Ok(config) if config == current => done(false),
+        Ok(_) if names.config(name).is_none() && names.created_count() >= CREATED_MAX => too_many_streams(),
+        Ok(config) => {
+            let why = format!("changing the settings of the Kafka topic {name}");
+            write(KafkaCommand::AlterStream { name: name.into(), config }, why)
+        }
+    }
 }
 
 fn delete(group: &Group<'_>, name: &str, incarnation: u64) -> Verdict {

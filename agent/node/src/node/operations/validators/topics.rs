@@ -1,19 +1,25 @@
-//! Validates the creation and deletion of topics.
+//! Validates the creation, change and deletion of topics.
 
 use super::topic_holders::{self, Away, upgrade_hint};
 use crate::machine::catalog::{Phase, Topic};
-use crate::machine::catalog_command::{CatalogCommand, TopicTraits};
+use crate::machine::catalog_command::{CatalogCommand, TopicSettings, TopicTraits};
 use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::queue::Verdict;
 use crate::node::report;
 use quorate_protocol::api::Code;
+use quorate_protocol::compaction::{CompactionChange, not_compacted};
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{KafkaTraits, ShardLimits, TopicFilter, TopicOptions, TopicResponse, TopicState};
+use quorate_protocol::topics::{
+    KafkaTraits, ShardLimits, TopicChange, TopicFilter, TopicOptions, TopicResponse, TopicState,
+};
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeSet;
+
+/// The maximum size of the Kafka settings of all topics. Agents send each other the whole catalog in one frame.
+const KAFKA_CONFIG_BYTES_MAX: usize = 2 << 20;
 
 fn write(command: CatalogCommand, why: String) -> Verdict {
     Verdict::Write(Command::Catalog(command), why)
@@ -96,9 +102,14 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
         let what = format!("the topic {name} is being deleted, which waits for {}", unconfirmed(group, topic));
         return conflict(what, "start those agents, or remove them with `quorate remove`");
     }
-    if topic.options.compaction != options.compaction {
-        let what = format!("the topic {name} exists with other settings of compaction, and those never change");
+    if topic.options.compaction.is_some() != options.compaction.is_some() {
+        let what =
+            format!("the topic {name} exists with other settings of compaction, which is never added or removed");
         return conflict(what, "create a topic with another name, and copy the records");
+    }
+    if topic.options.compaction != options.compaction {
+        let what = format!("the topic {name} exists with other settings of compaction");
+        return conflict(what, "change them with `quorate topic alter`");
     }
     if topic.options != options {
         let TopicOptions { shards, replicas, .. } = topic.options;
@@ -123,6 +134,35 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
         Ok(listed) => Verdict::Done(TopicResponse { is_created: topic.nonce == nonce, ..listed }.into()),
         Err(failure) => Verdict::Refused(failure),
     }
+}
+
+/// Validates a change of a topic's settings, which is complete once the catalog has them.
+pub(in super::super) fn alter(group: &Group<'_>, name: &str, first_shard: u32, change: &TopicChange) -> Verdict {
+    let catalog = group.state.catalog.content();
+    let is_meant = |topic: &&Topic| topic.first_shard == first_shard && topic.phase != Phase::Deleting;
+    let Some(topic) = catalog.topics.get(name).filter(is_meant) else {
+        let what = format!("the topic {} was deleted", printable(name));
+        return Verdict::Refused(not_applied(Code::NotFound, what, "see `quorate topic list`"));
+    };
+    if topic.options.compaction.is_none() && change.compaction != CompactionChange::default() {
+        return Verdict::Refused(not_compacted());
+    }
+    let compaction = topic.options.compaction.map(|current| change.compaction.applied_to(current));
+    let kafka_config = match topic.kafka_config.with(&change.kafka_config) {
+        Ok(config) => config,
+        Err(failure) => return Verdict::Refused(failure),
+    };
+    if compaction == topic.options.compaction && kafka_config == topic.kafka_config {
+        let listed = report::topics(group.host, catalog, &TopicFilter::Name(name.to_owned()));
+        return listed.map_or_else(Verdict::Refused, |listed| Verdict::Done(listed.into()));
+    }
+    let stored_bytes: usize = catalog.topics.values().map(|topic| topic.kafka_config.text_bytes()).sum();
+    if stored_bytes - topic.kafka_config.text_bytes() + kafka_config.text_bytes() > KAFKA_CONFIG_BYTES_MAX {
+        let what = format!("the Kafka settings of all topics may take {} MiB", KAFKA_CONFIG_BYTES_MAX >> 20);
+        return Verdict::refused(what, "remove the settings that have no effect, or delete a topic");
+    }
+    let settings = Box::new(TopicSettings { compaction, kafka_config });
+    write(CatalogCommand::Alter { first_shard, settings }, format!("changing the settings of the topic {name}"))
 }
 
 /// Validates the deletion of a topic and tracks its progress.

@@ -25,7 +25,7 @@ use batcher::{Batch, Batcher};
 use bytes::{Bytes, BytesMut};
 use pending::{Origin, Part, Pending, PendingOptions, check_options};
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
-use quorate_protocol::levels::LEVEL_MERGED_APPENDS;
+use quorate_protocol::levels::{LEVEL_LONG_HEADERS, LEVEL_MERGED_APPENDS};
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, SendLimits, mutant};
@@ -216,14 +216,14 @@ impl Appends {
             if !can_validate(cx) || cx.disk.is_low() && cx.leading.no_space.is_none() {
                 return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
             }
-            if let Some(on) = &pending.options {
-                match cx.needs_level(host, level_for(&pending.append.on_behalf_of, on.options.level())) {
-                    Ok(()) => {}
-                    Err(Failure { code: Code::NoQuorum, .. }) => {
-                        return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
-                    }
-                    Err(failure) => return fail(cx, &pending, failure),
+            match check_level(host, cx, &pending) {
+                Ok(()) => {}
+                Err(Failure { code: Code::NoQuorum, .. }) => {
+                    return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
                 }
+                Err(failure) => return fail(cx, &pending, failure),
+            }
+            if pending.options.is_some() {
                 let count = record::count(&pending.append.batch).unwrap_or(0);
                 pending.build_dedup_header(count, cx.lease_clock.us(), cx.state.registry.level());
             }
@@ -673,6 +673,23 @@ impl Appends {
 
 fn waiting_bytes_max(cx: &Context) -> usize {
     if cx.shard.is_some() { SHARD_WAITING_BYTES_MAX } else { WAITING_BYTES_MAX }
+}
+
+/// Checks that the log has the feature level for the append's options and headers.
+#[inline]
+fn check_level(host: &Host, cx: &Context, pending: &Pending) -> Result<(), Failure> {
+    if cx.state.registry.level() < LEVEL_LONG_HEADERS && record::has_long_header(&pending.append.batch) {
+        let cause = "a header value has over 8 KiB";
+        // A shard would ask for a retry, which is in vain until the catalog has the level.
+        if cx.shard.is_some() && host.shards.content().level < LEVEL_LONG_HEADERS {
+            let what = format!("{cause}, which needs feature level {LEVEL_LONG_HEADERS}");
+            return Err(not_applied(Code::Refused, what, "shorten the header, or upgrade all agents first"));
+        }
+        let explained = |it: Failure| Failure { what: format!("{cause}; {}", it.what), ..it };
+        return cx.needs_level(host, LEVEL_LONG_HEADERS).map_err(explained);
+    }
+    let Some(on) = &pending.options else { return Ok(()) };
+    cx.needs_level(host, level_for(&pending.append.on_behalf_of, on.options.level()))
 }
 
 /// Checks that the keys of an append belong to this log. The events of a state machine stay in the machine's shard,

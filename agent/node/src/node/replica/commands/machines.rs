@@ -30,11 +30,11 @@ pub(super) fn validate(validator: &Validator<'_>, request: &MachineRequest) -> V
         return Verdict::Refused(unknown_machine(request));
     };
     let creates_machine = || matches!(codec::decode(body, "command"), Ok(PinCommand::Create { .. }));
-    match (*machine, validator.cx.compaction()) {
-        (PinProtocol::ID, Some(_)) if creates_machine() => {
+    match (*machine, validator.cx.is_compacted()) {
+        (PinProtocol::ID, true) if creates_machine() => {
             return Verdict::Refused(compaction::unsupported("state machines"));
         }
-        (RoundProtocol::ID, None) => return Verdict::Refused(compaction::not_compacted()),
+        (RoundProtocol::ID, false) => return Verdict::Refused(compaction::not_compacted()),
         _ => {}
     }
     let leading = &validator.cx.leading;

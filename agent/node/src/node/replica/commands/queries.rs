@@ -16,7 +16,7 @@ use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::api::group_offsets::{CommitNoteProtocol, GroupOffsetProtocol};
 use quorate_protocol::api::idle::{IdleProtocol, StoredGroupProtocol};
-use quorate_protocol::api::kafka_lookup::{CreatedStreamProtocol, Lookup, LookupProtocol};
+use quorate_protocol::api::kafka_lookup::{CreatedStreamProtocol, Lookup, LookupProtocol, StreamConfigProtocol};
 use quorate_protocol::api::pins::PinProtocol;
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
 use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtocol};
@@ -61,6 +61,7 @@ const QUERIES: &[&dyn EncodedQuery] = &[
     }),
     &Query::<LookupProtocol>::new(look_up_names).woken_by(|cx| cx.applied.index.0.into()).at_any_level(),
     &Query::<CreatedStreamProtocol>::new(|at, after| Some(at.state.kafka.created_after(after))),
+    &Query::<StreamConfigProtocol>::new(|at, name| Some(at.state.kafka.config(&name).cloned().unwrap_or_default())),
     &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
         let share = Share::of_member(at.host, &at.request.client);
         Some(share.map(|share| share.allowances(at.state, kind, &store)))

@@ -27,10 +27,10 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
         // Wait until all committed entries are applied, because one of them may trim records or protect them from
         // deletion.
         _ if !cx.is_applied() => Verdict::Wait,
-        RetentionRequest::Keep(policy) if cx.compaction().is_some() && policy.bytes.or(policy.records).is_some() => {
+        RetentionRequest::Keep(policy) if cx.is_compacted() && policy.bytes.or(policy.records).is_some() => {
             Verdict::Refused(compaction::unsupported("limits on bytes or records"))
         }
-        RetentionRequest::Stream { policy, .. } if cx.compaction().is_some() && !policy.is_off() => {
+        RetentionRequest::Stream { policy, .. } if cx.is_compacted() && !policy.is_off() => {
             Verdict::Refused(compaction::unsupported("stream policies"))
         }
         RetentionRequest::Keep(policy) if retention.policy() == *policy => done(),

@@ -110,7 +110,7 @@ fn admit(
     request: &KeysRequest,
     has_state: bool,
 ) -> Result<Server, Failure> {
-    if cx.compaction().is_some() && !request.is_read() {
+    if cx.is_compacted() && !request.is_read() {
         return Err(compaction::unsupported("key-value stores"));
     }
     let is_forwarded = matches!(requester, Requester::Agent { .. });

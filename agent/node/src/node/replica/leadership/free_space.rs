@@ -72,9 +72,9 @@ fn refusal(group: &Group<'_>, why: &str, more: &str) -> Failure {
         return not_applied(Code::Unavailable, what, "retry");
     }
     // A trim would delete the current values of keys.
-    let remedy = match group.compaction() {
-        Some(_) => "wait for compaction",
-        None => "delete old records with `quorate log trim`",
+    let remedy = match group.is_compacted() {
+        true => "wait for compaction",
+        false => "delete old records with `quorate log trim`",
     };
     let hint = format!(
         "the record was not appended; {remedy}, free space on that machine, or add an agent with a larger disk; the cluster then accepts appends again by itself"

@@ -36,8 +36,7 @@ impl SpaceReporter {
         let ended = self.interval.replace((cx.raft.durable(), now.mono.after(REPORT_EVERY)));
         let (Some((after, _)), Some(leader), Some(seed)) = (ended, cx.raft.leader(), cx.log_seed()) else { return };
         let reserve = host.options.disk_reserve_bytes;
-        let bytes =
-            if cx.compaction().is_some() { cx.disk.base_space(reserve) } else { cx.disk.snapshot_space(reserve) };
+        let bytes = if cx.is_compacted() { cx.disk.base_space(reserve) } else { cx.disk.snapshot_space(reserve) };
         if leader == host.me {
             cx.leading.snapshot_space.insert(leader.get(), SnapshotSpace { after, bytes, received_at: now.mono });
         } else {

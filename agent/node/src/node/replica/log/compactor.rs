@@ -69,7 +69,7 @@ impl Compactor {
     pub(super) fn tick(&mut self, cx: &Context) {
         let term = cx.raft.is_leader().then(|| cx.raft.term());
         if self.term != term {
-            *self = Self { term, has_work_soon: term.is_some() && cx.compaction().is_some(), ..Self::default() };
+            *self = Self { term, has_work_soon: term.is_some() && cx.is_compacted(), ..Self::default() };
         }
         let unfinished = cx.state.keep.compaction.round.as_ref().filter(|it| it.carried_until < it.boundary);
         self.running.take_if(|running| unfinished.is_none_or(|round| round.plan.marker != running.marker));

@@ -295,7 +295,7 @@ impl Log {
 
     /// Proposes the entries of compaction that are due.
     fn advance_compaction(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let Some(settings) = cx.compaction() else { return };
+        let Some(settings) = cx.compaction(host) else { return };
         while let Some(payload) = self.compactor.next_entry(host, cx, now, settings) {
             let ticket = cx.token();
             let Some(header) = self.propose(host, cx, now, ticket, (EntryKind::Normal, payload, 0)) else { break };
@@ -320,7 +320,7 @@ impl Log {
     /// Returns whether this disk lacks records that the state of a compacted shard refers to. After a reset, that lasts
     /// until the latest round is applied.
     pub(crate) fn lacks_base(&self, cx: &Context) -> bool {
-        cx.compaction().is_some() && !cx.state.keep.is_served_from(self.trimming.last_trimmed())
+        cx.is_compacted() && !cx.state.keep.is_served_from(self.trimming.last_trimmed())
     }
 
     /// Observes the clocks. On the leader, proposes a report if they have made a step or timestamps are inaccurate.
@@ -363,7 +363,7 @@ impl Log {
         requested: Option<RetentionChange>,
     ) -> bool {
         self.advance_compaction(host, cx, now);
-        if cx.compaction().is_some() {
+        if cx.is_compacted() {
             oldest_record::search(cx);
         }
         let timestamp = self.replication.time(host, cx, now);

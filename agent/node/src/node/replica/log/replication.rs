@@ -291,7 +291,7 @@ impl Replication {
             cx.emit(Output::ForbidOlder);
         }
         // Any marker of a compacted shard can become the boundary of a round, which must erase everything before it.
-        if cx.compaction().is_some() && append.iter().any(|entry| marker_of(entry).is_some()) {
+        if cx.is_compacted() && append.iter().any(|entry| marker_of(entry).is_some()) {
             cx.emit(Output::BeginSegmentsAtMarkers);
         } else if append.iter().any(|entry| needs_new_segment(cx, entry)) {
             cx.emit(Output::BeginSegment);

@@ -93,7 +93,7 @@ impl Trimming {
     /// one, so it adopts the announced trim point directly.
     pub(crate) fn announced(&mut self, cx: &Context, node: u64, trim_point: &TrimPoint) {
         // In a compacted shard, the records before that point may live on in a base.
-        let is_first = cx.compaction().is_none() || mutant!(FullFollowerSkipsBase);
+        let is_first = !cx.is_compacted() || mutant!(FullFollowerSkipsBase);
         if cx.raft.leader().is_some_and(|leader| leader.get() == node) && cx.disk.is_low() && is_first {
             self.announced_first = self.announced_first.max(trim_point.next_offset.min(cx.state.log.next_offset()));
         }

@@ -9,10 +9,10 @@ use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Append, MachineRequest, RequestKind};
-use quorate_protocol::compaction::{Compaction, RoundProtocol};
+use quorate_protocol::compaction::{Compaction, CompactionChange, RoundProtocol};
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_protocol::retention::Policy;
-use quorate_protocol::topics::{TopicOptions, TopicRequest};
+use quorate_protocol::topics::{TopicChange, TopicOptions, TopicRequest};
 use std::time::Duration;
 
 const SECRET: &str = "the-value-to-erase";
@@ -182,6 +182,28 @@ fn round_that_frees_too_little_is_repeated_within_the_maximum_lag() {
     trial.idle_for(QUIET_US / 2);
     assert_eq!(trial.copies(SECRET), 3);
     trial.idle_for(QUIET_US / 2 + ERASE_WITHIN_US);
+    assert_eq!((trial.copies(SECRET), trial.copies("anonymous")), (0, 3));
+}
+
+#[test]
+fn resting_shard_follows_each_change_of_its_lags() {
+    let mut trial = Trial::with_topic(Some(Compaction::default().min_lag(Duration::ZERO)));
+    let alter = |trial: &mut Trial, compaction| {
+        let change = Box::new(TopicChange { compaction, ..TopicChange::default() });
+        let request = TopicRequest::Alter { name: topic_name(0), first_shard: trial.w.shards_of(0)[0].number, change };
+        let operation =
+            trial.w.send_body(None, 0, OperationKind::ListTopics, TIMEOUT_US, topic_request(request, TIMEOUT_US));
+        trial.w.await_answer(operation).unwrap();
+    };
+    trial.write("person", SECRET);
+    trial.write("person", "anonymous");
+    trial.idle_for(QUIET_US);
+    alter(&mut trial, CompactionChange::default().min_lag(Duration::from_secs(3600)).max_lag(Duration::ZERO));
+    trial.idle_for(QUIET_US);
+    assert_eq!(trial.copies(SECRET), 3);
+    // The maximum lag stays as it is.
+    alter(&mut trial, CompactionChange::default().min_lag(Duration::ZERO));
+    trial.idle_for(ERASE_WITHIN_US);
     assert_eq!((trial.copies(SECRET), trial.copies("anonymous")), (0, 3));
 }
 
