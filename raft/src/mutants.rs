@@ -610,6 +610,8 @@ mutants! {
     OlderEpochAccepted,
     /// A repeated batch gets the offsets of another of its producer's recent batches.
     RecentBatchOffsetsWrong,
+    /// A producer's append follows another in the same entry without continuing it.
+    ProducerUncheckedInEntry,
     /// A conditional commit is stored although a higher token or counter has been.
     StaleCommitAccepted,
     /// A seek or a drop does not fence the conditional commits in flight.

@@ -308,6 +308,7 @@ impl Counters {
             Faults::Fences => vec![
                 "epochs fenced",
                 "batches repeated",
+                "batches refused as early",
                 "batches forgotten",
                 "commits acked",
                 "commits revoked",

@@ -43,26 +43,50 @@ impl World {
             11..=55 => self.producer_request(random),
             _ => self.group_request(random, step as u64),
         };
-        self.send_fence_request(agent, request, random.log_between(10, 2_000) * MS);
+        let timeout_us = random.log_between(10, 2_000) * MS;
+        self.send_fence_request(agent, request, timeout_us);
+        if let FenceRequest::Produce { epoch, token, batch } = request
+            && self.fence_clients.epochs[&epoch].1.last() == Some(&batch)
+            && self.uncommitted_batches(epoch).len() == 1
+            && random.chance(300)
+        {
+            // Further batches follow at once, and one of them may be repeated or overtake the others.
+            let mut burst = Vec::from_iter((0..random.between(2, 4)).map(|_| self.new_batch(epoch, random)));
+            if let Some(extra) = random.pick(&burst).filter(|_| random.chance(500)) {
+                burst.insert(random.below(burst.len() as u64) as usize, extra);
+            }
+            for batch in burst {
+                self.send_fence_request(agent, FenceRequest::Produce { epoch, token, batch }, timeout_us);
+            }
+        }
+    }
+
+    /// Returns the last batches of `epoch`, from the first that is not committed.
+    fn uncommitted_batches(&self, epoch: usize) -> &[Batch] {
+        let batches = self.fence_clients.epochs.get(&epoch).map_or(&[][..], |(_, batches)| batches);
+        last(batches.iter().rev().take_while(|batch| self.checker.offset_of(batch.first).is_none()).count(), batches)
+    }
+
+    fn new_batch(&mut self, epoch: usize, random: &mut Random) -> Batch {
+        let (_, batches) = self.fence_clients.epochs.get_mut(&epoch).expect("the epoch is open");
+        let at = batches.last().map_or(0, |batch| batch.at + batch.count);
+        let batch = Batch { first: self.next_value, count: random.between(1, 3), at };
+        self.next_value += batch.count;
+        self.checker.fencing.batch_epochs.insert(batch.first, epoch);
+        batches.push(batch);
+        batch
     }
 
     fn producer_request(&mut self, random: &mut Random) -> FenceRequest {
         let newest = self.checker.fencing.newest_epoch;
         let epoch = (newest + usize::from(random.chance(30))).saturating_sub(random.chance(150).into());
-        let Some((token, batches)) = self.fence_clients.epochs.get_mut(&epoch) else {
+        let Some(&(token, ref batches)) = self.fence_clients.epochs.get(&epoch) else {
             return FenceRequest::Open { epoch };
         };
-        let uncommitted = batches.last().copied().filter(|batch| self.checker.offset_of(batch.first).is_none());
+        let uncommitted = self.uncommitted_batches(epoch).first().copied();
         let retry = random.pick(last(6, batches)).filter(|_| random.chance(400));
-        let batch = retry.or(uncommitted).unwrap_or_else(|| {
-            let at = batches.last().map_or(0, |batch| batch.at + batch.count);
-            let batch = Batch { first: self.next_value, count: random.between(1, 3), at };
-            self.next_value += batch.count;
-            self.checker.fencing.batch_epochs.insert(batch.first, epoch);
-            batches.push(batch);
-            batch
-        });
-        FenceRequest::Produce { epoch, token: *token, batch }
+        let batch = retry.or(uncommitted).unwrap_or_else(|| self.new_batch(epoch, random));
+        FenceRequest::Produce { epoch, token, batch }
     }
 
     fn group_request(&self, random: &mut Random, step: u64) -> FenceRequest {
@@ -83,18 +107,23 @@ impl World {
     pub(super) fn send_fence_request(&mut self, agent: usize, request: FenceRequest, timeout_us: u64) -> Option<usize> {
         self.log(format_args!("a client of fences sends {request:?}"));
         let operation = self.send_body(None, agent, OperationKind::Fences, timeout_us, request.to_body(timeout_us))?;
+        if let FenceRequest::Produce { epoch, batch, .. } = request
+            && self.uncommitted_batches(epoch).iter().skip(1).any(|later| *later == batch)
+        {
+            self.fence_clients.early.insert(operation);
+        }
         self.fence_clients.sent.push((request, operation, self.checker.fencing.history.len()));
         Some(operation)
     }
 
     /// Runs between the agents' ticks, when the model has all entries on which the responses are based.
     fn check_fence_outcomes(&mut self) {
-        for sent @ (request, operation, states) in std::mem::take(&mut self.fence_clients.sent) {
+        for sent @ (request, operation, _) in std::mem::take(&mut self.fence_clients.sent) {
             let Some(outcome) = self.operations[operation].outcome.clone() else {
                 self.fence_clients.sent.push(sent);
                 continue;
             };
-            let Some((counter, is_correct)) = self.on_fence_outcome(request, states, &outcome) else { continue };
+            let Some((counter, is_correct)) = self.on_fence_outcome(sent, &outcome) else { continue };
             self.counters.count(counter);
             if !is_correct {
                 let invariant = match request {
@@ -111,8 +140,7 @@ impl World {
     /// `states` states when the request was sent.
     fn on_fence_outcome(
         &mut self,
-        request: FenceRequest,
-        states: usize,
+        (request, operation, states): (FenceRequest, usize, usize),
         outcome: &OperationOutcome,
     ) -> Option<(&'static str, bool)> {
         let OperationOutcome::Answered(result) = outcome else { return None };
@@ -129,8 +157,12 @@ impl World {
                 let counter = if appended.deduped { "batches repeated" } else { "batches appended" };
                 (counter, offsets == [Some(appended.first), Some(appended.last)])
             }
+            (FenceRequest::Produce { .. }, Err(Code::Refused)) if clients.early.contains(&operation) => {
+                ("batches refused as early", true)
+            }
             (FenceRequest::Produce { epoch, batch, .. }, Err(Code::Refused | Code::NotFound)) => {
-                ("batches forgotten", !last(5, &clients.epochs.get(&epoch)?.1).contains(&batch))
+                let recent = 5 + self.uncommitted_batches(epoch).len();
+                ("batches forgotten", !last(recent, &self.fence_clients.epochs.get(&epoch)?.1).contains(&batch))
             }
             (FenceRequest::Fence { token }, Ok(Reply::Consumers(all))) => {
                 let RaisedFence { epoch, consumer } = RaisedFence::from_wire(&all[..])?;

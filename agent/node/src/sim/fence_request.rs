@@ -10,7 +10,7 @@ use quorate_protocol::api::{
 };
 use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// `count` values from `first` on, which follow `at` records of their epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub(super) struct FenceClients {
     pub(super) epochs: BTreeMap<usize, (u64, Vec<Batch>)>,
     /// The tokens and commit epochs that coordinators have obtained, oldest first.
     pub(super) grants: Vec<(u64, u64)>,
+    /// The operations that sent a batch before the preceding one was committed. The log may refuse them.
+    pub(super) early: BTreeSet<usize>,
     /// The unchecked requests, each with its operation and the length of the group's history when it was sent.
     pub(super) sent: Vec<(FenceRequest, usize, usize)>,
 }

@@ -256,6 +256,7 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::DowntimeBreaksLinks => Harness::Links,
         Mutant::OlderEpochAccepted
         | Mutant::RecentBatchOffsetsWrong
+        | Mutant::ProducerUncheckedInEntry
         | Mutant::StaleCommitAccepted
         | Mutant::SeekKeepsCommitFence
         | Mutant::TrimForgetsLastDeleted => Harness::Fences,
@@ -467,6 +468,7 @@ mod tests {
         for (mutant, invariant) in [
             (Mutant::OlderEpochAccepted, Invariant::ProducerEpochs),
             (Mutant::RecentBatchOffsetsWrong, Invariant::ProducerEpochs),
+            (Mutant::ProducerUncheckedInEntry, Invariant::OffsetsDense),
             (Mutant::StaleCommitAccepted, Invariant::CommitsConditional),
             (Mutant::SeekKeepsCommitFence, Invariant::CommitsConditional),
             (Mutant::TrimForgetsLastDeleted, Invariant::DeletionsKnown),

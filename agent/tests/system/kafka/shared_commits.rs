@@ -101,7 +101,7 @@ fn waiting_batches_of_a_producer_share_entries_and_each_can_be_retried() {
     let before = entries();
     let offsets = send_together(&cluster, &mut kafka, orders, &Vec::from_iter((0..100).map(batch)));
     assert_eq!(offsets, Vec::from_iter((0..100).map(Ok)));
-    assert!(entries() < before + 90, "{} entries", entries() - before);
+    assert!(entries() < before + 60, "{} entries", entries() - before);
 
     // Another connection continues, so this one's count is outdated.
     assert_eq!(log_in(&cluster, "n1", &token).produce(orders, &batch(100)), Ok(100));

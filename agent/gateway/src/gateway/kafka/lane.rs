@@ -2,7 +2,7 @@
 //!
 //! The log does not order concurrent plain appends, so batches without a producer are joined into one append. Those of an
 //! idempotent producer stay apart, because the log must remember the offsets of each for a retry. Their sequence numbers
-//! order them, so they are sent without waiting for each other.
+//! order them, so they are sent without waiting for each other, and the leader puts them into one entry.
 
 use super::codec::batch::{Batch, ProducerId};
 use super::codec::response::Produced;

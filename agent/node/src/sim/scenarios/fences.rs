@@ -11,6 +11,7 @@ use quorate_protocol::api::Code;
 use quorate_protocol::api::deletions::DeletedEnd;
 use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_protocol::limits::STREAM_DEFAULT;
+use std::collections::BTreeSet;
 
 fn send(w: &mut World, request: FenceRequest) -> Result<Reply, Code> {
     let operation = w.send_fence_request(w.leader().unwrap(), request, 5 * SECOND);
@@ -37,6 +38,31 @@ fn epoch_from_before_level_11_fences_older_ones_before_it_appends_again() {
     assert_eq!([produce(w, 1, 0), produce(w, 1, 1)], [Ok(()), Err(Code::NotFound)]);
     assert_eq!(open(w, 1), tokens[1]);
     assert_eq!([produce(w, 1, 1), produce(w, 0, 1)], [Ok(()), Err(Code::Conflict)]);
+}
+
+#[test]
+fn consecutive_appends_of_a_producer_share_an_entry_and_keep_their_offsets() {
+    let w = &mut World::formed(3);
+    w.wait_for("the level is raised", 5 * SECOND, |w| w.checker.is_fencing());
+    let leader = w.leader().unwrap();
+    let Ok(Reply::Opened(opened)) = send(w, FenceRequest::Open { epoch: 0 }) else { panic!("not opened") };
+    let mut produce_together = |positions: &[u64]| {
+        let batches = positions.iter().map(|&at| Batch { first: 100 + at, count: 2, at });
+        let requests = batches.map(|batch| FenceRequest::Produce { epoch: 0, token: opened.token, batch });
+        let operations = Vec::from_iter(requests.map(|request| w.send_fence_request(leader, request, SECOND)));
+        Vec::from_iter(operations.into_iter().map(|operation| match w.wait_for_response(operation) {
+            Ok(Reply::Appended(appended)) => (appended.first, appended.time, appended.deduped),
+            other => panic!("{other:?}"),
+        }))
+    };
+    // The third overtakes the second, and the fourth is sent twice.
+    let results = produce_together(&[0, 4, 2, 6, 6, 8]);
+    assert_eq!(Vec::from_iter(results.iter().map(|(first, ..)| *first)), [0, 4, 2, 6, 6, 8]);
+    assert_eq!(results.iter().filter(|(.., is_duplicate)| *is_duplicate).count(), 1);
+    let entries = BTreeSet::from_iter(results.iter().map(|(_, time, _)| *time));
+    assert!(entries.len() <= 3, "{results:?}");
+    let retries = produce_together(&[2, 4, 6]);
+    assert_eq!(Vec::from_iter(retries.iter().map(|(first, ..)| *first)), [2, 4, 6]);
 }
 
 #[test]

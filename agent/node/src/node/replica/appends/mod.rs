@@ -29,9 +29,9 @@ use quorate_protocol::levels::{LEVEL_LONG_HEADERS, LEVEL_MERGED_APPENDS};
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, SendLimits, mutant};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use unapplied::DedupKey;
+use unapplied::EarlierAppends;
 use validate::{AppendValidator, code_of};
 
 /// The maximum timeout accepted for a request from another agent. No client waits longer.
@@ -334,15 +334,15 @@ impl Appends {
         if !batch.has_options && !self.validator.reserved.exist(&cx.state.pins) {
             return Some(batch);
         }
-        let (mut earlier_keys, mut accepted, mut others) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let (mut earlier, mut accepted, mut others) = (EarlierAppends::default(), Vec::new(), Vec::new());
         for part in std::mem::take(&mut batch.parts) {
-            let verdict = match self.validator.validate(host, cx, &part.pending, &earlier_keys) {
+            let verdict = match self.validator.validate(host, cx, &part.pending, &earlier) {
                 Verdict::Write(()) => full_disks::check_space(host, cx, now, &part.pending),
                 verdict => verdict,
             };
             match verdict {
                 Verdict::Write(()) => {
-                    earlier_keys.extend(part.pending.dedup_header().into_iter().flat_map(DedupKey::all_of));
+                    part.pending.dedup_header().into_iter().for_each(|header| earlier.add(header));
                     accepted.push(part);
                 }
                 verdict => others.push((part.pending, verdict)),
@@ -357,6 +357,10 @@ impl Appends {
                 Verdict::Write(()) | Verdict::Wait => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
                 Verdict::Done(appended) => respond(cx, pending.origin, Ok(appended)),
                 Verdict::Refused(failure) => fail(cx, &pending, failure),
+                // It may have overtaken its producer's accepted appends while those were waiting.
+                Verdict::IfLeading(_) if pending.dedup_header().is_some_and(|it| earlier.has_producer_of(it)) => {
+                    self.wait(cx, now.mono.after(RETRY_AFTER), pending);
+                }
                 Verdict::IfLeading(result) => {
                     self.refused.insert(cx.confirm_leader(now, Waiter::Append), (pending, result));
                 }

@@ -3,9 +3,9 @@
 use quorate_protocol::record::dedup_header::{DedupHeader, DedupSource};
 use quorate_raft::LogIndex;
 use quorate_raft::wal::EntryHeader;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// An idempotency key, producer or consumer that an append updates. Each can have only one append in flight.
+/// An idempotency key, producer or consumer that an append updates. Each can be in only one unapplied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DedupKey {
     Id(u128),
@@ -27,6 +27,28 @@ impl From<DedupSource> for DedupKey {
             DedupSource::Id { id, .. } => Self::Id(id),
             DedupSource::Producer { id, .. } => Self::Producer(id),
         }
+    }
+}
+
+/// The effects of the appends that were accepted for the entry that is being built.
+#[derive(Debug, Default)]
+pub(super) struct EarlierAppends {
+    pub(super) keys: BTreeSet<DedupKey>,
+    /// The record count of each producer after these appends.
+    pub(super) counts: BTreeMap<u128, u64>,
+}
+
+impl EarlierAppends {
+    pub(super) fn add(&mut self, dedup_header: &DedupHeader) {
+        self.keys.extend(DedupKey::all_of(dedup_header));
+        if let DedupSource::Producer { id, at, .. } = dedup_header.key {
+            self.counts.insert(id, at + u64::from(dedup_header.count));
+        }
+    }
+
+    /// Returns whether the producer of `dedup_header` has an accepted append.
+    pub(super) fn has_producer_of(&self, dedup_header: &DedupHeader) -> bool {
+        matches!(dedup_header.key, DedupSource::Producer { id, .. } if self.counts.contains_key(&id))
     }
 }
 

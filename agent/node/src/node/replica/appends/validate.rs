@@ -10,7 +10,7 @@ use super::key_writes::KeyWrites;
 use super::pending::{Part, Pending};
 use super::reserved::ReservedStreams;
 use super::shares::StreamShares;
-use super::unapplied::{DedupKey, UnappliedEntries};
+use super::unapplied::{DedupKey, EarlierAppends, UnappliedEntries};
 use crate::machine::dedup::{AppendPosition, SHORT_LIVED_WINDOW_S};
 use crate::machine::log::{AssignedNumbers, InFlight, LogMachine, Refused};
 use crate::node::context::Context;
@@ -73,21 +73,20 @@ fn conflict(what: Conflict) -> Failure {
 }
 
 impl AppendValidator {
-    /// Validates an append. `earlier_keys` holds the dedup keys of the preceding appends in the same entry.
+    /// Validates an append. `earlier` holds the preceding appends in the same entry.
     pub(super) fn validate(
         &mut self,
         host: &Host,
         cx: &Context,
         pending: &Pending,
-        earlier_keys: &BTreeSet<DedupKey>,
+        earlier: &EarlierAppends,
     ) -> Verdict {
+        let earlier_keys = &earlier.keys;
         let Some(on) = &pending.options else { return self.reserved.validate(&cx.state.pins, pending) };
         if let Some(dedup_header) = &on.dedup_header {
             let verdict = match dedup_header.key {
                 DedupSource::Id { id, is_brief } => self.check_idempotency_key(cx, earlier_keys, (id, is_brief)),
-                DedupSource::Producer { id, token, at } => {
-                    self.check_producer(cx, pending, earlier_keys, (id, token, at))
-                }
+                DedupSource::Producer { id, token, at } => self.check_producer(cx, pending, earlier, (id, token, at)),
             };
             if !matches!(verdict, Verdict::Write(())) {
                 return verdict;
@@ -219,7 +218,7 @@ impl AppendValidator {
         &self,
         cx: &Context,
         pending: &Pending,
-        earlier_keys: &BTreeSet<DedupKey>,
+        earlier: &EarlierAppends,
         (id, token, at): (u128, u64, u64),
     ) -> Verdict {
         let next = REOPEN_PRODUCER;
@@ -246,9 +245,13 @@ impl AppendValidator {
         }
         // Also wait for in-flight commands. One of them may reopen the producer for another client or open a newer
         // epoch, which fences the current owner.
-        let key = DedupKey::Producer(id);
-        if self.unapplied.has(key) || earlier_keys.contains(&key) || self.unapplied.may_change_owner() {
+        if self.unapplied.has(DedupKey::Producer(id)) || self.unapplied.may_change_owner() {
             return Verdict::Wait;
+        }
+        // Consecutive appends can share an entry, because they are then committed or lost together.
+        if let Some(&count) = earlier.counts.get(&id) {
+            let is_next = at == count || mutant!(ProducerUncheckedInEntry);
+            return if is_next { Verdict::Write(()) } else { Verdict::Wait };
         }
         // The epoch was opened below feature level 11. It must fence the older ones before it appends more.
         if at == appended && order.is_gt() {
