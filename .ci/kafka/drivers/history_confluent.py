@@ -29,6 +29,8 @@ REFUSALS = {
 REROUTED = re.compile(
     r"(\S+) \[(\d+)\]: (delegating to broker|MessageSet .* encountered error: .*Refresh.*NotPersisted)"
 )
+# If a broker vanishes from the metadata, librdkafka resends its unanswered batches, even with no retries.
+RESENT = re.compile(r"(\S+) \[(\d+)\]: MessageSet .* encountered error: Local: Broker handle destroyed")
 
 
 def position(record: Message) -> TopicPartition:
@@ -80,8 +82,9 @@ class Client:
             self.emit("crashed", [TopicPartition("-")], value=repr(error))
 
     def observe_routes(self, line: logging.LogRecord) -> bool:
-        if rerouted := REROUTED.search(line.getMessage()):
-            self.emit("rerouted", [TopicPartition(rerouted[1], int(rerouted[2]))])
+        for kind, pattern in (("rerouted", REROUTED), ("resent", RESENT)):
+            if found := pattern.search(line.getMessage()):
+                self.emit(kind, [TopicPartition(found[1], int(found[2]))])
         return line.levelno > logging.DEBUG
 
     def produce(self) -> None:

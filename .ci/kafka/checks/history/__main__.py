@@ -38,7 +38,19 @@ def report(history: list[Event], anomalies: Iterable[Anomaly], fenced_since: flo
             if found[it.kind] <= 3:
                 print(f"{it.kind}: {it.event}; {it.detail}")
     counts = Counter(it.kind for it in history)
-    kinds = ("fault", "deleted", "acked", "failed", "read", "assigned", "committed", "found", "moved", "reset")
+    kinds = (
+        "fault",
+        "deleted",
+        "acked",
+        "failed",
+        "resent",
+        "read",
+        "assigned",
+        "committed",
+        "found",
+        "moved",
+        "reset",
+    )
     print("events:", ", ".join(f"{it} {counts[it]:,}" for it in kinds if counts[it]))
     print("anomalies:", ", ".join(f"{it} {count:,}" for it, count in found.items()) or "none")
     return not found

@@ -104,7 +104,8 @@ def check_plain_writes(events: list[Event], log: list[Event]) -> Iterator[Anomal
     """Without idempotence and retries, a record is stored at most once, and never if a broker has refused it.
 
     The records of one connection are stored in order, including those that a broker has answered with a timeout. A
-    record may be overtaken only if its producer has abandoned it, or has rerouted the partition meanwhile.
+    record may be overtaken only if its producer has abandoned it, or has rerouted the partition meanwhile. A record
+    that librdkafka has resent without a response is like a retry: its first copy may be stored at any time.
     """
     for producer, records in split(log, producer_of).items():
         if not producer.endswith(f".{PLAIN}"):
@@ -113,11 +114,13 @@ def check_plain_writes(events: list[Event], log: list[Event]) -> Iterator[Anomal
         reports = {it.value: it for it in select(own, "acked", "failed")}
         refused = {it.value for it in select(own, "refused")}
         abandoned = {it.value for it in select(own, "abandoned")}
-        reroutes = select(own, "rerouted")
+        reroutes, resends = select(own, "rerouted"), select(own, "resent")
         earlier: dict[int, Event] = {}
         highest = -1
         for it in records:
             if (report := reports.get(it.value)) is None:
+                continue
+            if any(report.began < each.ended < report.ended for each in resends):
                 continue
             number = number_of(it)
             if it.value in refused:

@@ -13,6 +13,8 @@ fixed sequence.
 | abandoned            | without idempotence: this record has failed without a broker's response   |
 | rerouted             | without idempotence: the producer has changed the partition's broker,     |
 |                      | or librdkafka resends a refused batch, which it does even with no retries |
+| resent               | without idempotence: librdkafka resends a batch, because its broker has   |
+|                      | vanished from the metadata without a response                             |
 | joined               | several batches of this producer were stored in one append                |
 | assigned, revoked    | a member has received a partition, or has stopped working on it           |
 | read                 | a consumer has received a record                                          |

@@ -91,6 +91,10 @@ class Analysis(unittest.TestCase):
         self.expect("doubled write", *reports(PLAIN, 1), *log(PLAIN, 0, 0))
         excuses = [at(0.5, PLAIN, "rerouted"), at(1, PLAIN, "abandoned", -1, f"{PLAIN}:0")]
         self.expect("doubled write", *excuses, *reports(PLAIN, None), *log(PLAIN, 0, 0))
+        doubled = [*reports(PLAIN, 0), *log(PLAIN, 0, 0)]
+        self.expect(None, at(0.5, PLAIN, "resent"), *doubled)
+        for unrelated in (at(-1, PLAIN, "resent"), at(3, PLAIN, "resent"), at(0.5, RETRYING, "resent")):
+            self.expect("doubled write", unrelated, *doubled)
 
     def test_records_of_one_connection_are_stored_in_order(self) -> None:
         swapped = [*reports(PLAIN, 1, 0), *log(PLAIN, 1, 0)]
