@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from .analysis import Anomaly, check_missing_offsets, check_order, lacks_offset, select, split
+from .analysis import Anomaly, check_missing_offsets, check_order, lacks_offset, number_of, producer_of, select, split
 from .events import SESSION_SECONDS, Event
 
 NAME = "drafts"
@@ -39,6 +39,8 @@ class Incarnation:
     deletion: Event
     # The earliest time at which it can have existed.
     began: float
+    # The time by which its creation was confirmed.
+    created: float
     # `None` if the topic lacked this partition, or the run has failed.
     copy: Event | None
     log: dict[int, Event] = field(default_factory=dict)
@@ -77,8 +79,8 @@ class PartitionHistory:
         for previous, deletion in zip([START, *deletions], [*deletions, NEVER], strict=True):
             own = {it.kind: it for it in creations + copies if previous.ended < it.ended <= deletion.began}
             creation = own.get("created")
-            began = creation.began if creation and creation.value != "revived" else previous.began
-            self.incarnations.append(Incarnation(previous, deletion, began, own.get("copied")))
+            origin = creation if creation and creation.value != "revived" else previous
+            self.incarnations.append(Incarnation(previous, deletion, origin.began, origin.ended, own.get("copied")))
 
     def sent(self, it: Event) -> float:
         return self.reports[it.value].began if it.value in self.reports else -math.inf
@@ -135,14 +137,21 @@ class PartitionHistory:
                     "wrong offset", it, "that is the deleted topic's offset, and the successor has the record"
                 )
 
+    def may_be_overtaken(self, report: Event, incarnation: Incarnation) -> bool:
+        """Java sends later batches to a new leader at once, and a successor accepts any batch as the first."""
+        if ".java." not in report.client:
+            return False
+        if report.began < incarnation.previous_deletion.ended or self.may_be_revived(report, incarnation):
+            return True
+        first = next(it for _, it in sorted(incarnation.log.items()) if producer_of(it) == report.client)
+        return report.began < incarnation.created and number_of(report) < number_of(first)
+
     def check_order(self) -> Iterator[Anomaly]:
         endings = select(self.history, "failed", "closed")
         reports = select(self.events, "acked", "failed")
         for each in self.incarnations:
             for found in check_order(reports, [each.log[it] for it in sorted(each.log)], endings):
-                # Java sends later batches to a new leader at once, and a successor accepts any batch as the first.
-                was_in_flight = ".java." in found.event.client and found.event.began < each.previous_deletion.ended
-                is_overtaken = found.kind == "reordered write" and was_in_flight
+                is_overtaken = found.kind == "reordered write" and self.may_be_overtaken(found.event, each)
                 yield found._replace(kind="overtaken batch") if is_overtaken else found
 
     def check_offsets(self, own: list[Event]) -> Iterator[Anomaly]:

@@ -70,7 +70,7 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect("wrong offset", retry._replace(offset=1), *copy(90, 1))
         self.expect("wrong offset", record(12, "acked", 1, 1), *copy(90, 1))
 
-    def test_only_a_java_batch_from_before_the_deletion_may_be_overtaken(self) -> None:
+    def test_only_a_java_batch_from_before_the_creation_may_be_overtaken(self) -> None:
         def overtaken(producer: str, sent: float) -> list[Event]:
             later = at(12, producer, "acked", 0, f"{producer}:2")
             retry = at(13, producer, "acked", 1, f"{producer}:1")._replace(began=sent)
@@ -80,6 +80,22 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect(None, *overtaken("admin.java.patient", 9))
         self.expect("reordered write", *overtaken("admin.java.patient", 11))
         self.expect("reordered write", *overtaken(PRODUCER, 9))
+        self.expect(None, *overtaken("admin.java.patient", 10.5))
+
+    def test_only_the_first_batch_in_a_successor_may_overtake_one_from_after_the_deletion(self) -> None:
+        java = "admin.java.patient"
+        numbers = enumerate((1, 3, 2))
+        reports = [
+            at(12 + offset, java, "acked", offset, f"{java}:{it}")._replace(began=10.5) for offset, it in numbers
+        ]
+        stored = [at(90, "-", "stored", it.offset, it.value) for it in reports]
+        self.expect("reordered write", *reports, *stored, at(90, "-", "copied", 3))
+
+    def test_java_batch_may_be_overtaken_in_a_stream_that_a_repeated_deletion_hit(self) -> None:
+        java = "admin.java.patient"
+        swapped = [at(9.4, java, "acked", 1, f"{java}:2"), at(9.6, java, "acked", 2, f"{java}:1")._replace(began=9.2)]
+        self.expect(None, *swapped, *copy(90), deletion=DELETION._replace(value="repeated"))
+        self.expect("reordered write", *swapped, *copy(90))
 
     def test_deletion_removes_records_and_offsets(self) -> None:
         self.expect("surviving record", *copy(90, 0))
