@@ -1,11 +1,14 @@
 """Measures what each library does with its default settings: a producer on slow disks, and a consumer that is idle."""
 
+import json
 import statistics
 import subprocess
 import time
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
-from local_agents import ROOT, Fleet
+from local_agents import ROOT, Fleet, wait_for
 
 from .clients import start
 from .cluster import Cluster, three_agents
@@ -20,6 +23,11 @@ IDLE_TOPICS = ["idle-1", "idle-2", "idle-3"]
 SETTLE_SECONDS = 15
 IDLE_SECONDS = 60
 MEGABYTES_PER_DAY_MAX = 30
+# The most that a log file adds to an entry's size.
+FRAME_BYTES = 64
+# A log that has consumers also records its clock, in entries that are smaller than any with a command. Their interval
+# grows from 10 s to an hour, so one minute says nothing about a day. A leader's first day has at most 74 of them.
+CLOCK_ENTRY_BYTES_MAX, CLOCK_ENTRIES_PER_DAY = 120, 74
 
 
 def native_delay(cluster: Cluster, topic: str) -> float:
@@ -55,21 +63,43 @@ def check_delays() -> None:
         raise SystemExit(f"more than {DELAY_RATIO_MAX} times the native delay: {', '.join(too_slow)}")
 
 
-def log_bytes(cluster: Cluster) -> int:
-    """Returns the size of the main log and of all shards, of which each agent has a replica."""
-    shards = sum(int(shard["bytes"]) for topic in IDLE_TOPICS for shard in cluster.shards(topic))
-    return shards + int(cluster.json("status")["log"]["bytes"])
+def has_settled(cluster: Cluster) -> bool:
+    """Returns whether each shard has its preferred leader. A change of leader writes an entry."""
+    return all(it["leader"] == it["target"][0] for topic in IDLE_TOPICS for it in cluster.shards(topic))
 
 
-def idle_megabytes_per_day(cluster: Cluster, library: str, records: int) -> float:
+def run_idle_group(cluster: Cluster, library: str, records: int) -> tuple[datetime, datetime]:
+    """Returns the start and end of a time during which the group was idle."""
     consumer = start(cluster, library, "consume", IDLE_TOPICS, f"group.id={library}")
     consumer.wait_for_lines(records)
     time.sleep(SETTLE_SECONDS)
-    began, before = time.monotonic(), log_bytes(cluster)
+    began = datetime.now(UTC)
     time.sleep(IDLE_SECONDS)
-    seconds, grown = time.monotonic() - began, log_bytes(cluster) - before
+    ended = datetime.now(UTC)
     consumer.stop()
-    return grown / seconds * 86_400 / 1e6
+    return began, ended
+
+
+def stop_and_list_entries(cluster: Cluster, name: str) -> list[Any]:
+    """Returns the entries of all logs of an agent. The size of its files would grow only in large steps."""
+    shards = [str(it["shard"]) for topic in IDLE_TOPICS for it in cluster.shards(topic)]
+    cluster.fleet.kill(name)
+    dump = ["log", "dump", "--entries", "--data", f"{cluster.fleet.home}/{name}", "--format", "json"]
+    entries = []
+    for options in [[], *(["--shard", it] for it in shards)]:
+        lines = map(json.loads, cluster.fleet.quorate(*dump, *options).splitlines())
+        entries += [it for it in lines if it["kind"] == "entry"]
+    return entries
+
+
+def megabytes_per_day(entries: list[Any], began: datetime, ended: datetime) -> float:
+    during = [it for it in entries if began <= datetime.fromisoformat(it["time"]) < ended]
+    sizes = [int(it["bytes"]) for it in during if it["entry"] != "records" or it["bytes"] > CLOCK_ENTRY_BYTES_MAX]
+    if not sizes:
+        raise SystemExit("the logs lack the renewals of the group's lock")
+    written = (sum(sizes) + FRAME_BYTES * len(sizes)) * 86_400 / (ended - began).total_seconds()
+    clocks = (PARTITIONS + 1) * CLOCK_ENTRIES_PER_DAY * (CLOCK_ENTRY_BYTES_MAX + FRAME_BYTES)
+    return (written + clocks) / 1e6
 
 
 def check_idle_groups() -> None:
@@ -81,14 +111,17 @@ def check_idle_groups() -> None:
         producer = start(cluster, "confluent", "produce", IDLE_TOPICS)
         producer.send(f"key-{it} value" for it in range(records // len(IDLE_TOPICS)))
         producer.finish(180)
-        too_much = []
-        for library in LIBRARIES:
-            megabytes = idle_megabytes_per_day(cluster, library, records)
-            print(
-                f"figure kafka: an idle group of {library} on {PARTITIONS} partitions writes {megabytes:.1f} MB a day"
-                f" to an agent's logs; extrapolated from {IDLE_SECONDS} s"
-            )
-            if megabytes >= MEGABYTES_PER_DAY_MAX:
-                too_much.append(library)
+        wait_for("the leaders have settled", lambda: has_settled(cluster), 300)
+        times = {library: run_idle_group(cluster, library, records) for library in LIBRARIES}
+        entries = stop_and_list_entries(cluster, "n1")
+    too_much = []
+    for library, (began, ended) in times.items():
+        megabytes = megabytes_per_day(entries, began, ended)
+        print(
+            f"figure kafka: an idle group of {library} on {PARTITIONS} partitions writes {megabytes:.1f} MB a day"
+            f" to an agent's logs; extrapolated from {IDLE_SECONDS} s"
+        )
+        if megabytes >= MEGABYTES_PER_DAY_MAX:
+            too_much.append(library)
     if too_much:
         raise SystemExit(f"{MEGABYTES_PER_DAY_MAX} MB a day or more: {', '.join(too_much)}")
