@@ -104,6 +104,7 @@ def check() -> None:
         use_keys(call)
         use_services(call)
         created = call("create_topic", name="t", shards=1, compact=True)
+        expect(call("alter_topic", name="t", min_lag="5s").compaction.min_lag, "5s")
         call("append_record", topic="t", key="k", tombstone=True, body=b"")
         expect(call("compact_topic", name="t").shards, created.shards)
         for report in ("list_streams", "list_members", "get_status", "list_services", "list_topics", "diagnose"):

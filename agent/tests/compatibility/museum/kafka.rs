@@ -15,13 +15,16 @@ use batch::{Batch, Fetched};
 use bytes::Bytes;
 use connection::Connection;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::messages::{ApiVersionsRequest, OffsetFetchResponse};
 use requests::{LATEST, Member, retry};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// The flags that make an agent serve Kafka clients on loopback.
 pub(crate) const KAFKA: [&str; 2] = ["--kafka", "0"];
+
+/// The highest version of OffsetFetch that the releases serve.
+const RELEASED_OFFSET_FETCH_VERSION: i16 = 5;
 
 /// A Kafka name that is not valid as the native name of a topic.
 pub(crate) const ALIAS: &str = "shop.public.Orders";
@@ -137,15 +140,20 @@ impl<'a> KafkaClient<'a> {
     }
 
     pub(crate) fn committed(&mut self, group: &str, partition: Partition) -> i64 {
-        retry("the offset is returned", || self.coordinator(group)?.committed(group, partition)).unwrap()
+        self.fetch_offset(group, partition).topics[0].partitions[0].committed_offset
     }
 
     pub(crate) fn commit_metadata(&mut self, group: &str, partition: Partition) -> String {
+        self.fetch_offset(group, partition).topics[0].partitions[0].metadata.as_deref().unwrap_or_default().to_owned()
+    }
+
+    fn fetch_offset(&mut self, group: &str, partition: Partition) -> OffsetFetchResponse {
+        let request = requests::offset_fetch(group, partition);
         let response = retry("the offset is returned", || {
-            let response = self.coordinator(group)?.call(&requests::offset_fetch(group, partition));
+            let response = self.coordinator(group)?.call_at(RELEASED_OFFSET_FETCH_VERSION, &request);
             requests::committed(&response).map(|_| response)
         });
-        response.unwrap().topics[0].partitions[0].metadata.as_deref().unwrap_or_default().to_owned()
+        response.unwrap()
     }
 
     /// Connects to the coordinator of `group`, unless the agent still names a port from before a restart.

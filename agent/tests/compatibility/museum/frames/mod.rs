@@ -140,8 +140,10 @@ const LEVEL_12: [&str; 20] = [
 ];
 /// Enum variants that no release knows. They need feature level 13. `Join` is sent only to a leader that offers
 /// `lineage` in its greeting, which no release does.
-const LEVEL_13: [&str; 11] = [
+const LEVEL_13: [&str; 13] = [
     "AddClusterToken",
+    "Alter",
+    "AlterStream",
     "Control",
     "DropLight",
     "Found",
