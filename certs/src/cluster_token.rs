@@ -26,6 +26,7 @@ use crate::{CertsError, ClusterId, KeyHash, TokenError};
 
 const SERVER_PREFIX: &str = "qs1_";
 const LIGHT_PREFIX: &str = "ql1_";
+const SERVER_NAME_PREFIX: &str = "token-";
 const SECRET_BYTES: usize = 32;
 const SALT: &[u8] = b"quorate cluster token 1";
 
@@ -71,13 +72,18 @@ impl ClusterToken {
         let agent = nameless(ed25519_key(&secret.derive("agent")))?;
         let key_hash = KeyHash::of_certificate(&joiner.cert[0]);
         let key_hash = key_hash.ok_or_else(|| CertsError::crypto("make a key", "its certificate is malformed"))?;
-        let server_name = format!("token-{}.quorate.internal", hex::encode(&secret.derive("name")[..8]));
+        let server_name = format!("{SERVER_NAME_PREFIX}{}.quorate.internal", hex::encode(&secret.derive("name")[..8]));
         Ok(Self(Arc::new(Derived { secret, joiner, agent, key_hash, server_name })))
     }
 
     /// Returns whether `text` begins like a cluster token of either kind.
     pub fn has_prefix(text: &str) -> bool {
         [SERVER_PREFIX, LIGHT_PREFIX].iter().any(|prefix| trimmed(text).starts_with(prefix))
+    }
+
+    /// Returns whether a caller that connects to the TLS server name `name` asks for the proof of a cluster token.
+    pub fn is_server_name(name: &str) -> bool {
+        name.starts_with(SERVER_NAME_PREFIX)
     }
 
     /// Returns whether the token enrols only light agents.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quinn::{Connection, ConnectionError, Incoming, TransportErrorCode};
-use quorate_certs::{JOIN_ALPN, Refusal, Verdict};
+use quorate_certs::{ClusterToken, JOIN_ALPN, Refusal, Verdict};
 use quorate_primitives::TokenBucket;
 use tokio::time::Instant;
 
@@ -152,7 +152,7 @@ async fn tls_handshake(
             _ => None,
         };
         let they_refused = matches!(error, ConnectionError::ConnectionClosed(_));
-        if they_refused && refusal == Some(Refusal::OtherAuthority) {
+        if is_distrusted(&error, credentials) {
             inner.authority_rejections.send_replace(());
         }
         let why = match &refusal {
@@ -174,7 +174,24 @@ async fn tls_handshake(
         };
         (why, refusal)
     };
-    incoming.accept_with(Arc::new(config)).map_err(failed)?.await.map_err(failed)
+    let mut connecting = incoming.accept_with(Arc::new(config)).map_err(failed)?;
+    let hello = connecting.handshake_data().await.map_err(failed)?.downcast::<HandshakeData>().ok();
+    let server_name = hello.and_then(|hello| hello.server_name);
+    connecting.await.map_err(|error| {
+        // A caller whose cluster token is not proved reports an unknown authority. It may still be of this cluster,
+        // because an agent needs its token only once.
+        if server_name.is_some_and(|name| ClusterToken::is_server_name(&name)) && is_distrusted(&error, credentials) {
+            let why = "it asks for a cluster token that this agent does not have";
+            return (Refused::new(Code::AuthRequired, why), None);
+        }
+        failed(error)
+    })
+}
+
+/// Returns whether the caller has ended the handshake because it does not trust this agent's authority.
+fn is_distrusted(error: &ConnectionError, credentials: &Credentials) -> bool {
+    let ConnectionError::ConnectionClosed(close) = error else { return false };
+    alert(close.error_code.into()).map(|code| credentials.refusal(code)) == Some(Refusal::OtherAuthority)
 }
 
 /// Checks that the peer's role may use the negotiated protocol, then runs that protocol's application handshake.

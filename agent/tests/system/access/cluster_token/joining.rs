@@ -111,6 +111,24 @@ fn token_is_replaced_without_a_restart_and_then_enrols_nobody() {
     );
 }
 
+/// A new machine asks every join address, and so does a server that is not connected to one of them.
+#[test]
+fn server_without_the_token_stays_healthy_when_it_is_asked_for_it() {
+    let mut fleet = Fleet::founded(4);
+    fleet.cluster.stop("n0");
+    fleet.start_with(0, "missing", &[]);
+    fleet.wait_member(0);
+    let earlier_log = fleet.cluster.log("n0").len();
+    fleet.start(3);
+    fleet.wait_member(3);
+    let refusal = wait_until("n0 logs the call", || {
+        fleet.cluster.log("n0")[earlier_log..].lines().find(|line| line.contains("refused")).map(str::to_owned)
+    });
+    let doctor = fleet.run(0, "doctor").out;
+    assert!(doctor.contains("n0") && !doctor.contains("E0103"), "{doctor}");
+    assert!(refusal.contains("a cluster token that this agent does not have"), "{refusal}");
+}
+
 /// That cluster has another id than the one that the token would found.
 #[test]
 fn token_that_is_added_to_a_cluster_from_init_enrols_also_machines_that_started_earlier() {

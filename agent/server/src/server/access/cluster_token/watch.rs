@@ -112,7 +112,7 @@ impl Watch {
             // Only the few agents with the log ask, so a large fleet adds no load.
             let own = *self.log_id.borrow();
             if let Some(own) = own {
-                // A member without the token would report the inquiry as a call from another cluster.
+                // A connected member has this log, and would log a refusal if it does not have the token.
                 let peers = self.endpoint.peers().into_iter().flat_map(|it| [Some(it.remote), it.advertised]);
                 let (peers, tokens) = (Vec::from_iter(peers.flatten()), self.tokens.own_cluster_tokens());
                 let answers = Answers::collect_except(&peers, &self.hosts, &tokens, MEMBER_TIMEOUT).await;
