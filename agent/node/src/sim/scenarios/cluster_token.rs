@@ -83,9 +83,8 @@ fn founding_survives_a_power_loss_at_any_moment() {
     }
 }
 
-/// The absent founder must be able to replace the vote of another without any help.
-#[test]
-fn founder_that_is_down_from_any_moment_on_completes_the_quorum_later() {
+/// Stops one founder at each moment. It must later be able to replace the vote of another without any help.
+fn stop_a_founder_at_each_moment(others_restart: bool) {
     let mut absences = 0;
     for (at, absent) in moments(3, 2).flat_map(|at| (0..3).map(move |absent| (at, absent))) {
         let (what, mut w) = (format!("{absent} at {at} us"), fleet(3, 2));
@@ -93,6 +92,9 @@ fn founder_that_is_down_from_any_moment_on_completes_the_quorum_later() {
         w.held_down.insert(absent);
         w.power_off(absent, 0);
         let others = [(absent + 1) % 3, (absent + 2) % 3];
+        if others_restart {
+            others.iter().for_each(|other| w.power_off(*other, 300 * MS));
+        }
         // The proposal is aborted if the agent has not signed it.
         if w.run_until(5 * SECOND, |w| w.is_founded() && others.iter().all(|it| !w.machines[*it].is_provisional())) {
             absences += 1;
@@ -107,6 +109,17 @@ fn founder_that_is_down_from_any_moment_on_completes_the_quorum_later() {
         w.assert_no_violation();
     }
     assert!(absences > 10, "{absences}");
+}
+
+#[test]
+fn founder_that_is_down_from_any_moment_on_completes_the_quorum_later() {
+    stop_a_founder_at_each_moment(false);
+}
+
+/// The leader that records the founding may then never have been connected to that founder.
+#[test]
+fn founder_that_stays_down_after_a_power_loss_of_all_completes_the_quorum_later() {
+    stop_a_founder_at_each_moment(true);
 }
 
 #[test]
