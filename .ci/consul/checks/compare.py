@@ -47,7 +47,7 @@ class Server:
         has_changed = normalised(path, current.body) != normalised(path, query.before.body)
         is_reindexed = path.startswith("health/") and current.body != query.before.body
         has_woken = query.has_woken(2 if has_changed or is_reindexed else 0)
-        if has_woken or has_changed or is_reindexed:
+        if has_woken or has_changed or is_reindexed or query.expires_soon():
             query.connection.close()
             self.queries[path] = BlockedQuery(self.agent, path)
         now, before = (without_tags_of_checks(normalised(path, it.body)) for it in (current, query.before))

@@ -2,6 +2,7 @@
 
 import json
 import select
+import time
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
@@ -62,13 +63,21 @@ class Endpoint(NamedTuple):
 class BlockedQuery:
     """Reads `path`, and then requests its next change."""
 
+    # The longest wait that Consul allows.
+    WAIT_SECONDS = 600
+
     def __init__(self, endpoint: Endpoint, path: str) -> None:
         self.connection = HTTPConnection(endpoint.address, timeout=30)
         url = endpoint.prefix + path
         self.connection.request("GET", url)
         self.before = receive(self.connection)
         separator = "&" if "?" in path else "?"
-        self.connection.request("GET", f"{url}{separator}index={self.before.consul_index}&wait=10m")
+        self.connection.request("GET", f"{url}{separator}index={self.before.consul_index}&wait={self.WAIT_SECONDS}s")
+        self.sent_at = time.monotonic()
+
+    def expires_soon(self) -> bool:
+        """Returns whether half of the wait has passed. At its end, the query returns without a change."""
+        return time.monotonic() - self.sent_at > self.WAIT_SECONDS / 2
 
     def has_woken(self, timeout: float = 0) -> bool:
         poll = select.poll()
