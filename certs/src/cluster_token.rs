@@ -82,6 +82,7 @@ impl ClusterToken {
     }
 
     /// Returns whether a caller that connects to the TLS server name `name` asks for the proof of a cluster token.
+    #[doc(hidden)]
     pub fn is_server_name(name: &str) -> bool {
         name.starts_with(SERVER_NAME_PREFIX)
     }
