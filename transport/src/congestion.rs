@@ -5,8 +5,8 @@
 //! like loss: when the RTT rises above the path's base RTT, the window is reduced. Everything else, including
 //! throughput on long paths, is as in Cubic.
 //!
-//! Bulk connections are also rate-limited, because each agent has only one thread. A heartbeat between two agents needs
-//! about ten scheduling steps on those threads, and each step can wait behind bulk work.
+//! Bulk connections are also rate-limited, because one thread drives all connections of an agent. A heartbeat between two
+//! agents needs about ten scheduling steps, and each step can wait behind bulk work.
 //!
 //! quinn's BBR is not used because it adds as much delay as Cubic and reaches half of Cubic's throughput on a 200 ms
 //! path.

@@ -3,14 +3,16 @@
 //! The report alone proves nothing, because a firewall or anyone who sees the traffic can send it. The agent is
 //! therefore pinged, and counts as crashed only if nothing authentic arrives from it for a short time.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use quinn::udp::Transmit;
 use quinn::{AsyncUdpSocket, Connection};
 use ring::rand::{SecureRandom, SystemRandom};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::lock::lock;
 use crate::stall::frames_received;
 use crate::{Code, Refused};
 
@@ -18,6 +20,8 @@ use crate::{Code, Refused};
 const PING_TIMEOUT: Duration = Duration::from_millis(20);
 /// Enough time for this process to read the packets that it has already received.
 const READ_DELAY: Duration = Duration::from_millis(2);
+/// The shortest interval between two probes of a port. Each stream of a connection asks for its own.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(8);
 /// After this many false reports, a connection relies on timeouts alone.
 const FALSE_REPORTS_MAX: u32 = 3;
 
@@ -27,11 +31,22 @@ pub(crate) struct CrashDetector {
     is_checking: AtomicBool,
     false_reports: AtomicU32,
     has_crashed: AtomicBool,
+    probed_at: Mutex<Option<Instant>>,
 }
 
 impl CrashDetector {
     pub(crate) fn has_crashed(&self) -> bool {
         self.has_crashed.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the port may be probed now. If so, the caller must do that.
+    pub(crate) fn begin_probe(&self) -> bool {
+        let mut probed_at = lock(&self.probed_at);
+        let is_due = probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL_MIN);
+        if is_due {
+            *probed_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Returns whether a report of a closed port should be checked. If so, the caller must run [`check`](Self::check).

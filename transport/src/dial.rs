@@ -12,11 +12,12 @@ use quorate_certs::{Refusal, Verdict};
 use tokio::time::Instant;
 
 use crate::credentials::Credentials;
+use crate::drivers::QuicRuntime;
 use crate::frame::FrameError;
 use crate::hello::PROTOCOL;
 use crate::scope::{self, Scopes};
 use crate::session::{Session, Sessions};
-use crate::{BindError, Code, DialError, Limits, Reason, Refused, sanitize, socket, timer, tuning};
+use crate::{BindError, Code, DialError, Limits, Reason, Refused, sanitize, socket, tuning};
 
 /// QUIC's `CONNECTION_REFUSED` transport error code, sent when the server has no capacity for another handshake.
 const CONNECTION_REFUSED: u64 = 0x02;
@@ -52,13 +53,13 @@ impl Dialler {
     pub(crate) fn on_ephemeral_port(limits: &Limits, sessions: Option<&Arc<Sessions>>) -> Result<Self, BindError> {
         let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
         let udp = socket::bind(any)?;
-        let runtime = timer::quic_runtime().ok_or(BindError::NoRuntime)?;
+        let runtime = QuicRuntime::for_client().ok_or(BindError::NoRuntime)?;
         // Without incoming connections, the keys for QUIC stateless resets need not survive a restart.
         let mut config = quinn::EndpointConfig::default();
         tuning::apply_endpoint_defaults(&mut config)?;
         let udp = match sessions {
             Some(sessions) => sessions.wrap_socket(udp, runtime.as_ref()),
-            None => runtime.wrap_udp_socket(udp),
+            None => quinn::Runtime::wrap_udp_socket(runtime.as_ref(), udp),
         };
         let quinn = udp.and_then(|udp| quinn::Endpoint::new_with_abstract_socket(config, None, udp, runtime));
         let quinn = quinn.map_err(|source| BindError::Io { addr: any, source })?;

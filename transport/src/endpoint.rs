@@ -18,6 +18,7 @@ use crate::admission::Admission;
 use crate::budget::{Budget, UNIT_BYTES};
 use crate::dial::Dialler;
 use crate::dial_locks::DialLocks;
+use crate::drivers::QuicRuntime;
 use crate::event::{EventSender, Events};
 use crate::incoming_handshakes::IncomingHandshakes;
 use crate::inner::Inner;
@@ -33,7 +34,7 @@ use crate::stats::{LinkStats, Stats};
 use crate::table::{CHANGES_MAX, Class};
 use crate::{
     BindError, Code, DialError, ExchangeError, Limits, LocalNode, LogId, Options, PeerInfo, Refused, SendError, accept,
-    bulk, connect, link, reconnect, socket, timer, tuning, watchdog,
+    bulk, connect, link, reconnect, socket, tuning, watchdog,
 };
 
 /// Frames from agents of up to this many bytes do not count against the memory budget for received frames. The
@@ -86,7 +87,7 @@ impl Endpoint {
         crate::udp::stable_source::prefer_stable_source(&udp);
         let io = |source| BindError::Io { addr: bind, source };
         let port = udp.local_addr().map_err(io)?.port();
-        let runtime = timer::quic_runtime().ok_or(BindError::NoRuntime)?;
+        let runtime = QuicRuntime::for_agent().ok_or(BindError::NoRuntime)?;
         let config = tuning::endpoint(&secrets)?;
         let udp = sessions.wrap_socket(udp, runtime.as_ref()).map_err(io)?;
         let quinn =
@@ -338,6 +339,12 @@ impl Endpoint {
     /// Returns the current round-trip time estimate for `node`, if it is connected.
     pub fn rtt(&self, node: u64) -> Option<Duration> {
         self.inner.table().link(node, Class::Peer).map(|link| link.conn.rtt())
+    }
+
+    /// Returns the shortest round-trip time that was measured for `node`, if it is connected.
+    #[doc(hidden)]
+    pub fn min_rtt(&self, node: u64) -> Option<Duration> {
+        self.inner.table().link(node, Class::Peer).map(|link| link.conn.stats().path.min_rtt)
     }
 
     /// Returns the peer `node` as it is known from the connection on which frames are sent to it.

@@ -1,7 +1,10 @@
 //! Length-prefixed framing on QUIC streams: a big-endian `u32` length (never 0) followed by the payload. Buffers grow
 //! with the bytes received, never with the announced length.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -23,6 +26,14 @@ const BODY_BYTES_PER_SECOND: u64 = 64 * 1024;
 /// Maximum time without progress on a partial frame. In practice, only a sender that leaves a gap in the stream reaches
 /// this timeout. A slow link still delivers some bytes, and QUIC closes a dead connection before the timeout.
 const BODY_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The buffer for a whole frame is allocated once one part in this many has arrived. Memory use then follows the
+/// received data and not the announced length, and the buffer's growth copies little.
+const RESERVED_PER_RECEIVED_MAX: usize = 16;
+/// The number of chunks that are taken from the stream at once, if a frame lacks at least `READ_AHEAD_FROM_BYTES`. Each
+/// packet is one chunk.
+const READ_AHEAD_CHUNKS: usize = 32;
+const READ_AHEAD_FROM_BYTES: usize = 8 * 1024;
 
 /// An error from reading or writing a frame.
 #[derive(Debug)]
@@ -111,10 +122,10 @@ impl FrameDecoder {
         };
         let take = chunk.len().min(expected - self.body.len());
         if take > 0 {
-            // Grow the buffer by the size of the new bytes or by its current length, whichever is more. Memory use then
-            // follows the received data and not the announced length.
-            let ahead = (expected - self.body.len()).min(take.max(self.body.len()));
-            self.body.reserve(ahead);
+            let received = self.body.len() + take;
+            if received.saturating_mul(RESERVED_PER_RECEIVED_MAX) >= expected {
+                self.body.reserve(expected - self.body.len());
+            }
             self.body.extend_from_slice(&chunk[..take]);
             chunk.advance(take);
         }
@@ -164,6 +175,8 @@ pub(crate) struct FrameReader {
     max: usize,
     budget: Budget,
     chunk: Bytes,
+    /// The chunks that follow `chunk`.
+    ahead: VecDeque<Bytes>,
     decoder: FrameDecoder,
     permit: Option<BudgetPermit>,
     /// Time spent waiting for the current frame. Time in which the caller was not reading is excluded, since nothing
@@ -178,6 +191,7 @@ impl FrameReader {
             max,
             budget,
             chunk: Bytes::new(),
+            ahead: VecDeque::new(),
             decoder: FrameDecoder::default(),
             permit: None,
             waited: Duration::ZERO,
@@ -200,6 +214,15 @@ impl FrameReader {
                 return Ok(Some(Frame { bytes, permit: self.permit.take() }));
             }
             if !self.chunk.is_empty() {
+                continue;
+            }
+            // A large frame must reserve its length in the memory budget for received frames before its payload is read.
+            let pending = self.decoder.expected.unwrap_or(0);
+            if pending > self.budget.small_bytes && self.permit.is_none() {
+                self.permit = Some(self.acquire_budget(pending).await?);
+            }
+            if let Some(chunk) = self.ahead.pop_front() {
+                self.chunk = chunk;
                 continue;
             }
             if !self.decoder.has_partial_frame() {
@@ -227,12 +250,21 @@ impl FrameReader {
         Some(Frame { bytes, permit: self.permit.take() })
     }
 
-    /// Reads more bytes of a partial frame, subject to the receive budget and the frame timeouts.
+    /// Takes the chunks that have already arrived, without waiting. Returns whether there were any.
+    fn read_ahead(&mut self, cx: &mut Context<'_>) -> Result<bool, FrameError> {
+        let mut chunks = [const { Bytes::new() }; READ_AHEAD_CHUNKS];
+        let Poll::Ready(count) = pin!(self.stream.read_chunks(&mut chunks)).poll(cx) else { return Ok(false) };
+        self.ahead.extend(chunks.into_iter().take(count?.ok_or(FrameError::Truncated)?));
+        Ok(true)
+    }
+
+    /// Reads more bytes of a partial frame, subject to the frame timeouts.
     async fn read_more(&mut self) -> Result<(), FrameError> {
         let pending = self.decoder.expected.unwrap_or(0);
-        // A large frame must reserve its length in the memory budget for received frames before its payload is read.
-        if pending > self.budget.small_bytes && self.permit.is_none() {
-            self.permit = Some(self.acquire_budget(pending).await?);
+        if pending - self.decoder.body.len() >= READ_AHEAD_FROM_BYTES
+            && poll_fn(|cx| Poll::Ready(self.read_ahead(cx))).await?
+        {
+            return Ok(());
         }
         let allowed = BODY_BASE_TIMEOUT + Duration::from_millis(pending as u64 * 1000 / BODY_BYTES_PER_SECOND);
         let (started, remaining) = (Instant::now(), allowed.saturating_sub(self.waited).min(BODY_STALL_TIMEOUT));

@@ -53,7 +53,8 @@
 //! # Overview
 //!
 //! [`Endpoint::bind`] returns a cheaply cloneable handle and [`Events`], the single queue of incoming events. All tasks
-//! run on the caller's tokio runtime; [`runtime`] builds one with suitable settings.
+//! run on the caller's tokio runtime; [`runtime`] builds one with suitable settings. During bulk transfers on Linux, a
+//! thread of the endpoint's own sends, receives and encrypts the packets.
 //!
 //! ```text
 //! Endpoint::bind(Options) -> Result<(Endpoint, Events), BindError>      inside a tokio runtime
@@ -141,6 +142,7 @@ mod crash;
 mod credentials;
 mod dial;
 mod dial_locks;
+mod drivers;
 mod endpoint;
 mod error;
 mod event;
@@ -175,6 +177,7 @@ mod session;
 #[cfg(test)]
 mod simulated;
 mod socket;
+mod socket_load;
 mod source_prefix;
 mod stall;
 mod stats;

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::crash::{self, CrashDetector};
 use crate::credentials::Credentials;
+use crate::drivers::QuicRuntime;
 use crate::lock::lock;
 use crate::revocation_reports::RevocationReports;
 use crate::{Code, Reason, Refused, socket};
@@ -74,11 +75,12 @@ impl Sessions {
     pub(crate) fn wrap_socket(
         self: &Arc<Self>,
         udp: UdpSocket,
-        _: &dyn quinn::Runtime,
+        runtime: &QuicRuntime,
     ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let sessions = Arc::downgrade(self);
         let on_closed_port = move |addr| sessions.upgrade().into_iter().for_each(|it| it.check_agents_at(addr));
-        let socket: Arc<dyn AsyncUdpSocket> = Arc::new(crate::udp::Socket::new(udp, on_closed_port)?);
+        let socket: Arc<dyn AsyncUdpSocket> =
+            Arc::new(crate::udp::Socket::new(udp, runtime.socket_load(), on_closed_port)?);
         let _ = self.socket.set(Arc::downgrade(&socket));
         Ok(socket)
     }
@@ -87,9 +89,9 @@ impl Sessions {
     pub(crate) fn wrap_socket(
         self: &Arc<Self>,
         udp: UdpSocket,
-        runtime: &dyn quinn::Runtime,
+        runtime: &QuicRuntime,
     ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        runtime.wrap_udp_socket(udp)
+        quinn::Runtime::wrap_udp_socket(runtime, udp)
     }
 
     /// Closes the connections to the agent at `addr`, whose port was reported as closed, unless that agent responds.
@@ -205,7 +207,9 @@ impl Session {
 
     /// Makes the peer's host report it if the peer has crashed.
     pub(crate) fn probe_port(&self) {
-        if let Some(socket) = self.sessions.socket.get().and_then(Weak::upgrade) {
+        if let Some(socket) = self.sessions.socket.get().and_then(Weak::upgrade)
+            && self.crash.begin_probe()
+        {
             crash::probe_port(socket.as_ref(), &self.conn);
         }
     }

@@ -1,8 +1,9 @@
 //! The UDP socket that quinn uses on Linux. Unlike quinn's own, it reports the addresses at which a port is closed.
 //!
-//! It also makes fewer system calls: it is not woken when a sent packet frees buffer space, and does not read again
-//! after a read that emptied the queue.
+//! It also makes fewer system calls: it is not woken when a sent packet frees buffer space, does not read again after a
+//! read that emptied the queue, and joins the batches of a bulk transfer (`coalesce`).
 
+mod coalesce;
 mod icmp;
 pub(crate) mod stable_source;
 
@@ -11,7 +12,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::{Sleep, sleep};
 
 use crate::lock::lock;
+use crate::socket_load::SocketLoad;
+use coalesce::Run;
 use icmp::SentPackets;
 
 /// How long a connection waits after it has found the send buffer full.
@@ -34,22 +37,29 @@ const ERROR_BATCH_MAX: usize = 32;
 /// A socket for one QUIC endpoint.
 pub(crate) struct Socket {
     shared: Arc<Shared>,
-    quic: UdpSocketState,
+    load: Option<Arc<SocketLoad>>,
     /// The loop that reads ICMP messages. quinn's receiving task polls it, so that it ends with the endpoint.
     errors: Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    is_send_buffer_full: AtomicBool,
 }
 
 struct Shared {
     io: AsyncFd<UdpSocket>,
+    quic: UdpSocketState,
     sent: SentPackets,
+    /// The packets that wait for more, and whether a task will send them.
+    run: Mutex<(Option<Run>, bool)>,
+    is_send_buffer_full: AtomicBool,
     /// Set if an ICMP message may have interrupted a read, so that datagrams are left without a readiness event.
     may_have_unread: AtomicBool,
 }
 
 impl Socket {
     /// Wraps `socket`. `on_closed_port` is called with the destination of each packet that was refused.
-    pub(crate) fn new(socket: UdpSocket, on_closed_port: impl Fn(SocketAddr) + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn new(
+        socket: UdpSocket,
+        load: Option<Arc<SocketLoad>>,
+        on_closed_port: impl Fn(SocketAddr) + Send + 'static,
+    ) -> io::Result<Self> {
         let quic = UdpSocketState::new((&socket).into())?;
         if let Err(error) = icmp::enable(&socket) {
             tracing::debug!("crashed agents are detected only by timeouts: {error}");
@@ -59,24 +69,102 @@ impl Socket {
             reason = "unsound only for a type that does not own its descriptor; the successor is unsafe"
         )]
         let io = AsyncFd::with_interest(socket, Interest::READABLE | Interest::ERROR)?;
-        let shared = Arc::new(Shared { io, sent: SentPackets::default(), may_have_unread: AtomicBool::new(false) });
+        let shared = Arc::new(Shared {
+            io,
+            quic,
+            sent: SentPackets::default(),
+            run: Mutex::default(),
+            is_send_buffer_full: AtomicBool::new(false),
+            may_have_unread: AtomicBool::new(false),
+        });
         let errors = Box::pin(read_errors(shared.clone(), on_closed_port));
-        Ok(Self { shared, quic, errors: Mutex::new(errors), is_send_buffer_full: AtomicBool::new(false) })
+        Ok(Self { shared, load, errors: Mutex::new(errors) })
     }
 
     /// Reads datagrams. Returns 0 if there are none now, and yields to other tasks during a flood of ICMP messages.
     fn read(&self, cx: &Context<'_>, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> Poll<io::Result<usize>> {
         for _ in 0..ATTEMPTS {
-            match self.quic.recv(self.shared.io.get_ref().into(), bufs, meta) {
+            match self.shared.quic.recv(self.shared.io.get_ref().into(), bufs, meta) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Ready(Ok(0)),
                 // quinn would end the endpoint after this error.
                 Err(error) if icmp::may_have_caused(&error) => {}
-                result => return Poll::Ready(result),
+                Err(error) => return Poll::Ready(Err(error)),
+                Ok(count) => {
+                    if let Some(load) = &self.load {
+                        load.record(count, meta[..count].iter().map(|meta| meta.len).sum());
+                        load.set_has_unread(count == bufs.len());
+                    }
+                    return Poll::Ready(Ok(count));
+                }
             }
         }
         cx.waker().wake_by_ref();
         Poll::Pending
     }
+}
+
+impl Shared {
+    /// Sends packets. Fails only if the send buffer is full.
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        for _ in 0..ATTEMPTS {
+            match self.quic.try_send(self.io.get_ref().into(), transmit) {
+                Ok(()) => break,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.is_send_buffer_full.store(true, Ordering::Relaxed);
+                    return Err(error);
+                }
+                Err(error) if icmp::may_have_caused(&error) => {}
+                // QUIC treats a packet that could not be sent as lost.
+                Err(error) => {
+                    tracing::debug!("cannot send to {}: {error}", transmit.destination);
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the packets of `run`. They stay there if the send buffer is full.
+    fn flush(&self, run: &mut Option<Run>) -> io::Result<()> {
+        run.as_ref().map_or(Ok(()), |run| self.send(&run.transmit()))?;
+        *run = None;
+        Ok(())
+    }
+}
+
+/// Sends the waiting packets once every other task has run without adding to them.
+async fn flush_when_complete(shared: Weak<Shared>) {
+    let mut seen_bytes = 0;
+    loop {
+        let flushed = {
+            let Some(shared) = shared.upgrade() else { return };
+            let (run, has_task) = &mut *lock(&shared.run);
+            let bytes = run.as_ref().map_or(0, Run::len);
+            let has_grown = bytes > std::mem::replace(&mut seen_bytes, bytes);
+            let flushed = if has_grown { Ok(()) } else { shared.flush(run) };
+            if run.is_none() {
+                return *has_task = false;
+            }
+            flushed
+        };
+        match flushed {
+            Ok(()) => requeue().await,
+            Err(_) => sleep(SEND_RETRY_DELAY).await,
+        }
+    }
+}
+
+/// Moves this task to the end of the run queue. After `yield_now`, it would wait until the runtime has polled for I/O.
+async fn requeue() {
+    let mut is_queued = false;
+    let poll = |cx: &mut Context<'_>| {
+        if std::mem::replace(&mut is_queued, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    };
+    std::future::poll_fn(poll).await;
 }
 
 async fn read_errors(shared: Arc<Shared>, on_closed_port: impl Fn(SocketAddr)) {
@@ -104,22 +192,27 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let socket = self.shared.io.get_ref();
         self.shared.sent.record(transmit.destination, transmit.contents);
-        for _ in 0..ATTEMPTS {
-            match self.quic.try_send(socket.into(), transmit) {
-                Ok(()) => break,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.is_send_buffer_full.store(true, Ordering::Relaxed);
-                    return Err(error);
-                }
-                Err(error) if icmp::may_have_caused(&error) => {}
-                // QUIC treats a packet that could not be sent as lost.
-                Err(error) => {
-                    tracing::debug!("cannot send to {}: {error}", transmit.destination);
-                    break;
-                }
+        self.load.iter().for_each(|load| load.record(1, transmit.contents.len()));
+        let (run, has_task) = &mut *lock(&self.shared.run);
+        if let Some(waiting) = run {
+            let is_added = waiting.extend(transmit);
+            if is_added && waiting.expects_more() {
+                return Ok(());
             }
+            // If the send buffer is full, the task sends the run later.
+            let flushed = self.shared.flush(run);
+            if is_added {
+                return Ok(());
+            }
+            flushed?;
+        }
+        *run = Run::start(transmit, self.shared.quic.max_gso_segments());
+        if run.is_none() {
+            return self.shared.send(transmit);
+        }
+        if !std::mem::replace(has_task, true) {
+            tokio::spawn(flush_when_complete(Arc::downgrade(&self.shared)));
         }
         Ok(())
     }
@@ -154,15 +247,15 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.quic.max_gso_segments()
+        self.shared.quic.max_gso_segments()
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.quic.gro_segments()
+        self.shared.quic.gro_segments()
     }
 
     fn may_fragment(&self) -> bool {
-        self.quic.may_fragment()
+        self.shared.quic.may_fragment()
     }
 }
 
@@ -184,7 +277,7 @@ struct SendPoller {
 
 impl UdpPoller for SendPoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.delay.is_none() && self.socket.is_send_buffer_full.swap(false, Ordering::Relaxed) {
+        if self.delay.is_none() && self.socket.shared.is_send_buffer_full.swap(false, Ordering::Relaxed) {
             self.delay = Some(Box::pin(sleep(SEND_RETRY_DELAY)));
         }
         if let Some(delay) = &mut self.delay {
@@ -204,7 +297,7 @@ mod tests {
     fn open(addr: &str) -> Option<(Socket, mpsc::UnboundedReceiver<SocketAddr>)> {
         let (closed, reports) = mpsc::unbounded_channel();
         let udp = crate::socket::bind(addr.parse().unwrap()).ok()?;
-        Some((Socket::new(udp, move |addr| closed.send(addr).unwrap()).unwrap(), reports))
+        Some((Socket::new(udp, None, move |addr| closed.send(addr).unwrap()).unwrap(), reports))
     }
 
     fn send(socket: &Socket, destination: SocketAddr, contents: &[u8]) {

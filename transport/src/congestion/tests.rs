@@ -61,10 +61,11 @@ fn bulk() -> Arc<TransportConfig> {
     tuning::dialling_bulk(&Limits::default()).unwrap().remote
 }
 
-/// Returns transport settings with plain Cubic, which get as many acknowledgements as a bulk connection.
+/// Returns transport settings with plain Cubic, which have the acknowledgements and the window of a bulk connection.
 fn plain_cubic() -> Arc<TransportConfig> {
     let mut config = Arc::into_inner(tuning::dialling_peer(&Limits::default()).unwrap().remote).unwrap();
     config.ack_frequency_config(Some(tuning::ack_frequency(true)));
+    config.receive_window(tuning::TRANSFER_WINDOW_BYTES.into());
     Arc::new(config)
 }
 
