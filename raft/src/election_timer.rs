@@ -8,6 +8,8 @@
 //! - The timeout grows after a late response to a pre-vote, and after repeated elections without a winner.
 //!
 //! All of this state ends with the election, so a slow period never delays the detection of a later failure.
+//!
+//! A node that is short of CPU time also waits longer for its leader, since the missing message may be in its own queue.
 
 use core::time::Duration;
 
@@ -31,6 +33,26 @@ impl Raft {
         let (min, max) = (self.options.election_timeout_min + backoff, self.options.election_timeout_max + backoff * 2);
         let wait = self.prng.between(min, max);
         self.election_due = Some(start.after(wait + self.election_delay()));
+    }
+
+    /// Declares that a round trip loses `delay` because this node waits for the CPU. That time then counts neither as the
+    /// queue of a link nor as the silence of a peer.
+    #[doc(hidden)]
+    pub fn set_own_delay(&mut self, delay: Duration) {
+        self.own_delay = delay;
+    }
+
+    /// Returns how much longer than configured a peer may be silent. The peer is likely to be as overloaded as this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn overload_allowance(&self) -> Duration {
+        self.own_delay * 2
+    }
+
+    /// Returns when the election timer expires. A leader whose connection has ended gets no allowance.
+    pub(crate) fn election_deadline(&self) -> Option<Mono> {
+        let allowance = self.leader_contact.map_or(Duration::ZERO, |_| self.overload_allowance());
+        self.election_due.map(|due| due.after(allowance))
     }
 
     /// Doubles the back-off, and restarts the timer.

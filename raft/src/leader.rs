@@ -127,14 +127,16 @@ impl Raft {
         }
     }
 
-    /// Returns whether no quorum has responded for `bound`, in addition to the round trips of its members.
+    /// Returns whether no quorum has responded for `bound`, in addition to the round trips of its members and the
+    /// allowance for overload.
     pub(crate) fn quorum_is_silent(&self, leader: &Leader, bound: Duration) -> bool {
         let silent_from = |voter| match leader.peers.get(&voter) {
             _ if voter == self.node => self.now,
             Some(progress) => progress.silent_from(leader.since),
             None => leader.since,
         };
-        self.now.since(self.configuration().quorum_value(silent_from).unwrap_or(leader.since)) >= bound
+        self.now.since(self.configuration().quorum_value(silent_from).unwrap_or(leader.since))
+            >= bound + self.overload_allowance()
     }
 
     pub(crate) fn on_leader_timeout(&mut self) {
@@ -217,13 +219,13 @@ impl Raft {
         if matched > verified || verified > self.log.last().index {
             return self.alarm(from, "acknowledged entries that this leader never sent");
         }
-        let (now, heartbeat) = (self.now, self.options.heartbeat);
+        let (now, heartbeat, own_delay) = (self.now, self.options.heartbeat, self.own_delay);
         if let Some(progress) = self.record_response(from, fence, round) {
             let (before, was_probed) = (progress.matched, matches!(progress.mode, ProgressState::Probe { .. }));
             progress.on_ack(matched, verified);
             progress.delays.on_ack(now, matched, verified, heartbeat);
             if let Some(window) = &mut progress.window {
-                window.received(now, verified);
+                window.received(now, verified, own_delay);
             }
             progress.set_full(full, verified);
             // A peer with a full disk receives entries only with heartbeats. If the leader was probing that peer's log,

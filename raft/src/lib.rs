@@ -121,6 +121,7 @@ pub mod mutants;
 mod options;
 mod outbox;
 mod peer_delays;
+mod pipeline;
 mod prng;
 mod progress;
 mod proposals;
@@ -146,6 +147,8 @@ pub use io::*;
 pub(crate) use log::Log;
 pub use message::Message;
 pub use options::Options;
+#[doc(hidden)]
+pub use pipeline::PipelineLimits;
 pub use raft::Raft;
 pub use status::{PeerStatus, Role, Status};
 pub use types::*;

@@ -6,6 +6,7 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::peer_delays::PeerDelays;
+use crate::pipeline::PipelineLimits;
 use crate::window::{SendLimits, Window};
 use crate::{LogIndex, Mono, mutant};
 
@@ -21,17 +22,6 @@ pub enum Contact {
     /// Not at all. The caller will report when the peer's host can be reached again.
     Unreachable,
 }
-
-/// With this many appends in flight, the leader sends another only if enough unsent bytes have accumulated for a large
-/// append. A limit of two allows one append to be in transit while the peer fsyncs the previous one.
-pub(crate) const INFLIGHT_APPENDS_SOFT_MAX: usize = 2;
-
-/// Hard limit for the number of appends in flight to one peer.
-///
-/// The limit on bytes in flight is not enough, because small appends never reach it. The number matters when the caller
-/// reads old entries from disk. The caller limits the number of those reads and drops any further appends, which leaves
-/// gaps in the entries that the peer receives.
-pub(crate) const INFLIGHT_APPENDS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProgressState {
@@ -80,6 +70,9 @@ pub(crate) struct Progress {
     pub(crate) inflight: VecDeque<LogIndex>,
     /// Approximate start of the wait for the oldest unacknowledged append. Reset whenever `matched` advances.
     pub(crate) inflight_since: Mono,
+    /// The last index of the newest append whose entries the caller had to read from disk.
+    pub(crate) last_uncached: LogIndex,
+    pub(crate) pipeline: PipelineLimits,
     /// The adaptive send window, or `None` if the window is fixed.
     pub(crate) window: Option<Window>,
     pub(crate) delays: PeerDelays,
@@ -184,6 +177,8 @@ impl Progress {
             last_stall: None,
             inflight: VecDeque::new(),
             inflight_since: Mono::default(),
+            last_uncached: LogIndex::ZERO,
+            pipeline: PipelineLimits::UNMEASURED,
             window: None,
             delays: PeerDelays::default(),
             disk_full: false,

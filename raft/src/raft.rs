@@ -47,6 +47,10 @@ pub struct Raft {
     pub(crate) has_disk_space: bool,
     /// Whether send windows adapt to the measured delay.
     pub(crate) has_adaptive_windows: bool,
+    /// The time that a round trip loses because this node waits for the CPU. Zero unless it is overloaded.
+    pub(crate) own_delay: core::time::Duration,
+    /// The first entry that the caller can send without reading it from disk.
+    pub(crate) first_cached: LogIndex,
     /// The shortest interval of the heartbeats on which no election timer depends.
     pub(crate) probe_interval_min: core::time::Duration,
     /// Time of the last message from the current leader.
@@ -174,7 +178,7 @@ impl Raft {
         }
         let role = match &self.role {
             RoleState::Leader(leader) => self.next_heartbeat_due(leader),
-            _ => self.election_due,
+            _ => self.election_deadline(),
         };
         let transfer = self.transfer.as_ref().map(|transfer| transfer.deadline);
         role.into_iter().chain(transfer).min()
@@ -184,7 +188,7 @@ impl Raft {
         self.expire_transfer();
         match &self.role {
             RoleState::Leader(_) => self.on_leader_timeout(),
-            _ if self.election_due.is_some_and(|due| due <= self.now) => self.on_election_timeout(),
+            _ if self.election_deadline().is_some_and(|due| due <= self.now) => self.on_election_timeout(),
             _ => {}
         }
     }

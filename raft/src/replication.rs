@@ -3,9 +3,12 @@
 //! Messages are planned after the caller has polled all other outputs, so that concurrent proposals are batched.
 //! Replication never waits for the leader's own disk.
 
+use core::time::Duration;
+
 use crate::data_loss::unreadable_range_start;
 use crate::message::{Body, Fence, Message};
-use crate::progress::{INFLIGHT_APPENDS_MAX, INFLIGHT_APPENDS_SOFT_MAX, Progress, ProgressState};
+use crate::pipeline::PipelineLimits;
+use crate::progress::{Progress, ProgressState};
 use crate::role::RoleState;
 use crate::window::SendLimits;
 use crate::{BootId, Contact, Log, LogIndex, Mono, NodeId, Options, Output, Position, Raft, Term, mutant};
@@ -23,6 +26,7 @@ struct SendPlanner<'a> {
     log: &'a Log,
     /// The unreadable ranges of `log`.
     unreadable: &'a [(LogIndex, LogIndex)],
+    first_cached: LogIndex,
     term: Term,
     boot: BootId,
     commit: LogIndex,
@@ -46,6 +50,24 @@ impl Raft {
         let is_raised = window.is_some_and(|window| window.set_share(bytes));
         self.needs_send_planning |= is_raised;
         is_raised
+    }
+
+    /// On the leader, scales the limits for each peer with the time that a round trip to it takes without queueing.
+    #[doc(hidden)]
+    pub fn set_round_trips(&mut self, round_trip: impl Fn(NodeId) -> Duration) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        for (peer, progress) in &mut leader.peers {
+            progress.pipeline = PipelineLimits::for_round_trip(round_trip(*peer));
+            if let Some(window) = &mut progress.window {
+                window.set_transit(progress.pipeline.transit);
+            }
+        }
+    }
+
+    /// Declares that the caller reads the entries before `index` from disk, and may send them on another connection.
+    #[doc(hidden)]
+    pub fn set_first_cached(&mut self, index: LogIndex) {
+        self.first_cached = index;
     }
 
     /// Returns the send limits for `peer`. They are unlimited unless this node leads with adaptive windows.
@@ -100,6 +122,7 @@ impl Raft {
             options: &self.options,
             log: &self.log,
             unreadable: &self.unreadable,
+            first_cached: self.first_cached,
             term: self.hard_state.term,
             boot: self.boot,
             commit: self.committed,
@@ -165,6 +188,13 @@ impl SendPlanner<'_> {
                 while self.may_send_more(progress) {
                     let to = self.end_of_batch(progress);
                     send(self.append(progress, to_boot, progress.next.prev(), to, false));
+                    if progress.next < self.first_cached {
+                        progress.last_uncached = to;
+                    }
+                    if let Some(window) = progress.window.as_mut().filter(|window| window.is_on_long_link()) {
+                        let bytes = self.log.bytes(progress.next.prev(), to);
+                        window.track(self.now, to, bytes, self.log.bytes(progress.matched, to));
+                    }
                     progress.next = to.next();
                     if progress.inflight.is_empty() {
                         progress.inflight_since = self.now;
@@ -223,13 +253,17 @@ impl SendPlanner<'_> {
         if progress.next > last || inflight_count == 0 {
             return progress.next <= last;
         }
-        let limits = progress.limits();
+        // Cached entries would overtake those that are read from disk, and the peer would reject them.
+        if progress.next >= self.first_cached && progress.matched < progress.last_uncached {
+            return false;
+        }
+        let (limits, pipeline) = (progress.limits(), progress.pipeline);
         let inflight_bytes = self.log.bytes(progress.matched, progress.next.prev());
         let unsent_bytes = self.log.bytes(progress.next.prev(), last);
         let min_batch_bytes = limits.append_bytes.min(u64::from(self.options.append_bytes_max / 4));
-        let is_worth_it = inflight_count < INFLIGHT_APPENDS_SOFT_MAX || unsent_bytes >= min_batch_bytes;
-        let window = limits.window_bytes.min(u64::from(self.options.window_bytes));
-        is_worth_it && inflight_count < INFLIGHT_APPENDS_MAX && inflight_bytes < window && !self.is_oversized(progress)
+        let is_worth_it = inflight_count < pipeline.small_appends || unsent_bytes >= min_batch_bytes;
+        let window = limits.window_bytes.min(pipeline.bytes).min(u64::from(self.options.window_bytes));
+        is_worth_it && inflight_count < pipeline.appends && inflight_bytes < window && !self.is_oversized(progress)
     }
 
     /// Returns whether the next entry is larger than the adaptive send window. The caller may send such an entry on a

@@ -69,6 +69,8 @@ impl Raft {
             has_leader_commit: false,
             needs_send_planning: false,
             has_adaptive_windows: false,
+            own_delay: core::time::Duration::ZERO,
+            first_cached: LogIndex::ZERO,
             probe_interval_min: core::time::Duration::ZERO,
         };
         if let Some(reason) = halted {

@@ -13,8 +13,9 @@ impl Raft {
         match &self.role {
             RoleState::Leader(leader) => !self.quorum_is_silent(leader, self.options.election_timeout_min),
             RoleState::Follower(_) => {
+                let timeout = self.options.election_timeout_min + self.overload_allowance();
                 self.leader().is_some_and(|leader| leader != candidate)
-                    && self.leader_contact.is_some_and(|at| self.now.since(at) < self.options.election_timeout_min)
+                    && self.leader_contact.is_some_and(|at| self.now.since(at) < timeout)
             }
             RoleState::PreCandidate(_) | RoleState::Candidate(_) => false,
         }

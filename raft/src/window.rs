@@ -8,12 +8,16 @@
 //! A window grows only while it is used. It at most doubles per round trip, because a token-bucket rate limiter on the
 //! path can make a slow link look fast for one burst.
 //!
+//! On a long link, the window grows with each acknowledgement instead, as in TCP's slow start. Doubling it at once would
+//! release a burst that the transport spreads over the round trip, and that delay would look like a queue.
+//!
 //! A link that stalls delays one measurement by the length of the stall. It therefore takes two measurements to raise
 //! the base delay, or to extend the time after which an append counts as lost.
 //!
 //! The timing of an append ends when the peer reports it as received, even if it is not durable yet. A peer with a slow
 //! disk reports the receipt in its reply to the next heartbeat, so a slow disk does not look like a saturated link.
 
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::{LogIndex, Mono};
@@ -72,6 +76,10 @@ pub(crate) struct Window {
     sample: Option<Sample>,
     /// The end of the timed append that was last given up as lost.
     abandoned: Option<LogIndex>,
+    /// The round-trip time of a long link as the caller has measured it, or zero. The base delay is never less.
+    transit: Duration,
+    /// On a long link, all appends in flight with their sizes.
+    tracked: VecDeque<(Sample, u64)>,
 }
 
 /// The append that is being timed.
@@ -94,6 +102,8 @@ impl Window {
             last_light_delay: None,
             sample: None,
             abandoned: None,
+            transit: Duration::ZERO,
+            tracked: VecDeque::new(),
         }
     }
 
@@ -107,6 +117,42 @@ impl Window {
         let before = self.limits();
         self.share = bytes.max(2);
         self.limits() > before
+    }
+
+    pub(crate) fn set_transit(&mut self, transit: Duration) {
+        self.transit = transit;
+    }
+
+    pub(crate) fn is_on_long_link(&self) -> bool {
+        !self.transit.is_zero()
+    }
+
+    /// On a long link, starts to time an append of `bytes` that ends at `last`.
+    pub(crate) fn track(&mut self, now: Mono, last: LogIndex, bytes: u64, in_flight: u64) {
+        // The leader has gone back, so the later appends were lost.
+        if self.tracked.back().is_some_and(|(sample, _)| sample.last >= last) {
+            self.tracked.clear();
+        }
+        if self.abandoned != Some(last) {
+            self.tracked.push_back((Sample { last, sent: now, in_flight }, bytes));
+        }
+    }
+
+    /// Adjusts the window to each tracked append that the peer has received. One that met no queue adds its size.
+    fn adjust_to_tracked(&mut self, now: Mono, verified: LogIndex, own_delay: Duration) {
+        let base = self.base_delay.unwrap_or_default().max(self.transit);
+        while let Some(&(sample, bytes)) = self.tracked.front().filter(|(sample, _)| sample.last <= verified) {
+            self.tracked.pop_front();
+            let (delay, window) = (now.since(sample.sent).saturating_sub(own_delay), self.limits.window_bytes);
+            if sample.in_flight.saturating_mul(2) <= window {
+                continue;
+            }
+            if delay <= base + QUEUE_TARGET / 2 {
+                self.resize(window + bytes);
+            } else if delay > base + QUEUE_MAX {
+                self.resize(scale(sample.in_flight, base + QUEUE_TARGET, delay).clamp(window / 2, window));
+            }
+        }
     }
 
     /// Starts to time the append that ends at `last`, unless another one is being timed.
@@ -134,12 +180,22 @@ impl Window {
         }
     }
 
-    /// Adjusts the window if the peer has received the append that is being timed.
-    pub(crate) fn received(&mut self, now: Mono, verified: LogIndex) {
+    /// Adjusts the window if the peer has received the append that is being timed. This node's wait for the CPU
+    /// accounts for `own_delay` of that time.
+    pub(crate) fn received(&mut self, now: Mono, verified: LogIndex, own_delay: Duration) {
+        self.adjust_to_tracked(now, verified, own_delay);
+        self.adjust_to_sample(now, verified, own_delay);
+        // The delay of an overloaded node is only an estimate, and smaller appends would add to its work.
+        if !own_delay.is_zero() && self.limits.window_bytes < INITIAL_BYTES {
+            self.resize(INITIAL_BYTES);
+        }
+    }
+
+    fn adjust_to_sample(&mut self, now: Mono, verified: LogIndex, own_delay: Duration) {
         let Some(Sample { sent, in_flight, .. }) = self.sample.take_if(|sample| sample.last <= verified) else {
             return;
         };
-        let (delay, window) = (now.since(sent), self.limits.window_bytes);
+        let (delay, window) = (now.since(sent).saturating_sub(own_delay), self.limits.window_bytes);
         let base = self.update_base_delay(delay, in_flight);
         if delay <= base + QUEUE_MAX && in_flight.saturating_mul(2) <= window {
             return;
@@ -148,9 +204,10 @@ impl Window {
         if delay > base + QUEUE_MAX {
             self.resize(target.clamp(window / 2, window));
         } else if delay <= base + QUEUE_TARGET / 2 {
-            // No queue has built up, so double the window. On a path with a long round-trip time, resizing to `target`
-            // would grow the window only slightly.
-            self.resize(in_flight.saturating_mul(2));
+            // No queue has built up, so double the window. On a long link, the tracked appends have already done that.
+            if !self.is_on_long_link() {
+                self.resize(in_flight.saturating_mul(2));
+            }
         } else {
             self.resize(target.min(in_flight.saturating_mul(2)).max(window));
         }
@@ -164,16 +221,18 @@ impl Window {
         let is_window_small = self.limits.window_bytes <= 2 * MIN_BYTES;
         let limit = previous.filter(|_| is_window_small).or(self.base_delay);
         self.is_base_delay_confirmed = limit.is_some();
-        *self.base_delay.insert(limit.map_or(delay, |limit| limit.min(delay)))
+        *self.base_delay.insert(limit.map_or(delay, |limit| limit.min(delay)).max(self.transit))
     }
 
     pub(crate) fn discard_sample(&mut self) {
         self.sample = None;
+        self.tracked.clear();
     }
 
     /// Handles the loss of the appends in flight. Halves the window if the timed append is overdue, because the path
     /// may be slower than estimated.
     pub(crate) fn abandon(&mut self, now: Mono) {
+        self.tracked.clear();
         let Some(sample) = self.sample.take() else { return };
         self.abandoned = Some(sample.last);
         if now.since(sample.sent) > self.round_trip() + QUEUE_MAX {
@@ -218,7 +277,7 @@ mod tests {
             let in_flight = window.limits.window_bytes.min(load);
             let delay_ms = base_ms.max(in_flight / bytes_per_ms);
             window.sent(Mono(0), LogIndex(1), || in_flight);
-            window.received(Mono(delay_ms * 1_000), LogIndex(1));
+            window.received(Mono(delay_ms * 1_000), LogIndex(1), Duration::ZERO);
             delay_ms
         };
         (0..rounds).map(round).max().expect("at least one round")
@@ -243,8 +302,51 @@ mod tests {
         window.sent(Mono(0), LogIndex(2), || 60_000);
         window.abandon(Mono(700_000));
         window.sent(Mono(740_000), LogIndex(2), || 60_000);
-        window.received(Mono(750_000), LogIndex(2));
+        window.received(Mono(750_000), LogIndex(2), Duration::ZERO);
         assert!(window.limits.window_bytes < INITIAL_BYTES, "{window:?}");
+    }
+
+    #[test]
+    fn own_delay_does_not_shrink_the_window() {
+        let mut window = Window::new();
+        run(&mut window, (100_000, 1), u64::MAX, 4);
+        let before = window.limits;
+        for _ in 0..20 {
+            window.sent(Mono(0), LogIndex(1), || 3_000);
+            window.received(Mono(400_000), LogIndex(1), Duration::from_millis(350));
+        }
+        assert_eq!(window.limits, before);
+        for _ in 0..20 {
+            window.sent(Mono(0), LogIndex(1), || 3_000);
+            window.received(Mono(2_000_000), LogIndex(1), Duration::from_millis(350));
+        }
+        assert_eq!(window.limits.window_bytes, INITIAL_BYTES, "the estimate was too low");
+    }
+
+    /// A response to an earlier message can end a measurement too early, and every later one would look like a queue.
+    #[test]
+    fn one_short_measurement_does_not_close_the_window_of_a_long_link() {
+        let mut window = Window::new();
+        window.set_transit(Duration::from_millis(120));
+        run(&mut window, (100_000, 1), 100, 1);
+        for round in 1..=8 {
+            let (sent, bytes) = (Mono(round * 1_000_000), window.limits.window_bytes.max(65_536));
+            window.track(sent, LogIndex(round), bytes, bytes);
+            window.sent(sent, LogIndex(round), || bytes);
+            window.received(sent.after(Duration::from_millis(125)), LogIndex(round), Duration::ZERO);
+        }
+        assert!(window.limits.window_bytes >= 8 << 20, "{window:?}");
+    }
+
+    /// Packet loss lowers the transport's rate. One timed append at a time would need a round of the queue for each step.
+    #[test]
+    fn late_appends_on_a_long_link_shrink_the_window_within_one_round() {
+        let mut window = Window::new();
+        window.set_transit(Duration::from_millis(80));
+        window.resize(512 << 10);
+        (1..=8).for_each(|append| window.track(Mono(0), LogIndex(append), 64 << 10, append * (64 << 10)));
+        (1..=8).for_each(|append| window.received(Mono(append * 400_000), LogIndex(append), Duration::ZERO));
+        assert!(window.limits.window_bytes < 64 << 10, "{window:?}");
     }
 
     #[test]

@@ -243,6 +243,12 @@ pub enum Input {
     /// The local IP address of this machine, for an agent that listens on all addresses. The node uses this address
     /// until a peer reports the address from which this agent connects.
     LocalAddress(std::net::IpAddr),
+    /// The shortest round trip that the transport has measured on its connection to `node`.
+    #[doc(hidden)]
+    RoundTrip { node: u64, min: std::time::Duration },
+    /// The time that a round trip loses because this agent waits for the CPU. Zero ends the overload.
+    #[doc(hidden)]
+    Overload { delay: std::time::Duration },
     /// An address of this agent or of a connection may have changed.
     #[doc(hidden)]
     Address(super::address_io::AddressInput),

@@ -84,7 +84,7 @@ pub use lineage_io::{KnownStarts, LineageInput, LineageMessage, LineageOutput, Q
 pub use message::*;
 pub use options::{
     Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
-    NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, others_in,
+    NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, WINDOW_BYTES_MAX, others_in,
 };
 #[doc(hidden)]
 pub use references::Answer;
@@ -286,6 +286,11 @@ impl Node {
                 );
             }
             Input::LocalAddress(ip) => host.local_address = Some(ip),
+            Input::RoundTrip { node, min } => host.peers.set_round_trip(node, min),
+            Input::Overload { delay } => {
+                host.own_delay = delay;
+                self.replica.follow_overload(host);
+            }
             Input::Address(input) => {
                 if self.links.address_input(host, cx, now, input) {
                     self.broadcast.addresses_changed();
@@ -606,6 +611,8 @@ fn is_routine(cx: &context::Context, input: &Input) -> bool {
             | Input::ExchangeReply { .. }
             | Input::Space { .. }
             | Input::LocalAddress(_)
+            | Input::RoundTrip { .. }
+            | Input::Overload { .. }
             | Input::Address(AddressInput::Resolved(_))
     )
 }

@@ -484,7 +484,14 @@ impl World {
             self.log(format_args!("{} is connected with {}", letter(mine.machine), letter(other.machine)));
             self.notify_peer_key(mine, other);
             self.feed(mine.machine, Input::PeerUp(peer));
+            self.report_round_trip(mine.machine, other.node);
         }
+    }
+
+    /// Tells `machine` the shortest round trip that the network now has, as the transport measures it.
+    pub(super) fn report_round_trip(&mut self, machine: usize, node: u64) {
+        let min = std::time::Duration::from_micros(2 * self.network.delay_us_min);
+        self.feed(machine, Input::RoundTrip { node, min });
     }
 
     fn notify_peer_key(&mut self, mine: &LinkEnd, other: &LinkEnd) {

@@ -282,7 +282,7 @@ impl Knobs {
             turn_us: 0,
             append_entries_max: 1024,
             append_bytes_max: 256 << 10,
-            window_bytes: 1 << 20,
+            window_bytes: crate::node::WINDOW_BYTES_MAX,
             uncommitted_bytes_max: 64 << 20,
             disk_reserve_bytes: 64 << 10,
             name_hold_us: 30 * SECOND,

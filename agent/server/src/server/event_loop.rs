@@ -8,7 +8,9 @@ use super::data_dir::{gossip_state, lineage_files};
 use super::disk::fatal::fatal;
 use super::handlers::DispatchHandle;
 use super::network::{self, SharedGate};
+use super::overload::Overload;
 use super::replica::{self, Replica};
+use super::round_trips::RoundTrips;
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
 use super::rpc::diagnostics::path_probe::PathProber;
@@ -75,13 +77,16 @@ impl Clock {
     }
 
     pub(super) fn now(self) -> Now {
-        let mono = Mono(u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX));
-        Now { mono, wall: Wall(super::wall_clock::now_us()) }
+        Now { mono: self.mono(), wall: Wall(super::wall_clock::now_us()) }
+    }
+
+    fn mono(self) -> Mono {
+        Mono(u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
     fn instant(self, mono: Mono) -> tokio::time::Instant {
         // Cap the deadline at one day from now. The node is polled again at that point.
-        let micros = mono.0.min(self.now().mono.0.saturating_add(86_400_000_000));
+        let micros = mono.0.min(self.mono().0.saturating_add(86_400_000_000));
         (self.origin + Duration::from_micros(micros)).into()
     }
 }
@@ -146,6 +151,8 @@ pub(super) struct EventLoop {
     pub(super) directory: watch::Sender<Option<Arc<Directory>>>,
     pub(super) completeness: watch::Sender<Completeness>,
     pub(super) paths: PathProber,
+    pub(super) round_trips: RoundTrips,
+    pub(super) overload: Overload,
     pub(super) streams: JoinSet<()>,
     /// Connection failures and certificate details, recorded for diagnostics.
     pub(super) diagnostics: DiagnosticsRecorder,
@@ -172,11 +179,16 @@ impl EventLoop {
         let mut stopping = false;
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut fires_at = Instant::now();
+        // The end of the previous pass, and since when inputs have been waiting if it has left any.
+        let (mut passed_at, mut backlog_since) = (self.clock.mono(), None);
         let exit = loop {
             let deadline = self.node.poll_timeout().unwrap_or(Mono(u64::MAX));
             // Replicas wait to run. The timer would fire at once, and the connections on this thread would starve.
-            if deadline == Mono(0) {
+            // Under overload, the other tasks go first too, so that one pass handles all their inputs together.
+            let mut yielded = Duration::ZERO;
+            if deadline == Mono(0) || self.overload.is_active() {
                 yield_to_all_tasks().await;
+                yielded = self.clock.mono().since(passed_at);
             }
             if let Some(at) = self.arm_timer(timer.as_mut(), deadline) {
                 fires_at = at;
@@ -196,6 +208,7 @@ impl EventLoop {
                 Some(batch) = sources.requests.recv() => self.handle_requests(batch),
                 () = timer.as_mut() => {
                     if !self.is_due() {
+                        passed_at = self.clock.mono();
                         continue;
                     }
                     // After a stall, read the pending packets first. Otherwise unread heartbeats or acknowledgements
@@ -206,10 +219,19 @@ impl EventLoop {
                     self.input(Input::Timeout);
                 }
             }
-            if let Some(broken) = self.drain_inputs(&mut sources) {
-                break broken;
-            }
+            let woke_at = self.clock.mono();
+            let has_backlog = match self.drain_inputs(&mut sources, woke_at) {
+                Ok(has_backlog) => has_backlog,
+                Err(broken) => break broken,
+            };
             self.drain_outputs();
+            let ready_at = Mono(woke_at.0.saturating_sub(yielded.as_micros() as u64)).min(deadline.max(passed_at));
+            let waiting_since = backlog_since.unwrap_or(ready_at);
+            (passed_at, backlog_since) = (self.clock.mono(), has_backlog.then_some(waiting_since));
+            if let Some(delay) = self.overload.record(passed_at, waiting_since) {
+                log::debug!("waiting for the CPU adds {delay:?} to a round trip");
+                self.input(Input::Overload { delay });
+            }
             while self.streams.try_join_next().is_some() {}
             if let Some(exit) = self.exit.take() {
                 break exit;
@@ -236,12 +258,12 @@ impl EventLoop {
 
     /// Returns whether the node's deadline has passed. The timer may fire before that.
     fn is_due(&self) -> bool {
-        self.node.poll_timeout().is_some_and(|at| at <= self.clock.now().mono)
+        self.node.poll_timeout().is_some_and(|at| at <= self.clock.mono())
     }
 
-    /// Handles the inputs that are already queued, so that one pass over the outputs serves them all.
-    fn drain_inputs(&mut self, sources: &mut Sources) -> Option<LoopExit> {
-        let started_at = Instant::now();
+    /// Handles the inputs that are already queued, so that one pass over the outputs serves them all. Returns whether
+    /// some may be left.
+    fn drain_inputs(&mut self, sources: &mut Sources, started_at: Mono) -> Result<bool, LoopExit> {
         for _ in 0..INPUT_PASSES_MAX {
             // Poll each source once per pass, so that no source can starve another.
             let mut idle = true;
@@ -252,7 +274,7 @@ impl EventLoop {
             if let Some(event) = sources.events.try_recv() {
                 idle = false;
                 if let Some(exit) = self.handle_transport_event(event) {
-                    return Some(exit);
+                    return Err(exit);
                 }
             }
             if let Ok(batch) = sources.requests.try_recv() {
@@ -263,11 +285,11 @@ impl EventLoop {
                 idle = false;
                 self.input(input);
             }
-            if idle || started_at.elapsed() >= INPUT_BATCH_TIME_MAX {
-                break;
+            if idle || self.clock.mono().since(started_at) >= INPUT_BATCH_TIME_MAX {
+                return Ok(!idle);
             }
         }
-        None
+        Ok(true)
     }
 
     fn input(&mut self, input: Input) {
@@ -328,6 +350,7 @@ impl EventLoop {
             Heard::PeerRenewed { node } => self.update_peer_key(node),
             Heard::PeerDown { node, reason } => {
                 log::debug!("connection to node {node:016x} ended: {reason}");
+                self.round_trips.forget(node);
                 self.input(Input::PeerDown { node });
             }
             Heard::FramesLost { node, bulk } => {
@@ -339,6 +362,9 @@ impl EventLoop {
                 self.input(Input::FramesLost { node });
             }
             Heard::PeerFrame { node, bytes } | Heard::BulkFrame { node, bytes } => {
+                if let Some(input) = self.round_trips.on_frame(&self.endpoint, node) {
+                    self.input(input);
+                }
                 self.input(network::frame(node, bytes));
             }
             Heard::Datagram { node, bytes } if self.paths.handle_probe(node, &bytes) => {}

@@ -23,10 +23,12 @@ mod network;
 #[doc(hidden)]
 pub mod offline;
 mod open_files;
+mod overload;
 mod port_kind;
 mod reload_refusals;
 mod reload_requests;
 mod replica;
+mod round_trips;
 #[doc(hidden)]
 pub mod rpc;
 mod shards;

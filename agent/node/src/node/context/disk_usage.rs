@@ -86,6 +86,13 @@ impl DiskUsage {
         self.is_low
     }
 
+    /// Returns the space that this disk keeps free at least, if `configured` is the option. Without a reserve, the
+    /// result is unlimited.
+    pub(crate) fn least_reserve(&self, configured: u64) -> u64 {
+        let cap = self.space.map_or(u64::MAX, |space| space.total / RESERVE_SHARE);
+        if configured == 0 { u64::MAX } else { configured.min(cap) }
+    }
+
     /// Allows a nearly full disk to use its reserved space for the entries up to `until`, which total `bytes`, if they
     /// fit. Returns whether that was allowed.
     pub(crate) fn try_use_reserve(&mut self, until: LogIndex, bytes: u64) -> bool {

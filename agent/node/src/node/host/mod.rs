@@ -49,6 +49,8 @@ pub(crate) struct Host {
     pub(crate) is_provisional: bool,
     /// This machine's own IP address. It is used until a peer reports the address from which this agent connects.
     pub(crate) local_address: Option<IpAddr>,
+    /// The time that a round trip loses because this agent waits for the CPU. Zero unless it is overloaded.
+    pub(crate) own_delay: Duration,
     /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
     pub(crate) lifecycle: Lifecycle,
     /// Whether the lists of members and services can be relied on, as decided by `completeness`.
@@ -93,6 +95,7 @@ impl Host {
             has_seen_log: boot.has_seen_log(),
             is_provisional: false,
             local_address: None,
+            own_delay: Duration::ZERO,
             lifecycle: Lifecycle::default(),
             completeness: Completeness::Incomplete,
             known_level: 0,

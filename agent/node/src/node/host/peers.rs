@@ -17,6 +17,8 @@ pub(crate) struct Peers {
     up_since: BTreeMap<u64, Mono>,
     /// The keys of the certificates that the connected agents have proved.
     keys: BTreeMap<u64, CredentialId>,
+    /// The shortest round trips to the connected agents.
+    round_trips: BTreeMap<u64, Duration>,
     last_up: BTreeMap<u64, Mono>,
     /// The connected agents that have voted to bootstrap a different log.
     bootstrapping: BTreeSet<u64>,
@@ -35,6 +37,17 @@ impl Peers {
 
     pub(crate) fn set_key(&mut self, node: u64, key: CredentialId) {
         self.keys.insert(node, key);
+    }
+
+    /// Returns the time that a round trip to `node` takes without queueing, or zero if that is unknown.
+    pub(crate) fn round_trip(&self, node: u64) -> Duration {
+        self.round_trips.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn set_round_trip(&mut self, node: u64, round_trip: Duration) {
+        if self.is_up(node) {
+            self.round_trips.insert(node, round_trip);
+        }
     }
 
     pub(crate) fn is_up(&self, node: u64) -> bool {
@@ -83,6 +96,7 @@ impl Peers {
         self.bootstrapping.remove(&node);
         self.configured.remove(&node);
         self.keys.remove(&node);
+        self.round_trips.remove(&node);
         self.up_since.remove(&node);
         let was_up = self.up.remove(&node).is_some();
         if was_up {

@@ -4,6 +4,7 @@
 mod advertised_name;
 mod dial_queue;
 mod gossip;
+mod join_wave;
 mod leader_search;
 mod own_address;
 mod pins;

@@ -4,6 +4,7 @@
 //! more member of the Raft group, and the agents with which it shares a log.
 
 use super::dial_queue::DialQueue;
+use super::join_wave::{CONNECTIONS_MIN, JoinWave};
 use super::pool::ConnectionPool;
 use crate::node::context::Context;
 use crate::node::host::Host;
@@ -20,6 +21,7 @@ pub(super) struct Pins {
     /// The gossip neighbours at the last update.
     neighbours: Vec<u64>,
     queue: DialQueue,
+    wave: JoinWave,
     /// If this agent [`needs_all`], the unconnected live members, and the version of gossip that they are from.
     unconnected: (Vec<u64>, u64),
 }
@@ -78,6 +80,10 @@ impl Pins {
                 let is_established = member.proven && (member.connected || self.contains(member.node));
                 if is_established { peers.push(member.node) } else { waiting.push(member.node) }
             }
+            if self.wave.update(now.mono, host.members.alive_count()) && !needs_all(host, cx) {
+                self.keep_essential(host, &mut waiting);
+                is_paced = false;
+            }
         } else if needs_all(host, cx) {
             // After a failover, most members are about to dial the leader. Released ones do not look for it.
             is_paced = cx.leading.since.is_some_and(|(_, at)| now.mono.since(at) < host.dial_spread() * 2);
@@ -90,6 +96,14 @@ impl Pins {
         // Each agent has its own order, so that they do not all dial the same member.
         peers.extend(self.queue.select(now.mono, &waiting, is_paced, |node| host.random(node)));
         peers
+    }
+
+    /// Reduces the `waiting` members to those that are being dialled, or that gossip needs.
+    fn keep_essential(&self, host: &Host, waiting: &mut Vec<u64>) {
+        let dialled = waiting.iter().filter(|node| self.contains(**node)).count();
+        waiting.sort_by_cached_key(|node| (!self.contains(*node), host.random(*node)));
+        waiting.truncate(dialled.max(CONNECTIONS_MIN.saturating_sub(host.peers.up().count())));
+        waiting.sort_unstable();
     }
 }
 

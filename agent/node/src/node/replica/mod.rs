@@ -57,6 +57,8 @@ use tolerance::Tolerance;
 
 /// The limit on a shard's uncommitted entries, in bytes. The shards of an agent also share a budget.
 const SHARD_UNCOMMITTED_BYTES_MAX: u64 = 8 << 20;
+/// A shard's batches wait at this many uncommitted bytes. Raft refuses a proposal that would exceed the limit above.
+const SHARD_PIPELINE_BYTES_MAX: u64 = 6 << 20;
 
 /// This agent's replica of one log.
 #[derive(Debug)]
@@ -164,6 +166,11 @@ impl Replica {
         NodeId::new(node).is_some_and(|peer| self.cx.raft.share_send_window(peer, bytes))
     }
 
+    /// Passes the delay of an overloaded agent on to the Raft core.
+    pub(super) fn follow_overload(&mut self, host: &Host) {
+        self.cx.raft.set_own_delay(host.own_delay);
+    }
+
     /// Returns whether no append and no request for keys is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.appends.is_empty() && self.keys.is_empty()
@@ -186,7 +193,7 @@ impl Replica {
         if self.log.apply.has_more() {
             return Some(Mono(0));
         }
-        [self.cx.raft.poll_timeout(), self.cx.timers.next()].into_iter().flatten().min()
+        [self.cx.raft.poll_timeout(), self.cx.timers.next(), self.appends.poll_timeout()].into_iter().flatten().min()
     }
 
     /// Fires the timer of the Raft core if it is due.
@@ -281,7 +288,7 @@ impl Replica {
         }
         while self.keys.writes.has_work() {
             let cx = &mut self.cx;
-            let (base, is_window_full) = (self.appends.next_offset(cx), appends::is_window_full(host, cx));
+            let (base, is_window_full) = (self.appends.next_offset(cx), self.appends.is_window_full(host, cx));
             let Some(proposal) = self.keys.writes.next_proposal(host, cx, now, base, is_window_full) else { break };
             let KeysProposal { payload, records, receipt } = proposal;
             let ticket = cx.token();

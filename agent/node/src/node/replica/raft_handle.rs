@@ -1,6 +1,6 @@
 //! A wrapper that lets only the `replica` module pass inputs to the Raft core and take its outputs.
 
-use quorate_raft::{Contact, Input, Mono, NodeId, Now, Output, Position, Raft};
+use quorate_raft::{Contact, Input, LogIndex, Mono, NodeId, Now, Output, Position, Raft};
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -41,6 +41,18 @@ impl RaftHandle {
 
     pub(super) fn send_heartbeats(&mut self) {
         self.0.send_heartbeats();
+    }
+
+    pub(super) fn set_round_trips(&mut self, round_trip: impl Fn(NodeId) -> Duration) {
+        self.0.set_round_trips(round_trip);
+    }
+
+    pub(super) fn set_own_delay(&mut self, delay: Duration) {
+        self.0.set_own_delay(delay);
+    }
+
+    pub(super) fn set_first_cached(&mut self, index: LogIndex) {
+        self.0.set_first_cached(index);
     }
 
     pub(super) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {

@@ -88,6 +88,11 @@ impl Replica {
         self.cx.raft.set_probe_interval_min(interval);
     }
 
+    /// Makes the leader propose an entry that is not full only when the previous one is committed, or ends that.
+    pub(crate) fn prefer_large_entries(&mut self, is_preferred: bool) {
+        self.appends.prefer_large_entries(is_preferred);
+    }
+
     /// On the leader, sends a heartbeat to the followers that rest.
     pub(crate) fn send_heartbeats(&mut self) {
         self.cx.raft.send_heartbeats();
@@ -100,7 +105,7 @@ impl Replica {
     }
 
     pub(crate) fn limit_entry_bytes(&mut self, limits: EntryBytes) {
-        self.cx.uncommitted_bytes_max = limits.uncommitted;
+        self.cx.uncommitted_bytes_max = limits.uncommitted.min(super::SHARD_PIPELINE_BYTES_MAX);
         self.log.replication.tail.set_bytes_max(limits.cached as usize);
     }
 

@@ -60,6 +60,8 @@ impl Replica {
             | Input::QueryAnswered { .. }
             | Input::QueryAnsweredInPart { .. }
             | Input::LocalAddress(_)
+            | Input::RoundTrip { .. }
+            | Input::Overload { .. }
             | Input::Address(_)
             | Input::Offered(_)
             | Input::Registered { .. }

@@ -7,6 +7,7 @@
 //! | `folders` | creating, opening and deleting the folders of replicas |
 //! | `replicas` | running the open replicas, each an `open_shard` with its leader's `duties` |
 //! | `schedule`, `budget` | which replica runs next, and the memory that it may use |
+//! | `crowd` | slowing the periodic work of many busy replicas |
 //! | `pulses`, `rest`, `holders` | the contact between agents while replicas rest, and the changes that wake them |
 //! | `moves` | the membership changes with which a leader follows the catalog |
 //! | `offers` | offering recovered logs to the catalog |
@@ -14,6 +15,7 @@
 //! | `reporting` | reports on the replicas, for other agents |
 
 mod budget;
+mod crowd;
 mod distribution;
 mod duties;
 mod folders;
@@ -214,7 +216,7 @@ impl Shards {
         }
         match message {
             ShardsMessage::Probe(id) => return distribution::send(main, node, Class::Peer, ShardsMessage::Probed(id)),
-            ShardsMessage::Probed(id) => return self.replicas.probed(now.mono, node, id),
+            ShardsMessage::Probed(id) => return self.replicas.probed(host, now.mono, node, id),
             ShardsMessage::Pulse(pulse) => return self.replicas.handle_pulse(host, now, node, pulse),
             ShardsMessage::GetReport => self.reporting.on_request(node),
             ShardsMessage::Changes(changes) => {

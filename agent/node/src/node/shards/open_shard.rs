@@ -1,5 +1,6 @@
 //! Runs the replica of one shard, as `Node` runs that of the main log.
 
+use super::crowd::Crowd;
 use super::duties::Duties;
 use super::moves;
 use super::pulses::Pulses;
@@ -80,7 +81,7 @@ pub(super) struct Turn {
     pub(super) may_campaign: bool,
     pub(super) may_transfer: bool,
     pub(super) may_compact: bool,
-    pub(super) busy_replicas: u32,
+    pub(super) crowd: Crowd,
 }
 
 /// The result of running a replica.
@@ -247,6 +248,7 @@ impl OpenShard {
     }
 
     pub(super) fn catch_up(&mut self, host: &Host, pulses: &Pulses, now: Now) {
+        self.replica.follow_overload(host);
         self.rest.catch_up(host, pulses, &mut self.replica, now);
     }
 
@@ -260,7 +262,8 @@ impl OpenShard {
     /// Drives the Raft core, applies committed entries, and runs the tick if it is due.
     pub(super) fn run(&mut self, host: &Host, pulses: &mut Pulses, now: Now, turn: Turn) -> Ran {
         self.catch_up(host, pulses, now);
-        self.rest.set_busy_replicas(turn.busy_replicas);
+        self.rest.set_crowd(turn.crowd);
+        self.replica.prefer_large_entries(turn.crowd.is_overloaded());
         let cx = &mut self.replica.cx;
         cx.leading.transfer_turn = if turn.may_transfer { SharedTurn::Granted } else { SharedTurn::Withheld };
         cx.leading.compaction_turn = if turn.may_compact { SharedTurn::Granted } else { SharedTurn::Withheld };
@@ -427,7 +430,8 @@ impl OpenShard {
         }
         // Rounding these would answer a client after it has stopped waiting, and make the voters campaign together.
         let election = self.election_deadline(host).filter(|_| !awaits_election);
-        let exact = election.into_iter().chain(cx.timers.next_deadline()).min().unwrap_or(NEVER);
+        let exact = [election, cx.timers.next_deadline(), self.replica.appends().poll_timeout()];
+        let exact = exact.into_iter().flatten().min().unwrap_or(NEVER);
         let urgent = exact.min(rounded(cx.raft.poll_timeout().filter(|_| cx.raft.is_leader())));
         match rounded(cx.timers.next()) {
             tick if self.rest.is_in_use(now) => Deadlines { urgent: urgent.min(tick), routine: NEVER },

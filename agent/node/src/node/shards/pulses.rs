@@ -182,8 +182,9 @@ impl Pulses {
             return Vec::new();
         }
         let (raft, mut silent) = (&host.options.raft, Vec::new());
+        let silence_max = raft.election_timeout_max * SILENCE_TIMEOUTS + main.raft.overload_allowance();
         for (&peer, link) in &mut self.links {
-            let is_missing = now.mono.since(link.last.0) >= raft.election_timeout_max * SILENCE_TIMEOUTS;
+            let is_missing = now.mono.since(link.last.0) >= silence_max;
             if is_missing && !link.theirs.is_empty() && !link.is_silent && !mutant!(SilenceIgnored) {
                 link.is_silent = true;
                 silent.push(peer);

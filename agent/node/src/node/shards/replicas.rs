@@ -3,6 +3,7 @@
 //! Heartbeats and ticks are due in shared rounds, so that many shards cause few wake-ups and share packets.
 
 use super::budget::Budgets;
+use super::crowd::Crowd;
 use super::distribution::send;
 use super::open_shard::{Closing, OpenShard, Turn};
 use super::pulses::Pulses;
@@ -32,9 +33,6 @@ const ELECTIONS_MAX: usize = 16;
 const TRANSFERS_MAX: usize = 16;
 /// The number of replicas that run before the node handles further inputs.
 const RUNS_MAX: usize = 32;
-/// Each leader that sends heartbeats lengthens the interval of all by this much, so that a slow or full peer gets at most
-/// 500 a second.
-const PROBE_INTERVAL_PER_LEADER: Duration = Duration::from_millis(2);
 
 /// The open replicas, and what they share.
 #[derive(Debug, Default)]
@@ -223,6 +221,8 @@ impl Replicas {
             self.wake(host, now, |shard| shard.depends_on(node));
         }
         self.schedule.fire_timers(now.mono);
+        let is_overloaded = self.crowd(host).is_overloaded();
+        self.windows.values_mut().for_each(|window| window.is_overloaded = is_overloaded);
         let mut resets = Vec::new();
         self.run_queue(host, main, now, (Queue::Ready, RUNS_MAX), &mut resets);
         if now.mono >= self.next_round && self.schedule.has_waiting() {
@@ -233,7 +233,7 @@ impl Replicas {
             self.run_queue(host, main, now, (Queue::Transfer, TRANSFERS_MAX), &mut resets);
             self.run_queue(host, main, now, (Queue::Compaction, 1), &mut resets);
         }
-        self.divide_windows(main, now.mono);
+        self.divide_windows(host, main, now.mono);
         resets
     }
 
@@ -250,12 +250,8 @@ impl Replicas {
         for _ in 0..count.min(self.schedule.len(queue)) {
             let may_campaign = matches!(queue, Queue::Election | Queue::UrgentElection);
             let may_compact = queue == Queue::Compaction && self.compactions == 0;
-            let turn = Turn {
-                may_campaign,
-                may_compact,
-                may_transfer: self.transfers < TRANSFERS_MAX,
-                busy_replicas: self.busy,
-            };
+            let crowd = self.crowd(host);
+            let turn = Turn { may_campaign, may_compact, may_transfer: self.transfers < TRANSFERS_MAX, crowd };
             let is_blocked = may_campaign && self.elections >= ELECTIONS_MAX
                 || queue == Queue::Transfer && !turn.may_transfer
                 || queue == Queue::Compaction && !may_compact;
@@ -264,7 +260,7 @@ impl Replicas {
             let is_reset = resets.iter().any(|(key, _)| key.seed == seed);
             let Some(Open { shard, usage }) = self.open.get_mut(&seed).filter(|_| !is_reset) else { continue };
             shard.replica.limit_entry_bytes(self.budgets.limits());
-            shard.replica.set_probe_interval_min(PROBE_INTERVAL_PER_LEADER * self.awake_leaders);
+            shard.replica.set_probe_interval_min(crowd.probe_interval());
             if shard.replica.cx.raft.is_leader() && !mutant!(WindowNotShared) {
                 for (node, window) in &self.windows {
                     shard.replica.share_send_window(*node, window.current_share());
@@ -295,6 +291,14 @@ impl Replicas {
         }
     }
 
+    fn crowd(&self, host: &Host) -> Crowd {
+        Crowd {
+            busy_replicas: self.busy,
+            awake_leaders: self.awake_leaders,
+            is_short_of_cpu: !host.own_delay.is_zero(),
+        }
+    }
+
     fn replace_usage(&mut self, old: Usage, new: Usage) {
         self.budgets.replace(old.bytes, new.bytes);
         self.elections = self.elections - usize::from(old.is_being_elected) + usize::from(new.is_being_elected);
@@ -305,10 +309,10 @@ impl Replicas {
     }
 
     /// Sends the probes that are due, and gives the busy leaders their shares of the windows that have changed.
-    fn divide_windows(&mut self, main: &mut Context, now: Mono) {
+    fn divide_windows(&mut self, host: &Host, main: &mut Context, now: Mono) {
         self.has_window_changed = false;
         for (&node, window) in &mut self.windows {
-            if let Some(id) = window.next_probe(now) {
+            if let Some(id) = window.next_probe(now, host.own_delay) {
                 send(main, node, Class::Peer, ShardsMessage::Probe(id));
             }
             let Some(share) = window.changed_share().filter(|_| !mutant!(WindowNotShared)) else { continue };
@@ -320,9 +324,9 @@ impl Replicas {
         }
     }
 
-    pub(super) fn probed(&mut self, now: Mono, node: u64, id: u64) {
+    pub(super) fn probed(&mut self, host: &Host, now: Mono, node: u64, id: u64) {
         if let Some(window) = self.windows.get_mut(&node) {
-            window.probed(now, id);
+            window.probed(now, id, host.own_delay);
             self.has_window_changed = true;
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! A pulse touches no replica. Each replica instead catches up with the pulses before it handles an input or runs.
 
+use super::crowd::Crowd;
 use super::pulses::{Link, Pulses};
 use crate::node::host::Host;
 use crate::node::replica::Replica;
@@ -23,11 +24,6 @@ const _: () = assert!(LEADER_SILENCE_MAX.as_secs() > 2 * REST_INTERVAL.as_secs()
 /// The time by which a leader's contact with a quorum may exceed that between its first and its last pulse.
 const PULSE_ALLOWANCE: Duration = Duration::from_millis(250);
 
-/// An agent with more busy replicas than this is *crowded*. Their timers would take the time that their work needs, and
-/// every delay would cause elections that add to it. They therefore rely on pulses, and tick less often.
-const CROWDED_ABOVE: u32 = 128;
-const CROWDED_INTERVAL_PER_REPLICA: Duration = Duration::from_millis(1);
-
 /// How often a replica ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Pace {
@@ -45,8 +41,7 @@ pub(super) enum Pace {
 pub(super) struct Rest {
     seed: u64,
     pace: Pace,
-    /// The number of busy replicas on this agent.
-    busy_replicas: u32,
+    crowd: Crowd,
     /// The time of the next periodic tick, if that was postponed.
     postponed_tick: Option<Mono>,
     activity: Activity,
@@ -95,12 +90,12 @@ impl Rest {
         (self.pace != Pace::Busy || self.is_crowded()) && !self.covering.is_empty()
     }
 
-    pub(super) fn set_busy_replicas(&mut self, count: u32) {
-        self.busy_replicas = count;
+    pub(super) fn set_crowd(&mut self, crowd: Crowd) {
+        self.crowd = crowd;
     }
 
     pub(super) fn is_crowded(&self) -> bool {
-        self.busy_replicas > CROWDED_ABOVE
+        self.crowd.is_crowded()
     }
 
     pub(super) fn pace(&self) -> Pace {
@@ -252,7 +247,7 @@ impl Rest {
             let earliest = replica.cx.timers.last_tick().after(interval / 2).0.div_ceil(second);
             Mono((earliest + (self.seed % seconds + seconds - earliest % seconds) % seconds) * second)
         });
-        let crowded_interval = (CROWDED_INTERVAL_PER_REPLICA * self.busy_replicas).min(WATCH_INTERVAL);
+        let crowded_interval = self.crowd.tick_interval().min(WATCH_INTERVAL);
         let at = at.or_else(|| self.is_crowded().then(|| replica.cx.timers.last_tick().after(crowded_interval)));
         replica.cx.timers.set_periodic_tick(std::mem::replace(&mut self.postponed_tick, at), at);
     }

@@ -3,6 +3,9 @@
 //! Their appends and heartbeats wait in the same queues. With a window for each log, the total would grow with the number
 //! of logs, and delay heartbeats beyond the election timeout. So the agent times a probe behind the appends, sizes one
 //! window by the result, and divides it equally among the shards that have sent entries recently.
+//!
+//! The time that an overloaded agent waits for the CPU (`own_delay`) does not count. A smaller window would mean smaller
+//! entries, and so more work for the same records.
 
 use quorate_raft::Mono;
 use std::collections::BTreeMap;
@@ -25,6 +28,9 @@ const MIN_BYTES: u64 = 4 << 10;
 const MAX_BYTES: u64 = 1 << 30;
 /// The smallest share, in bytes. A shard may always have one entry in flight, whatever its size.
 const SHARE_MIN_BYTES: u64 = 1 << 10;
+/// The smallest share on an agent that has too many busy shards for its CPU time. Its probes are late because of the
+/// number of entries, which smaller shares would raise further.
+const OVERLOADED_SHARE_MIN_BYTES: u64 = 16 << 10;
 
 /// The shared window for one peer.
 #[derive(Debug)]
@@ -40,6 +46,8 @@ pub(super) struct SharedWindow {
     senders: BTreeMap<u64, Sender>,
     /// The share that was last returned by `changed_share`.
     share: u64,
+    /// Whether this agent has too many busy shards for its CPU time.
+    pub(super) is_overloaded: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +75,7 @@ impl Default for SharedWindow {
             probed_at: None,
             senders: BTreeMap::new(),
             share: 0,
+            is_overloaded: false,
         }
     }
 }
@@ -79,10 +88,10 @@ impl SharedWindow {
     }
 
     /// Returns the id of a probe to send now. Probes follow entries, and one measures the path before the first entry.
-    pub(super) fn next_probe(&mut self, now: Mono) -> Option<u64> {
+    pub(super) fn next_probe(&mut self, now: Mono, own_delay: Duration) -> Option<u64> {
         if let Some(probe) = &mut self.probe {
             let waited = now.since(probe.sent_at);
-            if self.base_delay.is_some_and(|base| waited > base + QUEUE_MAX)
+            if self.base_delay.is_some_and(|base| waited > base + own_delay + QUEUE_MAX)
                 && !std::mem::replace(&mut probe.is_late, true)
             {
                 self.bytes = (self.bytes / 2).max(MIN_BYTES);
@@ -100,9 +109,11 @@ impl SharedWindow {
     }
 
     /// Adjusts the window to the round-trip time of the probe `id`.
-    pub(super) fn probed(&mut self, now: Mono, id: u64) {
+    pub(super) fn probed(&mut self, now: Mono, id: u64, own_delay: Duration) {
         let Some(probe) = self.probe.take_if(|probe| probe.id == id) else { return };
-        let delay = now.since(probe.sent_at);
+        let measured = now.since(probe.sent_at);
+        // The agent's own delay is an estimate, so it must not lower the base delay.
+        let delay = measured.saturating_sub(own_delay).max(self.base_delay.map_or(measured, |base| base.min(measured)));
         // If even the smallest window sees a long delay twice, the path itself has become slower.
         let previous = std::mem::replace(&mut self.last_delay, delay);
         let limit = self.base_delay.map(|base| if self.bytes == MIN_BYTES { base.max(previous) } else { base });
@@ -112,8 +123,10 @@ impl SharedWindow {
         if delay > base + QUEUE_MAX && !probe.is_late {
             self.bytes = (self.bytes / 2).max(MIN_BYTES);
         } else if delay <= base + QUEUE_TARGET && is_used {
-            // Grow in small steps. A rate limiter lets a burst pass, so that a slow link looks fast at first.
-            self.bytes = (self.bytes + self.bytes / 4).min(MAX_BYTES);
+            // Grow in small steps. A rate limiter lets a burst pass, so that a slow link looks fast at first. Probes that
+            // take long are rare, and need larger steps.
+            let step = if measured >= QUEUE_TARGET + PROBE_INTERVAL { self.bytes / 2 } else { self.bytes / 4 };
+            self.bytes = (self.bytes + step).min(MAX_BYTES);
         }
         self.senders.retain(|_, sender| now.since(sender.last_sent) < BUSY_FOR);
         self.senders.values_mut().for_each(|sender| sender.bytes = 0);
@@ -132,7 +145,8 @@ impl SharedWindow {
 
     /// Returns the number of bytes that each shard may have in flight.
     pub(super) fn current_share(&self) -> u64 {
-        (self.bytes / self.senders.len().max(1) as u64).max(SHARE_MIN_BYTES)
+        let share_min = if self.is_overloaded { OVERLOADED_SHARE_MIN_BYTES } else { SHARE_MIN_BYTES };
+        (self.bytes / self.senders.len().max(1) as u64).max(share_min)
     }
 }
 
@@ -152,8 +166,8 @@ mod tests {
             let share = window.current_share();
             (0..shards).for_each(|seed| window.sent(*now, seed, share));
             let delay_ms = base_ms + shards * window.current_share() / bytes_per_ms;
-            let id = window.next_probe(*now).expect("a probe follows entries");
-            window.probed(now.after(Duration::from_millis(delay_ms)), id);
+            let id = window.next_probe(*now, Duration::ZERO).expect("a probe follows entries");
+            window.probed(now.after(Duration::from_millis(delay_ms)), id, Duration::ZERO);
             *now = now.after(Duration::from_millis(delay_ms).max(PROBE_INTERVAL));
             delay_ms
         };
@@ -182,11 +196,31 @@ mod tests {
     }
 
     #[test]
+    fn own_delay_does_not_count_as_a_queue() {
+        let share_after_slow_probes = |own_delay| {
+            let (mut window, mut now) = (SharedWindow::default(), Mono(0));
+            run(&mut window, &mut now, (100_000, 1), 0, 1);
+            for _ in 0..3 {
+                (0..4).for_each(|seed| window.sent(now, seed, 1 << 20));
+                let id = window.next_probe(now, own_delay).unwrap();
+                now = now.after(Duration::from_millis(300));
+                window.probed(now, id, own_delay);
+            }
+            window.current_share()
+        };
+        assert!(share_after_slow_probes(Duration::ZERO) < INITIAL_BYTES / 4);
+        assert!(share_after_slow_probes(Duration::from_millis(280)) > INITIAL_BYTES / 2);
+    }
+
+    #[test]
     fn idle_window_sends_one_probe_and_does_not_grow() {
         let mut window = SharedWindow::default();
-        let id = window.next_probe(Mono(0)).unwrap();
-        window.probed(Mono(1_000), id);
-        assert_eq!((window.next_probe(Mono(10_000_000)), window.changed_share()), (None, Some(INITIAL_BYTES)));
+        let id = window.next_probe(Mono(0), Duration::ZERO).unwrap();
+        window.probed(Mono(1_000), id, Duration::ZERO);
+        assert_eq!(
+            (window.next_probe(Mono(10_000_000), Duration::ZERO), window.changed_share()),
+            (None, Some(INITIAL_BYTES))
+        );
     }
 
     #[test]
@@ -194,11 +228,11 @@ mod tests {
         let (mut window, mut now) = (SharedWindow::default(), Mono(0));
         run(&mut window, &mut now, (1_250, 1), 0, 1);
         window.sent(now, 1, 100);
-        let id = window.next_probe(now).unwrap();
+        let id = window.next_probe(now, Duration::ZERO).unwrap();
         for ms in [150, 300] {
-            assert_eq!(window.next_probe(now.after(Duration::from_millis(ms))), None);
+            assert_eq!(window.next_probe(now.after(Duration::from_millis(ms)), Duration::ZERO), None);
         }
-        window.probed(now.after(Duration::from_millis(400)), id);
+        window.probed(now.after(Duration::from_millis(400)), id, Duration::ZERO);
         assert_eq!(window.bytes, INITIAL_BYTES / 2);
     }
 }

@@ -320,7 +320,8 @@ fn follower_with_slow_disk_does_not_slow_commits() {
     let mut w = World::formed(3);
     let (leader, slow) =
         w.assert_commits_not_slowed(|agent| Action::SlowDisk { agent, sync_us: 5 * SECOND, for_us: 30 * SECOND });
-    let window = u64::from(w.plan.knobs.window_bytes) + u64::from(w.plan.knobs.append_bytes_max);
+    let window = quorate_raft::PipelineLimits::for_round_trip(std::time::Duration::ZERO).bytes
+        + u64::from(w.plan.knobs.append_bytes_max);
     let process = w.machines[slow].process.as_ref().expect("it is up");
     let held = w.machines[slow].main.durable.log.len();
     let buffered: u64 = process.main.entries.iter().skip(held).map(|entry| entry.bytes().len() as u64).sum();

@@ -37,11 +37,13 @@ mod light_agents;
 mod light_fleet;
 mod locks;
 mod log_reset;
+mod long_links;
 mod majority_progress;
 mod message_storms;
 mod missing_members;
 mod namesakes;
 mod operator_commands;
+mod overload;
 mod pins;
 mod process_pauses;
 mod producers;
@@ -138,6 +140,26 @@ impl World {
         self.next_value += 1;
         self.send_sized_request(None, agent, OperationKind::Append { first, count: 1 }, timeout_us, bytes)
             .expect("the agent is up")
+    }
+
+    /// Gives every path a constant one-way delay, and tells the agents.
+    fn set_delay(&mut self, delay_us: u64) {
+        (self.network.delay_us_min, self.network.delay_us_max) = (delay_us, delay_us);
+        for machine in 0..self.machines.len() {
+            (0..self.machines.len()).for_each(|peer| self.report_round_trip(machine, self.machines[peer].node.get()));
+        }
+    }
+
+    /// Tells every agent that it loses `delay_us` in each round trip by waiting for the CPU.
+    fn report_overload(&mut self, delay_us: u64) {
+        let delay = std::time::Duration::from_micros(delay_us);
+        (0..self.machines.len()).for_each(|machine| self.feed(machine, crate::node::Input::Overload { delay }));
+    }
+
+    /// Pauses all agents for `for_us`, as a container's limit on CPU time does, and then lets them run for a moment.
+    fn throttle(&mut self, for_us: u64) {
+        (0..self.machines.len()).for_each(|agent| self.act(&crate::sim::plan::Action::Pause { agent, for_us }));
+        self.run_to(self.at + for_us + 10_000);
     }
 
     fn is_finished(&self, operation: usize) -> bool {

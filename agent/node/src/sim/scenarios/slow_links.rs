@@ -17,7 +17,7 @@ fn saturate(seed: u64, bytes_per_second: u64, delay_us: u64, in_flight: usize, b
     plan.knobs.checkpoint_entries = 10_000;
     let mut w = World::new(plan);
     w.wait_converged(15 * SECOND);
-    (w.network.delay_us_min, w.network.delay_us_max) = (delay_us, delay_us);
+    w.set_delay(delay_us);
     w.network.bytes_per_second = Some(bytes_per_second);
     let (leader, term, end) = (w.leader().unwrap(), w.checker.term(), w.at + 6 * SECOND);
     let (mut pending, mut acknowledged) = (Vec::new(), 0);
@@ -56,6 +56,13 @@ fn record_larger_than_send_window_causes_no_election() {
 fn send_window_grows_to_saturate_high_latency_link() {
     let used = saturate(1, 1_000_000, 80 * MS, 100, 8_000);
     assert!(used >= 70, "{used} % of the link");
+}
+
+/// A window of 1 MiB would use 55 % of this link.
+#[test]
+fn send_window_exceeds_that_of_a_local_link() {
+    let used = saturate(1, 10_000_000, 90 * MS, 80, 60_000);
+    assert!(used >= 80, "{used} % of the link");
 }
 
 /// The log has fewer entries than a learner may lack, but copying them takes 25 s. New voters that still lacked them

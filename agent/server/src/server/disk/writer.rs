@@ -22,6 +22,10 @@ const GROUP_MAX: usize = 1024;
 /// After this long without writes, the log makes an extra write to record how far it is durable. The delay is long
 /// enough that a busy log never makes this extra write.
 const IDLE: Duration = Duration::from_millis(100);
+/// A load that is spread over many shards writes to each of them rarely. Their delay therefore grows with their number,
+/// or the extra write, which costs more than a sync, would follow most writes.
+const IDLE_PER_REPLICA: Duration = Duration::from_millis(20);
+const IDLE_MAX: Duration = Duration::from_secs(5);
 /// Delay between retries of a write that failed because the disk is full.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A log write can be blocked by an unreadable entry. The write waits this long for that entry's repair, and then the
@@ -237,7 +241,7 @@ impl LogWriter {
             self.log.done.input(Input::WriteRefused { why });
             return Next::Stop;
         }
-        self.idle_at = Some(Instant::now() + IDLE);
+        self.idle_at = Some(Instant::now() + self.idle_delay());
         match received {
             Some(WriterCommand::Close) => Next::Close,
             Some(command) => {
@@ -248,6 +252,12 @@ impl LogWriter {
             None if self.retry_at.is_some() && self.log.is_stopping() => Next::Close,
             None => Next::Wait,
         }
+    }
+
+    /// Returns the time without writes after which the log counts as idle.
+    fn idle_delay(&self) -> Duration {
+        let replicas = self.shard.map_or(0, |_| self.pace.replicas.load(Ordering::Relaxed));
+        IDLE_PER_REPLICA.saturating_mul(u32::try_from(replicas).unwrap_or(u32::MAX)).clamp(IDLE, IDLE_MAX)
     }
 
     fn push(&mut self, WriteJob { ticket, batch }: WriteJob) {

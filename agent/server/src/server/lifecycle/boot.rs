@@ -106,6 +106,7 @@ pub(super) fn node_options(boot: &Boot, advertise: SocketAddr, keys: Arc<dyn Key
             heartbeat: options.heartbeat,
             election_timeout_min: options.election_timeout_min,
             election_timeout_max: options.election_timeout_max,
+            window_bytes: node::WINDOW_BYTES_MAX,
             ..quorate_raft::Options::default()
         },
         membership,

@@ -21,8 +21,10 @@ use crate::server::extras::Extras;
 use crate::server::handlers::DispatchHandle;
 use crate::server::handlers::log_follower::RecordFollower;
 use crate::server::network;
+use crate::server::overload::Overload;
 use crate::server::port_kind::PortAddrs;
 use crate::server::replica::Replica;
+use crate::server::round_trips::RoundTrips;
 use crate::server::rpc::backlog;
 use crate::server::rpc::context::{self, Context, TimedEvent};
 use crate::server::rpc::diagnostics::facts::DiagnosticsRecorder;
@@ -378,6 +380,8 @@ fn wire(
         completeness: across_boots.completeness.clone(),
         handlers,
         paths: path_probe::PathProber::default(),
+        round_trips: RoundTrips::default(),
+        overload: Overload::default(),
         node,
         clock,
         cluster: boot.identity.cluster(),

@@ -22,6 +22,8 @@ pub(super) struct Batch {
     pub(super) payload: BytesMut,
     /// Whether any append in the batch has an idempotency key or preconditions.
     pub(super) has_options: bool,
+    /// Whether only the limit on the size has ended the batch, so that it may be extended if the limit rises.
+    pub(super) is_cut: bool,
 }
 
 impl Batch {
@@ -63,7 +65,7 @@ impl Batch {
         // append.
         let capacity = self.payload.len().min(ENTRY_BYTES + ENTRY_BYTES / 8);
         let (parts, payload) = (Vec::with_capacity(self.parts.len()), BytesMut::with_capacity(capacity));
-        std::mem::replace(self, Self { parts, records: 0, payload, has_options: false })
+        std::mem::replace(self, Self { parts, records: 0, payload, has_options: false, is_cut: false })
     }
 }
 
@@ -128,6 +130,7 @@ impl Batcher {
         }
         self.open.add(pending)?;
         if is_alone || self.open.payload.len() >= self.entry_bytes {
+            self.open.is_cut = !is_alone;
             self.close_open_batch();
         }
         Ok(())
@@ -136,8 +139,27 @@ impl Batcher {
     /// Returns the next batch to propose: a full one, or the partial one if the pipeline has a free slot (`is_free`).
     pub(super) fn next(&mut self, is_free: bool) -> Option<Batch> {
         let open = (is_free && !self.open.parts.is_empty()).then_some(());
-        let full = self.full.pop_front().inspect(|batch| self.full_bytes -= batch.payload.len());
-        full.or_else(|| open.map(|()| self.open.replace()))
+        self.next_full().or_else(|| open.map(|()| self.open.replace()))
+    }
+
+    /// Takes the first full batch. Batches that were cut under a lower limit are joined, because a backlog of small
+    /// entries would prolong the overload in which it has built up.
+    fn next_full(&mut self) -> Option<Batch> {
+        let mut batch = self.full.pop_front()?;
+        self.full_bytes -= batch.payload.len();
+        while let Some(next) = self.full.front()
+            && batch.is_cut
+            && next.is_cut
+            && batch.payload.len() + next.payload.len() <= self.entry_bytes
+            && batch.fits(next.records, next.payload.len())
+        {
+            self.full_bytes -= next.payload.len();
+            // The appends were added successfully before, so decoding cannot fail.
+            for part in self.full.pop_front().into_iter().flat_map(|next| next.parts) {
+                let _ = batch.add(part.pending);
+            }
+        }
+        Some(batch)
     }
 
     /// Requeues the appends of a rejected batch at the front, each in its own batch.
@@ -180,5 +202,42 @@ impl Batcher {
             self.full_bytes = self.full.iter().map(|batch| batch.payload.len()).sum();
         }
         late
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::api::Append;
+    use quorate_protocol::record::Record;
+
+    fn append(request: u64) -> Pending {
+        let batch = record::encode_batch([Record::of(vec![7; 1_000])].iter()).unwrap();
+        let append = Append { timeout_ms: 1_000, hops: 0, on_behalf_of: Default::default(), batch };
+        let origin = Origin::Client { request, appends: 1 };
+        Pending { origin, append, options: None, may_be_committed: false, since: Mono(0), deadline: Mono(1) }
+    }
+
+    fn records_per_batch(batcher: &mut Batcher) -> Vec<u32> {
+        std::iter::from_fn(|| batcher.next(true)).map(|batch| batch.records).collect()
+    }
+
+    #[test]
+    fn batches_that_were_cut_small_are_joined_when_the_limit_rises() {
+        let mut batcher = Batcher::default();
+        batcher.limit_entries(500);
+        (0..10).for_each(|request| batcher.add(append(request)).unwrap());
+        batcher.limit_entries(4_500);
+        assert_eq!(records_per_batch(&mut batcher), [4, 4, 2]);
+        assert_eq!(batcher.full_bytes(), 0);
+    }
+
+    #[test]
+    fn appends_that_were_put_back_singly_are_not_joined() {
+        let mut batcher = Batcher::default();
+        (0..3).for_each(|request| batcher.add(append(request)).unwrap());
+        let refused = batcher.next(true).unwrap();
+        batcher.put_back_singly(refused.parts);
+        assert_eq!(records_per_batch(&mut batcher), [1, 1, 1]);
     }
 }

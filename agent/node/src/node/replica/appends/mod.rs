@@ -7,6 +7,7 @@ mod batcher;
 mod full_disks;
 mod key_writes;
 mod pending;
+mod pipeline;
 mod reserved;
 mod shares;
 mod unapplied;
@@ -24,11 +25,12 @@ use crate::node::message::{LeaderRequest, PeerMessage};
 use batcher::{Batch, Batcher};
 use bytes::{Bytes, BytesMut};
 use pending::{Origin, Part, Pending, PendingOptions, check_options};
+use pipeline::Pipeline;
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
 use quorate_protocol::levels::{LEVEL_LONG_HEADERS, LEVEL_MERGED_APPENDS};
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, SendLimits, mutant};
+use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, mutant};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use unapplied::EarlierAppends;
@@ -42,14 +44,6 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const SHARD_WAITING_BYTES_MAX: usize = 8 << 20;
 /// The delay before retrying an attempt that is known to have failed.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// Once this many entries are uncommitted, the leader collects new appends into a batch instead of proposing them at
-/// once. Two suffice to replicate one entry while the previous one is fsynced. More would only produce more and smaller
-/// entries.
-const ENTRIES_IN_FLIGHT_MAX: usize = 2;
-/// The limit on uncommitted data, as a multiple of the Raft send window. At this limit even full batches wait.
-/// Proposing more data would not commit it sooner, and would delay internal commands. If a disk filled up in the
-/// meantime, the extra data might also exhaust the space that the disk keeps in reserve.
-const UNCOMMITTED_WINDOWS_MAX: u64 = 4;
 /// How long a former leader has to answer forwarded appends after a leader change.
 const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a former leader has to answer forwarded appends if it has announced that it is transferring leadership or
@@ -92,6 +86,7 @@ pub(crate) struct Appends {
     waiting: VecDeque<(Mono, Pending)>,
     waiting_bytes: usize,
     batcher: Batcher,
+    pipeline: Pipeline,
     validator: AppendValidator,
     /// The uncommitted proposals, by Raft ticket.
     proposed: BTreeMap<u64, Proposed>,
@@ -279,8 +274,23 @@ impl Appends {
 
     // Proposing batches.
 
+    /// Returns whether the leader's log has so much uncommitted data that even full entries must wait.
+    pub(crate) fn is_window_full(&self, host: &Host, cx: &Context) -> bool {
+        self.pipeline.is_full(host, cx)
+    }
+
+    pub(super) fn prefer_large_entries(&mut self, is_preferred: bool) {
+        self.pipeline.prefers_large_entries = is_preferred;
+    }
+
+    /// Returns when the next entry is due, if it only waits for its time.
+    pub(crate) fn poll_timeout(&self) -> Option<Mono> {
+        self.pipeline.poll_timeout()
+    }
+
     /// Returns the next entry for this leader to propose, if one is due.
     pub(crate) fn next_proposal(&mut self, host: &Host, cx: &mut Context, now: Now) -> Option<Proposal> {
+        self.pipeline.clear_timeout();
         if self.batcher.is_empty() {
             return None;
         }
@@ -297,13 +307,13 @@ impl Appends {
             return None;
         }
         loop {
-            let is_free = self.proposed.len() < ENTRIES_IN_FLIGHT_MAX;
+            let is_free = self.pipeline.is_free(now.mono, self.proposed.values().map(|proposed| proposed.since));
             if self.batcher.has_full_batch() {
-                let limits = cx.raft.quorum_send_limits();
-                self.batcher.limit_entries(limits.append_bytes);
-                if !is_free && is_pipeline_full(host, cx, limits) {
-                    return None;
-                }
+                self.batcher.limit_entries(cx.raft.quorum_send_limits().append_bytes);
+            }
+            let is_due = is_free || self.batcher.has_full_batch();
+            if is_due && self.proposed.len() >= pipeline::ENTRIES_IN_FLIGHT_MAX && self.is_window_full(host, cx) {
+                return None;
             }
             let batch = self.batcher.next(is_free)?;
             let Some(batch) = self.validate_batch(host, cx, now, batch) else { continue };
@@ -546,6 +556,7 @@ impl Appends {
     /// Handles a change of this node's term, role or leader.
     pub(crate) fn role_changed(&mut self, host: &Host, cx: &mut Context, lost_leadership: bool) {
         self.validator.reset();
+        self.pipeline.follow_links(host, cx);
         self.batcher.limit_entries(cx.raft.quorum_send_limits().append_bytes);
         if lost_leadership && !self.is_empty() {
             notify_forwarders(host, cx);
@@ -591,6 +602,7 @@ impl Appends {
         for latency in [&mut self.queue, &mut self.replicate, &mut self.total] {
             latency.tick(now.mono);
         }
+        self.pipeline.follow_links(host, cx);
         self.batcher.limit_entries(cx.raft.quorum_send_limits().append_bytes);
         self.expire(host, cx, now);
         cx.timers.rearm(Timer::Appends, self.next_deadline());
@@ -610,7 +622,7 @@ impl Appends {
         self.retry(host, cx, now);
         let is_late = |deadline: Mono| deadline <= now.mono;
         let mut not_proposed = self.batcher.take_expired(now.mono);
-        if !not_proposed.is_empty() && cx.is_ready_leader() && is_window_full(host, cx) {
+        if !not_proposed.is_empty() && cx.is_ready_leader() && self.is_window_full(host, cx) {
             not_proposed.drain(..).for_each(|pending| fail(cx, &pending, too_many_uncommitted()));
         }
         let is_leaderless = !cx.raft.is_leader() && cx.reachable_leader(host).is_none();
@@ -713,16 +725,6 @@ fn check_shard(cx: &Context, pending: &Pending) -> Result<(), Failure> {
 #[inline]
 fn can_validate(cx: &Context) -> bool {
     cx.is_ready_leader() || cx.raft.is_leader() && mutant!(JudgedBeforeOwnEntry)
-}
-
-/// Returns whether the leader's log has so much uncommitted data that even full entries must wait.
-pub(crate) fn is_window_full(host: &Host, cx: &Context) -> bool {
-    is_pipeline_full(host, cx, cx.raft.quorum_send_limits())
-}
-
-fn is_pipeline_full(host: &Host, cx: &Context, limits: SendLimits) -> bool {
-    let window = limits.window_bytes.min(host.options.raft.window_bytes.into());
-    cx.raft.bytes_after(cx.raft.committed()) >= cx.uncommitted_bytes_max.min(UNCOMMITTED_WINDOWS_MAX * window)
 }
 
 fn too_many_uncommitted() -> Failure {

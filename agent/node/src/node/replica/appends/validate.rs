@@ -329,7 +329,7 @@ impl AppendValidator {
     pub(super) fn number(
         &mut self,
         applied: &LogMachine,
-        Batch { parts, records, mut payload, has_options }: Batch,
+        Batch { parts, records, mut payload, has_options, .. }: Batch,
     ) -> Result<Numbered, (Vec<Part>, Refused)> {
         match self.in_flight.number(applied, &mut payload) {
             Ok(numbers) => {

@@ -14,6 +14,7 @@ mod holders;
 mod lost_files;
 mod markers;
 pub(super) mod oldest_record;
+mod peer_reads;
 mod repair;
 mod repair_server;
 mod replication;

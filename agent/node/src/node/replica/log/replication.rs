@@ -3,6 +3,7 @@
 //!
 //! Invariant: the bytes stored or sent for an index always belong to the entry that the core has at that index.
 
+use super::peer_reads::PeerReads;
 use super::tail_cache::TailCache;
 use super::writes::Writes;
 use crate::bootstrap::Proposal;
@@ -12,7 +13,7 @@ use crate::machine::checkpoint_marker::{CheckpointMarker, is_marker as is_milest
 use crate::machine::registry::{Command, Registration};
 use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
-use crate::node::io::{Class, FetchFor, Level, Offence, Output};
+use crate::node::io::{Class, Level, Offence, Output};
 use crate::node::message::{PeerMessage, RaftMessage};
 use crate::node::options::configuration_of;
 use bytes::Bytes;
@@ -23,15 +24,9 @@ use quorate_raft::{
     Configuration, EntryKind as CoreKind, EntryShape, Input, LogIndex, Message, NodeId, Now, Output as RaftOutput,
     Persist, Position, Suspect, Term, Ticket, Wall, mutant,
 };
-use std::collections::BTreeMap;
 
 /// The size of the in-memory cache of the newest entries. A shard gets its part of a budget instead.
 const TAIL_CACHE_BYTES: usize = 16 << 20;
-/// The maximum size of one disk read for a peer that is far behind.
-const FETCH_BYTES: usize = 256 << 10;
-/// The maximum number of concurrent disk reads per peer, equal to the Raft core's limit on unacknowledged append
-/// messages.
-const READS_PER_PEER_MAX: usize = 8;
 /// The upper bound for Lamport timestamps, so that a malicious member cannot exhaust the range.
 const LAMPORT_MAX: u64 = 1 << 62;
 /// The upper bound for entry timestamps: the end of the year 9999, in microseconds since the Unix epoch.
@@ -59,11 +54,7 @@ pub(crate) struct Replication {
     /// built.
     staged: Option<Staged>,
     sealed: Option<EntryHeader>,
-    /// The messages that wait for their entries to be read from disk, by read token. `None` marks a message that was
-    /// cancelled because an earlier read returned fewer entries than planned.
-    fetching: BTreeMap<u64, (NodeId, Option<Message>)>,
-    /// The number of pending disk reads per peer. Reads complete in order.
-    reads: BTreeMap<u64, usize>,
+    reads: PeerReads,
     /// Used only while this node has no log: the seed (first eight bytes of the log id) of the first log whose member
     /// contacted this node. This node's Raft responses carry that seed until the node joins a log.
     provisional_seed: Option<u64>,
@@ -89,8 +80,7 @@ impl Replication {
             incoming: Vec::new(),
             staged: None,
             sealed: None,
-            fetching: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            reads: PeerReads::default(),
             provisional_seed: None,
             is_log_id_unwritten: false,
             bootstrap_entry: None,
@@ -281,6 +271,7 @@ impl Replication {
         }
         let log_id = cx.log_id.filter(|_| std::mem::take(&mut self.is_log_id_unwritten));
         self.tail.trim(cx.raft.durable().min(cx.applied.index));
+        cx.raft.set_first_cached(self.tail.start());
         let (hard_state, truncate_from) = (persist.hard_state, persist.truncate_from);
         let suspect = persist.suspect.map(|suspect| match suspect {
             Suspect::At(position) => Some(position),
@@ -414,7 +405,7 @@ impl Replication {
             None => Vec::new(),
             Some((first, last)) => match self.tail.range(first, last) {
                 Some(entries) => entries,
-                None => return self.fetch(cx, to, message, first, last),
+                None => return self.reads.push(cx, to, message),
             },
         };
         // An entry that exceeds the send window would delay heartbeats. Send it on the bulk connection, a separate
@@ -430,19 +421,6 @@ impl Replication {
         cx.send(to.get(), class, PeerMessage::Raft(Box::new(raft)));
     }
 
-    fn fetch(&mut self, cx: &mut Context, to: NodeId, message: Message, from: LogIndex, last: LogIndex) {
-        // Drop the message if this peer already has the maximum number of disk reads pending. The Raft core retransmits
-        // unacknowledged entries anyway.
-        let reads = self.reads.entry(to.get()).or_default();
-        if *reads >= READS_PER_PEER_MAX {
-            return;
-        }
-        *reads += 1;
-        let token = cx.token();
-        self.fetching.insert(token, (to, Some(message)));
-        cx.emit(Output::Fetch { token, from, to: last, bytes_max: FETCH_BYTES, whom: FetchFor::CatchUp });
-    }
-
     /// Sends the Raft message that waited for this disk read. If `token` belongs to another component's read, returns
     /// the entries to the caller instead.
     pub(crate) fn fetched(
@@ -452,43 +430,37 @@ impl Replication {
         token: u64,
         entries: Vec<Entry>,
     ) -> Option<Vec<Entry>> {
-        let Some((to, message)) = self.fetching.remove(&token) else { return Some(entries) };
-        if let Some(reads) = self.reads.get_mut(&to.get()) {
-            *reads = reads.saturating_sub(1);
+        let Some((to, message)) = self.reads.finish(token) else { return Some(entries) };
+        if let Some(message) = message {
+            self.send_fetched(cx, now, to, message, entries);
         }
-        let mut message = message?;
-        let (first, planned) = message.entries()?;
+        self.reads.start_waiting(cx, to);
+        None
+    }
+
+    fn send_fetched(&mut self, cx: &mut Context, now: Now, to: NodeId, mut message: Message, entries: Vec<Entry>) {
+        let Some((first, planned)) = message.entries() else { return };
         // The log may have been truncated since the read started, so send the entries only if they are still in it.
         let is_still_in_log = entries.iter().all(|e| cx.raft.term_at(e.header().index) == Some(e.header().term));
         if let (true, Some(last)) = (is_still_in_log, entries.last())
             && entries.first().is_some_and(|e| e.header().index == first)
         {
-            // A disk read returns at most `FETCH_BYTES`. Shorten the message to the entries that were read. Also cancel
+            // The size of a disk read is limited. Shorten the message to the entries that were read. Also cancel
             // the later messages to this peer, because their entries would no longer follow without a gap.
             let last = last.header().position();
             message.shorten(last);
             let bytes = entries.iter().map(|e| e.bytes().len() as u64).sum();
             self.send_with(cx, now, to, Class::Bulk, message, entries);
             if last.index < planned {
-                self.drop_after(to, planned);
+                self.reads.cancel_after(to, planned);
             }
             cx.raft.handle(now, Input::Carried { to, planned, first, last: last.index, bytes });
-        }
-        None
-    }
-
-    /// Cancels the pending messages to `peer` whose entries start after the index `planned`. The Raft core sends those
-    /// entries again. The disk reads for the cancelled messages still complete.
-    fn drop_after(&mut self, peer: NodeId, planned: LogIndex) {
-        for (_, message) in self.fetching.values_mut().filter(|(to, _)| *to == peer) {
-            *message = message.take().filter(|m| m.entries().is_none_or(|(first, _)| first <= planned));
         }
     }
 
     /// Drops the pending messages and reads of a disconnected peer.
     pub(crate) fn forget(&mut self, node: u64) {
-        self.fetching.retain(|_, (to, _)| to.get() != node);
-        self.reads.remove(&node);
+        self.reads.forget(node);
     }
 }
 

@@ -48,6 +48,12 @@ impl TailCache {
         self.entries.front().map(|e| e.header().index.0)
     }
 
+    /// Returns the index from which all entries are cached.
+    pub(crate) fn start(&self) -> LogIndex {
+        let after_last = || self.last.map_or(LogIndex::ZERO, |last| last.index.next());
+        self.first_index().map_or_else(after_last, LogIndex)
+    }
+
     /// Returns the entry at `index`, if it is cached.
     pub(crate) fn get(&self, index: LogIndex) -> Option<&Entry> {
         let at = index.0.checked_sub(self.first_index()?)?;
