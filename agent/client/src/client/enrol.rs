@@ -210,7 +210,8 @@ impl Enrolment<'_> {
             failures = if may_be_busy { failures + 1 } else { 0 };
             earlier = Some(error);
             let spare = limit.saturating_sub(started.elapsed() + 2 * pause);
-            sleep(pause + backoff(failures, getrandom::u32().unwrap_or(u32::MAX)).min(spare)).await;
+            let jittered = backoff(failures, getrandom::u32().unwrap_or(u32::MAX)).min(pause + spare);
+            sleep(if may_be_busy { jittered } else { pause }).await;
         }
     }
 
@@ -297,9 +298,10 @@ pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> std::io::Res
     })
 }
 
-/// Returns a random delay, whose bound grows with the number of consecutive `failures`.
+/// Returns a random delay, whose bounds grow with the number of consecutive `failures`.
 fn backoff(failures: u32, random: u32) -> Duration {
-    if failures == 0 { Duration::ZERO } else { Backoff::ENROLMENT.after(failures) * random / u32::MAX }
+    let bound = Backoff::ENROLMENT.after(failures.saturating_sub(1));
+    bound / 4 + (bound - bound / 4) * random / u32::MAX
 }
 
 fn more_informative(known: Option<EnrolError>, new: EnrolError) -> EnrolError {
@@ -351,7 +353,7 @@ mod tests {
 
     #[test]
     fn backoff_grows_to_its_bound() {
-        assert_eq!([0, 1, 2, 99].map(|failures| backoff(failures, u32::MAX).as_millis()), [0, 400, 800, 2_000]);
-        assert_eq!(backoff(99, 0), Duration::ZERO);
+        assert_eq!([1, 2, 3, 99].map(|failures| backoff(failures, u32::MAX).as_millis()), [200, 400, 800, 2_000]);
+        assert_eq!([1, 99].map(|failures| backoff(failures, 0).as_millis()), [50, 500]);
     }
 }

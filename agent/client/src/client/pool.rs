@@ -76,6 +76,8 @@ struct LinkState {
     /// The start of the first attempt since the agent's last response.
     unanswered_since: Option<Instant>,
     last_attempt: Option<Instant>,
+    /// The boot id of the agent that has last responded to a request for one of its own shards, and the time.
+    last_response: Option<(u64, Instant)>,
 }
 
 struct Pooled {
@@ -173,6 +175,16 @@ impl Link {
 
     pub(super) fn is_connected(&self) -> bool {
         lock(&self.state).connections.iter().any(|pooled| pooled.connection.is_open())
+    }
+
+    /// Records that the agent's process `boot_id` has responded to a request for one of its own shards.
+    pub(super) fn record_response(&self, boot_id: u64, at: Instant) {
+        lock(&self.state).last_response = Some((boot_id, at));
+    }
+
+    /// Returns the time of the last such response of the process `boot_id`.
+    pub(super) fn last_response(&self, boot_id: u64) -> Option<Instant> {
+        lock(&self.state).last_response.filter(|(responder, _)| *responder == boot_id).map(|(_, at)| at)
     }
 
     /// Returns for how long attempts have gone unanswered.

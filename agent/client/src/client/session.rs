@@ -8,7 +8,7 @@ use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
 use super::level::level_of;
-use super::pool::{Lane, StreamSlot};
+use super::pool::{Lane, Link, StreamSlot};
 use super::shard_stream::{BoundStream, ShardTarget};
 use super::tail_connections::TailConnections;
 use crate::id_map::IdMap;
@@ -111,6 +111,9 @@ struct SessionState {
     next_id: u64,
     waiting: IdMap<PendingRequest>,
     last_received: Instant,
+    /// For a shard that is not relayed, the link that the agent's other shards share, and the agent's boot id. A busy
+    /// agent answers each of many shards only rarely, but is alive while it answers any.
+    agent: Option<(Arc<Link>, u64)>,
     /// Set from an unanswered ping until the next response.
     is_unreachable: bool,
     /// The reason why the session ended. `None` while it is open.
@@ -124,6 +127,9 @@ impl SessionState {
 
     fn record_response(&mut self) {
         (self.last_received, self.is_unreachable) = (Instant::now(), false);
+        if let Some((link, boot_id)) = &self.agent {
+            link.record_response(*boot_id, self.last_received);
+        }
     }
 
     fn has_repeatable(&self) -> bool {
@@ -141,7 +147,16 @@ impl SessionState {
         }
     }
 
+    /// Returns for how long the agent has sent nothing although a response is due.
     fn silence(&self) -> Duration {
+        let own = self.stream_silence();
+        let others =
+            self.agent.as_ref().filter(|_| own >= PROBE_AFTER).and_then(|(link, boot_id)| link.last_response(*boot_id));
+        others.map_or(own, |at| at.elapsed().min(own))
+    }
+
+    /// Like [`silence`](Self::silence), but only the responses on this session count.
+    fn stream_silence(&self) -> Duration {
         // Requests are sent in id order, so if the first pending one is unsent, all of them are.
         let sent_at = self.oldest_prompt().and_then(|waiting| waiting.sent_at);
         sent_at.map_or(Duration::ZERO, |sent_at| sent_at.max(self.last_received).elapsed())
@@ -195,6 +210,9 @@ impl Session {
     /// Starts a session on a stream that is bound to the shard of `target`.
     pub(super) fn of_shard(BoundStream { stream, slot, is_relayed }: BoundStream, target: ShardTarget) -> Self {
         let (session, reader) = Self::on_stream(Connection::clone(&slot), stream);
+        if !is_relayed {
+            lock(&session.state).agent = Some((Arc::clone(&target.link), session.connection.welcome().boot_id));
+        }
         let log_id = Arc::<str>::from(hex::encode(target.bind.log_id)).into();
         let (since, activity) = (Instant::now(), Arc::default());
         let binding = ShardBinding { target, since, activity, is_relayed, reader, _slot: slot };
@@ -208,6 +226,7 @@ impl Session {
             next_id: 1,
             waiting: IdMap::default(),
             last_received: Instant::now(),
+            agent: None,
             is_unreachable: false,
             close_reason: None,
         }));
@@ -474,8 +493,9 @@ async fn write(mut send: SendHalf, mut outgoing: mpsc::Receiver<Outgoing>, state
         if is_armed && probe_timer.is_elapsed() {
             let silence = lock(&state).silence();
             check_silent_agent(&send, &state, silence);
-            is_armed = !silence.is_zero();
-            probe_timer.as_mut().reset(Instant::now() + PROBE_AFTER.max(silence / 2));
+            let waited = lock(&state).stream_silence();
+            is_armed = !waited.is_zero();
+            probe_timer.as_mut().reset(Instant::now() + PROBE_AFTER.max(waited / 2));
         }
         if batch.is_empty() {
             continue;
