@@ -145,11 +145,16 @@ impl LoadGenerator {
 
     async fn run_on_all_logs(self, window: Window) -> Result<Vec<Measurements>, CliError> {
         let mut all = vec![Measurements::default(); self.logs.len()];
+        let logs: Vec<_> = self.logs.into_iter().map(Arc::new).collect();
         let mut running: JoinSet<_> =
-            self.logs.into_iter().map(|load| async move { (load.log, load.run(window).await) }).collect();
+            logs.iter().cloned().map(|load| async move { (load.log, load.run(window).await) }).collect();
         while let Some(ended) = running.join_next().await {
             let (log, measured) = ended.map_err(|e| CliError::system("the load has failed", &e, "report this"))?;
             all[log] = measured?;
+        }
+        // Only now, because the requests for the status would delay the last appends of the other logs.
+        for (load, measured) in logs.iter().zip(&mut all) {
+            measured.forwarded = load.count_forwarding().await?;
         }
         for client in &self.clients {
             client.close().await;
@@ -190,8 +195,8 @@ impl LogLoad {
         Ok(Self { job, log, sinks, forwarding })
     }
 
-    async fn run(mut self, window: Window) -> Result<Measurements, CliError> {
-        let mut measured = match self.job.keys.clone() {
+    async fn run(&self, window: Window) -> Result<Measurements, CliError> {
+        let measured = match self.job.keys.clone() {
             None => self.generate(&self.sinks, window).await?,
             Some(range) => self.generate_for_keys(range, window).await?,
         };
@@ -202,11 +207,16 @@ impl LogLoad {
             );
             return Err(CliError::new(Exit::Error, what, "measure for a shorter time, or omit --verify"));
         }
-        for (sink, forwarding) in self.sinks.iter().zip(&mut self.forwarding) {
-            *forwarding |= is_forwarding(&sink.client).await?;
-        }
-        measured.forwarded = self.forwarding.iter().map(|&forwarding| u32::from(forwarding)).sum();
         Ok(measured)
+    }
+
+    /// Returns the number of clients whose agent has forwarded appends before the load, or does so now.
+    async fn count_forwarding(&self) -> Result<u32, CliError> {
+        let mut count = 0;
+        for (sink, was_forwarding) in self.sinks.iter().zip(&self.forwarding) {
+            count += u32::from(*was_forwarding || is_forwarding(&sink.client).await?);
+        }
+        Ok(count)
     }
 
     async fn generate_for_keys(&self, range: KeyRange, window: Window) -> Result<Measurements, CliError> {
