@@ -60,6 +60,18 @@ pub(crate) struct Arguments {
     /// Number of times that the leader is stopped with SIGSTOP [default: a quarter of --trials]
     #[arg(long, value_name = "N")]
     pub(crate) stop_trials: Option<u32>,
+    /// The program that delays packets in the part `long-links`, built from .ci/delayed-link.c
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) delayed_link: Option<PathBuf>,
+    /// The round-trip times of the part `long-links`, in milliseconds
+    #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "20,80,120,200", value_parser = value_parser!(u32).range(1..=500))]
+    pub(crate) round_trips: Vec<u32>,
+    /// The percentage of packets that those links lose
+    #[arg(long, value_name = "PERCENT", default_value_t = 0.0, value_parser = parse_loss)]
+    pub(crate) loss: f64,
+    /// Number of shards or streams in the parts `busy-shards` and `overload`
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = value_parser!(u32).range(1..=1000))]
+    pub(crate) shards: u32,
     /// Write every sample to this file as JSON
     #[arg(long, value_name = "FILE", value_parser = parse_output)]
     pub(crate) json: Option<PathBuf>,
@@ -90,6 +102,14 @@ pub(crate) enum Part {
     Start,
     /// The CPU time, memory and latency of many readers; not for etcd
     Readers,
+    /// Latency and throughput between distant members; not for etcd
+    LongLinks,
+    /// Latency of appends that are spread over many logs; not for etcd
+    BusyShards,
+    /// The same load with a third of a core for all members; not for etcd
+    Overload,
+    /// The CPU time for reading large records from disk; not for etcd
+    OldRecords,
 }
 
 fn parse_baseline(text: &str) -> Result<(String, PathBuf), String> {
@@ -104,6 +124,10 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     let ms = number.and_then(|number| number.parse::<u64>().ok()?.checked_mul(unit_ms));
     let ms = ms.filter(|ms| (100..=600_000).contains(ms));
     ms.map(Duration::from_millis).ok_or_else(|| "give whole seconds or milliseconds, from 100ms to 600s".into())
+}
+
+fn parse_loss(text: &str) -> Result<f64, String> {
+    text.parse().ok().filter(|percent| (0.0..=20.0).contains(percent)).ok_or_else(|| "give 0 to 20".into())
 }
 
 /// Checks the path of a report before the measurement, which takes minutes.

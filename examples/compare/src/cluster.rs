@@ -7,7 +7,7 @@ use crate::results::{Fault, Figures};
 use crate::systems::quorate::Installation;
 use crate::systems::tls::Credentials;
 use crate::systems::{System, etcd, nats};
-use crate::workload::{Ack, ClosedLoop, MEMBERS, Survey, TIMEOUT};
+use crate::workload::{Ack, ClosedLoop, Distance, MEMBERS, Survey, TIMEOUT};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 use std::fs::File;
@@ -25,11 +25,12 @@ use tokio::time::{sleep, timeout};
 /// unoptimised build only shows that the benchmark works, possibly on a busy machine.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 15 } else { 2 });
 
-/// Three members on loopback. Dropping the cluster kills them, and then removes their data.
+/// Three members on this machine. Dropping the cluster kills them, and then removes their data.
 pub(crate) struct Cluster {
     members: Vec<Member>,
     access: Access,
     has_readers: bool,
+    distance: Distance,
     _dir: TempDir,
 }
 
@@ -55,6 +56,15 @@ pub(crate) enum Access {
 impl Cluster {
     /// Creates certificates and configurations below `parent`, but starts no member.
     pub(crate) async fn configure(system: &System, parent: &Path) -> Result<Self> {
+        Self::configure_at(system, parent, Distance::Loopback).await
+    }
+
+    /// Like [`configure`](Self::configure), for members of Quorate or NATS that reach each other over a delayed link.
+    pub(crate) async fn configure_apart(system: &System, parent: &Path, round_trip: Duration) -> Result<Self> {
+        Self::configure_at(system, parent, Distance::Apart(round_trip)).await
+    }
+
+    async fn configure_at(system: &System, parent: &Path, distance: Distance) -> Result<Self> {
         let dir = process::private_dir(parent)?;
         let (path, program) = (dir.path(), &system.program);
         let addrs = if system.kind == Kind::Quorate { free_udp_addrs()? } else { free_tcp_addrs()? };
@@ -63,11 +73,11 @@ impl Cluster {
         let (commands, access) = match system.kind {
             Kind::Quorate => {
                 let installation = Installation::new(program, path, clients.to_vec()).await?;
-                (installation.members(), Access::CommandLine(installation))
+                (installation.members(distance), Access::CommandLine(installation))
             }
             Kind::Nats => {
                 let tls = Credentials::generate(path, &[])?;
-                (nats::members(program, path, &tls, clients, peers)?, access(Protocol::Nats, tls))
+                (nats::members(program, path, &tls, clients, peers, distance)?, access(Protocol::Nats, tls))
             }
             Kind::Etcd => {
                 let tls = Credentials::generate(path, &["h2"])?;
@@ -83,7 +93,7 @@ impl Cluster {
         }
         // Otherwise this cluster's first syncs would also pay for the removal of the previous cluster's files.
         rustix::fs::syncfs(File::open(path)?)?;
-        Ok(Self { members, access, has_readers: false, _dir: dir })
+        Ok(Self { members, access, has_readers: false, distance, _dir: dir })
     }
 
     /// Configures the ports and subjects that readers need. Call it before [`start`](Self::start).
@@ -118,7 +128,9 @@ impl Cluster {
         let prepare = async || match &self.access {
             Access::CommandLine(installation) => installation.check_bound(),
             Access::Protocol(endpoints) => match endpoints.protocol {
-                Protocol::Nats => nats::create_stream(&endpoints.tls, endpoints.addrs[0], self.has_readers).await,
+                Protocol::Nats => {
+                    nats::create_stream(&endpoints.tls, endpoints.addrs[0], self.has_readers, self.distance).await
+                }
                 Protocol::Etcd => Ok(()),
             },
         };
@@ -173,8 +185,8 @@ impl Cluster {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             self.check_running()?;
-            match timeout(QUERY_TIMEOUT, attempt()).await.unwrap_or_else(|_| Err(anyhow!("a member does not respond")))
-            {
+            let limit = QUERY_TIMEOUT + 20 * self.distance.round_trip();
+            match timeout(limit, attempt()).await.unwrap_or_else(|_| Err(anyhow!("a member does not respond"))) {
                 Err(_) if Instant::now() < deadline => sleep(pause).await,
                 outcome => return outcome,
             }
@@ -194,6 +206,18 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Returns how often a member has logged that it has become the leader of a log or a stream.
+    pub(crate) fn count_elections(&self) -> Result<usize> {
+        let phrase = match self.access {
+            Access::CommandLine(_) => "this agent leads",
+            Access::Protocol(_) => "new stream leader",
+        };
+        let count = |member: &Member| Ok(String::from_utf8_lossy(&std::fs::read(&member.log)?).matches(phrase).count());
+        let elections = self.members.iter().map(count).sum::<Result<usize>>()?;
+        ensure!(elections > 0, "no member has logged {phrase:?}, so elections cannot be counted");
+        Ok(elections)
     }
 
     pub(crate) async fn bench(&self, leader: usize, load: ClosedLoop) -> Result<Figures> {

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod cluster;
+mod hard;
 mod load;
 mod parts;
 mod process;
@@ -9,6 +10,7 @@ mod readers;
 mod report;
 mod results;
 mod systems;
+mod usage;
 mod workload;
 
 use anyhow::{Context, Result, anyhow};
@@ -79,6 +81,9 @@ async fn measure(args: &Arguments, results: &mut Results) -> Result<()> {
             Part::Failover => parts::failover::measure(args, &systems, results).await?,
             Part::Start => parts::start::measure(args, &systems, results).await?,
             Part::Readers => parts::readers::measure(args, &systems, &mut results.readers).await?,
+            Part::LongLinks | Part::BusyShards | Part::Overload | Part::OldRecords => {
+                parts::hard_loads::measure(args, *part, &systems, results).await?;
+            }
         }
     }
     eprintln!("done after {} s", begun.elapsed().as_secs());

@@ -14,6 +14,8 @@ use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
 
 /// The first argument with which this program runs [`exec_if_child`]. The parent's id and the command follow.
 const CHILD_MARKER: &str = "--exec-as-child-of";
+/// In place of a program, makes the child use all the CPU time that it gets.
+const SPIN: &str = "--spin";
 
 /// Returns a command for `program` that the kernel kills when the calling thread ends, even through SIGKILL.
 ///
@@ -32,6 +34,12 @@ pub(crate) fn command(program: &Path) -> Command {
     command
 }
 
+/// Starts a process that spins in a session of its own.
+pub(crate) fn spinner() -> Result<Process> {
+    // Unlike the other children, it has no process group of its own, because a group's leader cannot start a session.
+    Process::spawn(Command::new("/proc/self/exe").args([CHILD_MARKER, &std::process::id().to_string(), SPIN]))
+}
+
 /// Replaces this process with the requested program if [`command`] started it.
 pub(crate) fn exec_if_child() -> Result<()> {
     let mut args = std::env::args_os().skip(1);
@@ -41,6 +49,12 @@ pub(crate) fn exec_if_child() -> Result<()> {
     let (Some(parent), Some(program)) = (args.next(), args.next()) else { bail!("{CHILD_MARKER} is internal") };
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     ensure!(parent == *Pid::as_raw(getppid()).to_string(), "the benchmark has ended");
+    if program == SPIN {
+        rustix::process::setsid()?;
+        loop {
+            std::hint::black_box(());
+        }
+    }
     Err(Command::new(&program).args(args).exec()).with_context(|| format!("cannot run {}", program.display()))
 }
 

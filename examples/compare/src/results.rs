@@ -14,6 +14,17 @@ pub(crate) struct Results {
     pub(crate) starts: Vec<Start>,
     #[serde(default)]
     pub(crate) readers: ReaderResults,
+    #[serde(default)]
+    pub(crate) hard_loads: Vec<HardFigure>,
+}
+
+/// One figure of one run under hard conditions.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HardFigure {
+    pub(crate) system: String,
+    pub(crate) load: String,
+    pub(crate) unit: String,
+    pub(crate) value: f64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,7 +125,11 @@ pub(crate) struct Start {
 
 impl Results {
     pub(crate) fn is_empty(&self) -> bool {
-        self.appends.is_empty() && self.failovers.is_empty() && self.starts.is_empty() && self.readers.is_empty()
+        self.appends.is_empty()
+            && self.failovers.is_empty()
+            && self.starts.is_empty()
+            && self.readers.is_empty()
+            && self.hard_loads.is_empty()
     }
 
     /// Returns the measured loads in ascending order.

@@ -9,4 +9,3 @@ mod nats;
 pub(crate) mod options;
 mod sse;
 mod tally;
-mod usage;

@@ -20,6 +20,8 @@ pub(crate) fn render(results: &Results) -> String {
     out += &table(title, "signal | system | client at | seconds | range | trials", &failovers(results));
     let title = "From starting three members to the first acknowledged append";
     out += &table(title, "system | seconds | range | runs", &starts(results));
+    let header = "load | figure | system | median | range | relative to NATS | runs";
+    out += &table("Hard loads", header, &hard_loads(results));
     out + &readers::render(&results.readers)
 }
 
@@ -65,4 +67,28 @@ fn starts(results: &Results) -> Vec<String> {
         Some(format!("{system} | {} | {}", cells(&spread), spread.count))
     };
     results.programs.iter().filter_map(|program| row(&program.label)).collect()
+}
+
+fn hard_loads(results: &Results) -> Vec<String> {
+    let mut measured = Vec::new();
+    for figure in &results.hard_loads {
+        if !measured.contains(&(&figure.load, &figure.unit)) {
+            measured.push((&figure.load, &figure.unit));
+        }
+    }
+    let mut rows = Vec::new();
+    for (load, unit) in measured {
+        let spread = |system: &str| {
+            let runs =
+                results.hard_loads.iter().filter(|it| (&it.load, &it.unit) == (load, unit) && it.system == system);
+            Spread::of(runs.map(|it| it.value))
+        };
+        let peer = spread("NATS").map(|nats| nats.median).filter(|median| *median > 0.0);
+        rows.extend(results.programs.iter().filter_map(|program| {
+            let own = spread(&program.label)?;
+            let ratio = peer.map_or_else(String::new, |peer| rounded(own.median / peer));
+            Some(format!("{load} | {unit} | {} | {} | {ratio} | {}", program.label, cells(&own), own.count))
+        }));
+    }
+    rows
 }

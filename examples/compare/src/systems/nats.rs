@@ -2,7 +2,7 @@
 
 use super::tls::Credentials;
 use crate::process;
-use crate::workload::{MEMBERS, RECORD, Survey};
+use crate::workload::{Distance, MEMBERS, RECORD, Survey};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes, BytesMut};
 use serde::Deserialize;
@@ -33,20 +33,22 @@ pub(crate) fn members(
     tls: &Credentials,
     clients: &[SocketAddr],
     peers: &[SocketAddr],
+    distance: Distance,
 ) -> Result<Vec<Command>> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let tls = json!({
         "ca_file": text(&tls.ca_file), "cert_file": text(&tls.cert_file), "key_file": text(&tls.key_file), "verify": true,
     });
-    let routes: Vec<_> = peers.iter().map(|peer| format!("nats://{peer}")).collect();
-    let member = |(index, (client, peer))| {
+    let routes: Vec<_> = peers.iter().map(|peer| format!("nats://{}", distance.addrs(*peer).1)).collect();
+    let member = |(index, (client, peer)): (usize, (&SocketAddr, &SocketAddr))| {
+        let (listen, advertise) = distance.addrs(*peer);
         let config = json!({
             "server_name": format!("n{index}"),
             "listen": client,
             "tls": tls,
             // By default, JetStream acknowledges first and syncs within two minutes.
             "jetstream": { "store_dir": text(&dir.join(format!("n{index}"))), "sync_interval": "always" },
-            "cluster": { "name": "compare", "listen": peer, "routes": routes, "tls": tls },
+            "cluster": { "name": "compare", "listen": listen, "advertise": advertise, "routes": routes, "tls": tls },
         });
         let path = dir.join(format!("n{index}.conf"));
         std::fs::write(&path, serde_json::to_string_pretty(&config)?)?;
@@ -58,10 +60,16 @@ pub(crate) fn members(
 }
 
 /// Creates the stream, unless it exists. Fails while the cluster is forming.
-pub(crate) async fn create_stream(tls: &Credentials, addr: SocketAddr, has_readers: bool) -> Result<()> {
+pub(crate) async fn create_stream(
+    tls: &Credentials,
+    addr: SocketAddr,
+    has_readers: bool,
+    distance: Distance,
+) -> Result<()> {
     let connection = Connection::open(tls, addr).await?;
     // Requests are dropped until JetStream has a leader. A cheap one with a short timeout detects that leader early.
-    while timeout(Duration::from_millis(50), connection.call("$JS.API.STREAM.NAMES", json!({}))).await.is_err() {}
+    let patience = Duration::from_millis(50) + 2 * distance.round_trip();
+    while timeout(patience, connection.call("$JS.API.STREAM.NAMES", json!({}))).await.is_err() {}
     let mut config = json!({ "name": "bench", "subjects": ["bench"], "storage": "file", "num_replicas": MEMBERS });
     if has_readers {
         config["subjects"] = json!(["bench", "quiet.*"]);
@@ -81,6 +89,11 @@ pub(crate) async fn survey(tls: &Credentials, addrs: &[SocketAddr]) -> Result<Su
     let is_current = |replica: &&Value| replica["current"] == true && replica["lag"].as_u64().unwrap_or(0) == 0;
     let current = all[leader]["replicas"].as_array().into_iter().flatten().filter(is_current).count();
     Ok(Survey { leader, is_caught_up: current == MEMBERS - 1 })
+}
+
+/// Returns the index of the member that leads the stream or consumer which `info` describes.
+pub(crate) fn leader_in(info: &Value) -> Result<usize> {
+    (0..MEMBERS).find(|index| info["cluster"]["leader"] == format!("n{index}")).context("JetStream names no leader")
 }
 
 pub(crate) async fn handshake(tls: &Credentials, addr: SocketAddr) -> Result<TlsStream<TcpStream>> {
@@ -126,7 +139,7 @@ impl Connection {
     }
 
     /// Calls the JetStream API.
-    pub(crate) async fn call(&self, subject: &'static str, body: Value) -> Result<Value> {
+    pub(crate) async fn call(&self, subject: impl Into<Cow<'static, str>>, body: Value) -> Result<Value> {
         let reply = self.request(subject.into(), body.to_string().into()).await?;
         let reply: Value = serde_json::from_slice(&reply).context("JetStream is not available")?;
         ensure!(reply["error"].is_null(), "JetStream returned {}", reply["error"]);

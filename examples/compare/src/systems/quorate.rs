@@ -2,7 +2,7 @@
 
 use crate::process::{self, Process};
 use crate::results::Figures;
-use crate::workload::{Ack, ClosedLoop, MEMBERS, RECORD, Survey, TIMEOUT};
+use crate::workload::{Ack, ClosedLoop, Distance, MEMBERS, RECORD, Survey, TIMEOUT};
 use anyhow::{Context, Result, bail, ensure};
 use quorate_certs::Identity;
 use serde_json::Value;
@@ -82,10 +82,14 @@ impl Installation {
     }
 
     /// Returns the command of each agent.
-    pub(crate) fn members(&self) -> Vec<Command> {
+    pub(crate) fn members(&self, distance: Distance) -> Vec<Command> {
+        let peers: Vec<_> = self.addrs.iter().map(|addr| distance.addrs(*addr).1.to_string()).collect();
         let member = |(index, addr): (usize, &SocketAddr)| {
             let (mut command, name) = (self.command("agent"), format!("n{index}"));
-            command.args(["--name", &name, "--bind", &addr.to_string(), "--join", &self.addrs_from(0)]);
+            command.args(["--name", &name, "--bind", &distance.addrs(*addr).0.to_string(), "--join", &peers.join(",")]);
+            if distance != Distance::Loopback {
+                command.args(["--advertise", &peers[index]]);
+            }
             command.args(["--expect", &MEMBERS.to_string(), "--certs"]).arg(self.dir.join("pki").join(&name));
             command.arg("--data").arg(self.dir.join(&name));
             command

@@ -1,5 +1,6 @@
 //! Certificates for the members and clients of etcd and NATS.
 
+use crate::workload::FAR;
 use anyhow::Result;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -12,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// One certificate for 127.0.0.1 that members and clients share, and its authority.
+/// One certificate that members and clients share, and its authority.
 pub(crate) struct Credentials {
     pub(crate) ca_file: PathBuf,
     pub(crate) cert_file: PathBuf,
@@ -28,7 +29,7 @@ impl Credentials {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
 
-        let mut params = CertificateParams::new([Ipv4Addr::LOCALHOST.to_string()])?;
+        let mut params = CertificateParams::new([Ipv4Addr::LOCALHOST.to_string(), FAR.to_string()])?;
         params.distinguished_name.push(DnType::CommonName, "member");
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         let key = KeyPair::generate()?;

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::fs::{read_dir, read_to_string};
 
 /// The CPU time that a process had used at one moment.
-pub(super) struct CpuTime {
+pub(crate) struct CpuTime {
     pid: u32,
     /// The nanoseconds of each thread that was alive.
     threads: HashMap<OsString, u64>,
@@ -15,7 +15,7 @@ pub(super) struct CpuTime {
 }
 
 impl CpuTime {
-    pub(super) fn of(pid: u32) -> Result<Self> {
+    pub(crate) fn of(pid: u32) -> Result<Self> {
         let threads = read_dir(format!("/proc/{pid}/task"))?.filter_map(|thread| {
             let thread = thread.ok()?;
             let text = read_to_string(thread.path().join("schedstat")).ok()?;
@@ -33,7 +33,7 @@ impl CpuTime {
     ///
     /// The times of the threads are exact, but omit those that have exited. The ticks omit none, but their rounding can
     /// add two. Both therefore give a lower bound.
-    pub(super) fn elapsed(&self) -> Result<f64> {
+    pub(crate) fn elapsed(&self) -> Result<f64> {
         let now = Self::of(self.pid)?;
         let used = |(id, nanos): (_, &u64)| nanos.saturating_sub(self.threads.get(id).copied().unwrap_or(0));
         let nanos: u64 = now.threads.iter().map(used).sum();
@@ -43,7 +43,7 @@ impl CpuTime {
 }
 
 /// Returns the resident memory in KiB. Unlike `status`, `smaps_rollup` is exact.
-pub(super) fn resident_kib(pid: u32) -> Result<f64> {
+pub(crate) fn resident_kib(pid: u32) -> Result<f64> {
     let text = read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
     let size = text.lines().find_map(|line| line.strip_prefix("Rss:")?.split_whitespace().next()?.parse().ok());
     size.context("a member has no resident memory")
