@@ -56,8 +56,9 @@ static int create_device(int offloads) {
         fputs("warning: this kernel passes single packets, so the link may limit the throughput\n", stderr);
     set_address(control, SIOCSIFADDR, request, "10.73.0.1");
     set_address(control, SIOCSIFNETMASK, request, "255.255.255.0");
+    // A user namespace may not lengthen the queue. The default holds 500 packets or batches.
     request.ifr_qlen = 20000;
-    check(ioctl(control, SIOCSIFTXQLEN, &request), "cannot set the length of the queue");
+    ioctl(control, SIOCSIFTXQLEN, &request);
     request.ifr_flags = IFF_UP;
     check(ioctl(control, SIOCSIFFLAGS, &request), "cannot start the device");
     return device;
