@@ -159,7 +159,7 @@ impl World {
     /// Pauses all agents for `for_us`, as a container's limit on CPU time does, and then lets them run for a moment.
     fn throttle(&mut self, for_us: u64) {
         (0..self.machines.len()).for_each(|agent| self.act(&crate::sim::plan::Action::Pause { agent, for_us }));
-        self.run_to(self.at + for_us + 10_000);
+        self.run_to(self.at + for_us + 1_000);
     }
 
     fn is_finished(&self, operation: usize) -> bool {
