@@ -8,6 +8,9 @@
 //! Bulk connections are also rate-limited, because one thread drives all connections of an agent. A heartbeat between two
 //! agents needs about ten scheduling steps, and each step can wait behind bulk work.
 //!
+//! Lost packets count as congestion once they add up to a full packet, as in TCP-friendly rate control for small packets
+//! (RFC 4828). On a lossy link, many small appends would otherwise get a smaller window than the same bytes in few packets.
+//!
 //! quinn's BBR is not used because it adds as much delay as Cubic and reaches half of Cubic's throughput on a 200 ms
 //! path.
 
@@ -36,6 +39,8 @@ const WINDOW_MIN: u64 = 32 * 1024;
 /// keeps the path busy. A lower fraction means that the path has become longer, has jitter, or is filled by other
 /// traffic.
 const THROUGHPUT_RATIO_MIN: f64 = 0.85;
+/// The packet size that every QUIC path carries.
+const FULL_PACKET_BYTES: u64 = 1_200;
 
 /// Builds `YieldingCubic` congestion controllers.
 #[derive(Debug)]
@@ -64,6 +69,7 @@ impl ControllerFactory for YieldingCubicFactory {
             bytes_per_second: self.bytes_per_second,
             window_max: WINDOW_MIN,
             mtu: current_mtu,
+            lost_bytes: 0,
         })
     }
 }
@@ -86,6 +92,8 @@ struct YieldingCubic {
     /// The largest window that `bytes_per_second` allows at the current RTT, in bytes.
     window_max: u64,
     mtu: u16,
+    /// The bytes that were lost since Cubic was last told of a loss.
+    lost_bytes: u64,
 }
 
 impl YieldingCubic {
@@ -125,7 +133,11 @@ impl Controller for YieldingCubic {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent_congestion: bool, lost_bytes: u64) {
-        self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+        self.lost_bytes += lost_bytes;
+        // An explicit congestion notification comes without lost bytes.
+        if lost_bytes == 0 || is_persistent_congestion || self.lost_bytes >= FULL_PACKET_BYTES {
+            self.cubic.on_congestion_event(now, sent, is_persistent_congestion, std::mem::take(&mut self.lost_bytes));
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

@@ -154,3 +154,19 @@ fn short_queue_controller_delays_heartbeats_less_than_cubic_from_the_start() {
     println!("{short:?} and {cubic:?}");
     assert!(short.0 >= 0.85 * cubic.0 && short.1 <= 70 * MS && cubic.1 > short.1, "{short:?} and {cubic:?}");
 }
+
+#[test]
+fn lost_small_packets_reduce_the_window_once_they_add_up_to_a_full_one() {
+    let factory = Arc::new(YieldingCubicFactory { initial_window: 100_000, yields: false, bytes_per_second: u64::MAX });
+    let now = Instant::now();
+    let is_reduced_by = |losses: &[u64], is_persistent| {
+        let mut controller = Arc::clone(&factory).build(now, 1_452);
+        losses.iter().for_each(|bytes| controller.on_congestion_event(now, now, is_persistent, *bytes));
+        controller.window() < 100_000
+    };
+    assert!(!is_reduced_by(&[400, 400], false));
+    assert!(is_reduced_by(&[400, 400, 400], false));
+    assert!(is_reduced_by(&[1_452], false));
+    assert!(is_reduced_by(&[400], true));
+    assert!(is_reduced_by(&[0], false), "an explicit congestion notification");
+}
