@@ -65,6 +65,10 @@ impl<T> IdMap<T> {
         Some(value)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.old.len() + self.ring_values
+    }
+
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.old.values().chain(self.ring.iter().flatten())
     }

@@ -35,6 +35,9 @@ impl Client {
     /// Returns [`ClientError::Unknown`] if the request was sent but its outcome is unknown. The client does not resend
     /// it, because that could duplicate the records. Use [`append_once`](Self::append_once) to make retries safe.
     ///
+    /// While the agent cannot keep up, appends wait in the client. One that has waited for half of its timeout fails as
+    /// busy, and was not applied.
+    ///
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed. To limit the wait, use the client's timeout
     /// instead: its error shows whether the append may have been committed.
@@ -47,21 +50,23 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed.
     pub async fn append_within(&self, records: &[Record], timeout: Duration) -> Result<Appended, ClientError> {
-        let deadline = Instant::now() + bounded(timeout);
+        let started = Instant::now();
+        let deadline = started + bounded(timeout);
         check(records, self.value_max(records).await)?;
-        let mut result = Err(None);
-        if merged::is_small(records) {
-            result = self.shared.merger.append(self.session(deadline).await?, records, deadline).await;
+        // The other paths are boxed, so that the future of each plain append stays small.
+        if !merged::is_small(records) {
+            return Box::pin(self.append_encoded(&encode_checked(records)?, records.len(), deadline)).await;
         }
-        match result {
+        let session = self.session_with_room(started, deadline).await?;
+        match self.shared.merger.append(session, records, deadline).await {
             Ok(appended) => Ok(appended),
-            // Boxed, so that the future of each plain append stays small.
             Err(first) => Box::pin(self.append_after(first, &encode_checked(records)?, records.len(), deadline)).await,
         }
     }
 
     /// Appends an encoded and validated batch that contains `records` records.
     async fn append_encoded(&self, batch: &Bytes, records: usize, deadline: Instant) -> Result<Appended, ClientError> {
+        self.session_with_room(Instant::now(), deadline).await?;
         self.append_after(None, batch, records, deadline).await
     }
 

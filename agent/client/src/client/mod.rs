@@ -8,6 +8,7 @@ mod agent_identity;
 mod append;
 mod attempts;
 pub(crate) mod backoff;
+mod backpressure;
 mod class;
 mod closing;
 mod compaction;

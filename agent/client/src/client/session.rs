@@ -4,6 +4,7 @@
 //! A session never retries. It tracks whether each request was sent, so that the caller can decide whether a retry is
 //! safe.
 
+use super::backpressure::{HeldAppends, ResponseRate};
 use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
@@ -111,6 +112,7 @@ struct SessionState {
     next_id: u64,
     waiting: IdMap<PendingRequest>,
     last_received: Instant,
+    response_rate: ResponseRate,
     /// For a shard that is not relayed, the link that the agent's other shards share, and the agent's boot id. A busy
     /// agent answers each of many shards only rarely, but is alive while it answers any.
     agent: Option<(Arc<Link>, u64)>,
@@ -130,6 +132,12 @@ impl SessionState {
         if let Some((link, boot_id)) = &self.agent {
             link.record_response(*boot_id, self.last_received);
         }
+    }
+
+    /// Removes the request that a response has answered.
+    fn take_answered(&mut self, id: u64) -> Option<PendingRequest> {
+        self.response_rate.record(self.last_received);
+        self.waiting.remove(id)
     }
 
     fn has_repeatable(&self) -> bool {
@@ -168,6 +176,7 @@ pub(super) struct Session {
     connection: Connection,
     state: Arc<Mutex<SessionState>>,
     queue: mpsc::Sender<Outgoing>,
+    pub(super) held_appends: Arc<HeldAppends>,
     pub(super) tail_connections: TailConnections,
     /// The id of the agent's log, cached on first use. It does not change while the agent runs.
     pub(super) log_id: tokio::sync::OnceCell<Arc<str>>,
@@ -226,13 +235,15 @@ impl Session {
             next_id: 1,
             waiting: IdMap::default(),
             last_received: Instant::now(),
+            response_rate: ResponseRate::new(Instant::now()),
             agent: None,
             is_unreachable: false,
             close_reason: None,
         }));
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write(send, outgoing, state.clone()));
-        let reader = tokio::spawn(read(recv, state.clone())).abort_handle();
+        let held_appends = Arc::<HeldAppends>::default();
+        let reader = tokio::spawn(read(recv, state.clone(), held_appends.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
         let ((log_id, health), started_at) = (Default::default(), Instant::now());
         let local_log_id = connection.local_log_id();
@@ -241,6 +252,7 @@ impl Session {
                 connection,
                 state,
                 queue,
+                held_appends,
                 tail_connections,
                 log_id,
                 health,
@@ -292,6 +304,13 @@ impl Session {
             _ => !state.is_unreachable && state.silence() < UNRESPONSIVE_AFTER,
         };
         state.close_reason.is_none() && self.connection.is_open() && is_current
+    }
+
+    /// Returns whether the agent has too many unanswered requests for a further append with this `timeout`.
+    pub(super) fn is_backed_up(&self, now: Instant, timeout: Duration) -> bool {
+        let state = lock(&self.state);
+        let oldest = state.oldest_prompt().and_then(|waiting| waiting.sent_at);
+        oldest.is_some_and(|oldest| state.response_rate.is_exceeded(now, state.waiting.len(), oldest, timeout))
     }
 
     /// Returns the time since the session was started.
@@ -532,7 +551,7 @@ fn queue_frames(send: &mut SendHalf, batch: &mut Vec<Outgoing>, state: &Mutex<Se
     }
 }
 
-async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>) {
+async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>, held_appends: Arc<HeldAppends>) {
     let mut unyielded = 0;
     let why = 'stream: loop {
         let first = match recv.recv().await {
@@ -545,7 +564,7 @@ async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>) {
             let Ok((id, response)) = Response::decode(frame) else {
                 break 'stream "the agent sent a malformed response".to_owned();
             };
-            let waiting = lock(&state).waiting.remove(id);
+            let waiting = lock(&state).take_answered(id);
             if let Some(waiting) = waiting {
                 waiting.finish(Ok(response));
             }
@@ -554,6 +573,7 @@ async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>) {
                 break;
             }
         }
+        held_appends.wake();
         if unyielded == READ_FRAMES_MAX {
             unyielded = 0;
             tokio::task::yield_now().await;

@@ -12,6 +12,7 @@ use quorate_transport::{Endpoint, Event, Events, LocalNode, NodeKey, OpenGate, O
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+mod backpressure;
 mod consumer;
 mod errors;
 mod failover;
