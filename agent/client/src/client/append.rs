@@ -6,7 +6,7 @@
 
 use super::error::ClientError;
 use super::retries::Retries;
-use super::session::Attempt;
+use super::session::{Attempt, Session};
 use super::{Client, bounded, unexpected};
 use bytes::Bytes;
 use offsets::{MISMATCH, matches_record_count};
@@ -14,6 +14,7 @@ use quorate_protocol::api::{Append, Appended};
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_protocol::wire::rpc::{Request, Response};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -62,6 +63,18 @@ impl Client {
             Ok(appended) => Ok(appended),
             Err(first) => Box::pin(self.append_after(first, &encode_checked(records)?, records.len(), deadline)).await,
         }
+    }
+
+    /// Returns the session for a plain append that was made at `started`, once the append may be sent.
+    async fn session_with_room(&self, started: Instant, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+        let (session, limit) = (self.session(deadline).await?, deadline.saturating_duration_since(started));
+        if !session.is_backed_up(started, limit) {
+            return Ok(session);
+        }
+        // Boxed, so that the future of each plain append stays small.
+        let is_backed_up = || session.is_backed_up(Instant::now(), limit);
+        Box::pin(session.held_appends.wait_for_turn(started, limit, is_backed_up)).await?;
+        self.session(deadline).await
     }
 
     /// Appends an encoded and validated batch that contains `records` records.

@@ -5,11 +5,8 @@
 //! sends a slow agent only as many requests as it has lately answered in a third of the timeout. Further appends wait
 //! here, and are refused as not applied if they cannot be sent within half of their timeout.
 
-use super::Client;
 use super::error::{ClientError, error_from_failure};
-use super::session::Session;
 use quorate_protocol::api::{Code, not_applied};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -71,41 +68,28 @@ impl HeldAppends {
     pub(super) fn wake(&self) {
         self.answered.notify_one();
     }
-}
 
-impl Client {
-    /// Returns the session for a plain append that was made at `started`, once the append may be sent.
-    pub(super) async fn session_with_room(
+    /// Waits until an append that was made at `started` with the timeout `limit` may be sent.
+    pub(super) async fn wait_for_turn(
         &self,
         started: Instant,
-        deadline: Instant,
-    ) -> Result<Arc<Session>, ClientError> {
-        let (session, limit) = (self.session(deadline).await?, deadline.saturating_duration_since(started));
-        if !session.is_backed_up(started, limit) {
-            return Ok(session);
-        }
-        // Boxed, so that the future of each plain append stays small.
-        Box::pin(wait_for_turn(&session, started, limit)).await?;
-        self.session(deadline).await
-    }
-}
-
-/// Waits until an append that was made at `started` with the timeout `limit` may be sent.
-async fn wait_for_turn(session: &Session, started: Instant, limit: Duration) -> Result<(), ClientError> {
-    let held = &session.held_appends;
-    let turn = async {
-        let _first = held.first.lock().await;
-        let room = async {
-            while session.is_backed_up(Instant::now(), limit) {
-                held.answered.notified().await;
-            }
+        limit: Duration,
+        is_backed_up: impl Fn() -> bool,
+    ) -> Result<(), ClientError> {
+        let turn = async {
+            let _first = self.first.lock().await;
+            let room = async {
+                while is_backed_up() {
+                    self.answered.notified().await;
+                }
+            };
+            let _ = timeout(RELEASE_INTERVAL, room).await;
         };
-        let _ = timeout(RELEASE_INTERVAL, room).await;
-    };
-    timeout_at(started + limit / 2, turn).await.map_err(|_| {
-        let what = "the agent cannot keep up with this client's appends";
-        error_from_failure(not_applied(Code::Busy, what, "append more slowly, or several records at a time"))
-    })
+        timeout_at(started + limit / 2, turn).await.map_err(|_| {
+            let what = "the agent cannot keep up with this client's appends";
+            error_from_failure(not_applied(Code::Busy, what, "append more slowly, or several records at a time"))
+        })
+    }
 }
 
 #[cfg(test)]
