@@ -30,10 +30,11 @@ const BODY_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The buffer for a whole frame is allocated once one part in this many has arrived. Memory use then follows the
 /// received data and not the announced length, and the buffer's growth copies little.
 const RESERVED_PER_RECEIVED_MAX: usize = 16;
-/// The number of chunks that are taken from the stream at once, if a frame lacks at least `READ_AHEAD_FROM_BYTES`. Each
-/// packet is one chunk.
-const READ_AHEAD_CHUNKS: usize = 32;
-const READ_AHEAD_FROM_BYTES: usize = 8 * 1024;
+/// The most chunks that are taken from the stream at once. Each packet is one chunk.
+const READ_AHEAD_CHUNKS_MAX: usize = 32;
+/// The size of a chunk on Ethernet. No more chunks are taken than the frame lacks at this size, because the memory budget
+/// does not cover later frames.
+const CHUNK_BYTES: usize = 1_500;
 
 /// An error from reading or writing a frame.
 #[derive(Debug)]
@@ -250,10 +251,12 @@ impl FrameReader {
         Some(Frame { bytes, permit: self.permit.take() })
     }
 
-    /// Takes the chunks that have already arrived, without waiting. Returns whether there were any.
-    fn read_ahead(&mut self, cx: &mut Context<'_>) -> Result<bool, FrameError> {
-        let mut chunks = [const { Bytes::new() }; READ_AHEAD_CHUNKS];
-        let Poll::Ready(count) = pin!(self.stream.read_chunks(&mut chunks)).poll(cx) else { return Ok(false) };
+    /// Takes up to `wanted` chunks that have already arrived, without waiting. Returns whether there were any.
+    fn read_ahead(&mut self, cx: &mut Context<'_>, wanted: usize) -> Result<bool, FrameError> {
+        let mut chunks = [const { Bytes::new() }; READ_AHEAD_CHUNKS_MAX];
+        let Poll::Ready(count) = pin!(self.stream.read_chunks(&mut chunks[..wanted])).poll(cx) else {
+            return Ok(false);
+        };
         self.ahead.extend(chunks.into_iter().take(count?.ok_or(FrameError::Truncated)?));
         Ok(true)
     }
@@ -261,9 +264,8 @@ impl FrameReader {
     /// Reads more bytes of a partial frame, subject to the frame timeouts.
     async fn read_more(&mut self) -> Result<(), FrameError> {
         let pending = self.decoder.expected.unwrap_or(0);
-        if pending - self.decoder.body.len() >= READ_AHEAD_FROM_BYTES
-            && poll_fn(|cx| Poll::Ready(self.read_ahead(cx))).await?
-        {
+        let wanted = ((pending - self.decoder.body.len()) / CHUNK_BYTES).min(READ_AHEAD_CHUNKS_MAX);
+        if wanted > 1 && poll_fn(|cx| Poll::Ready(self.read_ahead(cx, wanted))).await? {
             return Ok(());
         }
         let allowed = BODY_BASE_TIMEOUT + Duration::from_millis(pending as u64 * 1000 / BODY_BYTES_PER_SECOND);
