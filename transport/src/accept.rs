@@ -254,7 +254,7 @@ async fn serve_rpc(
     };
     tokio::time::timeout(inner.limits.hello_deadline, hello_exchange).await.map_err(timed_out)??;
     drop(handshake_permit);
-    tuning::raise_limits(conn, inner.limits.streams_max, connection_permit.window, connection_permit.window);
+    tuning::raise_limits(conn, inner.limits.streams_max, connection_permit.window);
     certificate_update::start(session);
     let reserve = SendWindowReserve::new(conn, connection_permit.window);
     let id = inner.next_id();

@@ -34,6 +34,11 @@ const DELAY_MIN: Duration = Duration::from_micros(500);
 const DELAY_DIVISOR: u32 = 4;
 /// Queueing delay never reduces the window below this many bytes (a few packets).
 const WINDOW_MIN: u64 = 32 * 1024;
+/// A bulk connection's window exceeds this only as far as the path has shown that it can carry, which bounds how far slow
+/// start overshoots.
+const UNPROVEN_WINDOW_MAX: u64 = 4 * 1024 * 1024;
+/// How far such a window may exceed what the path has delivered in one base RTT.
+const PROVEN_WINDOW_GAIN: f64 = 1.5;
 /// The throughput after a window reduction, as a fraction of the throughput before it, shows whether this connection
 /// caused a queueing delay. If this connection did, the fraction is at least this value, because the draining queue
 /// keeps the path busy. A lower fraction means that the path has become longer, has jitter, or is filled by other
@@ -89,7 +94,7 @@ struct YieldingCubic {
     yields: Arc<AtomicBool>,
     delay: DelayDetector,
     bytes_per_second: u64,
-    /// The largest window that `bytes_per_second` allows at the current RTT, in bytes.
+    /// The largest window that `bytes_per_second` and the measured throughput allow at the current RTT, in bytes.
     window_max: u64,
     mtu: u16,
     /// The bytes that were lost since Cubic was last told of a loss.
@@ -115,7 +120,9 @@ impl Controller for YieldingCubic {
         // Cap the RTT from which the window limit is computed. Otherwise queueing delay would raise the limit and cause
         // even more delay.
         let round_trip = rtt.get().min(base_rtt + tolerated_delay(base_rtt));
-        self.window_max = ((self.bytes_per_second as f64 * round_trip.as_secs_f64()) as u64).max(WINDOW_MIN);
+        let allowed = (self.bytes_per_second as f64 * round_trip.as_secs_f64()) as u64;
+        let proven = (PROVEN_WINDOW_GAIN * self.delay.throughput * base_rtt.as_secs_f64()) as u64;
+        self.window_max = allowed.min(proven.max(UNPROVEN_WINDOW_MAX)).max(WINDOW_MIN);
         // An underused window says nothing about the path, so Cubic must not grow it.
         let is_used = !app_limited && self.cubic.window() <= self.window_max;
         self.cubic.on_ack(now, sent, bytes, !is_used, rtt);
@@ -196,13 +203,22 @@ struct DelayDetector {
     acked: u64,
     /// Start of the current interval. Only packets sent since then reflect the current window.
     interval_start: Instant,
-    /// Throughput of the previous interval in bytes per second, if queueing delay was detected in that interval.
-    throughput_when_queued: Option<f64>,
+    /// Throughput of the previous interval in bytes per second.
+    throughput: f64,
+    /// Whether queueing delay was detected in the previous interval.
+    was_queued: bool,
 }
 
 impl DelayDetector {
     fn new(now: Instant) -> Self {
-        Self { base_rtt: None, min_rtt: Duration::MAX, acked: 0, interval_start: now, throughput_when_queued: None }
+        Self {
+            base_rtt: None,
+            min_rtt: Duration::MAX,
+            acked: 0,
+            interval_start: now,
+            throughput: 0.0,
+            was_queued: false,
+        }
     }
 
     /// Records an acknowledgement, and evaluates the delay once every two round trips.
@@ -218,7 +234,8 @@ impl DelayDetector {
         let min_rtt = std::mem::replace(&mut self.min_rtt, Duration::MAX);
         let acked = std::mem::take(&mut self.acked);
         let throughput = acked as f64 / (now - self.interval_start).as_secs_f64();
-        let throughput_when_queued = self.throughput_when_queued.take();
+        let before = std::mem::replace(&mut self.throughput, throughput);
+        let was_queued = std::mem::take(&mut self.was_queued);
         self.interval_start = now;
         if acked < WINDOW_MIN {
             // Skip an interval with little traffic. A few packets cannot build a queue, and the delayed ACK for a lone
@@ -230,11 +247,11 @@ impl DelayDetector {
         if min_rtt - base_rtt <= tolerated_delay(base_rtt) {
             return DelaySignal::NoQueue;
         }
-        if throughput_when_queued.is_some_and(|before| throughput < before * THROUGHPUT_RATIO_MIN) {
+        if was_queued && throughput < before * THROUGHPUT_RATIO_MIN {
             self.base_rtt = Some(min_rtt);
             return DelaySignal::PathChanged;
         }
-        self.throughput_when_queued = Some(throughput);
+        self.was_queued = true;
         DelaySignal::Queue
     }
 }

@@ -238,11 +238,7 @@ fn establish(
         features: hello.features,
         dialled: hello.dialled,
     };
-    let receive_bytes = match class {
-        Class::Peer => tuning::AGENT_WINDOW_BYTES,
-        Class::Bulk => tuning::TRANSFER_WINDOW_BYTES.into(),
-    };
-    tuning::raise_limits(conn, limits.streams_max, receive_bytes, tuning::AGENT_WINDOW_BYTES);
+    tuning::raise_limits(conn, limits.streams_max, tuning::AGENT_WINDOW_BYTES);
     if class == Class::Bulk {
         congestion::enable_yielding(conn);
     }

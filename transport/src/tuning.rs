@@ -24,10 +24,10 @@ const ACK_DELAY: Duration = Duration::from_millis(5);
 /// The number of packets that the peer may leave unacknowledged for `ACK_DELAY`. A follower gets two for each append: the
 /// previous commit and the new entry. Its response then carries the acknowledgement, which saves a packet.
 const UNACKNOWLEDGED_PACKETS_MAX: u32 = 2;
-/// Flow control window of a stream of responses and of a bulk connection, larger than the bandwidth-delay product of any
-/// LAN. It also bounds how far the slow start of such a transfer can overshoot.
-pub(crate) const TRANSFER_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// Per-stream flow control window of peer connections. It exceeds the 8 MiB that Raft keeps in flight on a long link,
+/// Flow control window of a stream of responses, larger than the bandwidth-delay product of any LAN. It also bounds how far
+/// the slow start of such a transfer can overshoot.
+const TRANSFER_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// Per-stream flow control window between agents. It exceeds the 8 MiB that Raft keeps in flight on a long link,
 /// since quinn returns credit in steps. Incoming connections of other kinds are bounded by their own, smaller windows.
 const STREAM_WINDOW_BYTES: u32 = 12 * 1024 * 1024;
 /// Connection-level flow control window between agents.
@@ -163,7 +163,6 @@ pub(crate) fn dialling_peer(limits: &Limits) -> Result<Transport, BindError> {
 pub(crate) fn dialling_bulk(limits: &Limits) -> Result<Transport, BindError> {
     Transport::new(limits, true, limits.rpc_idle, |config| {
         config
-            .receive_window(VarInt::from_u32(TRANSFER_WINDOW_BYTES))
             .keep_alive_interval(None)
             // Datagrams are a protocol violation on bulk connections.
             .datagram_receive_buffer_size(None)
@@ -204,9 +203,9 @@ fn rpc<'a>(config: &'a mut TransportConfig, limits: &Limits, origin: RpcOrigin) 
 }
 
 /// Raises a connection's windows and stream limit after the peer has completed the handshake and been admitted.
-pub(crate) fn raise_limits(connection: &quinn::Connection, streams: u32, receive_bytes: u64, send_bytes: u64) {
-    connection.set_receive_window(window(receive_bytes));
-    connection.set_send_window(send_bytes);
+pub(crate) fn raise_limits(connection: &quinn::Connection, streams: u32, window_bytes: u64) {
+    connection.set_receive_window(window(window_bytes));
+    connection.set_send_window(window_bytes);
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
 }
 

@@ -61,11 +61,11 @@ fn bulk() -> Arc<TransportConfig> {
     tuning::dialling_bulk(&Limits::default()).unwrap().remote
 }
 
-/// Returns transport settings with plain Cubic, which have the acknowledgements and the window of a bulk connection.
+/// Returns transport settings with plain Cubic, which have the acknowledgements and the first window limit of a bulk connection.
 fn plain_cubic() -> Arc<TransportConfig> {
     let mut config = Arc::into_inner(tuning::dialling_peer(&Limits::default()).unwrap().remote).unwrap();
     config.ack_frequency_config(Some(tuning::ack_frequency(true)));
-    config.receive_window(tuning::TRANSFER_WINDOW_BYTES.into());
+    config.send_window(UNPROVEN_WINDOW_MAX);
     Arc::new(config)
 }
 
@@ -95,6 +95,16 @@ fn bulk_transfer_saturates_high_latency_path() {
         let (speed, delay) = compare_with_cubic(path(round_trip * MS), seconds);
         assert!(speed >= 0.8 && delay <= 1.1);
     }
+}
+
+/// A member that catches up from disk would otherwise fall further behind a leader that has 8 MiB in flight.
+#[test]
+fn bulk_transfer_carries_as_much_as_a_log_on_a_fast_long_path() {
+    let path = Path { bytes_per_second: 100e6, queue_bytes: 8e6, ..path(200 * MS) };
+    let mut transfer = Transfer::start(path, bulk());
+    transfer.run(3);
+    let (speed, _) = transfer.run(1);
+    assert!(speed * 0.2 > f64::from(8 << 20), "{speed}");
 }
 
 /// Jitter as large as the path's RTT must not be mistaken for queueing delay.
