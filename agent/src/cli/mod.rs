@@ -284,6 +284,11 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage(&args, error),
     };
+    // The allocator turns transparent huge pages off, and the programs that a command runs would inherit that.
+    #[cfg(target_os = "linux")]
+    if !matches!(cli.command, Command::Agent(_)) {
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
+    }
     let ui = Ui::new(cli.global.format);
     let result = dispatch(cli, &ui);
     interrupt::yield_to_signal();

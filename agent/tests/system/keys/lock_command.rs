@@ -45,6 +45,7 @@ fn info(cluster: &Cluster, name: &str) -> Value {
 fn lock_runs_command_exclusively_and_passes_on_its_result() {
     let cluster = Cluster::of(1);
     exit_code_and_streams_are_passed_on(&cluster);
+    command_may_use_transparent_huge_pages(&cluster);
     token_fences_writes_and_waiters_queue(&cluster);
     lock_outlives_the_process_group(&cluster);
     signal_ends_processes_that_left_the_group(&cluster);
@@ -60,6 +61,13 @@ fn exit_code_and_streams_are_passed_on(cluster: &Cluster) {
     assert!(run(cluster, &format!("lock {flags} -- no-such-program")).one_error(127).contains("no-such-program"));
     run(cluster, &format!("lock {flags} -- /dev/null")).one_error(126);
     assert_eq!(info(cluster, "code"), Value::Null);
+}
+
+fn command_may_use_transparent_huge_pages(cluster: &Cluster) {
+    let is_disabled = |status: &str| status.lines().any(|line| line.split_whitespace().eq(["THP_enabled:", "0"]));
+    let own = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let command = CommandOutput::run(&mut lock(cluster, &format!("pages {LONG}"), "cat /proc/self/status")).out;
+    assert!(is_disabled(&own) || !is_disabled(&command), "{command}");
 }
 
 fn token_fences_writes_and_waiters_queue(cluster: &Cluster) {
