@@ -211,7 +211,7 @@ impl Writer {
     /// Records in the active segment's sidecar index file how far the segment is durable, so that damage before that
     /// offset is not mistaken for the end of the log.
     ///
-    /// Call this when the log has been idle for a while, about 100 ms. It does nothing if there were no writes since
+    /// Call this when the log has been idle for a while, at least 100 ms. It does nothing if there were no writes since
     /// the last call, or if entries are waiting for a sync.
     pub fn mark_idle(&mut self) {
         let Some(active) = &mut self.active else { return };
