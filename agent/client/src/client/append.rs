@@ -67,14 +67,14 @@ impl Client {
 
     /// Returns the session for a plain append that was made at `started`, once the append may be sent.
     async fn session_with_room(&self, started: Instant, deadline: Instant) -> Result<Arc<Session>, ClientError> {
-        let (session, limit) = (self.session(deadline).await?, deadline.saturating_duration_since(started));
-        if !session.is_backed_up(started, limit) {
+        let session = self.session(deadline).await?;
+        if !session.is_backed_up(started) {
             return Ok(session);
         }
+        let timeout = deadline.saturating_duration_since(started);
+        let has_room = || session.has_room(timeout);
         // Boxed, so that the future of each plain append stays small.
-        let is_backed_up = || session.is_backed_up(Instant::now(), limit);
-        Box::pin(session.held_appends.wait_for_turn(started, limit, is_backed_up)).await?;
-        self.session(deadline).await
+        Box::pin(session.held_appends.wait_for_turn(started + timeout / 2, has_room, self.session(deadline))).await
     }
 
     /// Appends an encoded and validated batch that contains `records` records.

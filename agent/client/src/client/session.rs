@@ -4,7 +4,7 @@
 //! A session never retries. It tracks whether each request was sent, so that the caller can decide whether a retry is
 //! safe.
 
-use super::backpressure::{HeldAppends, ResponseRate};
+use super::backpressure::{AgentSpeed, HeldAppends};
 use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
@@ -88,6 +88,8 @@ enum Responder {
 struct PendingRequest {
     expectation: Expectation,
     sent_at: Option<Instant>,
+    /// The number of pending requests when this one was added, including itself.
+    position: usize,
     responder: Responder,
 }
 
@@ -112,7 +114,7 @@ struct SessionState {
     next_id: u64,
     waiting: IdMap<PendingRequest>,
     last_received: Instant,
-    response_rate: ResponseRate,
+    speed: AgentSpeed,
     /// For a shard that is not relayed, the link that the agent's other shards share, and the agent's boot id. A busy
     /// agent answers each of many shards only rarely, but is alive while it answers any.
     agent: Option<(Arc<Link>, u64)>,
@@ -134,10 +136,20 @@ impl SessionState {
         }
     }
 
-    /// Removes the request that a response has answered.
-    fn take_answered(&mut self, id: u64) -> Option<PendingRequest> {
-        self.response_rate.record(self.last_received);
-        self.waiting.remove(id)
+    /// Removes the request that `response` has answered.
+    fn take_answered(&mut self, id: u64, response: &Response) -> Option<PendingRequest> {
+        let answered = self.waiting.remove(id)?;
+        if let Some(sent_at) = answered.sent_at.filter(|_| answered.expectation != Expectation::Delayed) {
+            let latency = self.last_received.saturating_duration_since(sent_at);
+            self.speed.record(latency, answered.position, matches!(response, Response::Appended(_)));
+        }
+        Some(answered)
+    }
+
+    /// Returns for how long a response has been due at `now`.
+    fn waited(&self, now: Instant) -> Duration {
+        let sent_at = self.oldest_prompt().and_then(|waiting| waiting.sent_at);
+        sent_at.map_or(Duration::ZERO, |sent_at| now.saturating_duration_since(sent_at))
     }
 
     fn has_repeatable(&self) -> bool {
@@ -235,7 +247,7 @@ impl Session {
             next_id: 1,
             waiting: IdMap::default(),
             last_received: Instant::now(),
-            response_rate: ResponseRate::new(Instant::now()),
+            speed: AgentSpeed::default(),
             agent: None,
             is_unreachable: false,
             close_reason: None,
@@ -306,11 +318,18 @@ impl Session {
         state.close_reason.is_none() && self.connection.is_open() && is_current
     }
 
-    /// Returns whether the agent has too many unanswered requests for a further append with this `timeout`.
-    pub(super) fn is_backed_up(&self, now: Instant, timeout: Duration) -> bool {
+    /// Returns whether a plain append that was made at `started` must check for [room](Self::has_room).
+    pub(super) fn is_backed_up(&self, started: Instant) -> bool {
         let state = lock(&self.state);
-        let oldest = state.oldest_prompt().and_then(|waiting| waiting.sent_at);
-        oldest.is_some_and(|oldest| state.response_rate.is_exceeded(now, state.waiting.len(), oldest, timeout))
+        // The appends that have waited for a reconnection arrive together, and often find no request pending.
+        let has_waited = || state.speed.was_late() && state.speed.is_late(started.elapsed());
+        state.speed.is_late(state.waited(started)) || has_waited() || !self.held_appends.is_empty()
+    }
+
+    /// Returns whether a slow agent can take a further append with this `timeout`.
+    pub(super) fn has_room(&self, timeout: Duration) -> bool {
+        let state = lock(&self.state);
+        state.waiting.len() < state.speed.pending_max(state.waited(Instant::now()), timeout)
     }
 
     /// Returns the time since the session was started.
@@ -405,7 +424,8 @@ impl Session {
         }
         let id = state.next_id;
         state.next_id += 1;
-        state.waiting.insert(id, PendingRequest { expectation, sent_at: None, responder });
+        let position = state.waiting.len() + 1;
+        state.waiting.insert(id, PendingRequest { expectation, sent_at: None, position, responder });
         drop(state);
         if let Some(binding) = &self.binding {
             binding.activity.notify_one();
@@ -564,7 +584,7 @@ async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>, held_appends:
             let Ok((id, response)) = Response::decode(frame) else {
                 break 'stream "the agent sent a malformed response".to_owned();
             };
-            let waiting = lock(&state).take_answered(id);
+            let waiting = lock(&state).take_answered(id, &response);
             if let Some(waiting) = waiting {
                 waiting.finish(Ok(response));
             }
