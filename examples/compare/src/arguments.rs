@@ -72,6 +72,9 @@ pub(crate) struct Arguments {
     /// Number of shards or streams in the parts `busy-shards` and `overload`
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = value_parser!(u32).range(1..=1000))]
     pub(crate) shards: u32,
+    /// Appends per second to all those shards together
+    #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = value_parser!(u32).range(1..))]
+    pub(crate) shards_rate: u32,
     /// Write every sample to this file as JSON
     #[arg(long, value_name = "FILE", value_parser = parse_output)]
     pub(crate) json: Option<PathBuf>,

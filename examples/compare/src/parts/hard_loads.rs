@@ -22,9 +22,8 @@ const SMALL: Bytes = Bytes::from_static(&RECORD);
 const LARGE: Bytes = Bytes::from_static(&[b'x'; 64 << 10]);
 /// The large records in flight on a long link: 16 MiB.
 const LARGE_IN_FLIGHT: usize = 256;
-/// Appends per second on a long link, and over all shards.
+/// Appends per second on a long link.
 const LONG_LINK_RATE: u32 = 200;
-const SHARDS_RATE: u32 = 2_000;
 /// On long links, the data is in memory. A disk would limit the throughput before the link does.
 const MEMORY_DIR: &str = "/dev/shm";
 const MIB: f64 = (1 << 20) as f64;
@@ -93,11 +92,11 @@ fn cpu_seconds(since: &[CpuTime]) -> Result<f64> {
 async fn busy_shards(args: &Arguments, system: &System) -> Result<Figures> {
     let (cluster, logs) = with_shards(args, system).await?;
     let (window, cpu) = (args.duration / 2..args.duration * 3, cpu_times(&cluster)?);
-    let samples = at_rate(&logs, SMALL, SHARDS_RATE, Instant::now(), window.end).await;
+    let samples = at_rate(&logs, SMALL, args.shards_rate, Instant::now(), window.end).await;
     cluster.check_running()?;
     let cost_us = cpu_seconds(&cpu)? * 1e6 / samples.count(Outcome::Acknowledged).max(1) as f64;
     let [p50, p99] = samples.latency_ms(window)?;
-    let load = format!("{} shards, 2,000 records a second", args.shards);
+    let load = format!("{} shards, {} records a second", args.shards, args.shards_rate);
     let figures = [("ms, p50", p50), ("ms, p99", p99), ("µs of CPU time for each record", cost_us)];
     Ok(figures.map(|(unit, value)| (load.clone(), unit, value)).into())
 }
@@ -113,7 +112,7 @@ async fn overload(args: &Arguments, system: &System) -> Result<Figures> {
         let cores = cpu_seconds(&cpu)? / start.elapsed().as_secs_f64();
         limit.lift().map(|()| cores)
     };
-    let (samples, cores) = tokio::join!(at_rate(&logs, SMALL, SHARDS_RATE, start, recovered.end), lift);
+    let (samples, cores) = tokio::join!(at_rate(&logs, SMALL, args.shards_rate, start, recovered.end), lift);
     cluster.check_running()?;
     let figures = [
         ("cores for all members", cores?),
@@ -124,7 +123,7 @@ async fn overload(args: &Arguments, system: &System) -> Result<Figures> {
         ("refused appends", samples.count(Outcome::Refused) as f64),
         ("ms, p50 after the limit", samples.latency_ms(recovered)?[0]),
     ];
-    let load = format!("{} shards, 2,000 records a second, short of CPU", args.shards);
+    let load = format!("{} shards, {} records a second, short of CPU", args.shards, args.shards_rate);
     Ok(figures.map(|(unit, value)| (load.clone(), unit, value)).into())
 }
 
