@@ -27,11 +27,11 @@ const UNACKNOWLEDGED_PACKETS_MAX: u32 = 2;
 /// Flow control window of a stream of responses, larger than the bandwidth-delay product of any LAN. It also bounds how far
 /// the slow start of such a transfer can overshoot.
 const TRANSFER_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// Per-stream flow control window between agents. It exceeds the 8 MiB that Raft keeps in flight on a long link,
+/// Per-stream flow control window between agents. It exceeds the 16 MiB that Raft keeps in flight on a long link,
 /// since quinn returns credit in steps. Incoming connections of other kinds are bounded by their own, smaller windows.
-const STREAM_WINDOW_BYTES: u32 = 12 * 1024 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 20 * 1024 * 1024;
 /// Connection-level flow control window between agents.
-pub(crate) const AGENT_WINDOW_BYTES: u64 = 16 * 1024 * 1024;
+pub(crate) const AGENT_WINDOW_BYTES: u64 = 24 * 1024 * 1024;
 /// Connection-level flow control window in each direction until the application handshake completes. The window is
 /// small because the peer has so far presented only a certificate. The peer has not yet proven that it holds the key
 /// for its node id.

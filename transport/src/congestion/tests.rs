@@ -97,14 +97,14 @@ fn bulk_transfer_saturates_high_latency_path() {
     }
 }
 
-/// A member that catches up from disk would otherwise fall further behind a leader that has 8 MiB in flight.
+/// A member that catches up from disk would otherwise fall further behind a leader that has 16 MiB in flight.
 #[test]
 fn bulk_transfer_carries_as_much_as_a_log_on_a_fast_long_path() {
-    let path = Path { bytes_per_second: 100e6, queue_bytes: 8e6, ..path(200 * MS) };
+    let path = Path { bytes_per_second: 120e6, queue_bytes: 8e6, ..path(200 * MS) };
     let mut transfer = Transfer::start(path, bulk());
-    transfer.run(3);
+    transfer.run(4);
     let (speed, _) = transfer.run(1);
-    assert!(speed * 0.2 > f64::from(8 << 20), "{speed}");
+    assert!(speed * 0.2 > f64::from(16 << 20), "{speed}");
 }
 
 /// Jitter as large as the path's RTT must not be mistaken for queueing delay.

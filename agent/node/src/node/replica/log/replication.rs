@@ -25,8 +25,9 @@ use quorate_raft::{
     Persist, Position, Suspect, Term, Ticket, Wall, mutant,
 };
 
-/// The size of the in-memory cache of the newest entries. A shard gets its part of a budget instead.
-const TAIL_CACHE_BYTES: usize = 16 << 20;
+/// The size of the in-memory cache of the newest entries. It exceeds what is uncommitted on a long link, so that
+/// entries are still cached when they are applied. A shard gets its part of a budget instead.
+const TAIL_CACHE_BYTES: usize = 20 << 20;
 /// The upper bound for Lamport timestamps, so that a malicious member cannot exhaust the range.
 const LAMPORT_MAX: u64 = 1 << 62;
 /// The upper bound for entry timestamps: the end of the year 9999, in microseconds since the Unix epoch.
