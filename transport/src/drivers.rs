@@ -45,7 +45,6 @@ impl QuicRuntime {
     }
 
     /// Returns the counters that the endpoint's socket must update, if any.
-    #[cfg(target_os = "linux")]
     pub(crate) fn socket_load(&self) -> Option<Arc<SocketLoad>> {
         self.scheduler.as_ref().map(|scheduler| Arc::clone(&scheduler.load))
     }

@@ -90,6 +90,7 @@ impl Endpoint {
         let runtime = QuicRuntime::for_agent().ok_or(BindError::NoRuntime)?;
         let config = tuning::endpoint(&secrets)?;
         let udp = sessions.wrap_socket(udp, runtime.as_ref()).map_err(io)?;
+        let socket_load = runtime.socket_load();
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), udp, runtime).map_err(io)?;
         let (events, queue) = EventSender::new(limits.events_max);
@@ -133,6 +134,7 @@ impl Endpoint {
             next_id: AtomicU64::new(1),
             datagrams_dropped: AtomicU64::new(0),
             closing: AtomicBool::new(false),
+            socket_load,
             quinn,
             limits,
             local,
@@ -370,6 +372,14 @@ impl Endpoint {
             limits: Arc::new(inner.limits.clone()),
             budget: inner.response_budget.clone(),
             owns_port: false,
+        }
+    }
+
+    /// Reports that the application has written `records`, so that many small ones are not taken for a bulk transfer.
+    #[doc(hidden)]
+    pub fn count_records(&self, records: u64) {
+        if let Some(load) = &self.inner.socket_load {
+            load.count_records(records);
         }
     }
 

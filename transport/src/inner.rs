@@ -22,6 +22,7 @@ use crate::quota::ConnectionQuotas;
 use crate::refusals::Refusals;
 use crate::scope::Scopes;
 use crate::session::Sessions;
+use crate::socket_load::SocketLoad;
 use crate::source_prefix::SourcePrefix;
 use crate::table::{Class, ConnectionTable, Link};
 use crate::tuning::Transport;
@@ -73,6 +74,7 @@ pub(crate) struct Inner {
     pub(crate) next_id: AtomicU64,
     pub(crate) datagrams_dropped: AtomicU64,
     pub(crate) closing: AtomicBool,
+    pub(crate) socket_load: Option<Arc<SocketLoad>>,
 }
 
 impl Inner {

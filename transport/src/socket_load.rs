@@ -12,6 +12,9 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// It remains so down to half of each.
 const BULK_BYTES_PER_SECOND: u64 = 20 << 20;
 const BULK_BATCH_BYTES: u64 = 6 << 10;
+/// Bulk traffic also has this many bytes for each record that the application writes. With smaller records, the
+/// application's own work dominates, and a second thread lowers their rate.
+const BULK_RECORD_BYTES: u64 = 4 << 10;
 
 /// The recent traffic of one socket.
 #[derive(Debug, Default)]
@@ -25,6 +28,7 @@ struct Traffic {
     since: Option<Instant>,
     bytes: u64,
     batches: u64,
+    records: u64,
     /// The result of the previous measurement.
     is_bulk: bool,
 }
@@ -35,8 +39,9 @@ impl Traffic {
         if elapsed >= INTERVAL {
             let bytes = if self.is_bulk { self.bytes * 2 } else { self.bytes };
             let is_fast = u128::from(bytes) * 1_000 >= u128::from(BULK_BYTES_PER_SECOND) * elapsed.as_millis();
-            let is_bulk = is_fast && bytes >= BULK_BATCH_BYTES * self.batches;
-            *self = Self { since: Some(now), bytes: 0, batches: 0, is_bulk };
+            let is_bulk =
+                is_fast && bytes >= BULK_BATCH_BYTES * self.batches && bytes >= BULK_RECORD_BYTES * self.records;
+            *self = Self { since: Some(now), bytes: 0, batches: 0, records: 0, is_bulk };
         }
         self.is_bulk
     }
@@ -58,6 +63,10 @@ impl SocketLoad {
 }
 
 impl SocketLoad {
+    pub(crate) fn count_records(&self, records: u64) {
+        lock(&self.traffic).records += records;
+    }
+
     pub(crate) fn take_has_unread(&self) -> bool {
         self.has_unread.swap(false, Ordering::Relaxed)
     }
@@ -89,5 +98,13 @@ mod tests {
         assert!(after(200, 14));
         assert!(after(300, 4), "a slightly lighter load does not end it");
         assert!(!after(0, 0));
+    }
+
+    #[test]
+    fn large_batches_of_small_records_are_not_bulk() {
+        let now = Instant::now();
+        let traffic = |records| Traffic { since: Some(now), bytes: 16 << 20, batches: 500, records, is_bulk: false };
+        assert!(traffic(256).is_bulk(now + INTERVAL));
+        assert!(!traffic(20_000).is_bulk(now + INTERVAL));
     }
 }

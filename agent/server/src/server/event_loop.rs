@@ -454,6 +454,7 @@ impl EventLoop {
     }
 
     fn handle_output(&mut self, output: Output) {
+        network::count_written_records(&self.endpoint, &output);
         match output {
             Output::Write { .. }
             | Output::Fetch { .. }

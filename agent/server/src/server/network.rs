@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_certs::KeyHash;
 use quorate_client::resolver;
 use quorate_node::node::{
-    AddressInput, Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Peer, PeerMessage,
-    Published, Start, level,
+    AddressInput, Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Output, Peer,
+    PeerMessage, Published, Start, level,
 };
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::access::CredentialId;
@@ -205,6 +205,15 @@ pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
 /// Returns whether `message` is a Raft append without entries, which may announce a commit.
 pub(super) fn is_heartbeat(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Raft(raft) if raft.entries.is_empty() && raft.message.commit().is_some())
+}
+
+/// Reports the records that `output` writes to the endpoint, which tells bulk transfers from small appends by them.
+pub(super) fn count_written_records(endpoint: &Endpoint, output: &Output) {
+    if let Output::Shard { output, .. } = output {
+        count_written_records(endpoint, output);
+    } else if let Output::Write { batch, .. } = output {
+        endpoint.count_records(batch.append.iter().map(|entry| u64::from(entry.header().count)).sum());
+    }
 }
 
 /// Sends a message to a peer. If the message is a forwarded append and cannot even be queued, returns an input that
