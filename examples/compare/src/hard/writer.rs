@@ -12,9 +12,9 @@ use quorate_protocol::api::Effect;
 use quorate_protocol::record::Record;
 use quorate_protocol::topics::TopicOptions;
 use serde_json::json;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long an append may take. It is the default of Quorate's client.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,11 @@ impl Log {
         match self {
             Self::Quorate(client) => match client.append(&[Record::of(value)]).await {
                 Ok(_) => Outcome::Acknowledged,
-                Err(error) if error.effect() == Effect::Unknown => Outcome::Unknown,
+                Err(error) if error.effect() == Effect::Unknown => {
+                    static FIRST: Once = Once::new();
+                    FIRST.call_once(|| eprintln!("Quorate's first unknown outcome: {error}"));
+                    Outcome::Unknown
+                }
                 Err(_) => Outcome::Refused,
             },
             Self::Nats(connection, subject) => {
@@ -101,8 +105,15 @@ async fn create_streams(endpoints: &Endpoints, count: u32) -> Result<Vec<Log>> {
     let mut logs = Vec::new();
     for name in (0..count).map(|number| format!("s{number}")) {
         let config = json!({ "name": name, "subjects": [name], "storage": "file", "num_replicas": MEMBERS });
-        let created = connections[0].call(format!("$JS.API.STREAM.CREATE.{name}"), config);
-        let info = timeout(TIMEOUT, created).await.context("JetStream did not create a stream")??;
+        // Soon after its start, JetStream may still consider a member offline.
+        let deadline = Instant::now() + TIMEOUT;
+        let info = loop {
+            let created = connections[0].call(format!("$JS.API.STREAM.CREATE.{name}"), config.clone());
+            match timeout(TIMEOUT, created).await.context("JetStream did not create a stream")? {
+                Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(100)).await,
+                result => break result?,
+            }
+        };
         logs.push(Log::Nats(connections[nats::leader_in(&info)?].clone(), name.into()));
     }
     Ok(logs)
