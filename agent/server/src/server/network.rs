@@ -207,7 +207,7 @@ pub(super) fn is_heartbeat(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Raft(raft) if raft.entries.is_empty() && raft.message.commit().is_some())
 }
 
-/// Reports the records that `output` writes to the endpoint, which tells bulk transfers from small appends by them.
+/// Gives the endpoint the number of records that `output` writes, so that it can distinguish small appends from bulk.
 pub(super) fn count_written_records(endpoint: &Endpoint, output: &Output) {
     if let Output::Shard { output, .. } = output {
         count_written_records(endpoint, output);
