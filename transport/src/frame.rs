@@ -18,7 +18,10 @@ use crate::{Code, Refused};
 /// Size of a frame's length prefix.
 pub(crate) const HEADER_BYTES: usize = 4;
 /// Base timeout for receiving the rest of a partial frame. More time is added in proportion to the frame's length.
-const BODY_BASE_TIMEOUT: Duration = Duration::from_secs(2);
+///
+/// A short outage or an overloaded receiver delays an honest sender's frame by seconds, and ending its stream makes the
+/// outcome of all requests on it unknown. The value is therefore the default timeout of a client's request.
+const BODY_BASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Slowest tolerated receive rate for a frame, about half the speed of a 1 Mb/s link. The limit protects against
 /// deliberately slow senders. It must be far below the speed of any legitimate path, because a frame that times out is
 /// resent and would time out again.

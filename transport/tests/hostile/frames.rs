@@ -140,6 +140,28 @@ async fn slowloris_frame_times_out() {
     pair.assert_undisturbed().await;
 }
 
+/// A short outage, or lost packets at an overloaded agent, can delay the second half of an honest client's frame. Ending
+/// the stream would make the outcome of every append on it unknown.
+#[tokio::test]
+async fn frame_that_is_interrupted_for_some_seconds_still_arrives() {
+    let pki = TestPki::new();
+    let mut pair = HonestPair::start(&pki, Limits::default()).await;
+    let client = raw_rpc_client(&pki, pair.addr).await;
+    let mut interrupted = Vec::new();
+    // The receive budget counts only the larger frame.
+    for bytes in [600, 32 << 10] {
+        let (frame, (mut send, recv)) = (framed(&vec![7; bytes]), client.open_bi().await.unwrap());
+        send.write_all(&frame[..100]).await.unwrap();
+        let mut stream = pair.streams.recv().await.unwrap();
+        interrupted.push((bytes, frame, send, recv, tokio::spawn(async move { stream.recv().await })));
+    }
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    for (bytes, frame, mut send, _recv, reading) in interrupted {
+        send.write_all(&frame[100..]).await.unwrap();
+        assert_eq!(with_timeout(reading).await.unwrap().unwrap().unwrap().len(), bytes);
+    }
+}
+
 /// One client announces enough frames to fill its share of the receive budget (memory for incoming frames). Another
 /// client's large frame still arrives.
 #[tokio::test]
