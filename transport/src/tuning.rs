@@ -32,6 +32,8 @@ const TRANSFER_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 20 * 1024 * 1024;
 /// Connection-level flow control window between agents.
 pub(crate) const AGENT_WINDOW_BYTES: u64 = 24 * 1024 * 1024;
+/// Connection-level flow control window, in each direction, of an agent that relays the streams of clients.
+const RELAY_WINDOW_BYTES: u64 = 16 * 1024 * 1024;
 /// Connection-level flow control window in each direction until the application handshake completes. The window is
 /// small because the peer has so far presented only a certificate. The peer has not yet proven that it holds the key
 /// for its node id.
@@ -192,9 +194,10 @@ pub(crate) fn dialling_rpc_with_short_queue(limits: &Limits, origin: RpcOrigin) 
 }
 
 fn rpc<'a>(config: &'a mut TransportConfig, limits: &Limits, origin: RpcOrigin) -> &'a mut TransportConfig {
-    if origin == RpcOrigin::Client {
-        config.receive_window(VarInt::MAX);
-    }
+    match origin {
+        RpcOrigin::Agent => config.receive_window(window(RELAY_WINDOW_BYTES)).send_window(RELAY_WINDOW_BYTES),
+        RpcOrigin::Client => config.receive_window(VarInt::MAX),
+    };
     config
         .stream_receive_window(VarInt::from_u32(TRANSFER_WINDOW_BYTES))
         .keep_alive_interval(Some(limits.rpc_idle / 3))

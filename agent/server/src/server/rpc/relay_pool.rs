@@ -4,7 +4,7 @@
 //! streams of one client connection therefore share a relay connection only with each other. A relay connection without
 //! streams serves the next client. A tail that would block others is ended, and its client resumes it later.
 //!
-//! A relay buffers at most one frame in each direction. The transport buffers at most 24 MiB for each connection.
+//! A relay buffers at most one frame in each direction. The transport buffers at most 16 MiB for each connection.
 
 use super::backlog::RELAYS_MAX;
 use super::shard_table::unavailable;
