@@ -190,7 +190,8 @@ impl LogLoad {
             } else {
                 None
             };
-            sinks.push(Appender { client, payload: payload.clone(), batch: job.batch.into(), producer });
+            let (payload, batch) = (payload.clone(), job.batch.into());
+            sinks.push(Appender { client, payload, batch, producer, records: Vec::new() });
         }
         Ok(Self { job, log, sinks, forwarding })
     }

@@ -117,7 +117,7 @@ pub(crate) struct KeyLoad {
 pub(crate) struct Putter(pub(super) Kv, pub(super) Arc<KeyLoad>);
 
 impl Sink for Putter {
-    async fn send(&self, number: u64) -> Result<u64, ClientError> {
+    async fn send(&mut self, number: u64) -> Result<u64, ClientError> {
         let Self(kv, load) = self;
         kv.put(load.range.key(number), load.payload.value(number)).await
     }
@@ -128,7 +128,7 @@ impl Sink for Putter {
 pub(crate) struct Getter(pub(super) Kv, pub(super) Arc<KeyLoad>);
 
 impl Sink for Getter {
-    async fn send(&self, number: u64) -> Result<u64, ClientError> {
+    async fn send(&mut self, number: u64) -> Result<u64, ClientError> {
         let Self(kv, load) = self;
         // Multiplicative hashing, so that consecutive gets do not share the cache lines of the agent's map.
         let number = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16) % load.range.count;

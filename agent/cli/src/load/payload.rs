@@ -5,6 +5,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_protocol::record::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, Record};
+use std::ops::Range;
 
 /// The stream that the benchmark appends to.
 pub const STREAM: &str = "bench";
@@ -57,13 +58,33 @@ impl Payload {
 
     /// Returns the record with the given number.
     pub fn record(&self, number: u64) -> Record {
-        let key = number.checked_rem(self.keys.len() as u64).map(|at| self.keys[at as usize].clone());
-        Record { stream: STREAM.into(), key: key.unwrap_or_default(), ..Record::of(self.value(number)) }
+        Record { stream: STREAM.into(), key: self.key(number).into(), ..Record::of(self.value(number)) }
+    }
+
+    /// Replaces `records`, which this generator has made, with the records that have these `numbers`. Reuses their memory
+    /// unless something else still refers to it.
+    pub(crate) fn overwrite(&self, records: &mut Vec<Record>, mut numbers: Range<u64>) {
+        records.retain_mut(|record| {
+            let Some(number) = numbers.next() else { return false };
+            self.key(number).clone_into(&mut record.key);
+            record.value = self.value_in(std::mem::take(&mut record.value).try_into_mut().unwrap_or_default(), number);
+            true
+        });
+        records.extend(numbers.map(|number| self.record(number)));
+    }
+
+    fn key(&self, number: u64) -> &str {
+        number.checked_rem(self.keys.len() as u64).map_or("", |at| &self.keys[at as usize])
     }
 
     /// Returns the value of the record or put with the given number.
     pub fn value(&self, number: u64) -> Bytes {
-        let mut value = BytesMut::with_capacity(self.size);
+        self.value_in(BytesMut::new(), number)
+    }
+
+    fn value_in(&self, mut value: BytesMut, number: u64) -> Bytes {
+        value.clear();
+        value.reserve(self.size);
         put_hex(&mut value, self.run);
         put_hex(&mut value, number);
         let shift = usize::try_from(number % SHIFTS).unwrap_or(0);
@@ -109,6 +130,18 @@ mod tests {
             let encoded = quorate_protocol::record::encode_batch(records.iter()).unwrap();
             assert_eq!(encoded.len() as u64, batch_bytes(size, batch));
         }
+    }
+
+    #[test]
+    fn overwritten_records_equal_new_ones_and_leave_their_copies_unchanged() {
+        let payload = Payload::new(7, 64).with_keys(vec!["a".into(), "longer".into()]);
+        let (mut records, mut copies) = (Vec::new(), Vec::new());
+        for numbers in [0..2, 2..5, 5..6] {
+            payload.overwrite(&mut records, numbers.clone());
+            assert_eq!(records, Vec::from_iter(numbers.map(|number| payload.record(number))));
+            copies.push(records[0].clone());
+        }
+        assert_eq!(copies, [0, 2, 5].map(|number| payload.record(number)));
     }
 
     #[test]

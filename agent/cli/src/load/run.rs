@@ -8,6 +8,7 @@ use super::payload::Payload;
 use quorate_client::client::{Class, Client, ClientError, Producer};
 use quorate_client::mutex::lock;
 use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::record::Record;
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +26,7 @@ const DUE_BATCH_MAX: usize = 256;
 /// A destination for requests. The load treats a put or a get like an append of one record.
 pub(crate) trait Sink: Clone + Send + 'static {
     /// Sends request `number`. Returns the offset of its first record, or the revision of its key.
-    fn send(&self, number: u64) -> impl Future<Output = Result<u64, ClientError>> + Send;
+    fn send(&mut self, number: u64) -> impl Future<Output = Result<u64, ClientError>> + Send;
 }
 
 /// A [`Sink`] that generates records and appends them through a client.
@@ -37,14 +38,16 @@ pub(crate) struct Appender {
     pub(crate) batch: u64,
     /// If set, appends are sent through this producer, in order.
     pub(crate) producer: Option<Arc<tokio::sync::Mutex<Producer>>>,
+    /// The records of the previous append. The next one reuses their memory, so that the load generator needs less CPU.
+    pub(crate) records: Vec<Record>,
 }
 
 impl Sink for Appender {
-    async fn send(&self, number: u64) -> Result<u64, ClientError> {
+    async fn send(&mut self, number: u64) -> Result<u64, ClientError> {
         let first = number * self.batch;
-        let records: Vec<_> = (first..first + self.batch).map(|number| self.payload.record(number)).collect();
-        let Some(producer) = &self.producer else { return Ok(self.client.append(&records).await?.first) };
-        let pending = producer.lock().await.send(&records).await?;
+        self.payload.overwrite(&mut self.records, first..first + self.batch);
+        let Some(producer) = &self.producer else { return Ok(self.client.append(&self.records).await?.first) };
+        let pending = producer.lock().await.send(&self.records).await?;
         Ok(pending.await.map_err(|stopped| stopped.cause)?.first)
     }
 }
@@ -247,7 +250,7 @@ pub(crate) async fn closed_loop<S: Sink>(
     let recorder = Arc::new(Recorder::new(window, max_outcomes));
     let mut slots = JoinSet::new();
     for sink in sinks.iter().cycle().take(in_flight as usize) {
-        let (recorder, sink) = (recorder.clone(), sink.clone());
+        let (recorder, mut sink) = (recorder.clone(), sink.clone());
         slots.spawn(async move {
             while !recorder.is_over() {
                 let number = recorder.issue();
@@ -278,7 +281,7 @@ pub(crate) async fn constant_rate<S: Sink>(
     let permits = Arc::new(Semaphore::new(in_flight as usize));
     let mut next = sinks.iter().cycle();
     let mut issue = |at: Instant, permit: OwnedSemaphorePermit| {
-        let Some(sink) = next.next().cloned() else { return };
+        let Some(mut sink) = next.next().cloned() else { return };
         let recorder = recorder.clone();
         let number = recorder.issue_late(at);
         tokio::spawn(async move {
@@ -325,7 +328,7 @@ mod tests {
     }
 
     impl Sink for Stalling {
-        async fn send(&self, number: u64) -> Result<u64, ClientError> {
+        async fn send(&mut self, number: u64) -> Result<u64, ClientError> {
             sleep(MS / 10).await;
             let now = Instant::now();
             if self.from <= now && now < self.to {
@@ -424,7 +427,7 @@ mod tests {
         #[derive(Clone)]
         struct Failing(ClientError);
         impl Sink for Failing {
-            async fn send(&self, _: u64) -> Result<u64, ClientError> {
+            async fn send(&mut self, _: u64) -> Result<u64, ClientError> {
                 sleep(MS).await;
                 Err(self.0.clone())
             }
