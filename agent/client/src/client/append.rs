@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) mod builder;
+pub(super) mod held;
 mod idempotent;
 pub(super) mod merged;
 mod offsets;
@@ -68,13 +69,22 @@ impl Client {
     /// Returns the session for a plain append that was made at `started`, once the append may be sent.
     async fn session_with_room(&self, started: Instant, deadline: Instant) -> Result<Arc<Session>, ClientError> {
         let session = self.session(deadline).await?;
-        if !session.is_backed_up(started) {
+        if !self.shared.held_appends.is_holding() && !session.is_backed_up(started) {
             return Ok(session);
         }
-        let timeout = deadline.saturating_duration_since(started);
-        let has_room = || session.has_room(timeout);
+        drop(session);
         // Boxed, so that the future of each plain append stays small.
-        Box::pin(session.held_appends.wait_for_turn(started + timeout / 2, has_room, self.session(deadline))).await
+        Box::pin(self.session_after_hold(started, deadline)).await
+    }
+
+    async fn session_after_hold(&self, started: Instant, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+        let shared = Arc::clone(&self.shared);
+        let connect = move |deadline| {
+            let shared = Arc::clone(&shared);
+            async move { shared.session(deadline).await }
+        };
+        self.shared.held_appends.wait(started, deadline.saturating_duration_since(started), connect).await?;
+        self.session(deadline).await
     }
 
     /// Appends an encoded and validated batch that contains `records` records.

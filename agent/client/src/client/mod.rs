@@ -5,10 +5,10 @@
 mod access;
 mod admin;
 mod agent_identity;
+mod agent_speed;
 mod append;
 mod attempts;
 pub(crate) mod backoff;
-mod backpressure;
 mod class;
 mod closing;
 mod compaction;
@@ -102,6 +102,7 @@ pub use topic::{
 };
 
 use crate::mutex::lock;
+use append::held::HeldAppends;
 use append::merged::Merger;
 use attempts::{agent_timeout_ms, bounded};
 use connection::Connector;
@@ -209,6 +210,7 @@ struct Shared {
     /// The current session. The lock is held while connecting, so that concurrent callers share one connection.
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
     merger: Merger,
+    held_appends: Arc<HeldAppends>,
     closing: Arc<closing::Closing>,
     writes: WriteSession,
     /// Set within this process, where one client serves many callers.
@@ -314,6 +316,7 @@ impl Client {
             addrs: Mutex::default(),
             session: tokio::sync::Mutex::new(None),
             merger: Merger::default(),
+            held_appends: Arc::default(),
             closing: Arc::clone(&main.closing),
             writes: WriteSession::new(nonce::new_nonce()?),
             status: main.status.as_ref().map(|_| Box::default()),
@@ -507,6 +510,7 @@ impl Shared {
             addrs: Mutex::new(addrs),
             session: tokio::sync::Mutex::new(None),
             merger: Merger::default(),
+            held_appends: Arc::default(),
             closing: Arc::default(),
             writes: WriteSession::new(nonce::new_nonce()?),
             status,

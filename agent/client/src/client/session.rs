@@ -4,7 +4,7 @@
 //! A session never retries. It tracks whether each request was sent, so that the caller can decide whether a retry is
 //! safe.
 
-use super::backpressure::{AgentSpeed, HeldAppends};
+use super::agent_speed::AgentSpeed;
 use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
@@ -188,7 +188,8 @@ pub(super) struct Session {
     connection: Connection,
     state: Arc<Mutex<SessionState>>,
     queue: mpsc::Sender<Outgoing>,
-    pub(super) held_appends: Arc<HeldAppends>,
+    /// Notified when the agent has answered requests.
+    answered: Arc<Notify>,
     pub(super) tail_connections: TailConnections,
     /// The id of the agent's log, cached on first use. It does not change while the agent runs.
     pub(super) log_id: tokio::sync::OnceCell<Arc<str>>,
@@ -254,8 +255,8 @@ impl Session {
         }));
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write(send, outgoing, state.clone()));
-        let held_appends = Arc::<HeldAppends>::default();
-        let reader = tokio::spawn(read(recv, state.clone(), held_appends.clone())).abort_handle();
+        let answered = Arc::<Notify>::default();
+        let reader = tokio::spawn(read(recv, state.clone(), answered.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
         let ((log_id, health), started_at) = (Default::default(), Instant::now());
         let local_log_id = connection.local_log_id();
@@ -264,7 +265,7 @@ impl Session {
                 connection,
                 state,
                 queue,
-                held_appends,
+                answered,
                 tail_connections,
                 log_id,
                 health,
@@ -318,18 +319,27 @@ impl Session {
         state.close_reason.is_none() && self.connection.is_open() && is_current
     }
 
-    /// Returns whether a plain append that was made at `started` must check for [room](Self::has_room).
+    /// Returns whether a plain append that was made at `started` must [wait for room](Self::wait_for_room).
     pub(super) fn is_backed_up(&self, started: Instant) -> bool {
         let state = lock(&self.state);
         // The appends that have waited for a reconnection arrive together, and often find no request pending.
         let has_waited = || state.speed.was_late() && state.speed.is_late(started.elapsed());
-        state.speed.is_late(state.waited(started)) || has_waited() || !self.held_appends.is_empty()
+        state.speed.is_late(state.waited(started)) || has_waited()
     }
 
-    /// Returns whether a slow agent can take a further append with this `timeout`.
-    pub(super) fn has_room(&self, timeout: Duration) -> bool {
+    /// Waits until a slow agent can take further appends with this `timeout`, and returns how many.
+    pub(super) async fn wait_for_room(&self, timeout: Duration) -> usize {
+        loop {
+            match self.room(timeout) {
+                0 => self.answered.notified().await,
+                room => return room,
+            }
+        }
+    }
+
+    fn room(&self, timeout: Duration) -> usize {
         let state = lock(&self.state);
-        state.waiting.len() < state.speed.pending_max(state.waited(Instant::now()), timeout)
+        state.speed.pending_max(state.waited(Instant::now()), timeout).saturating_sub(state.waiting.len())
     }
 
     /// Returns the time since the session was started.
@@ -571,7 +581,7 @@ fn queue_frames(send: &mut SendHalf, batch: &mut Vec<Outgoing>, state: &Mutex<Se
     }
 }
 
-async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>, held_appends: Arc<HeldAppends>) {
+async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>, answered: Arc<Notify>) {
     let mut unyielded = 0;
     let why = 'stream: loop {
         let first = match recv.recv().await {
@@ -593,7 +603,7 @@ async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>, held_appends:
                 break;
             }
         }
-        held_appends.wake();
+        answered.notify_one();
         if unyielded == READ_FRAMES_MAX {
             unyielded = 0;
             tokio::task::yield_now().await;

@@ -1,27 +1,39 @@
 //! Tests of plain appends to an agent that cannot keep up.
 
 use super::*;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-/// The mock agent answers at most 50 requests a second, and the client makes 250.
-#[tokio::test]
-async fn appends_beyond_the_rate_of_the_agent_are_refused_and_never_unknown() {
-    let cluster = MockCluster::new();
+/// Starts an agent that answers 50 appends a second, at offsets from `first` on, and dies at the append `dies_at`. Also
+/// returns the number of appends that it has read.
+fn slow_agent(cluster: &MockCluster, name: &str, first: u64, dies_at: usize) -> (MockAgent, Arc<AtomicUsize>) {
     let received = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&received);
-    let agent = cluster.mock_agent("a", move |request| {
+    let agent = cluster.mock_agent(name, move |request| {
         let Request::Append(_) = request else { return Reaction::Silence };
-        let offset = counter.fetch_add(1, Ordering::Relaxed) as u64;
-        Reaction::RespondAfter(Duration::from_millis(20), acked(offset, 1))
+        match counter.fetch_add(1, Ordering::Relaxed) {
+            number if number == dies_at => Reaction::Die,
+            number => Reaction::RespondAfter(Duration::from_millis(20), acked(first + number as u64, 1)),
+        }
     });
-    let client = cluster.client([&agent]);
-    client.session(Instant::now() + TEST_TIMEOUT).await.unwrap();
+    (agent, received)
+}
 
+/// Makes `count` appends, at 250 a second.
+async fn overload(client: &Client, count: u64) -> Vec<Result<Appended, ClientError>> {
+    client.session(Instant::now() + TEST_TIMEOUT).await.unwrap();
     let append = async |number: u64| {
         tokio::time::sleep(Duration::from_millis(4 * number)).await;
         client.append(&[Record::of("x")]).await
     };
-    let results = join_all((0..1_000).map(&append)).await;
+    join_all((0..count).map(&append)).await
+}
+
+#[tokio::test]
+async fn appends_beyond_the_rate_of_the_agent_are_refused_and_never_unknown() {
+    let cluster = MockCluster::new();
+    let (agent, received) = slow_agent(&cluster, "a", 0, usize::MAX);
+    let results = overload(&cluster.client([&agent]), 1_000).await;
 
     let refusals: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
     for error in &refusals {
@@ -30,4 +42,33 @@ async fn appends_beyond_the_rate_of_the_agent_are_refused_and_never_unknown() {
     }
     assert!(!refusals.is_empty());
     assert_eq!(received.load(Ordering::Relaxed), results.len() - refusals.len());
+}
+
+#[tokio::test]
+async fn held_appends_do_not_overload_the_next_agent() {
+    const SECOND_FROM: u64 = 1_000_000;
+    let cluster = MockCluster::new();
+    let (first, _) = slow_agent(&cluster, "a", 0, 200);
+    let (second, received) = slow_agent(&cluster, "b", SECOND_FROM, usize::MAX);
+    let results = overload(&cluster.client([&first, &second]), 1_250).await;
+
+    let acknowledged = results.iter().flatten().filter(|appended| appended.first >= SECOND_FROM).count();
+    assert!(acknowledged > 0);
+    assert_eq!(received.load(Ordering::Relaxed), acknowledged);
+}
+
+/// Stream combinators such as `buffered` stop polling their futures while the caller handles an item.
+#[tokio::test]
+async fn held_append_that_is_not_polled_does_not_block_others() {
+    let cluster = MockCluster::new();
+    let (agent, _) = slow_agent(&cluster, "a", 0, usize::MAX);
+    let (client, records) = (cluster.client([&agent]), [Record::of("x")]);
+    let mut unpolled = Box::pin(client.append(&records));
+    let poll_once = async {
+        tokio::time::sleep(Duration::from_millis(900)).await;
+        assert!(unpolled.as_mut().now_or_never().is_none());
+    };
+    let (results, ()) = tokio::join!(overload(&client, 250), poll_once);
+    assert!(results.last().unwrap().is_ok());
+    client.append(&records).await.unwrap();
 }

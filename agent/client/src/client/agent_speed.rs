@@ -1,15 +1,6 @@
-//! Holds plain appends back while their agent cannot keep up.
-//!
-//! A plain append that times out after it was sent has an unknown outcome, and cannot be retried. An overloaded agent
-//! cannot prevent that, because the requests wait in its buffers, where it does not see their age. The client therefore
-//! sends a slow agent only as many requests as it can be expected to answer in a quarter of the timeout. Further appends
-//! wait here, and are refused as not applied if they cannot be sent within half of their timeout.
+//! Estimates from the responses on a session whether its agent has a backlog, and how many requests it can take.
 
-use super::error::{ClientError, error_from_failure};
-use quorate_protocol::api::{Code, not_applied};
 use std::time::Duration;
-use tokio::sync::{Mutex, Notify};
-use tokio::time::{Instant, timeout, timeout_at};
 
 /// A response is late if it takes this much longer than two of the fastest appends.
 const LATE_AFTER: Duration = Duration::from_millis(500);
@@ -17,8 +8,6 @@ const LATE_AFTER: Duration = Duration::from_millis(500);
 const PENDING_MIN: usize = 16;
 /// The limit is at most this multiple of the number of requests that the agent has been seen to handle together.
 const GROWTH_MAX: f64 = 2.0;
-/// One append is sent in each such interval in any case. Its result shows whether the agent has a problem other than load.
-const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the responses on one session show about the agent's speed.
 #[derive(Default)]
@@ -61,60 +50,9 @@ impl AgentSpeed {
     }
 }
 
-/// The appends that wait for the agent of one session.
-#[derive(Default)]
-pub(super) struct HeldAppends {
-    /// The append that has waited longest has this lock.
-    first: Mutex<()>,
-    answered: Notify,
-}
-
-impl HeldAppends {
-    pub(super) fn is_empty(&self) -> bool {
-        self.first.try_lock().is_ok()
-    }
-
-    /// Reports that the agent has answered requests.
-    pub(super) fn wake(&self) {
-        self.answered.notify_one();
-    }
-
-    /// Waits for the earlier appends, then until `has_room`, and then for `connect`. Fails if that is not done by
-    /// `send_by`.
-    ///
-    /// The later appends also wait for `connect`. Otherwise they would all pass, since none has used the room yet.
-    pub(super) async fn wait_for_turn<T>(
-        &self,
-        send_by: Instant,
-        has_room: impl Fn() -> bool,
-        connect: impl Future<Output = Result<T, ClientError>>,
-    ) -> Result<T, ClientError> {
-        let turn = async {
-            let _first = self.first.lock().await;
-            let room = async {
-                while !has_room() {
-                    self.answered.notified().await;
-                }
-            };
-            let _ = timeout(RELEASE_INTERVAL, room).await;
-            connect.await
-        };
-        if Instant::now() < send_by
-            && let Ok(connected) = timeout_at(send_by, turn).await
-        {
-            return connected;
-        }
-        let what = "the agent cannot keep up with this client's appends";
-        Err(error_from_failure(not_applied(Code::Busy, what, "append more slowly, or several records at a time")))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::future::join_all;
-    use quorate_protocol::api::Effect;
-    use std::cell::Cell;
 
     const TIMEOUT: Duration = Duration::from_secs(12);
     const SECOND: Duration = Duration::from_secs(1);
@@ -145,22 +83,5 @@ mod tests {
     #[test]
     fn one_fast_response_at_most_doubles_the_limit() {
         assert_eq!(after_append(Duration::ZERO, 100).pending_max(Duration::ZERO, TIMEOUT), 200);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn appends_do_not_all_pass_while_the_first_reconnects() {
-        let (held, sent) = (HeldAppends::default(), Cell::new(0));
-        let connected_at = Instant::now() + SECOND;
-        let append = async |_| {
-            let connect = async {
-                tokio::time::sleep_until(connected_at).await;
-                sent.set(sent.get() + 1);
-                Ok(())
-            };
-            held.wait_for_turn(connected_at + RELEASE_INTERVAL / 2, || sent.get() < 10, connect).await
-        };
-        let results = join_all((0..100).map(append)).await;
-        assert_eq!(sent.get(), 10);
-        assert!(results[10..].iter().all(|result| result.as_ref().unwrap_err().effect() == Effect::NotApplied));
     }
 }
