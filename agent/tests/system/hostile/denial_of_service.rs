@@ -274,9 +274,9 @@ fn packets(credentials: &Credentials, to: SocketAddr, stop: &AtomicBool, stats: 
     }
 }
 
-/// Runs several attacks of `transport/tests/hostile` against all
-/// three agents while five clients append (issue 3: hostile peers). Every append is acknowledged, the term does not
-/// change, memory stays bounded, all file descriptors are released, and the cluster keeps serving.
+/// Runs several attacks of `transport/tests/hostile` against all three agents while five clients append. Every append
+/// is acknowledged, the term does not change, memory stays bounded, all file descriptors are released, and the cluster
+/// keeps serving.
 #[test]
 fn dos_attacks_cost_bounded_memory_and_do_not_disrupt_appends() {
     let mut cluster = Cluster::new();
