@@ -94,7 +94,7 @@ spec:
             - --join=quorate:7373
             - --expect=3
             - --api=0.0.0.0:7381 # EDIT: [::]:7381 if the pods have IPv6 addresses
-          # Holds QUORATE_TOKEN, with which the first pods found the cluster, and a pod with an empty volume joins it.
+          # Holds QUORATE_TOKEN, with which the first pods create the cluster, and a pod with an empty volume joins it.
           envFrom:
             - secretRef:
                 name: quorate

@@ -5,7 +5,7 @@ x-container: &container
   read_only: true
   security_opt: [no-new-privileges]
 
-# All agents have the same command. They found the cluster together, and one that loses its volume joins it again.
+# All agents have the same command. They create the cluster together, and one that loses its volume joins it again.
 x-agent: &agent
   <<: *container
   image: quorate
