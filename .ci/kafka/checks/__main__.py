@@ -26,6 +26,7 @@ from . import (
     shippers,
     speed,
     stalls,
+    storage,
     tables,
 )
 from .clients import CODECS
@@ -80,6 +81,7 @@ def main() -> None:
         "stalls": stalls.check,
         "delays": defaults.check_delays,
         "idle": defaults.check_idle_groups,
+        "storage": storage.check,
         "figures": lambda: speed.check(200_000, is_enforced=False),
         "speed": lambda: speed.check(2_000_000, is_enforced=True),
         "commits": lambda: speed.check_commits(is_enforced=True),

@@ -96,6 +96,11 @@ class Cluster:
     def tail(self, *args: str) -> list[Any]:
         return [json.loads(it) for it in self.ask("tail", *args, "--read", "linear", "--format", "json").splitlines()]
 
+    def entries_on_disk(self, name: str, *options: str) -> list[Any]:
+        """Returns the entries of one log of a stopped agent. The size of its files would grow only in large steps."""
+        dump = ["log", "dump", "--entries", "--data", f"{self.fleet.home}/{name}", "--format", "json", *options]
+        return [it for it in map(json.loads, self.fleet.quorate(*dump).splitlines()) if it["kind"] == "entry"]
+
     def stored(self) -> list[Record]:
         """Returns the records of the stream and the topic as `quorate tail` reads them, in each partition's order."""
         records = [Record(STREAM, 0, it["offset"], it["key"], it["value"]) for it in self.tail("--stream", STREAM)]

@@ -1,6 +1,5 @@
 """Measures what each library does with its default settings: a producer on slow disks, and a consumer that is idle."""
 
-import json
 import statistics
 import subprocess
 import time
@@ -81,14 +80,12 @@ def run_idle_group(cluster: Cluster, library: str, records: int) -> tuple[dateti
 
 
 def stop_and_list_entries(cluster: Cluster, name: str) -> list[Any]:
-    """Returns the entries of all logs of an agent. The size of its files would grow only in large steps."""
+    """Returns the entries of all logs of an agent."""
     shards = [str(it["shard"]) for topic in IDLE_TOPICS for it in cluster.shards(topic)]
     cluster.fleet.kill(name)
-    dump = ["log", "dump", "--entries", "--data", f"{cluster.fleet.home}/{name}", "--format", "json"]
-    entries = []
-    for options in [[], *(["--shard", it] for it in shards)]:
-        lines = map(json.loads, cluster.fleet.quorate(*dump, *options).splitlines())
-        entries += [it for it in lines if it["kind"] == "entry"]
+    entries = cluster.entries_on_disk(name)
+    for shard in shards:
+        entries += cluster.entries_on_disk(name, "--shard", shard)
     return entries
 
 
