@@ -2,7 +2,7 @@
 
 use super::batch::Batch;
 use super::connection::{Connection, outcome};
-use super::fixture::{cluster_of, connect, dev_agent, log_in, token};
+use super::fixture::{OWN, cluster_of, connect, dev_agent, dev_agent_with, log_in, token};
 use super::requests::{self, Member, SESSION_MAX_MS, commit_outcome, text};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::topics::fixture::create_topic;
@@ -35,6 +35,27 @@ fn change_coordinator(cluster: &Cluster, kafka: &mut Connection, group: &str, me
     let lock = depose(cluster, group);
     wait_until("the agent notices the loss", || (kafka.heartbeat(member) == Err(NotCoordinator)).then_some(()));
     cluster.block_on(lock.release()).unwrap();
+}
+
+#[test]
+fn kafka_streams_causes_a_warning_unless_the_cluster_has_its_own_topics() {
+    let join = |kafka: &mut Connection, group: &str, assignor: &str| {
+        wait_until("the group has a coordinator", || kafka.coordinator(group).ok());
+        let mut request = requests::join(group, "subscription");
+        request.protocols[0].name = text(assignor);
+        let request = kafka.with_member_id(request);
+        outcome(kafka.call(&request).error_code).unwrap();
+    };
+    let (with_topics, mut kafka) = dev_agent_with(&OWN);
+    join(&mut kafka, "word-count", "stream");
+
+    let (with_streams, mut kafka) = dev_agent();
+    // Warnings are rate-limited, so a wrong one for this group would hide the expected one.
+    join(&mut kafka, "plain", "range");
+    join(&mut kafka, "word-count", "stream");
+    let warning = "the Kafka Streams application word-count needs topics=own";
+    wait_until("the agent warns", || with_streams.log("n1").contains(warning).then_some(()));
+    assert!(!with_topics.log("n1").contains(warning));
 }
 
 #[test]

@@ -108,7 +108,9 @@ impl Error {
     }
 
     pub(crate) fn no_transactions(code: ErrorCode) -> Self {
-        Self::new(code, "transactions are not supported; remove transactional.id, and use enable.idempotence=true")
+        let why = "transactions are not supported; remove transactional.id, and use enable.idempotence=true \
+            (in Kafka Streams, set processing.guarantee=at_least_once)";
+        Self::new(code, why)
     }
 
     pub(crate) fn needs_upgrade(request: &str) -> Self {

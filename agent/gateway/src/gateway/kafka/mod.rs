@@ -31,6 +31,7 @@ mod fetch;
 mod follower;
 mod frame;
 mod group;
+mod kafka_streams;
 mod lane;
 mod metadata;
 mod names;

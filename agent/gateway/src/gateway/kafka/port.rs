@@ -6,6 +6,7 @@ use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::expansion::Expansions;
 use super::group::coordinator::Coordinator;
+use super::kafka_streams;
 use super::pauses::Pauses;
 use super::policies::Policies;
 use super::time_index::TimeIndexes;
@@ -28,6 +29,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 enum Kind {
     Closed(&'static str),
     Response(ErrorCode),
+    KafkaStreams,
 }
 
 /// The counters of the Kafka port.
@@ -133,6 +135,12 @@ impl Port {
                 self.warn(Kind::Response(code), format_args!("the Kafka client at {peer} got {code:?}: {message}"));
             }
         }
+    }
+
+    /// Logs that the Kafka Streams application with this `group` needs the setting `topics=own`.
+    pub(super) fn warn_of_kafka_streams(&self, group: &str) {
+        let (group, why) = (printable(group), kafka_streams::WARNING);
+        self.warn(Kind::KafkaStreams, format_args!("the Kafka Streams application {group} needs topics=own: {why}"));
     }
 
     fn warn(&self, kind: Kind, text: impl Display) {

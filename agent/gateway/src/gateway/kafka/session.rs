@@ -7,6 +7,7 @@ use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::group::{self, Group};
+use super::kafka_streams;
 use super::metadata;
 use super::partition::{Partition, has_default_grant, serve_partitions};
 use super::port::Port;
@@ -101,7 +102,11 @@ impl Session<'_> {
             }
             Request::JoinGroup { group: name, mut join } => {
                 join.client_host = format!("/{}", self.peer.ip().to_canonical());
-                Group::join(group(&name).await, join, bytes).await
+                let group = group(&name).await;
+                if group.is_ok() && kafka_streams::lacks_own_topics(caller, &join).await {
+                    port.warn_of_kafka_streams(&name);
+                }
+                Group::join(group, join, bytes).await
             }
             Request::SyncGroup { group: name, sender, assignments } => {
                 Response::SyncGroup(async { group(&name).await?.sync(&sender, assignments, bytes).await }.await)
