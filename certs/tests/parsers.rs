@@ -72,7 +72,7 @@ fn fuzz(valid: &[u8], check: impl Fn(&[u8])) {
         let check = &check;
         check(bytes);
         let mut changed = valid.to_vec();
-        for edit in bytes.chunks_exact(3).take(1 + bytes.len() % 3) {
+        for edit in bytes.as_chunks::<3>().0.iter().take(1 + bytes.len() % 3) {
             changed[usize::from(u16::from_be_bytes([edit[0], edit[1]])) % valid.len()] = edit[2];
         }
         check(&changed);

@@ -64,9 +64,9 @@ impl Record {
     pub(crate) fn encode_metadata(&self, buf: &mut impl BufMut) {
         // Write the fixed fields in one call, since this is the hot path when encoding a large table.
         let mut fixed = [0; 33];
-        for (part, to) in [self.node, self.run.epoch, self.run.boot, self.lamport].iter().zip(fixed.chunks_exact_mut(8))
-        {
-            to.copy_from_slice(&part.to_be_bytes());
+        let (words, _) = fixed.as_chunks_mut::<8>();
+        for (part, word) in [self.node, self.run.epoch, self.run.boot, self.lamport].iter().zip(words) {
+            *word = part.to_be_bytes();
         }
         fixed[32] = u8::from(self.leaving);
         buf.put_slice(&fixed);

@@ -93,8 +93,7 @@ impl InvariantChecker {
         let from = known.1.0 as usize;
         known.1 = index;
         assert!(index.0 as usize <= machine.log.len(), "{id:?} committed beyond its log");
-        for at in from..index.0 as usize {
-            let entry = &machine.log[at];
+        for (at, entry) in machine.log.iter().enumerate().take(index.0 as usize).skip(from) {
             if let Some(known) = self.committed_log.get(at) {
                 assert_eq!(known, entry, "{id:?} committed another entry at {}", at + 1);
                 continue;

@@ -492,7 +492,7 @@ fn vote_with_wrong_membership_index_is_not_counted() {
             c.run(10 * MS);
             assert_eq!(c.captured.len(), 2);
             let before = state(&c, one);
-            let grants: Vec<_> = c.captured.drain(..).collect();
+            let grants: Vec<_> = std::mem::take(&mut c.captured);
             for packet in &grants {
                 let message = forged(&packet.message, |m| m["fence"]["admitted"] = admitted.into());
                 c.deliver(Packet { message, ..packet.clone() });

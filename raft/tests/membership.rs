@@ -334,7 +334,7 @@ fn ack_sent_before_node_was_removed_and_added_again_is_ignored() {
         c.propose(leader);
     }
     c.run(100 * MS);
-    let late: Vec<_> = c.captured.drain(..).collect();
+    let late: Vec<_> = std::mem::take(&mut c.captured);
     assert!(!late.is_empty());
     let removal = c.change(leader, &[1, 2, 3], &[]);
     c.until("removed", |c| c.is_committed(removal));

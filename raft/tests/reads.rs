@@ -46,7 +46,7 @@ fn delayed_heartbeat_responses_do_not_confirm_later_read() {
     let first = c.read(leader);
     c.run(120 * MS);
     assert_eq!(c.outcome(first), None);
-    let late: Vec<_> = c.captured.drain(..).collect();
+    let late: Vec<_> = std::mem::take(&mut c.captured);
     c.capture.clear();
     for &other in &others {
         c.cut(leader, other);

@@ -543,7 +543,7 @@ fn reelected_leader_ignores_acks_from_its_earlier_term() {
     c.intercept(follower, leader, "append-reply");
     c.propose(leader);
     c.run(100 * MS);
-    let late: Vec<_> = c.captured.drain(..).collect();
+    let late: Vec<_> = std::mem::take(&mut c.captured);
     c.transfer(leader, Some(third));
     c.until("the third leads", |c| c.stable_leader() == Some(third));
     c.isolate(follower);

@@ -260,7 +260,6 @@ enum Command {
 }
 
 /// Parses the process arguments, runs the command and returns its documented exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     #[cfg(unix)]
     if let Some(code) = init::supervise().or_else(lock::guard::serve) {

@@ -84,7 +84,7 @@ impl Visit<'_> for Index {
 
     fn visit_expr_match(&mut self, expression: &syn::ExprMatch) {
         let outer = std::mem::take(&mut self.is_denied);
-        let unguarded = || expression.arms.iter().filter(|arm| arm.guard.is_none());
+        let unguarded = || expression.arms.iter().filter(|arm| !matches!(arm.pat, Pat::Guard(_)));
         if let Some(wildcard) = unguarded().find(|arm| is_wildcard(&arm.pat)) {
             let location = format!("{}: {}", self.file, self.function);
             if outer || has_attribute(&expression.attrs, "deny", LINT) {

@@ -9,7 +9,6 @@ use quorate::view::BoxError;
 use serde_json::Value;
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// The name of the pin that protects the records which the fold has not read.
@@ -37,7 +36,7 @@ pub(super) struct Fold {
 }
 
 /// Reads the log from its start, and moves the pin. Returns only after an error.
-pub(super) async fn follow(client: &Client, fold: &RefCell<Fold>) -> Result<Infallible, BoxError> {
+pub(super) async fn follow(client: &Client, fold: &RefCell<Fold>) -> Result<!, BoxError> {
     let read = async {
         let mut tail =
             client.tail(TailFrom { start: Start::Offset(0), follow: true, ..TailFrom::default() }).persistent();

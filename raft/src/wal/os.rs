@@ -145,8 +145,6 @@ impl Disk for OsDisk {
         sync_directory(&self.path)
     }
 
-    // `File::try_lock` is stable since Rust 1.89; there is no exclusive lock in `std` before it.
-    #[allow(clippy::incompatible_msrv)]
     fn lock(&self, name: &str) -> io::Result<Box<dyn Lock>> {
         if self.lockless {
             return Ok(Box::new(NoLock));

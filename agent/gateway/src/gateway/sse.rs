@@ -13,7 +13,6 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::ser::Formatter;
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -208,7 +207,7 @@ pub(super) fn refuse(problem: Problem) -> Response {
 fn stream() -> (Sink, Response) {
     const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
     let (chunks, mut receiver) = mpsc::channel(1);
-    let body = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|it| it.map(Ok::<_, Infallible>)));
+    let body = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|it| it.map(Ok::<_, !>)));
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), (BUFFERING, "no")];
     (Sink::new(chunks), (headers, Body::from_stream(body)).into_response())
 }

@@ -73,7 +73,7 @@ impl Checkpoint {
 
     /// Returns the size and the state hash of the checkpoint's file. This takes as long as encoding it.
     pub(crate) fn measure(&self) -> Written {
-        let Ok(written) = encode(self, |_| Ok::<(), std::convert::Infallible>(()));
+        let Ok(written) = encode(self, |_| Ok::<(), !>(()));
         written
     }
 

@@ -205,7 +205,8 @@ fn decode_commits(body: &[u8]) -> Option<Vec<Committed>> {
         let consumer_commit = ConsumerCommit { id, token, position: bytes.get_u64_le(), number: bytes.get_u64_le() };
         Committed { consumer_commit, releases: bytes.get_u8() != 0 }
     };
-    body.len().is_multiple_of(COMMIT_BYTES).then(|| body.chunks_exact(COMMIT_BYTES).map(one).collect())
+    let (commits, rest) = body.as_chunks::<COMMIT_BYTES>();
+    rest.is_empty().then(|| commits.iter().map(|bytes| one(bytes)).collect())
 }
 
 /// A renewal of a consumer's lease. No two consumers have the same token, and a part of the id narrows the search.
@@ -233,7 +234,8 @@ fn encode_renewals(renewals: &[Renewal]) -> Vec<u8> {
 
 fn decode_renewals(body: &[u8]) -> Option<Vec<Renewal>> {
     let one = |mut bytes: &[u8]| Renewal { id_bits: bytes.get_u16_le(), token: bytes.get_u64_le() };
-    body.len().is_multiple_of(RENEWAL_BYTES).then(|| body.chunks_exact(RENEWAL_BYTES).map(one).collect())
+    let (renewals, rest) = body.as_chunks::<RENEWAL_BYTES>();
+    rest.is_empty().then(|| renewals.iter().map(|bytes| one(bytes)).collect())
 }
 
 /// The retention policy of one stream.

@@ -17,7 +17,7 @@ use quorate_raft::{LogIndex, Term, Wall};
 struct CapturedSections(Vec<(u16, usize, Vec<Vec<u8>>)>);
 
 impl Sections for CapturedSections {
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn section(&mut self, kind: u16, items: usize) -> Result<(), Self::Error> {
         self.0.push((kind, items, Vec::new()));

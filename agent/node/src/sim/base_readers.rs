@@ -78,7 +78,7 @@ impl World {
     /// Returns the machine's replica if it serves reads, and the model of its log.
     fn serving_replica(&self, machine: usize, log: LogName) -> Option<(&OpenLog, &CompactionModel)> {
         let (_, open) = self.machines[machine].replica(log)?;
-        Some((open, &self.checker_of(log)?.compaction)).filter(|_| open.published.has_log)
+        open.published.has_log.then_some((open, &self.checker_of(log)?.compaction))
     }
 
     pub(super) fn advance_reader(&mut self, reader: &mut TableReader, machine: usize, log: LogName) {

@@ -63,9 +63,7 @@ impl Store {
             Mutation::SetLimit { .. } => true,
             Mutation::Txn(txn) => self.transact(txn, outcome),
             Mutation::DeletePrefix(prefix) => {
-                let before = self.keys.len();
-                self.keys.retain(|key, _| !key.starts_with(prefix));
-                let count = (before - self.keys.len()) as u64;
+                let count = self.keys.extract_if(.., |key, _| key.starts_with(prefix)).count() as u64;
                 count == if let Outcome::Written { deleted, .. } = outcome { *deleted } else { 0 }
             }
         }

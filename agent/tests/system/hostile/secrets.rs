@@ -23,14 +23,15 @@ const BASE64: [&[u8; 64]; 2] = [
 /// Encodes only complete 3-byte groups as base64, so the result has no padding and does not depend on surrounding
 /// bytes.
 fn base64(bytes: &[u8], alphabet: &[u8; 64]) -> Vec<u8> {
-    let groups = bytes.chunks_exact(3).map(|c| u32::from(c[0]) << 16 | u32::from(c[1]) << 8 | u32::from(c[2]));
+    let groups =
+        bytes.as_chunks::<3>().0.iter().map(|c| u32::from(c[0]) << 16 | u32::from(c[1]) << 8 | u32::from(c[2]));
     groups.flat_map(|all| [18, 12, 6, 0].map(|shift| alphabet[(all >> shift) as usize & 63])).collect()
 }
 
 fn unbase64(text: &str) -> Vec<u8> {
     let digits = text.bytes().filter_map(|b| BASE64[0].iter().position(|d| *d == b));
     let bits: Vec<u8> = digits.flat_map(|digit| (0..6).rev().map(move |bit| (digit >> bit & 1) as u8)).collect();
-    bits.chunks_exact(8).map(|byte| byte.iter().fold(0, |all, bit| all << 1 | bit)).collect()
+    bits.as_chunks::<8>().0.iter().map(|byte| byte.iter().fold(0, |all, bit| all << 1 | bit)).collect()
 }
 
 /// Returns the encodings in which 24 bytes from the middle of a key could leak. The ends are skipped because they are

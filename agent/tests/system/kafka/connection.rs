@@ -129,7 +129,7 @@ impl Connection {
     ) -> io::Result<Self> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
-        let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = rustls::ClientConfig::builder_with_provider(quorate_certs::provider());
         let config = config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
         let mut session =
             rustls::ClientConnection::new(Arc::new(config.with_no_client_auth()), addr.ip().into()).unwrap();

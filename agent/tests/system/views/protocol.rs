@@ -193,7 +193,8 @@ fn idle_view_advances_over_other_streams() {
         let mut positions = BTreeSet::new();
         let other = wait_until("the position advances twice", || {
             positions.extend(session.query("SELECT next_offset FROM quorate_views").unwrap());
-            Some(s.append(&[Record::of("other")])).filter(|_| positions.len() >= 3)
+            let appended = s.append(&[Record::of("other")]);
+            (positions.len() >= 3).then_some(appended)
         });
         assert!(started.elapsed().as_secs() >= 1, "the idle view wrote twice within a second");
         s.wait_for(other);

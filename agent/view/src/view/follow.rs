@@ -13,7 +13,6 @@ use super::report::Notice;
 use quorate_client::client::gaps::Located;
 use quorate_client::client::{ClientError, Code, Consumer, Failure, Start};
 use quorate_raft::mutant;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -68,7 +67,7 @@ pub(super) async fn follow(
     let result = tokio::select! {
         result = owner.run() => result,
         error = consumer.ended() => Err(lease_error(&definition, &log_id, error).await),
-        never = move_pin(&definition, committed.subscribe()) => match never {},
+        never = move_pin(&definition, committed.subscribe()) => never,
         () = abandon => Ok(()),
     };
     let position = *committed.borrow();
@@ -177,9 +176,9 @@ async fn lease_error(definition: &Definition, log_id: &str, error: ClientError) 
 }
 
 /// Moves the pin after the committed position, if the view has a pin.
-async fn move_pin(definition: &Definition, committed: watch::Receiver<Option<Position>>) -> Infallible {
+async fn move_pin(definition: &Definition, committed: watch::Receiver<Option<Position>>) -> ! {
     if !definition.pins {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     let mut pinned = None;
     loop {

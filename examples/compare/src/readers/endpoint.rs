@@ -9,7 +9,6 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use quorate_client::client::Client;
 use quorate_protocol::record::Record;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -115,7 +114,7 @@ impl Endpoint<'_> {
 
 impl Connection {
     /// Starts `readers` at the end of their streams, drops `opening`, and reads until an error occurs.
-    pub(super) async fn follow(self, mut readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<Infallible> {
+    pub(super) async fn follow(self, mut readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<!> {
         match self {
             Self::Native(client) => native::follow(client, readers, opening).await,
             Self::Sse(connection) => {

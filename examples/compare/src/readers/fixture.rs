@@ -9,7 +9,6 @@ use crate::systems::System;
 use crate::usage::{CpuTime, resident_kib};
 use crate::workload::{MEMBERS, TIMEOUT};
 use anyhow::{Context, Result, ensure};
-use std::convert::Infallible;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +48,7 @@ pub(crate) struct Plan<'a> {
 pub(crate) struct Fixture<'a> {
     plan: Plan<'a>,
     /// One task for each connection of readers.
-    tasks: JoinSet<Result<Infallible>>,
+    tasks: JoinSet<Result<!>>,
     readers: u32,
     tally: Arc<Tally>,
     writer: Writer,

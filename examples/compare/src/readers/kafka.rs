@@ -3,7 +3,6 @@
 use super::tally::Reader;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BufMut, Bytes};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -59,7 +58,7 @@ impl Connection {
         Ok(response)
     }
 
-    pub(super) async fn follow(mut self, readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<Infallible> {
+    pub(super) async fn follow(mut self, readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<!> {
         let partitions = readers.into_iter().map(|reader| Partition { reader, offset: self.start });
         let mut partitions: Vec<_> = partitions.collect();
         self.fetch(&mut partitions, 0).await?;

@@ -7,7 +7,6 @@ use futures_core::Stream;
 use quorate_certs::Identity;
 use quorate_client::client::{Client, ConnectOptions, Tail};
 use quorate_protocol::api::{Start, TailFrom};
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -23,7 +22,7 @@ pub(super) async fn connect(addr: SocketAddr, identity: Arc<Identity>) -> Result
     Ok(client)
 }
 
-pub(super) async fn follow(client: Client, readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<Infallible> {
+pub(super) async fn follow(client: Client, readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<!> {
     let mut tasks = JoinSet::new();
     for reader in readers {
         let stream = Some(reader.stream.clone());
@@ -47,7 +46,7 @@ async fn resolve_start(tail: &mut Tail) -> Result<()> {
     Ok(())
 }
 
-async fn read(mut tail: Tail, mut reader: Reader) -> Result<Infallible> {
+async fn read(mut tail: Tail, mut reader: Reader) -> Result<!> {
     loop {
         reader.receive(&tail.next().await.context("a tail ended")??.stored.record.value)?;
     }

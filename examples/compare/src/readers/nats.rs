@@ -5,7 +5,6 @@ use crate::systems::nats;
 use crate::systems::tls::Credentials;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -47,11 +46,7 @@ impl Connection {
         }
     }
 
-    pub(super) async fn follow(
-        mut self,
-        mut readers: Vec<Reader>,
-        opening: OwnedSemaphorePermit,
-    ) -> Result<Infallible> {
+    pub(super) async fn follow(mut self, mut readers: Vec<Reader>, opening: OwnedSemaphorePermit) -> Result<!> {
         for (subscription, reader) in readers.iter().enumerate() {
             self.subscribe(subscription, &reader.stream).await?;
         }

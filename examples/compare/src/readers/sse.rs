@@ -2,7 +2,6 @@
 
 use super::tally::{Reader, STAMP_START};
 use anyhow::{Context, Result, ensure};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -37,7 +36,7 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) async fn follow(mut self, mut reader: Reader, opening: OwnedSemaphorePermit) -> Result<Infallible> {
+    pub(super) async fn follow(mut self, mut reader: Reader, opening: OwnedSemaphorePermit) -> Result<!> {
         self.get(&format!("/v1/records/follow?stream={}&offset=end", reader.stream)).await?;
         drop(opening);
         let mut text = String::new();

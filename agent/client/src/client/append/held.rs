@@ -13,7 +13,6 @@ use crate::client::session::Session;
 use crate::mutex::lock;
 use quorate_protocol::api::{Code, not_applied};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,7 +38,7 @@ struct HeldAppend {
 }
 
 /// A released append drops this when it resumes, which is just before it makes its request.
-type Resuming = mpsc::Sender<Infallible>;
+type Resuming = mpsc::Sender<!>;
 
 impl HeldAppends {
     /// Returns whether a new append must wait behind others.

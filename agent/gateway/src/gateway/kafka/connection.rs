@@ -20,7 +20,6 @@ use super::session::Session;
 use crate::gateway::caller::Caller;
 use crate::gateway::listener::{Accepted, Handshake, Socket};
 use crate::gateway::quota::{Permit, UNCOUNTED_BYTES_MAX};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +111,7 @@ impl Connection<'_> {
         tokio::select! {
             close = read => close,
             Err(close) = self.respond(&mut to, &session, queue) => close,
-            never = session.followers.close_unused(&caller) => match never {},
+            never = session.followers.close_unused(&caller) => never,
             why = caller.ended() => Close::Because("its token has ended", format!(": {why}")),
         }
     }
@@ -123,7 +122,7 @@ impl Connection<'_> {
         caller: &Arc<Caller>,
         mut first_request: Option<Head>,
         jobs: &mpsc::UnboundedSender<Queued>,
-    ) -> Result<Infallible, Close> {
+    ) -> Result<!, Close> {
         let (mut lanes, mut backlog) = (Lanes::default(), Backlog::new(&self.port.pauses, Instant::now()));
         let mut last_run: Option<Arc<CommitRun>> = None;
         let pipeline = Pipeline::new();
@@ -183,7 +182,7 @@ impl Connection<'_> {
         to: &mut (impl AsyncWrite + Unpin),
         session: &Session<'_>,
         mut queue: mpsc::UnboundedReceiver<Queued>,
-    ) -> Result<Infallible, Close> {
+    ) -> Result<!, Close> {
         let mut redirect = Redirect::default();
         let mut offset_retries = OffsetRetries::default();
         loop {

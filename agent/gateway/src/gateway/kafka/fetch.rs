@@ -11,7 +11,6 @@ use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use futures_util::future::join_all;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -49,7 +48,7 @@ impl Followers {
     }
 
     /// Closes the partitions that are no longer fetched, whatever else the connection is doing.
-    pub(super) async fn close_unused(&self, caller: &Caller) -> Infallible {
+    pub(super) async fn close_unused(&self, caller: &Caller) -> ! {
         loop {
             if self.resting().is_empty() {
                 self.has_fetched.notified().await;

@@ -17,7 +17,6 @@ use quorate_client::client::tails::{Batch, Tails};
 use quorate_client::client::{ClientError, Item, RecordFilter, TailFrom};
 use quorate_protocol::api::Reason;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -205,7 +204,7 @@ impl Task {
     }
 
     /// Follows the partition. Rare steps are boxed, so that a waiting task needs no memory for them.
-    async fn run(&self, offset: u64) -> Result<Infallible, Error> {
+    async fn run(&self, offset: u64) -> Result<!, Error> {
         let changes = Changes {
             last_shard: self.caller.last_shard.subscribe(),
             version: self.caller.streams.version.subscribe(),
@@ -237,12 +236,7 @@ impl Task {
     }
 
     /// Reads from `position` on. `opening` is held until the first records have arrived and count against the quota.
-    async fn read(
-        &self,
-        partition: &Partition,
-        mut position: u64,
-        mut opening: Option<Permit>,
-    ) -> Result<Infallible, Error> {
+    async fn read(&self, partition: &Partition, mut position: u64, mut opening: Option<Permit>) -> Result<!, Error> {
         let (Partition { log, stream, .. }, pool, mut reserved) = (partition, &self.caller.quota.read_ahead, None);
         let mut oldest_visible = 0;
         let mut reported = position;
@@ -316,7 +310,7 @@ impl Task {
         }
     }
 
-    async fn report_high_watermark(&self, partition: &Partition) -> Result<Infallible, Error> {
+    async fn report_high_watermark(&self, partition: &Partition) -> Result<!, Error> {
         loop {
             self.watermark.refresh_requested().await;
             let lookup = async { partition.high_watermark(partition.log.wait_for(0).await?).await };
@@ -332,7 +326,7 @@ impl Task {
             tokio::select! {
                 _ = changes.last_shard.changed() => {}
                 _ = changes.version.changed(), if is_stream => {}
-                never = poll_version(&self.caller), if is_stream => match never {},
+                never = poll_version(&self.caller), if is_stream => never,
             }
             match self.find().await {
                 Ok(current) if current.identity() == partition.identity() => {}

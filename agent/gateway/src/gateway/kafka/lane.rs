@@ -288,7 +288,7 @@ impl Task {
                 }
             }
         }
-        self.history.producer = Some(state).filter(|_| !has_failed && refused.is_empty());
+        self.history.producer = (!has_failed && refused.is_empty()).then_some(state);
         self.lane.put_back(refused);
     }
 }

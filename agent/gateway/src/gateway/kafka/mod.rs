@@ -68,7 +68,7 @@ pub async fn serve(listener: Listener, tls: Option<Tls>, port: Arc<Port>, stop: 
         listener.run("Kafka", tls, stop, |socket, accepted| connection::serve(Arc::clone(&port), socket, accepted));
     tokio::select! {
         () = serving => {}
-        never = group::expiry::run(&port.coordinator) => match never {},
-        never = port.pauses.watch() => match never {},
+        never = group::expiry::run(&port.coordinator) => never,
+        never = port.pauses.watch() => never,
     }
 }

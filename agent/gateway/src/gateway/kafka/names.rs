@@ -12,7 +12,6 @@ use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, Lookup, LookupProtocol, Me
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::{STREAM_BYTES_MAX, shown};
 use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -178,7 +177,7 @@ async fn resolve_uncached(caller: &Caller, name: &str) -> Result<Target, Error> 
 }
 
 /// Keeps the caller's version of the names current, unless another reader does.
-pub(super) async fn poll_version(caller: &Caller) -> Infallible {
+pub(super) async fn poll_version(caller: &Caller) -> ! {
     let _polling = caller.streams.polling.lock().await;
     loop {
         sleep(LOOKUP_TTL / 2).await;

@@ -2,7 +2,6 @@
 //!
 //! A request has a timeout but no timestamp, so one that its client has abandoned looks like a new one.
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -23,7 +22,7 @@ impl Pauses {
     }
 
     /// Reads the clock regularly, so that only a pause leaves a gap.
-    pub(super) async fn watch(&self) -> Infallible {
+    pub(super) async fn watch(&self) -> ! {
         loop {
             self.latest(Instant::now());
             sleep(TICK).await;

@@ -23,7 +23,6 @@ use quorate_protocol::kv::TXN_BYTES_MAX;
 use quorate_protocol::record::kv_codec::is_kv_batch;
 use quorate_raft::mutant;
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
-use std::convert::Infallible;
 
 const PIECE: u8 = 0;
 const LIMITS: u8 = 1;
@@ -50,7 +49,7 @@ impl Machine for Keys {
 
     fn items(&self) -> usize {
         let mut items = 0;
-        let Ok(()) = self.each_row::<Infallible>(|_, numbers, parts| {
+        let Ok(()) = self.each_row::<!>(|_, numbers, parts| {
             let bytes = 8 * numbers.len() + parts.iter().map(|part| part.len()).sum::<usize>();
             items += bytes.div_ceil(PIECE_BYTES);
             Ok(())

@@ -57,7 +57,7 @@ fn request() -> Vec<u8> {
 
 fn items(machine: &impl Machine) -> Vec<Vec<u8>> {
     let mut items = Vec::new();
-    let Ok(()) = machine.save::<std::convert::Infallible>(&mut |item| {
+    let Ok(()) = machine.save::<!>(&mut |item| {
         items.push(item.to_vec());
         Ok(())
     });

@@ -95,7 +95,7 @@ impl Log {
 
 fn items(pins: &Pins) -> Vec<Vec<u8>> {
     let mut items = Vec::new();
-    let Ok(()) = pins.save::<std::convert::Infallible>(&mut |item| {
+    let Ok(()) = pins.save::<!>(&mut |item| {
         items.push(item.to_vec());
         Ok(())
     });

@@ -81,7 +81,7 @@ impl RetentionState {
 
     /// Records that the last applied entry requests a round, and returns its index.
     pub(crate) fn request_round(&mut self) -> LogIndex {
-        self.compaction.requested = Some(self.last.position.index).filter(|_| self.first < self.last.next_offset);
+        self.compaction.requested = (self.first < self.last.next_offset).then_some(self.last.position.index);
         self.last.position.index
     }
 

@@ -366,7 +366,7 @@ fn restored_records_count_as_written_at_the_end_of_the_backup() {
 struct CapturedItems(Vec<(u16, Vec<u8>)>, u16);
 
 impl Sections for CapturedItems {
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn section(&mut self, kind: u16, _items: usize) -> Result<(), Self::Error> {
         self.1 = kind;

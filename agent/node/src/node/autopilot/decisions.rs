@@ -30,8 +30,7 @@ impl Decisions {
     ) -> u64 {
         self.count += 1;
         if inputs.len() > INPUTS_BYTES_MAX {
-            let end = (0..=INPUTS_BYTES_MAX).rev().find(|at| inputs.is_char_boundary(*at)).unwrap_or(0);
-            inputs.truncate(end);
+            inputs.truncate(inputs.floor_char_boundary(INPUTS_BYTES_MAX));
             inputs.push_str(" ...");
         }
         if self.ring.len() == DECISIONS_MAX {

@@ -245,7 +245,7 @@ impl FactSync {
             let before = self.values_of(&key);
             if self.update(&key, |facts| facts.merge(&key, &fact)) {
                 self.report_change(cx, &key, &before);
-                self.mark_changed(Some(from).filter(|_| pass_on).map(Some), key);
+                self.mark_changed(pass_on.then_some(Some(from)), key);
             }
         }
     }

@@ -59,7 +59,7 @@ impl InvariantChecker {
                 format!("entry {} sets a policy for {stream}, which belongs to a machine", entry.header().index)
             });
             self.pins.model.policies.remove(&stream);
-            self.pins.model.policies.extend(Some(stream).filter(|_| !policy.is_off()));
+            self.pins.model.policies.extend((!policy.is_off()).then_some(stream));
         }
         for (_, command) in pin_commands(entry).unwrap_or_default() {
             self.pins.model.execute(command, self.retention.first, entry.header().next_offset());

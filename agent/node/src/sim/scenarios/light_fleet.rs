@@ -159,10 +159,10 @@ fn twenty_thousand_light_agents_come_and_vanish_over_a_year() {
     let (fleet, first_nodes) = run_waves(400, 50, 365 * DAY / 400);
     // Every table has had the time or the rows to evict the first wave. The resident shows that the search finds ids.
     let resident = fleet.w.machines[RESIDENT].node.get().to_string();
-    for agent in 0..=RESIDENT {
+    for (agent, machine) in fleet.w.machines[..=RESIDENT].iter().enumerate() {
         let wanted = first_nodes.iter().map(u64::to_string).chain([resident.clone()]).collect();
         let mut mentions = Mentions { wanted, found: BTreeSet::new() };
-        write!(mentions, "{:?}", fleet.w.machines[agent].process.as_ref().unwrap().node).unwrap();
+        write!(mentions, "{:?}", machine.process.as_ref().unwrap().node).unwrap();
         assert_eq!(mentions.found, [resident.clone()].into(), "the state of agent {agent}");
     }
 }

@@ -80,8 +80,8 @@ fn agents_with_newer_version_become_voters_and_leader() {
     (5..7).for_each(|agent| seven.agents[agent].start_us = 20 * SECOND);
     seven.knobs.replace_after_us = 20 * SECOND;
     let mut w = World::new(seven);
-    for agent in 5..7 {
-        w.machines[agent].version = "1.1.0".into();
+    for machine in &mut w.machines[5..7] {
+        machine.version = "1.1.0".into();
     }
     w.wait_for("five vote", 19 * SECOND, |w| w.voters() == 5);
     let votes = |w: &World, agent: usize| {

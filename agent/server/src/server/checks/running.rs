@@ -285,5 +285,5 @@ impl RunningChecks {
 }
 
 pub(super) fn truncated(text: &str, bytes_max: usize) -> &str {
-    &text[..(0..=bytes_max.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]
+    &text[..text.floor_char_boundary(bytes_max)]
 }

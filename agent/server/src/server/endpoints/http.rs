@@ -18,7 +18,6 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_gateway::accept::{self, Acceptor, EvictionGuard};
 use quorate_protocol::log;
-use std::convert::Infallible;
 use std::future::pending;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -89,7 +88,7 @@ async fn serve_connection(stream: TcpStream, protection: EvictionGuard, endpoint
 
 type HttpResponse = Response<Full<Bytes>>;
 
-async fn answer(request: Request<Incoming>, endpoints: &Endpoints) -> Result<HttpResponse, Infallible> {
+async fn answer(request: Request<Incoming>, endpoints: &Endpoints) -> Result<HttpResponse, !> {
     let health = &endpoints.health;
     if request.method() != Method::GET && request.method() != Method::HEAD {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported");

@@ -292,7 +292,7 @@ impl Quota {
             amount -= held;
         }
         let less = |held: usize| Some(held - held.min(amount));
-        let held = self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).unwrap_or_default();
+        let held = self.held.try_update(Ordering::Relaxed, Ordering::Relaxed, less).unwrap_or_default();
         let amount = held.min(amount);
         self.per_client.add_permits(amount);
         self.total.add_permits(amount);

@@ -6,7 +6,6 @@ use super::sink::{ResponseSink, finish_stream};
 use quorate_node::checkpoint::{self, Checkpoint};
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::wire::rpc::Response;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// Maximum bytes of state per frame.
@@ -20,7 +19,7 @@ const LISTED_LEVEL_MAX: u32 = 9;
 pub(in crate::server) fn encoded(mut saved: Checkpoint) -> Response {
     saved.state.registry.list_level_at_most(LISTED_LEVEL_MAX);
     let mut bytes = Vec::new();
-    let Ok(written) = checkpoint::encode::<Infallible>(&saved, |chunk| {
+    let Ok(written) = checkpoint::encode::<!>(&saved, |chunk| {
         bytes.extend_from_slice(chunk);
         Ok(())
     });

@@ -289,9 +289,9 @@ impl Fleet {
     /// Returns the agents that exited on their own since the last call.
     pub(super) async fn exits(&mut self) -> Result<Vec<AgentExit>, CliError> {
         let mut exits = Vec::new();
-        for agent in 0..self.len() {
-            let Some(status) = self.agents[agent].exit_status() else { continue };
-            self.agents[agent].kill().await?;
+        for (agent, process) in self.agents.iter_mut().enumerate() {
+            let Some(status) = process.exit_status() else { continue };
+            process.kill().await?;
             exits.push(AgentExit { agent, status });
         }
         Ok(exits)

@@ -6,7 +6,6 @@ use quorate_protocol::api::kafka_lookup::LookupProtocol;
 use quorate_protocol::duration::written;
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A search asks every shard. It is repeated after a quarter of the expiry, and at the latest after this time.
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
-pub(crate) async fn run(coordinator: &Coordinator) -> Infallible {
+pub(crate) async fn run(coordinator: &Coordinator) -> ! {
     let main = &coordinator.client;
     let mut searched_at = Instant::now();
     loop {

@@ -125,7 +125,8 @@ impl Compactor {
         let schedule = Schedule { host, cx, settings, clock_us, idle_since_us };
         let lowest_pin = cx.state.pins.clamp(u64::MAX);
         let protected_from = cx.state.keep.protected_from(lowest_pin, clock_us);
-        let pinned_since = Some(self.pinned_since.take().unwrap_or(now.mono)).filter(|_| protected_from == lowest_pin);
+        let since = self.pinned_since.take().unwrap_or(now.mono);
+        let pinned_since = (protected_from == lowest_pin).then_some(since);
         match &cx.state.keep.compaction.round {
             Some(round) if protected_from < round.boundary => self.pinned_since = pinned_since,
             Some(round) if round.carried_until == round.boundary => {

@@ -13,7 +13,6 @@ use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::Problem;
 use quorate_protocol::log;
 use quorate_transport::Endpoint;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -68,12 +67,12 @@ impl Watch {
     /// Returns only if the agent must stop founding a cluster, and join an established one.
     pub(in crate::server) async fn run(self) -> JoinAs {
         tokio::select! {
-            never = self.refresh_tokens() => match never {},
+            never = self.refresh_tokens() => never,
             join_as = self.inquire() => join_as,
         }
     }
 
-    async fn refresh_tokens(&self) -> Infallible {
+    async fn refresh_tokens(&self) -> ! {
         let mut last_error = None;
         loop {
             sleep(REFRESH_INTERVAL).await;

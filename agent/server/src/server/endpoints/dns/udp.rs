@@ -45,8 +45,10 @@ impl Socket {
     /// each is `stride` bytes long.
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<RecvMeta> {
         let Some(state) = &self.wildcard else {
-            let (len, addr) = self.io.recv_from(buffer).await?;
-            return Ok(RecvMeta { addr, len, stride: len, ..RecvMeta::default() });
+            let mut meta = RecvMeta::default();
+            (meta.len, meta.addr) = self.io.recv_from(buffer).await?;
+            meta.stride = meta.len;
+            return Ok(meta);
         };
         let mut meta = [RecvMeta::default()];
         let receive = || state.recv((&self.io).into(), &mut [IoSliceMut::new(buffer)], &mut meta);
