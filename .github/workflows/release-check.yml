@@ -22,6 +22,9 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Debian 12 has no package for it.
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: Swatinem/rust-cache@v2
         with:
           cache-directories: ~/.cache/quorate
