@@ -80,7 +80,7 @@ fn version_1_certificate() -> [String; 2] {
         let header = [vec![tag, len as u8], vec![tag, 0x81, len as u8], vec![tag, 0x82, (len >> 8) as u8, len as u8]];
         [&header[usize::from(len > 127) + usize::from(len > 255)][..], &content].concat()
     };
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let ecdsa_with_sha256 = der(0x30, &[b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02"]);
     let name = der(0x30, &[&der(0x31, &[&der(0x30, &[b"\x06\x03\x55\x04\x03", &der(0x0c, &[b"postgres"])])])]);
     let validity = der(0x30, &[&der(0x17, &[b"200101000000Z"]), &der(0x18, &[b"99991231235959Z"])]);

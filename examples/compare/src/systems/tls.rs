@@ -27,12 +27,12 @@ impl Credentials {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
 
         let mut params = CertificateParams::new([Ipv4Addr::LOCALHOST.to_string(), FAR.to_string()])?;
         params.distinguished_name.push(DnType::CommonName, "member");
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let cert = params.signed_by(&key, &authority)?;
 
         let [ca_file, cert_file, key_file] = ["ca.pem", "cert.pem", "key.pem"].map(|name| dir.join(name));
