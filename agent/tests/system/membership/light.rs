@@ -6,6 +6,7 @@ use crate::harness::own::{OwnCluster, released_programs};
 use crate::membership::bootstrap_expect::{free_addresses, list};
 use quorate::client::{JoinTokenOptions, Member};
 use quorate_certs::Identity;
+use serde_json::Value;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -93,7 +94,15 @@ fn three_servers_and_light_agents(count: usize) {
     let status = cluster.status(&leader).unwrap();
     assert_eq!((status.voters, status.learners), (SERVERS.map(String::from).into(), Vec::new()));
     cluster.restart(dead, &["--tag", "zone=servers"]);
-    cluster.wait_status(&leader, "that it is healthy", |status| status.healthy);
+    for server in SERVERS {
+        // The restarted server takes its shards back, and each of them has no leader for a moment.
+        wait_until("the preferred agents lead", || {
+            let topic = cluster.retry_on(server, &["topic", "show", "orders"]);
+            let is_settled = |shard: &Value| shard["leader"] == shard["target"][0] && shard["state"] == "ready";
+            topic["shards"].as_array().unwrap().iter().all(is_settled).then_some(())
+        });
+        cluster.wait_status(server, "that it is healthy", |status| status.healthy);
+    }
 
     light.iter().for_each(|name| cluster.kill(name));
     let mut appends = 0;
