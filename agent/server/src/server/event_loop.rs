@@ -341,6 +341,7 @@ impl EventLoop {
         match event {
             Heard::PeerUp(info) => {
                 self.update_peer_key(info.node);
+                self.diagnostics.peer_connected(info.remote);
                 let peer = self.describe_peer(&info);
                 let addresses = network::connection_addresses(&info, &peer);
                 self.input(Input::PeerUp(peer));

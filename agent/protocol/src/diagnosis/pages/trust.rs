@@ -88,7 +88,7 @@ pub(in crate::diagnosis) const CertificateNotYetValid: Page = Page {
 
 pub(in crate::diagnosis) const OtherAuthority: Page = Page {
     meaning: "The certificates of the two agents were issued by different authorities. An agent trusts only the authorities in its own ca.pem.",
-    detection: "The handshake failed with `other_authority` on one side or on both. Calls from the other side are only a warning, which ends 30 s after the last one. An agent omits that warning while it may lag behind a rotation of its own authority.",
+    detection: "The handshake failed with `other_authority` on one side or on both. Calls from the other side are only a warning, which ends 30 s after the last one, or when the caller has joined. An agent omits that warning while it may lag behind a rotation of its own authority.",
     steps: &[
         "Run `quorate status` on both machines, to see which side has the records.",
         "If a machine lost its disk and was started with --init again, it has created a second cluster. Save any records that it has received. Then, only on the machine that lost its disk: stop the agent, move its data directory away, and start it without --init, with --join and a token of the original cluster.",

@@ -4,6 +4,7 @@ use super::{Fleet, name};
 use crate::harness::cluster::wait_until;
 use quorate_certs::{AgentName, ClusterToken, Identity, ProvisionalAuthority};
 use quorate_transport::NodeKey;
+use serde_json::Value;
 
 fn id_of(token: &str) -> String {
     token.parse::<ClusterToken>().unwrap().key_hash().to_string()[..16].to_owned()
@@ -118,15 +119,39 @@ fn server_without_the_token_stays_healthy_when_it_is_asked_for_it() {
     fleet.cluster.stop("n0");
     fleet.start_with(0, "missing", &[]);
     fleet.wait_member(0);
-    let earlier_log = fleet.cluster.log("n0").len();
     fleet.start(3);
     fleet.wait_member(3);
-    let refusal = wait_until("n0 logs the call", || {
-        fleet.cluster.log("n0")[earlier_log..].lines().find(|line| line.contains("refused")).map(str::to_owned)
-    });
+    fleet.wait_log(0, "a cluster token that this agent does not have");
+    assert_reports_no_other_cluster(&fleet, "n3");
+}
+
+/// A machine that gets no answer at once begins as a founder, and dials its join addresses with a provisional certificate.
+#[test]
+fn machine_that_began_as_a_founder_is_not_reported_as_another_cluster_once_it_has_joined() {
+    let mut fleet = Fleet::founded(4);
+    (0..3).for_each(|machine| fleet.cluster.stop(&name(machine)));
+    fleet.start(3);
+    fleet.wait_log(3, "helps to found the cluster");
+    // Without the token, n0 cannot answer the inquiry that would end the founding before the first dial.
+    fleet.start_with(0, "missing", &[]);
+    wait_until("n0 reports the calls", || fleet.run(0, "doctor").out.contains("E0103").then_some(()));
+    (1..3).for_each(|machine| fleet.start(machine));
+    fleet.one_log(0..4);
+    assert_reports_no_other_cluster(&fleet, "n3");
+}
+
+/// Asserts that `doctor` on n0 reports no calls from another cluster once `newcomer` is connected to all servers.
+#[track_caller]
+fn assert_reports_no_other_cluster(fleet: &Fleet, newcomer: &str) {
+    for server in 0..3 {
+        wait_until(&format!("n{server} is connected to {newcomer}"), || {
+            let members = fleet.retry(server, "members")["members"].clone();
+            let is_connected = |member: &Value| member["name"] == newcomer && member["rtt_ms"].is_number();
+            members.as_array().unwrap().iter().any(is_connected).then_some(())
+        });
+    }
     let doctor = fleet.run(0, "doctor").out;
     assert!(doctor.contains("n0") && !doctor.contains("E0103"), "{doctor}");
-    assert!(refusal.contains("a cluster token that this agent does not have"), "{refusal}");
 }
 
 /// That cluster has another id than the one that the token would found.

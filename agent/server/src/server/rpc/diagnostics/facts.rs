@@ -45,6 +45,8 @@ struct FailureRecord {
     trouble: ConnectFailure,
     count: u64,
     at: Instant,
+    /// The address and port from which the last refused connection came. A failed dial has none.
+    source: Option<SocketAddr>,
 }
 
 #[derive(Default)]
@@ -259,7 +261,16 @@ impl DiagnosticsRecorder {
         let word = if refusal.is_some() { "not_trusted" } else { "we_refused" };
         let trouble = ConnectFailure { word: word.into(), detail: detail.clone(), text: why.to_string() };
         let key = (from.ip().to_canonical().to_string(), detail);
-        record_failure(&mut self.state().refusals, key, trouble, times);
+        record_failure(&mut self.state().refusals, key, trouble, times).source = Some(from);
+    }
+
+    /// Records that an agent of this cluster is connected at `addr`, and forgets that it has called with a certificate of
+    /// another authority. A new machine does that if it begins to found a cluster before its join addresses answer.
+    pub(in crate::server) fn peer_connected(&self, addr: SocketAddr) {
+        let is_outdated = |refusal: &FailureRecord| {
+            refusal.source == Some(addr) && refusal.trouble.detail == Refusal::OtherAuthority.code()
+        };
+        self.state().refusals.retain(|_, refusal| !is_outdated(refusal));
     }
 
     /// Records a failed dial of a join address.
@@ -404,17 +415,18 @@ fn record_failure<K: Ord + Clone>(
     key: K,
     trouble: ConnectFailure,
     times: u64,
-) {
+) -> &mut FailureRecord {
     let now = Instant::now();
     if !events.contains_key(&key) && events.len() >= TRACKED_FAILURES_MAX {
         let oldest = events.iter().min_by_key(|(_, event)| event.at).map(|(key, _)| key.clone());
         oldest.and_then(|key| events.remove(&key));
     }
-    let event =
-        events.entry(key).or_insert_with(|| FailureRecord { trouble: ConnectFailure::default(), count: 0, at: now });
+    let first = || FailureRecord { trouble: ConnectFailure::default(), count: 0, at: now, source: None };
+    let event = events.entry(key).or_insert_with(first);
     event.trouble = trouble;
     event.count = event.count.saturating_add(times);
     event.at = now;
+    event
 }
 
 /// Returns the public details of a certificate for diagnostics. No key material is included.
@@ -554,6 +566,25 @@ mod tests {
             own.clock.stalled = Some((16_000, ago_ms));
             assert_eq!(may_follow_rotation(&attempt, &own, false), is_explained);
         }
+    }
+
+    #[test]
+    fn connected_peer_clears_only_its_own_calls_with_another_authority() {
+        let recorder = DiagnosticsRecorder::default();
+        let caller: SocketAddr = "10.0.0.4:7373".parse().unwrap();
+        for refusal in [Refusal::OtherAuthority, Refusal::Revoked] {
+            recorder.record_refusal(
+                caller,
+                &Refused::new(quorate_transport::Code::AuthRequired, ""),
+                Some(&refusal),
+                1,
+            );
+        }
+        let details = || Vec::from_iter(recorder.state().refusals.values().map(|it| it.trouble.detail.clone()));
+        recorder.peer_connected("10.0.0.4:7374".parse().unwrap());
+        assert_eq!(details(), ["other_authority", "revoked"]);
+        recorder.peer_connected(caller);
+        assert_eq!(details(), ["revoked"]);
     }
 
     #[test]
