@@ -17,6 +17,8 @@ HELLO, WELCOME, READY, RPC_HELLO, RPC_WELCOME = 1, 2, 3, 4, 5
 LABEL = b"EXPORTER-quorate-hello"
 HELLO_BYTES_MAX = 4 * 1024
 FRAME_BYTES_MAX = 8 * 1024 * 1024 + 64 * 1024
+# How long an agent waits for the rest of a small frame before it stops the stream.
+FRAME_TIMEOUT_SECONDS = 10
 
 APPEND, ASK, TAIL, RECORDS = 1, 2, 3, 5
 APPENDED, ANSWER, FAILED, ENTRIES, END = 65, 66, 67, 68, 69

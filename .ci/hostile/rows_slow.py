@@ -8,7 +8,7 @@ from aioquic.buffer import encode_uint_var
 
 import protocol
 from lab import PEER, RPC, row, together
-from protocol import FRAME_BYTES_MAX, framed
+from protocol import FRAME_BYTES_MAX, FRAME_TIMEOUT_SECONDS, framed
 from quic import PATIENCE, Client, knock
 
 # Above a fair share of strangers an agent must still take in a friend within this time, in seconds.
@@ -141,7 +141,7 @@ async def streams(lab):
     def stopped():
         return sum(s.stopped == protocol.DEADLINE for s in client.streams.values())
 
-    await client.until(lambda: stopped() >= limit - 1, lab.pick(3.5, PATIENCE))
+    await client.until(lambda: stopped() >= limit - 1, lab.pick(FRAME_TIMEOUT_SECONDS + 1.5, PATIENCE))
     lab.say(
         f"{count:,} streams with three bytes each, as many as allowed at a time",
         f"{limit} allowed, {stopped()} stopped for their delay",
