@@ -137,6 +137,8 @@ pub(crate) struct Cluster {
     pub(crate) connections_max: usize,
     /// Number of completed handshakes, counted on both sides.
     pub(crate) handshakes: u64,
+    /// Number of connection attempts, including those to a peer that is already connected.
+    pub(crate) dials: u64,
     /// A pool through which the members share identical data, to save memory in large simulations. If a pool is set,
     /// the simulation also saves memory by counting events instead of storing them.
     pub(crate) pool: Option<Pool>,
@@ -174,6 +176,7 @@ impl Cluster {
             connections: 0,
             connections_max: usize::MAX,
             handshakes: 0,
+            dials: 0,
             pool: None,
             event_counts: BTreeMap::new(),
             watched: 0,
@@ -503,6 +506,7 @@ impl Cluster {
             return;
         }
         agent.dialling.insert(to, now + S);
+        self.dials += 1;
         let boot = agent.boot;
         if let Some(target) = self.node_at.get(&to).copied()
             && target != from
@@ -600,7 +604,8 @@ impl Cluster {
             SimEvent::Lost { with, boot, connection } => {
                 let same =
                     self.agents[&node].peers.get(&with).is_some_and(|p| (p.boot, p.connection) == (boot, connection));
-                if same && !(self.reaches(with, node) && self.is_current(with, boot)) {
+                let answers = self.agents[&with].up && self.reaches(with, node) && self.is_current(with, boot);
+                if same && !answers {
                     self.agents.get_mut(&node).unwrap().peers.remove(&with);
                     self.input(node, Input::Lost { node: with });
                 }
