@@ -225,14 +225,19 @@ impl Membership {
         }
     }
 
-    fn failed(&self) -> Vec<u64> {
-        self.roster.visible().filter(|entry| entry.state == State::Failed).map(|entry| entry.node).collect()
+    /// Returns the failed members that may be reachable. If a live member has taken the address of one, a dial would
+    /// only replace the connection to that live member.
+    fn failed_to_retry(&self) -> Vec<u64> {
+        let in_state = |state| self.roster.visible().filter(move |entry| entry.state == state);
+        let taken: BTreeSet<_> = in_state(State::Alive).map(|entry| entry.addr()).collect();
+        let reachable = in_state(State::Failed).filter(|entry| entry.connected || !taken.contains(&entry.addr()));
+        reachable.map(|entry| entry.node).collect()
     }
 
     fn reconnect(&mut self) {
         if self.is_alone() {
             self.outbox.push_back(Output::SeedsWanted);
-            let failed = self.failed();
+            let failed = self.failed_to_retry();
             for node in self.choose(failed, REDIALS_MAX) {
                 self.retry_failed(node);
             }
@@ -240,7 +245,7 @@ impl Membership {
         }
         let (failed, present) = (self.roster.failed(), self.roster.present());
         if failed > 0 && (present <= REDIAL_ALWAYS || self.rng.random_range(0..present) < failed) {
-            let failed = self.failed();
+            let failed = self.failed_to_retry();
             for node in self.choose(failed, 1) {
                 self.retry_failed(node);
             }

@@ -1,7 +1,7 @@
 //! Tests of network partitions: members reconnect without an operator once the partition heals.
 
 use crate::cluster::*;
-use quorate_membership::State;
+use quorate_membership::{State, Tags};
 
 fn assert_partition_heals(c: &mut Cluster, left: &[Node], right: &[Node], limit: u64) {
     c.converge(10 * S);
@@ -127,4 +127,25 @@ fn hour_long_partition_heals_without_stale_members() {
             assert_eq!(c.count("failed"), 0, "rejoining causes no failure event");
         }
     }
+}
+
+/// A failed member stays listed for a day, and each dial of its address would replace the connection to the new agent.
+#[test]
+fn address_of_a_failed_member_is_not_dialled_while_another_member_has_it() {
+    let mut c = Cluster::of(3, 1);
+    c.converge(10 * S);
+    c.crash(3);
+    c.boot(4, addr(3), vec![addr(1)], Tags::default());
+    c.wait_until(60 * S, "4 has replaced 3", |c| {
+        [1, 2].iter().all(|at| c.state(*at, 3) == Some(State::Failed) && c.state(*at, 4) == Some(State::Alive))
+    });
+    c.run(10 * S);
+    let dials = c.dials;
+    c.run(60 * S);
+    assert_eq!(c.dials, dials);
+
+    // The new agent fails too, and the first one returns without join addresses.
+    c.crash(4);
+    c.boot(3, addr(3), Vec::new(), Tags::default());
+    c.wait_until(60 * S, "3 is found again", |c| c.state(1, 3) == Some(State::Alive));
 }
