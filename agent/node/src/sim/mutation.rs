@@ -441,10 +441,18 @@ mod tests {
             (Mutant::PurgedTombstoneIgnored, Some(Invariant::ReaderTrue)),
             (Mutant::TombstonePurgedEarly, Some(Invariant::RoundsWait)),
             (Mutant::MinLagIgnored, Some(Invariant::RoundsWait)),
-            (Mutant::RoundIgnoresPins, Some(Invariant::RoundsWait)),
             (Mutant::NoMarkersAfterRound, Some(Invariant::DiskBounded)),
             (Mutant::FullDisksStopRounds, Some(Invariant::DiskBounded)),
         ]);
+    }
+
+    /// In some runs a replica deletes the pinned entries before any replica has read the base, which violates `KeptStays`
+    /// first. Another run must show that the check of the base notices the bug too.
+    #[test]
+    #[ignore = "`.ci/release-check` runs it"]
+    fn deliberate_bugs_that_ignore_pins_are_caught() {
+        let mut caught_by = (0..40).filter_map(|seed| hunt(Mutant::RoundIgnoresPins, seed..seed + 1)).map(|(_, by)| by);
+        assert_eq!(caught_by.find(|by| *by != Invariant::KeptStays), Some(Invariant::RoundsWait));
     }
 
     #[test]
