@@ -11,7 +11,7 @@ use crate::membership::Membership;
 use crate::packet;
 use crate::swim::Effects;
 use crate::timers::FocaTimer;
-use foca::{Member, Message, State};
+use foca::Message;
 
 impl Membership {
     /// Applies the effects of a call into foca, the SWIM library: sets its timers, sends its packets, and copies
@@ -64,16 +64,7 @@ impl Membership {
             {
                 (to, foca) = (partner.node, readdressed);
             }
-            let unconfirmed = &self.silence.unconfirmed;
-            let is_withheld = |update: &Member<Identity>| {
-                let node = update.id().node;
-                node != to && update.state() != State::Down && unconfirmed.contains(&node)
-            };
-            if !unconfirmed.is_empty()
-                && let Some(shorter) = packet::without_updates(&foca, is_withheld)
-            {
-                foca = shorter;
-            }
+            let foca = self.without_unconfirmed(to, foca);
             // An indirect probe request can name any target, so send only to known members.
             let Some(entry) = self.roster.get(to).filter(|entry| entry.swim.is_some()) else { continue };
             let addr = entry.addr();

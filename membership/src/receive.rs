@@ -221,7 +221,8 @@ impl Membership {
 
     pub(crate) fn repeat_ping(&mut self, node: u64, ping: &[u8]) {
         let Some(entry) = self.roster.get(node).filter(|entry| entry.is_present()) else { return };
-        let ping = entry.swim.and_then(|seen| packet::with_suspicion(ping, &seen)).unwrap_or_else(|| ping.to_vec());
+        let ping = self.without_unconfirmed(node, ping.to_vec());
+        let ping = entry.swim.and_then(|seen| packet::with_suspicion(&ping, &seen)).unwrap_or(ping);
         let bytes = crate::stream_message::datagram(&packet::wrap(&ping));
         let addr = entry.addr();
         self.counters.probes_repeated += 1;

@@ -4,7 +4,9 @@
 //! them for new members. The node therefore omits each live member from what it sends, until that member or a peer's
 //! table has confirmed it. If the member turns out to be gone, its departure dates from the start of the silence.
 
+use crate::identity::Identity;
 use crate::membership::Membership;
+use crate::packet;
 use crate::reaper::UNVERIFIED_TIMEOUT;
 use crate::timers::TimerKind;
 use crate::types::Mono;
@@ -49,6 +51,19 @@ impl Membership {
         if self.now.mono >= self.silence.trusted_from && self.silence.unconfirmed.remove(&node) {
             self.silence.progress_at = Some(self.now.mono);
         }
+    }
+
+    /// Removes the updates that would introduce an unconfirmed member to `to` from an outgoing foca packet.
+    pub(crate) fn without_unconfirmed(&self, to: u64, foca: Vec<u8>) -> Vec<u8> {
+        let unconfirmed = &self.silence.unconfirmed;
+        if unconfirmed.is_empty() {
+            return foca;
+        }
+        let is_withheld = |update: &Member<Identity>| {
+            let node = update.id().node;
+            node != to && update.state() != State::Down && unconfirmed.contains(&node)
+        };
+        packet::without_updates(&foca, is_withheld).unwrap_or(foca)
     }
 
     /// Updates the unconfirmed members after an input. `sender` is the peer that the input came from, if any.

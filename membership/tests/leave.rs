@@ -128,6 +128,31 @@ fn member_that_wakes_from_long_pause_does_not_bring_dropped_member_back() {
     }
 }
 
+/// An unanswered ping is repeated over a stream, with the updates that it has carried. The other members have restarted,
+/// so they do not remember that they have dropped a member.
+#[test]
+fn repeated_pings_of_a_woken_member_do_not_bring_dropped_member_back() {
+    let others = [1, 2, 5, 6];
+    for seed in 1..=5 {
+        let mut c = Cluster::of(6, seed);
+        c.converge(10 * S);
+        c.cut(&[3], &others);
+        c.run(S);
+        c.stop(3);
+        c.crash(4);
+        c.run(700 * S);
+        others.into_iter().for_each(|node| c.crash(node));
+        others.into_iter().for_each(|node| c.start(node, vec![addr(1)]));
+        c.run(30 * S);
+        c.heal();
+        c.datagrams_blocked = true;
+        c.wake(3);
+        c.converge(120 * S);
+        c.run(60 * S);
+        assert!(others.iter().all(|at| c.state(*at, 4).is_none()), "seed {seed}\n{}", c.describe());
+    }
+}
+
 /// Each side of a partition drops the other. The members return once the sides meet, although they did not restart.
 #[test]
 fn members_that_were_dropped_during_a_partition_return() {
