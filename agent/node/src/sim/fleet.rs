@@ -9,6 +9,7 @@ use super::invariant::Invariant;
 use super::machine::Process;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
+use quorate_membership::Member;
 use quorate_protocol::events::{Event, MemberChange, ServiceChange};
 use quorate_protocol::services::ServiceState;
 use std::collections::BTreeSet;
@@ -149,11 +150,8 @@ impl World {
                     return Some(format!("{} lists {} again, which it has dropped", letter(machine), member.name));
                 }
                 if dead_us > age_us.max(TEN_MINUTES_US + DETECTION_US) {
-                    return Some(format!(
-                        "{} still lists {}, which died before its start",
-                        letter(machine),
-                        member.name
-                    ));
+                    let (who, Member { name, node, state, .. }) = (letter(machine), member);
+                    return Some(format!("{who} lists {name} ({node:016x}) as {state:?}, which died before its start"));
                 }
             }
         }
