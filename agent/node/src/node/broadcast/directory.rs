@@ -100,6 +100,8 @@ pub(super) struct DirectoryBuilder {
     /// The members at the last pass. Empty until the directory may be published.
     members: BTreeMap<u64, Arc<DirectoryMember>>,
     are_members_current: bool,
+    /// Whether this agent was in the Raft group at the last tick. Only then does its registry decide who has a name.
+    was_in_raft: bool,
     /// The process of each agent whose instances are shown by its offers.
     converted: BTreeMap<u64, ProcessRun>,
     pass_at: Mono,
@@ -115,7 +117,11 @@ impl DirectoryBuilder {
 
     /// Updates the status and the members. With `is_listing`, events are about to be derived from the directory.
     pub(super) fn tick(&mut self, host: &Host, cx: &Context, now: Now, is_listing: bool) {
-        let heard_at = if cx.in_raft(host) { cx.raft.leader_heard_at() } else { cx.view_received_at };
+        let in_raft = cx.in_raft(host);
+        if std::mem::replace(&mut self.was_in_raft, in_raft) != in_raft {
+            self.members_changed();
+        }
+        let heard_at = if in_raft { cx.raft.leader_heard_at() } else { cx.view_received_at };
         self.leader_heard_at = self.leader_heard_at.max(heard_at.unwrap_or_default());
         let status = &mut self.status;
         status.node = host.me.get();

@@ -73,6 +73,36 @@ fn services_of_wiped_agent_are_listed_once_it_reclaims_its_name() {
     w.assert_no_violation();
 }
 
+/// A voter that was replaced while it was down starts with its old registry, and learns only afterwards that it is outside
+/// the Raft group. That registry still gives a name to the old disk of an agent that was wiped meanwhile.
+#[test]
+fn replaced_voter_lists_the_services_of_an_agent_that_was_wiped_while_it_was_down() {
+    let mut plan = plan(4);
+    (plan.knobs.replicas_max, plan.knobs.replace_after_us) = (3, 10 * SECOND);
+    plan.knobs.name_hold_us = 5 * SECOND;
+    let mut w = World::formed_with(plan);
+    let is_member = |w: &World, at: usize| w.checker.configuration().is_some_and(|c| c.is_member(w.machines[at].node));
+    let replaced = (1..4).find(|at| is_member(&w, *at)).unwrap();
+    let wiped = (1..4).find(|at| *at != replaced && is_member(&w, *at)).unwrap();
+    // The voter applies no entry after its restart, so its registry is that of a checkpoint.
+    (0..w.plan.knobs.checkpoint_entries).for_each(|_| w.append_ok(0));
+    w.run_to(w.at + 5 * SECOND);
+    let back_at = w.at + 120 * SECOND;
+    w.act(&Action::Kill { agent: replaced, down_us: back_at - w.at });
+    w.wait_for("it is replaced", 60 * SECOND, |w| !is_member(w, replaced) && w.voters() == 3);
+    w.act(&Action::Wipe { agent: wiped, down_us: 50 * MS });
+    // All start together, so gossip has settled, and lists no failure, before a leader tells the replaced voter.
+    w.run_to(back_at - SECOND);
+    for agent in (0..4).filter(|agent| *agent != replaced) {
+        w.act(&Action::Kill { agent, down_us: SECOND });
+        w.act(&Action::DiskSpeed { agent, sync_us_min: 500 * MS, sync_us_max: 500 * MS });
+    }
+    w.run_to(back_at + 100 * MS);
+    w.report_service(wiped, 2);
+    w.wait_for("it lists the service", 20 * SECOND, |w| all_see(w, &[replaced], "s2", wiped, ServiceState::Healthy));
+    assert!(!is_member(&w, replaced));
+}
+
 /// An agent that shuts down gracefully withdraws its services, sooner than gossip would detect that it is gone.
 #[test]
 fn stopping_agent_withdraws_its_services() {
