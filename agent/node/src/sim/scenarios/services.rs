@@ -91,7 +91,7 @@ fn replaced_voter_lists_the_services_of_an_agent_that_was_wiped_while_it_was_dow
     w.act(&Action::Kill { agent: replaced, down_us: back_at - w.at });
     w.wait_for("it is replaced", 60 * SECOND, |w| !is_member(w, replaced) && w.voters() == 3);
     w.act(&Action::Wipe { agent: wiped, down_us: 50 * MS });
-    // All start together, so gossip has settled, and lists no failure, before a leader tells the replaced voter.
+    // All agents start together, so gossip has settled without a failure before the replaced voter hears a leader.
     w.run_to(back_at - SECOND);
     for agent in (0..4).filter(|agent| *agent != replaced) {
         w.act(&Action::Kill { agent, down_us: SECOND });
