@@ -1,6 +1,8 @@
 """A few agents on this machine, for the scripts beside this file."""
+import contextlib
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -11,6 +13,8 @@ import tempfile
 import time
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+RESERVED_PORTS, LOCK_OFFSET = range(18_000, 24_000), 6_000
+port_locks = []
 
 
 def wait_for(what, test, patience=60):
@@ -36,9 +40,24 @@ def need(packages):
 
 
 def free_port():
-    """A port that the system has chosen, for what must be known before a server starts."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return taken.getsockname()[1]
+    """Reserves a port until this process ends, for a server that restarts or whose address must be known in advance.
+
+    `agent/tests/harness/ports.rs` describes the scheme.
+    """
+    for port in random.sample(RESERVED_PORTS, len(RESERVED_PORTS)):
+        with contextlib.suppress(OSError):
+            lock = bound(socket.SOCK_DGRAM, port + LOCK_OFFSET)
+            bound(socket.SOCK_DGRAM, port).close()
+            bound(socket.SOCK_STREAM, port).close()
+            port_locks.append(lock)
+            return port
+    raise SystemExit("all ports are reserved")
+
+
+def bound(kind, port):
+    result = socket.socket(socket.AF_INET, kind)
+    result.bind(("127.0.0.1", port))
+    return result
 
 
 class Fleet:

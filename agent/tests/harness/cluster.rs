@@ -8,6 +8,7 @@ pub(crate) mod launcher;
 
 use super::child::{kill_and_wait, listening_addr, send_signal};
 use super::output::CommandOutput;
+use super::ports::ReservedPort;
 use super::program::{MAX_LIFETIME, spawn_in_own_group};
 use super::tested;
 use launcher::certificates::Issuer;
@@ -88,6 +89,7 @@ pub(crate) struct Cluster {
     agents: BTreeMap<String, Agent>,
     /// Cached clients, one per agent address. Each connects only to that agent and never fails over.
     clients: Mutex<BTreeMap<SocketAddr, Client>>,
+    ports: Mutex<Vec<ReservedPort>>,
 }
 
 impl Cluster {
@@ -107,7 +109,15 @@ impl Cluster {
         let issuer = Issuer { authority, cluster: id, dir: dir.path().join("pki") };
         let admin = Arc::new(issuer.client_in_memory("harness", Role::Admin).unwrap());
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        Self { dir, issuer, admin, runtime, agents: BTreeMap::new(), clients: Mutex::default() }
+        Self {
+            dir,
+            issuer,
+            admin,
+            runtime,
+            agents: BTreeMap::new(),
+            clients: Mutex::default(),
+            ports: Mutex::default(),
+        }
     }
 
     /// Starts `n` agents, bootstrapped by `n1`, and waits until the Raft group has the expected voters and all members
@@ -174,6 +184,22 @@ impl Cluster {
         self.issuer.issue(subject, validity).unwrap()
     }
 
+    // ---- addresses ----
+
+    /// Returns a loopback address that no other test uses while this cluster exists.
+    pub(crate) fn reserve_addr(&self) -> SocketAddr {
+        self.ports.lock().unwrap().push_mut(ReservedPort::new()).addr
+    }
+
+    pub(crate) fn reserve_addrs(&self, count: usize) -> Vec<SocketAddr> {
+        (0..count).map(|_| self.reserve_addr()).collect()
+    }
+
+    /// Replaces [`ANY_PORT`] with a reserved address, so that the agent can restart there.
+    fn bind_addr(&self, bind: &str) -> String {
+        if bind == ANY_PORT { self.reserve_addr().to_string() } else { bind.to_owned() }
+    }
+
     // ---- processes ----
 
     /// Builds a `quorate` command that inherits no `QUORATE_*` setting and shares no directory with other tests.
@@ -216,12 +242,12 @@ impl Cluster {
     /// Builds the `quorate agent` command for `name`, with its certificates, its data directory and `args`.
     pub(crate) fn agent_command(&self, name: &str, bind: &str, args: &[&str]) -> Command {
         let mut command = self.command(&[]);
-        add_agent_args(&mut command, bind, &self.certs(name), &self.data(name));
+        add_agent_args(&mut command, &self.bind_addr(bind), &self.certs(name), &self.data(name));
         command.args(args);
         command
     }
 
-    /// Starts an agent on a port chosen by the operating system.
+    /// Starts an agent on a reserved port.
     #[track_caller]
     pub(crate) fn start(&mut self, name: &str, args: &[&str]) {
         let command = self.agent_command(name, ANY_PORT, args);
@@ -234,7 +260,7 @@ impl Cluster {
     pub(crate) fn start_as(&mut self, alias: &str, name: &str, data: &Path, bind: &str, args: &[&str]) {
         wait_until("the port is free", || {
             let mut command = self.command(&[]);
-            add_agent_args(&mut command, bind, &self.certs(name), data);
+            add_agent_args(&mut command, &self.bind_addr(bind), &self.certs(name), data);
             command.args(args);
             match self.spawn(alias, command) {
                 Ok(()) => Some(()),
@@ -252,7 +278,7 @@ impl Cluster {
             let command = self.agent_command(name, &bind, args);
             match self.spawn(name, command) {
                 Ok(()) => Some(()),
-                // While the agent was down, a client of another test may have been assigned its port.
+                // If the system chose the port, it may have assigned it to a client of another test meanwhile.
                 Err(78) if self.log(name).contains("is in use") => None,
                 Err(code) => panic!("agent {name} ended with {code}"),
             }

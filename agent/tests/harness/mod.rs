@@ -9,6 +9,7 @@ pub(crate) mod environment;
 pub(crate) mod machines;
 pub(crate) mod output;
 pub(crate) mod own;
+mod ports;
 #[cfg(unix)]
 pub(crate) mod postgres_server;
 pub(crate) mod program;

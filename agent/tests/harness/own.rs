@@ -84,7 +84,8 @@ impl OwnCluster {
 
     /// Builds the command of an agent that listens on any port, and has no `--certs`.
     pub(crate) fn agent(&self, name: &str, args: &[&str]) -> Command {
-        let mut command = self.command(&["agent", "--bind", "127.0.0.1:0", "--name", name, "--data"]);
+        let mut command =
+            self.command(&["agent", "--bind", &self.reserve_addr().to_string(), "--name", name, "--data"]);
         command.arg(self.data(name)).args(args);
         command
     }

@@ -5,9 +5,9 @@
 
 // Each binary that includes this file uses a part of it.
 
+use super::ports::ReservedPort;
 use super::skip::skip;
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ pub(crate) struct PostgresServer {
     dir: PathBuf,
     /// The user and group that run the server, if this process is root. PostgreSQL refuses to run as root.
     owner: Option<(u32, u32)>,
-    port: u16,
+    port: ReservedPort,
     postmaster: Option<Child>,
     guard: Child,
 }
@@ -58,7 +58,7 @@ impl PostgresServer {
         let guard = guard.process_group(0).spawn().unwrap();
         let is_root = fs::metadata(&dir).unwrap().uid() == 0;
         let owner = is_root.then(|| user_ids("postgres").or_else(|| user_ids("nobody")).unwrap_or((65534, 65534)));
-        let mut server = Self { programs, dir, owner, port: 0, postmaster: None, guard };
+        let mut server = Self { programs, dir, owner, port: ReservedPort::new(), postmaster: None, guard };
         server.hand_over(&server.dir);
         let arguments = ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"];
         let output = server.command("initdb").args(arguments).output().unwrap();
@@ -69,12 +69,12 @@ impl PostgresServer {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
             server.hand_over(&path);
         }
-        server.launch(true);
+        server.launch();
         Some(server)
     }
 
     pub(crate) fn port(&self) -> u16 {
-        self.port
+        self.port.addr.port()
     }
 
     /// Returns the directory of the server's Unix socket.
@@ -84,7 +84,7 @@ impl PostgresServer {
 
     /// Returns the superuser's URL for `database`. The database `postgres` always exists.
     pub(crate) fn url(&self, database: &str) -> String {
-        format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
+        format!("postgres://postgres@127.0.0.1:{}/{database}", self.port())
     }
 
     /// Sends SIGKILL to the server and all of its processes. Does nothing if it is not running.
@@ -101,20 +101,17 @@ impl PostgresServer {
     /// Kills the server if it runs, starts it on the same port, and waits until it has recovered.
     pub(crate) fn restart(&mut self) {
         self.kill();
-        self.launch(false);
+        self.launch();
     }
 
     /// Starts the server, and tries again while the port or the shared memory is in use.
-    fn launch(&mut self, picks_port: bool) {
+    fn launch(&mut self) {
         let (started, log) = (Instant::now(), self.dir.join("log"));
         while !fs::read_to_string(self.pid_file()).is_ok_and(|text| text.lines().any(|line| line.trim() == "ready")) {
             assert!(started.elapsed() < START_TIMEOUT, "PostgreSQL did not start: {:?}", fs::read_to_string(&log));
             if self.postmaster.as_mut().is_none_or(|postmaster| postmaster.try_wait().unwrap().is_some()) {
-                if picks_port {
-                    self.port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-                }
                 let mut command = self.command("postgres");
-                command.args(["-D", "data", "-h", "127.0.0.1", "-p", &self.port.to_string(), "-k"]).arg(&self.dir);
+                command.args(["-D", "data", "-h", "127.0.0.1", "-p", &self.port().to_string(), "-k"]).arg(&self.dir);
                 // Keep dynamic shared memory in the directory, so that SIGKILL leaves none behind.
                 command.args(["-c", "dynamic_shared_memory_type=mmap"]).stderr(fs::File::create(&log).unwrap());
                 self.postmaster = Some(command.stdout(Stdio::null()).spawn().unwrap());

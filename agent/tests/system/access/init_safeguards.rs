@@ -55,12 +55,10 @@ fn init_creates_the_cluster_after_silence_unless_it_is_interrupted() {
 fn same_init_command_on_several_machines_creates_no_cluster() {
     let mut cluster = OwnCluster(Cluster::new());
     let names = ["n1", "n2"];
-    let sockets = names.map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let addrs = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
-    for ((name, addr), socket) in names.iter().zip(&addrs).zip(sockets) {
+    let addrs = names.map(|_| cluster.reserve_addr().to_string());
+    for (name, addr) in names.iter().zip(&addrs) {
         let mut agent = cluster.command(&["agent", "--init", "--name", name, "--bind", addr]);
         agent.args(["--join", &addrs.join(",")]).arg("--data").arg(cluster.data(name));
-        drop(socket);
         cluster.spawn_without_waiting(name, agent);
     }
     for name in names {
@@ -73,12 +71,10 @@ fn same_init_command_on_several_machines_creates_no_cluster() {
 #[test]
 fn search_that_was_paused_finds_the_cluster_that_was_created_meanwhile() {
     let mut cluster = OwnCluster(Cluster::new());
-    let sockets = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let addrs = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
-    for ((name, addr), socket) in ["n1", "n2"].into_iter().zip(&addrs).zip(sockets) {
+    let addrs = [(); 2].map(|()| cluster.reserve_addr().to_string());
+    for (name, addr) in ["n1", "n2"].into_iter().zip(&addrs) {
         let mut agent = cluster.command(&["agent", "--init", "--name", name, "--bind", addr]);
         agent.args(["--join", &addrs.join(",")]).arg("--data").arg(cluster.data(name));
-        drop(socket);
         cluster.spawn_without_waiting(name, agent);
         cluster.wait_log(name, &[SEARCHING]);
         if name == "n1" {

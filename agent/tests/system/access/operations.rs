@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 fn start(cluster: &mut Cluster, name: &str, token: Option<&str>, args: &[&str]) {
-    let mut command = cluster.command(&["agent", "--bind", "127.0.0.1:0", "--name", name, "--data"]);
+    let mut command =
+        cluster.command(&["agent", "--bind", &cluster.reserve_addr().to_string(), "--name", name, "--data"]);
     command.arg(cluster.data(name)).args(args).envs(token.map(|token| ("QUORATE_TOKEN", token)));
     cluster.spawn(name, command).unwrap();
 }

@@ -121,7 +121,7 @@ fn expired_agent_certificate_is_rejected_until_reloaded() {
     let mut cluster = Cluster::new();
     // Bind the join address with a socket that never responds, so that `n2` cannot join until its certificate has
     // expired.
-    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let silent = UdpSocket::bind(cluster.reserve_addr()).unwrap();
     let seed = silent.local_addr().unwrap().to_string();
     let subject = Subject::agent(cluster.id(), name_of("n2"));
     let until = Date::now().plus_seconds(4);

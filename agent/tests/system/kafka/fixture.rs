@@ -23,7 +23,8 @@ pub(super) fn dev_agent() -> (Cluster, Connection) {
 #[track_caller]
 pub(super) fn dev_agent_with(args: &[&str]) -> (Cluster, Connection) {
     let mut cluster = Cluster::new();
-    let mut command = cluster.command(&["agent", "--dev", "--name", "n1", "--bind", "127.0.0.1:0", "--data"]);
+    let mut command =
+        cluster.command(&["agent", "--dev", "--name", "n1", "--bind", &cluster.reserve_addr().to_string(), "--data"]);
     command.arg(cluster.data("n1")).args(args);
     cluster.spawn("n1", command).unwrap();
     cluster.set_admin(Identity::load(&cluster.data("n1").join("identity")).unwrap());

@@ -7,20 +7,13 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Number of bootstrap runs, unless `QUORATE_FOUNDINGS` overrides it.
 const DEFAULT_RUNS: u64 = 1;
 const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
-
-/// Returns `n` currently free addresses. If another process takes one before an agent binds it, the agent's start is
-/// retried until the address is free again.
-pub(crate) fn free_addresses(n: usize) -> Vec<SocketAddr> {
-    let sockets: Vec<UdpSocket> = (0..n).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-    sockets.iter().map(|s| s.local_addr().unwrap()).collect()
-}
 
 pub(crate) fn list(addrs: &[SocketAddr]) -> String {
     addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
@@ -45,7 +38,7 @@ impl Rng {
 /// all five end up with the same log, and returns how long that took.
 fn bootstrap_once(run: u64) -> Duration {
     let (mut cluster, mut rng) = (Cluster::new(), Rng(run.wrapping_mul(77).wrapping_add(5)));
-    let addrs = free_addresses(NAMES.len());
+    let addrs = cluster.reserve_addrs(NAMES.len());
     let join = list(&addrs);
     let mut order: Vec<usize> = (0..NAMES.len()).collect();
     for last in (1..order.len()).rev() {
@@ -115,7 +108,7 @@ fn identical_machines_bootstrap_exactly_one_cluster() {
 #[test]
 fn expect_flag_reports_missing_agents_and_is_ignored_after_bootstrap() {
     let mut cluster = Cluster::new();
-    let addrs = free_addresses(3);
+    let addrs = cluster.reserve_addrs(3);
     let join = list(&addrs);
     start(&mut cluster, "n1", addrs[0], &join, "3");
     let members = cluster.run_via("n1", &["members"]);

@@ -116,22 +116,12 @@ fn follow(cluster: &Cluster, name: &str, n: usize) -> JoinHandle<Vec<(u64, Bytes
 #[test]
 fn cluster_forms_when_all_agents_share_one_join_list() {
     let mut cluster = Cluster::new();
-    let sockets = ["n1", "n2", "n3"].map(|name| (name, UdpSocket::bind("127.0.0.1:0").unwrap()));
-    let addrs = sockets.iter().map(|(_, socket)| socket.local_addr().unwrap().to_string()).collect::<Vec<_>>();
+    let addrs = [(); 3].map(|()| cluster.reserve_addr().to_string());
     let seeds = addrs.join(",");
-    for (name, socket) in sockets {
-        let addr = socket.local_addr().unwrap().to_string();
-        drop(socket);
+    for (name, addr) in ["n1", "n2", "n3"].into_iter().zip(&addrs) {
         let bootstrap_flag = if name == "n2" { &["--bootstrap"][..] } else { &[] };
-        // Retry, because another process may have briefly taken the port.
-        let started = std::time::Instant::now();
-        loop {
-            let command = cluster.agent_command(name, &addr, &[&["--join", &seeds][..], bootstrap_flag].concat());
-            match cluster.spawn(name, command) {
-                Ok(_) => break,
-                Err(code) => assert!(code == 78 && started.elapsed() < WAIT_TIMEOUT, "{name} does not start: {code}"),
-            }
-        }
+        let command = cluster.agent_command(name, addr, &[&["--join", &seeds][..], bootstrap_flag].concat());
+        cluster.spawn(name, command).unwrap();
     }
     cluster.wait_group(3, 0);
     // Restart all agents at once with identical command lines.

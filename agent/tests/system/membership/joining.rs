@@ -4,7 +4,6 @@ use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use quorate_certs::Role;
 use std::fs;
-use std::net::UdpSocket;
 
 /// Address lists may contain spaces and a trailing comma or newline, whether they come from a flag, the environment or
 /// a file. This holds for agents and for commands.
@@ -51,15 +50,10 @@ fn agent_not_yet_in_cluster_reports_what_it_is_waiting_for() {
     cluster.wait_log("n3", &["no log yet", "--bootstrap", "--join"]);
     // One join list is often shared by all agents, so it may name the agent itself. Here it contains only the agent's
     // own address.
-    let own = format!("127.0.0.1:{}", free_port());
+    let own = cluster.reserve_addr().to_string();
     let alone = cluster.agent_command("n4", &own, &["--join", &own]);
     cluster.spawn("n4", alone).unwrap();
     cluster.wait_log("n4", &["no log yet", &own, "the address of this agent", "--bootstrap"]);
-}
-
-/// Returns a free port, for an agent whose address must be known before it starts.
-fn free_port() -> u16 {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// `--dev --join` waits for an agent that starts later. After the first join, the data directory remembers the peers.
@@ -71,7 +65,7 @@ fn dev_agent_waits_for_join_target_to_start() {
         command.arg("--data").arg(cluster.path(name)).args(more);
         command
     };
-    let first = format!("127.0.0.1:{}", free_port());
+    let first = cluster.reserve_addr().to_string();
     for name in ["b", "c"] {
         let command = dev(&cluster, name, &["--bind", "127.0.0.1:0", "--join", &first]);
         cluster.spawn_without_waiting(name, command);

@@ -3,7 +3,7 @@
 use crate::harness::cluster::{Cluster, wait_until, wait_within};
 use crate::harness::output::CommandOutput;
 use crate::harness::own::{OwnCluster, released_programs};
-use crate::membership::bootstrap_expect::{free_addresses, list};
+use crate::membership::bootstrap_expect::list;
 use quorate::client::{JoinTokenOptions, Member};
 use quorate_certs::Identity;
 use serde_json::Value;
@@ -37,7 +37,7 @@ fn start_servers() -> OwnCluster {
     fs::write(cluster.path("servers"), server + &light).unwrap();
     fs::write(cluster.path("light"), light).unwrap();
     fs::create_dir_all(cluster.path("data")).unwrap();
-    let addrs = free_addresses(SERVERS.len());
+    let addrs = cluster.reserve_addrs(SERVERS.len());
     for (name, addr) in SERVERS.into_iter().zip(&addrs) {
         let mut command = cluster.command(&["agent", "--name", name, "--expect", "3", "--tag", "zone=servers"]);
         command.args(["--bind", &addr.to_string(), "--join", &list(&addrs)]);

@@ -32,7 +32,8 @@ fn namesake_with_a_token_waits_for_the_removal_of_the_holder() {
     let token = cluster.token(JoinTokenOptions::agent());
     let start = |cluster: &mut OwnCluster| {
         let seed = cluster.addr("n2").to_string();
-        let mut command = cluster.command(&["agent", "--bind", "127.0.0.1:0", "--name", "n3", "--join", &seed]);
+        let mut command =
+            cluster.command(&["agent", "--bind", &cluster.reserve_addr().to_string(), "--name", "n3", "--join", &seed]);
         command.arg("--data").arg(cluster.data("second")).env("QUORATE_TOKEN", &token);
         cluster.spawn_without_waiting("second", command);
     };

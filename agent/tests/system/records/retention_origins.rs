@@ -63,7 +63,8 @@ fn retention_after_bootstrap() {
 
 #[test]
 fn retention_after_expect() {
-    let (mut cluster, addrs) = (Cluster::new(), bootstrap_expect::free_addresses(3));
+    let mut cluster = Cluster::new();
+    let addrs = cluster.reserve_addrs(3);
     for (name, addr) in ["n1", "n2", "n3"].into_iter().zip(&addrs) {
         bootstrap_expect::start(&mut cluster, name, *addr, &bootstrap_expect::list(&addrs), "3");
     }

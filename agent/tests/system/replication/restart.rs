@@ -1,6 +1,7 @@
 //! Tests agent restarts: all at once, after a crash loop, and with new addresses.
 
 use crate::harness::cluster::Cluster;
+use crate::harness::own::OwnCluster;
 use crate::harness::program::Program;
 use crate::support::history::{self, Load};
 use std::process::Stdio;
@@ -132,4 +133,14 @@ fn agents_restart_at_new_addresses_without_configuration_change() {
     assert_eq!(changes(&cluster), changed, "no configuration change was needed");
     assert_eq!(cluster.run_via("n3", &["append", "after"]).ok(), "1\n");
     assert_eq!(history::read(&cluster, "n1").1, ["before", "after"]);
+}
+
+/// Otherwise a socket of another test could take the port of a stopped agent, and prevent its restart.
+#[test]
+fn harness_starts_agents_below_the_ephemeral_ports() {
+    // The default of Linux. That of macOS is higher.
+    let first_ephemeral = 32_768;
+    for addr in [Cluster::of(1).addr("n1"), OwnCluster::of(1).addr("n1")] {
+        assert!(addr.port() < first_ephemeral, "{addr}");
+    }
 }
