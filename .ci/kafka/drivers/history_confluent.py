@@ -176,6 +176,8 @@ class Client:
         def change(kind: str, _: Consumer, partitions: list[TopicPartition]) -> None:
             uncommitted.clear()
             self.emit(kind, partitions)
+            if kind == "assigned" and not partitions:
+                self.emit("unassigned", [TopicPartition("-")])
 
         logger = logger_with(self.name, self.observe_log)
         with closing(Consumer({**self.config, "partition.assignment.strategy": "range", "logger": logger})) as consumer:

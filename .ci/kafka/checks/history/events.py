@@ -17,6 +17,8 @@ fixed sequence.
 |                      | vanished from the metadata without a response                             |
 | joined               | several batches of this producer were stored in one append                |
 | assigned, revoked    | a member has received a partition, or has stopped working on it           |
+| unassigned           | librdkafka's member has received an empty assignment                      |
+| stranded             | the member was restarted, because it kept an empty assignment             |
 | read                 | a consumer has received a record                                          |
 | committed, uncertain | a commit has succeeded, or has failed and may still take effect           |
 | found                | a member has fetched the committed offset                                 |

@@ -21,7 +21,7 @@ from local_agents import wait_for
 from .agents import Agents
 from .events import Event
 from .recorder import COMMANDS, PATIENCE_SECONDS, Recorder
-from .recreation_analysis import NAME, NOTICE_SECONDS
+from .recreation_analysis import NAME, NOTICE_SECONDS, is_stranded
 from .workload import MEMBER
 
 # The numbers of partitions, in a cycle that has each change between one and several.
@@ -262,7 +262,11 @@ class Recreation(Recorder):
             due = [(member, it) for member in members for it in range(self.partitions) if member not in self.ended]
             return [it for it in due if self.sent.get(self.reached.get(it, "-"), 0) < sent_since]
 
-        self.wait(f"the groups read {NAME}", lambda: behind(*self.members))
+        def members_behind() -> list[tuple[str, int]]:
+            self.restart_stranded_members()
+            return behind(*self.members)
+
+        self.wait(f"the groups read {NAME}", members_behind)
         deadline = time.monotonic() + 3
         self.wait(f"{UNAWARE} reads or stalls", lambda: behind(UNAWARE) if time.monotonic() < deadline else [])
         # With Kafka too, it may need minutes to find the successor or an added partition.
@@ -270,6 +274,13 @@ class Recreation(Recorder):
             self.stop([UNAWARE])
             self.start_member(UNAWARE)
             self.wait(f"{UNAWARE} reads {NAME}", lambda: behind(UNAWARE))
+
+    def restart_stranded_members(self) -> None:
+        for it in self.members:
+            if is_stranded(self.history, it, time.monotonic()):
+                self.note("stranded", client=it)
+                self.stop([it])
+                self.start_member(it)
 
     def finish(self) -> None:
         self.wait_for_progress()

@@ -15,6 +15,8 @@ from .events import SESSION_SECONDS, Event
 NAME = "drafts"
 # Without faults, a consumer notices within this time that its position does not exist.
 NOTICE_SECONDS = 8
+# A member of librdkafka reports its assignment within this time after it has requested the metadata for it.
+ASSIGNMENT_SECONDS = 2
 # These findings also occur with Kafka. They are counted, to show how much the exceptions cover.
 ALLOWED = [
     "bug of librdkafka",
@@ -223,6 +225,22 @@ def writes_to_vanished_partition(history: list[Event], crash: Event) -> bool:
     return bool(failures and partitions) and failures[-1].number > max(partitions)
 
 
+def is_stranded(history: list[Event], member: str, now: float) -> bool:
+    """Returns whether the member still has an empty assignment that it made while the topic was deleted.
+
+    librdkafka joins again only if the number of partitions differs between two of its periodic requests for metadata.
+    It does not compare the metadata from which it has made the assignment.
+    """
+    own = [it for it in select(history, "assigned", "unassigned", "closed") if it.client == member]
+    if not own or (last := own[-1]).kind != "unassigned":
+        return False
+    deletions, creations = select(history, "deleted"), select(history, "created")[1:]
+    if not creations or now < max(last.ended, creations[-1].ended) + NOTICE_SECONDS:
+        return False
+    absences = zip(deletions, creations, strict=False)
+    return any(deletion.began < last.ended < creation.ended + ASSIGNMENT_SECONDS for deletion, creation in absences)
+
+
 def check_failures(history: list[Event]) -> Iterator[Anomaly]:
     """A patient producer fails only with an unknown topic, between a deletion and its first record in the successor."""
     unknown = {it.value for it in select(history, "unknown")}
@@ -246,6 +264,7 @@ def check_failures(history: list[Event]) -> Iterator[Anomaly]:
 def analyse_recreation(history: Iterable[Event]) -> Iterator[Anomaly]:
     ordered = sorted(history, key=lambda it: it.ended)
     yield from check_failures(ordered)
+    yield from (Anomaly("bug of librdkafka", it) for it in select(ordered, "stranded"))
     for number in {it.number for it in ordered} - {-1}:
         partition = PartitionHistory(ordered, number)
         yield from partition.check_copies()

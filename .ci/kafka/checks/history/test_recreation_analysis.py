@@ -3,7 +3,7 @@
 import unittest
 
 from .events import Event
-from .recreation_analysis import ALLOWED, LIBRDKAFKA_BUG, NAME, NOTICE_SECONDS, analyse_recreation
+from .recreation_analysis import ALLOWED, LIBRDKAFKA_BUG, NAME, NOTICE_SECONDS, analyse_recreation, is_stranded
 
 PRODUCER, MEMBER = "admin.confluent.patient", "admin.confluent.member"
 
@@ -137,3 +137,16 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect(None, failure._replace(number=1), crash, *copy(90))
         self.expect("final error", failure, crash, *copy(90))
         self.expect("final error", failure._replace(number=1), crash._replace(value="another error"), *copy(90))
+
+    def test_only_an_empty_assignment_during_a_deletion_strands_a_member(self) -> None:
+        def strands(*events: Event, now: float = 90) -> bool:
+            history = [at(-1, "-", "created"), *BEFORE, DELETION, at(11, "-", "created"), *events]
+            return is_stranded(history, MEMBER, now)
+
+        self.assertTrue(strands(at(10.5, MEMBER, "unassigned")))
+        self.assertFalse(strands())
+        self.assertFalse(strands(at(10.5, MEMBER, "unassigned"), now=12))
+        self.assertFalse(strands(at(10.5, MEMBER, "unassigned"), at(13, MEMBER, "assigned")))
+        self.assertFalse(strands(at(10.5, MEMBER, "unassigned"), at(30, MEMBER, "closed")))
+        for time in (8, 14):
+            self.assertFalse(strands(at(time, MEMBER, "unassigned")))
