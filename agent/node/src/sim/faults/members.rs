@@ -33,6 +33,8 @@ impl World {
         // The leave counts as in progress until its timeout, because the leader continues the removal even if the
         // leaving agent dies.
         self.leaving_until = self.at + LEAVE_TIMEOUT_US;
+        // The agent is listed as left before its process ends, so the quiet period ends now.
+        self.event_history.quiet_since = self.at;
         self.send_request(None, agent, OperationKind::Leave, LEAVE_TIMEOUT_US).is_some()
     }
 
