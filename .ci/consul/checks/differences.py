@@ -80,8 +80,26 @@ KNOWN = [
     # Traefik notices a moved instance only by the list of checks.
     Known(REDEFINED, "check .*", "index/.*", "kept unchanged with a redefined instance", "raised.* redefined instance"),
     Known(REDEFINED, CHECK_LISTS, "query", "unchanged, .*", "reindexed, woke"),
+    # Consul updates old tags at the moment at which the instance is redefined. Both servers wake the query.
+    Known(OLD_TAGS, CHECK_LISTS, "query", "retagged, woke", "reindexed, woke"),
+    # Consul distinguishes absent tags from an empty list, although it returns both as `[]`.
+    Known(
+        "only Consul raises the index of an equal service",
+        "service .*",
+        "index/.*",
+        "raised unchanged",
+        "kept unchanged",
+    ),
     Known(REWRITTEN, "check .*", "index/.*", "raised unchanged", "kept unchanged"),
     Known(REWRITTEN, "GET health/.*", "query", "reindexed, woke", "unchanged, blocked"),
+    # Of several instances with the status 503, Consul reports the first of an unordered map.
+    Known(
+        "maintenance outranks a critical instance",
+        "GET agent/health/service/name/.*",
+        "error",
+        "503 critical",
+        "503 maintenance",
+    ),
     # A client that follows Consul's 301 repeats a write as a GET, so neither server changes anything.
     Known(
         "a write with an odd path is refused",
