@@ -219,9 +219,10 @@ def may_reach(commit: Event, incarnation: Incarnation) -> bool:
 def writes_to_vanished_partition(history: list[Event], crash: Event) -> bool:
     """Returns whether the client's last failure before the crash was in a partition that the topic then lacked."""
     failures = [it for it in select(history, "failed") if it.client == crash.client and it.ended < crash.ended]
-    copies = [it for it in select(history, "copied") if it.ended > crash.ended]
-    end = min((it.began for it in select(history, "deleted") if it.began > crash.ended), default=math.inf)
-    partitions = {it.number for it in copies if it.ended <= end}
+    deletions = [it.ended for it in select(history, "deleted")]
+    start = max((it for it in deletions if it <= crash.ended), default=-math.inf)
+    end = min((it for it in deletions if it > crash.ended), default=math.inf)
+    partitions = {it.number for it in select(history, "copied") if start < it.ended <= end}
     return bool(failures and partitions) and failures[-1].number > max(partitions)
 
 

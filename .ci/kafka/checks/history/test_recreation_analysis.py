@@ -138,6 +138,15 @@ class RecreationAnalysis(unittest.TestCase):
         self.expect("final error", failure, crash, *copy(90))
         self.expect("final error", failure._replace(number=1), crash._replace(value="another error"), *copy(90))
 
+    def test_abort_between_copy_and_deletion_is_judged_by_that_copy(self) -> None:
+        hasty = "admin.confluent.hasty"
+        failure = at(6, hasty, "failed", value=f"{hasty}:0")
+        larger_successor = [*copy(90), at(90, "-", "copied", 0)._replace(number=1)]
+        for time in (7, 9.5):
+            crash = at(time, hasty, "crashed", value=f"KafkaError: {LIBRDKAFKA_BUG}")._replace(number=-1)
+            self.expect(None, failure._replace(number=1), crash, *larger_successor)
+            self.expect("final error", failure, crash, *larger_successor)
+
     def test_only_an_empty_assignment_during_a_deletion_strands_a_member(self) -> None:
         def strands(*events: Event, now: float = 90) -> bool:
             history = [at(-1, "-", "created"), *BEFORE, DELETION, at(11, "-", "created"), *events]
