@@ -63,7 +63,8 @@ def main() -> None:
         "recreation-analysis": lambda: history.check_analysis("recreation_analysis"),
         "history": lambda: history.check(args.program, *options),
         "history-own": lambda: history.check(args.program, *options, "--topics=own"),
-        "upgrade": lambda: history.check(args.program, *options, "--released", released()),
+        # Under this load, an unoptimised release needs seconds for each commit.
+        "upgrade": lambda: history.check(args.program, *options, "--released", released("--optimised")),
         "faults": faults.check,
         "groups": lambda: groups.check("range", ["java", "confluent", "aiokafka"]),
         "cooperative": lambda: groups.check("cooperative-sticky", ["confluent", "java", "kafka_python"]),
