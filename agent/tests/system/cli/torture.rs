@@ -6,6 +6,8 @@
 use crate::harness::tested;
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 use serde::Deserialize;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -160,12 +162,19 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
     std::fs::remove_dir(dir).expect("the directory is empty again");
 }
 
-/// Runs `torture` with `args` and no other faults than `faults`, and returns the report of its success.
-fn run_with_only(faults: &[&str], args: &[&str]) -> serde_json::Value {
+/// Returns the command that runs `torture` with `args` and no other faults than `faults`.
+fn torture_with_only(faults: &[&str], args: &[&str]) -> Command {
     let others = "kill,kill_all,crash_loop,pause,pause_all,restart,transfer,partition,weather,bad_cable,leave,wipe,clone,\
                   rollback,damage,helical,disk_full,trim,away,lose_states,lose_replica,outage";
     let without = Vec::from_iter(others.split(',').filter(|name| !faults.contains(name))).join(",");
-    let output = torture(args).args(["--without", &without, "--format", "json"]).output().unwrap();
+    let mut command = torture(args);
+    command.args(["--without", &without]);
+    command
+}
+
+/// Runs `torture` with `args` and no other faults than `faults`, and returns the report of its success.
+fn run_with_only(faults: &[&str], args: &[&str]) -> serde_json::Value {
+    let output = torture_with_only(faults, args).args(["--format", "json"]).output().unwrap();
     let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
     assert!(output.status.success(), "{out}{err}");
     serde_json::from_str(out.lines().last().unwrap()).unwrap()
@@ -184,10 +193,37 @@ fn torture_restarts_both_kinds_of_clone_without_their_originals() {
     assert!(has_both);
 }
 
+/// Runs a command as an admin on agent n1 of the only torture run in `dir`.
+fn administer(dir: &Path, args: &[&str]) {
+    let home = std::fs::read_dir(dir).unwrap().next().unwrap().unwrap().path();
+    let log = std::fs::read_to_string(home.join("n1/log")).unwrap();
+    let addr = log.lines().find_map(|line| line.split_once(" listens on ")).unwrap().1;
+    let mut command = Command::new(tested::program());
+    let output = command.args(args).args(["--addr", addr, "--certs"]).arg(home.join("certs/ops")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// An agent that has rejoined may still be a learner when the final outages begin. They make it unstable, so the
+/// autopilot is right not to promote it. A demotion keeps n3 a learner here, and the seed cuts it off three times.
+#[test]
+#[ignore = "slow; `.ci/release-check` runs it"]
+fn torture_accepts_a_learner_that_its_outages_made_unstable() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = ["--seed", "2", "--minutes", "1.5", "--dir", dir.path().to_str().unwrap()];
+    let mut child = torture_with_only(&["outage"], &args).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("3 voters")));
+    administer(dir.path(), &["demote", "--allow-even", "n3"]);
+    assert!(lines.by_ref().filter(|line| line.contains("outage: n3")).nth(2).is_some());
+    administer(dir.path(), &["demote", "--undo", "n3"]);
+    let rest = Vec::from_iter(lines).join("\n");
+    assert!(child.wait().unwrap().success(), "{rest}");
+    assert!(rest.contains("n3 has failed too often to be promoted"), "{rest}");
+}
+
 /// Ctrl-C during a run terminates every agent, even a paused one, and removes all temporary files.
 #[test]
 fn interrupted_torture_run_cleans_up() {
-    use std::io::{BufRead, BufReader};
     let dir = tempfile::tempdir().unwrap();
     let dir_arg = dir.path().to_str().unwrap();
     let mut child = torture(&["--seed", "1", "--minutes", "5", "--dir", dir_arg])

@@ -178,7 +178,7 @@ async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline
     nemesis.heal().await?;
     nemesis.run_outages(&plan.outages, before_outages).await?;
     narrator.wait("waiting for the agents to catch up");
-    let convergence_time = verdict::wait_for_convergence(&mut nemesis, &watch).await?;
+    let convergence_time = verdict::wait_for_convergence(&mut nemesis, &watch, narrator).await?;
     narrator.done(&format!(
         "all {nodes} agents vote and have the complete log after {:.2} s",
         convergence_time.as_secs_f64()

@@ -11,6 +11,9 @@ use super::watch::StatusMonitor;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::replica;
+use crate::cli::tools::timeline::Timeline;
+use quorate_node::machine::settings::Settings;
+use quorate_protocol::api::AutopilotMember;
 use quorate_protocol::history::Replica;
 use quorate_protocol::record::Record;
 use quorate_raft::wal;
@@ -24,6 +27,10 @@ use std::time::{Duration, Instant};
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval at which the agents' status is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for a request for the autopilot's state.
+const AUTOPILOT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest valid `flap_window`.
+const SHORT_WINDOW: &str = "10s";
 /// Timeout for reading one replica's whole log.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -31,9 +38,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn wait_for_convergence(
     nemesis: &mut Nemesis<'_>,
     watch: &StatusMonitor,
+    narrator: &Timeline<'_>,
 ) -> Result<Duration, CliError> {
     let began = Instant::now();
     let goal = watch.committed();
+    let mut is_window_shortened = false;
     loop {
         nemesis.supervise().await?;
         let nodes = nemesis.fleet.len();
@@ -55,8 +64,30 @@ pub(super) async fn wait_for_convergence(
             let what = format!("the agents did not recover within {} s ({why})", CONVERGENCE_TIMEOUT.as_secs());
             return Err(CliError::new(Exit::Error, what, ""));
         }
+        // The autopilot promotes an unstable learner only once its failures have expired, which takes 10 minutes by
+        // default. The check that the cluster settles restores that default.
+        let directory = &nemesis.fleet.directory;
+        if !is_window_shortened && let Some(name) = find_unstable_learner(directory, watch).await? {
+            narrator
+                .step(&format!("{name} has failed too often to be promoted; setting flap_window to {SHORT_WINDOW}"));
+            directory.configure(&[("flap_window", SHORT_WINDOW)]).await?;
+            is_window_shortened = true;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Asks the leader for a learner that has failed too often to be promoted. Returns `None` if no leader responds.
+async fn find_unstable_learner(directory: &AgentDirectory, watch: &StatusMonitor) -> Result<Option<String>, CliError> {
+    let Some(leader) = watch.leader() else { return Ok(None) };
+    let client = directory.operator(leader, AUTOPILOT_TIMEOUT)?;
+    let state = client.autopilot_state().await;
+    client.close().await;
+    Ok(state.into_iter().flat_map(|state| state.members).find(is_unstable_learner).map(|member| member.name))
+}
+
+fn is_unstable_learner(member: &AutopilotMember) -> bool {
+    member.raft == "learner" && member.flaps >= Settings::default().flaps_max
 }
 
 /// Reads one agent's log from offset `first`, including every acknowledged record. Also returns the first offset that
@@ -100,4 +131,16 @@ pub(super) fn damaged(fleet: &Fleet) -> Result<Vec<String>, CliError> {
         }
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_learner_that_has_reached_flaps_max_is_unstable() {
+        let members = [("learner", 2), ("learner", 3), ("voter", 3), ("none", 3)];
+        let members = members.map(|(raft, flaps)| AutopilotMember { raft: raft.into(), flaps, ..Default::default() });
+        assert_eq!(members.each_ref().map(is_unstable_learner), [false, true, false, false]);
+    }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use steps::eventually;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default of `flap_window`. A run with a topic shortens it while faults are injected.
+/// The default of `flap_window`. A run shortens it while it injects faults into a topic, or waits for an unstable learner.
 const FLAP_WINDOW: &str = "10m";
 
 /// The result of the check.
