@@ -92,13 +92,14 @@ fn team_near_its_share_of_streams_has_a_notice() {
             (status["notices"].to_string().matches("E0186").count() == count).then_some(())
         });
     };
-    cluster.block_on(async {
+    let shard = cluster.block_on(async {
         red.append(&streams("red/", 0..8_000)).await.unwrap();
         admin.grant(&Grant::new("blue", Right::Write, Resource::Stream, "inbox/")).await.unwrap();
         blue.append(&streams("blue/", 0..1)).await.unwrap();
         admin.create_topic("orders", TopicOptions::new(1)).await.unwrap();
         let shard = admin.topic("orders").await.unwrap().shards()[0].clone();
         shard.append(&streams("inbox/", 0..8_000)).await.unwrap();
+        shard
     });
     wait_for_notices(2);
     let report = cluster.run_via("n1", &["doctor", "--format", "json"]).out;
@@ -112,6 +113,8 @@ fn team_near_its_share_of_streams_has_a_notice() {
     // A team that is one name below the threshold has no notice, although the log as a whole is above it.
     cluster.block_on(admin.append(&streams("red/", 8_000..15_999))).unwrap();
     cluster.block_on(admin.set_team_share(2)).unwrap();
+    // A resting shard updates its notices only once a minute, so an append wakes it.
+    cluster.block_on(shard.append(&streams("inbox/", 0..1))).unwrap();
     wait_for_notices(0);
 }
 
