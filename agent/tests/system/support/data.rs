@@ -3,9 +3,10 @@
 use crate::harness::cluster::Cluster;
 use serde_json::Value;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Copies a data directory as `cp -a` would.
+/// Copies a data directory as `cp -a` would. Skips temporary files that a running agent renames meanwhile.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     fs::set_permissions(to, fs::metadata(from).unwrap().permissions()).unwrap();
@@ -14,8 +15,8 @@ pub(crate) fn copy_dir(from: &Path, to: &Path) {
         let target = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy_dir(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
+        } else if let Err(error) = fs::copy(entry.path(), target) {
+            assert_eq!(error.kind(), ErrorKind::NotFound, "{}: {error}", entry.path().display());
         }
     }
 }
