@@ -5,6 +5,7 @@ use crate::harness::cluster::wait_until;
 use crate::harness::own::OwnCluster;
 use quorate::client::Client;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// The fields that change by themselves, between two requests.
 const VOLATILE: [&str; 6] = ["age_s", "idle_s", "rtt_ms", "free", "append", "scrub"];
@@ -215,6 +216,8 @@ fn status_and_doctor_report_a_cluster_without_a_leader() {
     let diagnose = || {
         let started = std::time::Instant::now();
         let report = api.get("/v1/doctor?timeout=60s").ok();
+        // The agent waits for silent peers for about 2 s.
+        assert!(started.elapsed() >= Duration::from_millis(1_500), "the peers were not asked: {report}");
         println!("figure: /v1/doctor took {:?} with two silent agents and six callers", started.elapsed());
         report
     };
@@ -222,8 +225,9 @@ fn status_and_doctor_report_a_cluster_without_a_leader() {
     for report in reports {
         assert_eq!((&report["healthy"], &report["leader"]), (&json!(false), &Value::Null), "{report}");
         // A connection that is still open adds its round trips to the timeout of 2000 ms. A dial gets what is left of that.
+        // Once the agent's own attempt to reconnect has failed, after 3000 ms, the report names that instead.
         let findings = report["findings"].to_string();
-        assert!((1_500..3_000).any(|ms| findings.contains(&format!("within {ms} ms"))), "{report}");
+        assert!((1_500..=3_000).any(|ms| findings.contains(&format!("within {ms} ms"))), "{report}");
     }
     let codes = |report: &Value| report["findings"].as_array().unwrap().iter().map(|it| it["code"].clone()).collect();
     wait_until("the command has the same findings", || {
