@@ -139,10 +139,11 @@ class Recreation(Recorder):
         )
         is_revived = result.exception() is not None and self.agents.topics == "streams"
         self.note_since(began, "created", value="revived" if is_revived else "-")
-        if is_revived:
+        # A revived stream has one partition. Asking is a last resort: an agent that is cut off describes an old topic.
+        if is_revived and partitions > 1:
             described, _ = self.request(lambda admin: admin.describe_topics(TopicCollection([NAME])))
             partitions = len(described.result().partitions)
-        elif result.exception() and attempts == 1:
+        elif result.exception() and attempts == 1 and not is_revived:
             raise SystemExit(f"{NAME} exists after its deletion, although no client may create it")
         how = "revived" if is_revived else "created"
         print(f"  ({time.monotonic():.1f}) {how} {NAME}, partitions {self.partitions} -> {partitions}", flush=True)
