@@ -44,7 +44,8 @@ impl Trial {
         self.cluster.restart(&agent, &[]);
         let client = self.cluster.pinned(&self.cluster.other_than(&agent));
         wait_until("the loss is reported", || {
-            let report = self.run(&format!("rebuild {agent} --dry-run")).json();
+            // The command refuses while the restarted agent is still suspected.
+            let report = Some(self.run(&format!("rebuild {agent} --dry-run"))).filter(|it| it.code != 10)?.json();
             (report["lost"][0] == shard && self.cluster.block_on(client.barrier()).is_ok()).then_some(())
         });
         self.run(&format!("rebuild {agent} --yes")).ok();
