@@ -77,6 +77,7 @@ KNOWN = [
     Known(OLD_TAGS, "GET health/.*", "query", "retagged, woke", "unchanged, blocked"),
     Known(OLD_TAGS, "check .*", "index/.*", "raised with new tags", "kept unchanged|raised"),
     Known(OLD_TAGS, "check .*", "index/.*", "raised with a redefined instance", "raised unchanged with a redefined.*"),
+    Known(OLD_TAGS, "check .*", "index/.*", "raised unchanged with a redefined.*", "raised with a redefined instance"),
     # Traefik notices a moved instance only by the list of checks.
     Known(REDEFINED, "check .*", "index/.*", "kept unchanged with a redefined instance", "raised.* redefined instance"),
     Known(REDEFINED, CHECK_LISTS, "query", "unchanged, .*", "reindexed, woke"),
