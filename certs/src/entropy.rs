@@ -1,7 +1,7 @@
 //! Random bytes from the operating system.
 
 use crate::{CertsError, ClusterId};
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
 impl ClusterId {
     /// Generates a cluster id from the operating system's random source.

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
-use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 use x509_parser::certification_request::X509CertificationRequest;

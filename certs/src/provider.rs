@@ -1,12 +1,11 @@
 //! The rustls cryptography provider used throughout Quorate.
 
-use rustls::crypto::CryptoProvider;
-use std::sync::{Arc, OnceLock};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use std::sync::{Arc, LazyLock};
 
-/// Returns the shared `ring` cryptography provider. It is always passed explicitly, so the process-wide default is
-/// never used.
-#[allow(deprecated, reason = "rustls 0.23.48 deprecates `ring`; its replacement needs a large C library to build")]
+/// Returns the shared cryptography provider, `aws-lc-rs`, which prefers the post-quantum key exchange X25519MLKEM768.
+/// It is always passed explicitly, so the process-wide default is never used.
 pub fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
+    PROVIDER.clone()
 }

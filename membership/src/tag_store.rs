@@ -226,7 +226,7 @@ fn hash(version: u64, floor: u64, cells: &BTreeMap<String, Cell>) -> Hash {
     if version == 0 && cells.is_empty() {
         return Hash::default();
     }
-    let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     let mut bytes = Vec::with_capacity(64);
     bytes.put_u64(version);
     bytes.put_u64(floor);

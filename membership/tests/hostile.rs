@@ -796,7 +796,7 @@ fn tags(bytes: usize, salt: u64) -> Vec<u8> {
     cell.extend((bytes as u16).to_be_bytes());
     cell.extend(std::iter::repeat_n(b'a' + (salt % 26) as u8, bytes));
     let hashed = [&5_u64.to_be_bytes()[..], &0_u64.to_be_bytes(), &cell].concat();
-    let hash = ring::digest::digest(&ring::digest::SHA256, &hashed);
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &hashed);
     let mut out = vec![1];
     out.extend(5_u64.to_be_bytes());
     out.extend(0_u64.to_be_bytes());

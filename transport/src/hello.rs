@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     fn exporter(out: &mut [u8], label: &[u8], context: &[u8]) -> bool {
-        let digest = ring::digest::digest(&ring::digest::SHA512, &[label, context].concat());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA512, &[label, context].concat());
         out.copy_from_slice(digest.as_ref());
         true
     }

@@ -71,7 +71,7 @@ pub struct Hello {
 
 pub struct RawPeer {
     pub conn: quinn::Connection,
-    pub key: ring::signature::Ed25519KeyPair,
+    pub key: aws_lc_rs::signature::Ed25519KeyPair,
     pub hello: Hello,
 }
 
@@ -99,7 +99,7 @@ impl RawPeer {
             port: 1,
             observed: agent,
         };
-        Self { conn, key: ring::signature::Ed25519KeyPair::from_pkcs8(pkcs8).unwrap(), hello }
+        Self { conn, key: aws_lc_rs::signature::Ed25519KeyPair::from_pkcs8(pkcs8).unwrap(), hello }
     }
 
     /// Encodes the Hello frame and signs it with our own key, even if the payload names a different key.

@@ -14,7 +14,7 @@ pub(super) struct IdHash(u64, u64);
 impl IdHash {
     /// Ids are often chosen by end users, so the hash must resist deliberate collisions.
     pub(super) fn of(id: &str) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, id.as_bytes());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, id.as_bytes());
         let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| digest.as_ref()[at + byte]));
         Self(word(0), word(8))
     }

@@ -46,7 +46,7 @@ impl Proposal {
         let content = ProposalContent { cluster, round, record_bytes_max, initial_members };
         let mut bytes = HASH_DOMAIN.to_vec();
         put_content(&mut bytes, &content);
-        let id = *ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref().first_chunk()?;
+        let id = *aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &bytes).as_ref().first_chunk()?;
         Some(Self { id, content: Arc::new(content) })
     }
 

@@ -110,7 +110,7 @@ fn backup_reports_sha256_and_is_rejected_by_import() {
     let output = cluster.run_via("n1", &["backup", path_str(&file), "--format", "json"]).json();
     assert_eq!(
         output["sha256"],
-        hex::encode(ring::digest::digest(&ring::digest::SHA256, &std::fs::read(&file).unwrap()))
+        hex::encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &std::fs::read(&file).unwrap()))
     );
     let import = || cluster.run_via("n1", &["import", path_str(&file)]);
     assert!(import().one_error(1).contains("`quorate restore`"));

@@ -21,10 +21,10 @@
 //!
 //! This module only encodes and decodes. It does not access agents or data directories.
 
+use aws_lc_rs::digest::{Context, SHA256};
 use quorate_node::machine::internal_command::decode_carry;
 use quorate_protocol::codec;
 use quorate_raft::wal::Entry;
-use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
@@ -478,7 +478,7 @@ mod tests {
             let (bytes, header, summary) = example(facts);
             assert_eq!((summary.entries, summary.records, summary.next), (3, 5, 10));
             assert_eq!(summary.bytes, bytes.len() as u64);
-            assert_eq!(summary.sha256, ring::digest::digest(&SHA256, &bytes).as_ref());
+            assert_eq!(summary.sha256, aws_lc_rs::digest::digest(&SHA256, &bytes).as_ref());
             let (mut reader, state) = Reader::open(&bytes[..]).unwrap();
             assert_eq!((reader.header(), &state[..]), (&header, &b"stat"[..]));
             assert_eq!(std::iter::from_fn(|| reader.next_entry().unwrap()).count(), 3);
@@ -494,7 +494,7 @@ mod tests {
         let (without, trailer) = bytes.split_at(bytes.len() - b"facts".len() - HASH_BYTES);
         let (contents, hash) = without.split_at(without.len() - HASH_BYTES);
         assert!(contents.starts_with(b"QUORBACK\x01\0\0\0") && trailer.starts_with(b"facts"));
-        assert_eq!(hash, ring::digest::digest(&SHA256, contents).as_ref());
+        assert_eq!(hash, aws_lc_rs::digest::digest(&SHA256, contents).as_ref());
     }
 
     #[test]
