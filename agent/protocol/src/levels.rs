@@ -16,12 +16,16 @@
 //! | 0.1.2 | 10 |
 //! | 0.1.3 | 11 |
 //! | 0.1.4 | 12 |
+//! | 0.1.5 | 13 |
 //!
 //! The level of a released feature never changes. A new feature gets a constant here, with a level above those in the
 //! table.
 
 /// The highest feature level (cluster-wide format version) that this release supports.
-pub const FEATURE_LEVEL: u32 = 13;
+pub const FEATURE_LEVEL: u32 = 14;
+
+/// The lowest feature level that an agent must support, and that a log must reach before it accepts requests.
+pub const LEVEL_MIN: u32 = 13;
 
 /// The lowest feature level (cluster-wide format version), which has the log, the member registry and departures. An
 /// agent that reports no level supports only this one.
