@@ -8,24 +8,8 @@ const CHARS_MAX: usize = 64;
 /// Returns the known word with the smallest edit distance to `word`, if it is close enough to be a typo.
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word: String = word.chars().take(CHARS_MAX).map(|c| c.to_ascii_lowercase()).collect();
-    let (distance, best) = known.into_iter().map(|known| (edit_distance(&word, known), known)).min()?;
+    let (distance, best) = known.into_iter().map(|known| (strsim::levenshtein(&word, known), known)).min()?;
     (distance <= (best.len() / 3).max(1)).then_some(best)
-}
-
-/// Computes the Levenshtein distance, keeping one row of the matrix in memory.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, cb) in b.iter().enumerate() {
-            let substitute = diagonal + usize::from(ca != *cb);
-            diagonal = row[j + 1];
-            row[j + 1] = substitute.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
