@@ -12,9 +12,8 @@ use super::plan::{MS, SECOND, letter};
 use super::world::World;
 use crate::node::{Input, QueryId, Reply};
 use quorate_protocol::events::{Event, MemberChange, Notification};
-use quorate_protocol::levels::LEVEL_SERVICE_DETAILS;
+use quorate_protocol::services::ServiceState;
 use quorate_protocol::services::registration::{Description, Registration, default_id};
-use quorate_protocol::services::{ServiceState, check_name};
 use std::collections::BTreeSet;
 
 /// The time limit for delivering all broadcasts after the fault phase.
@@ -66,7 +65,6 @@ impl World {
     /// Reports a service on `machine` as healthy or failing.
     pub(super) fn report_service(&mut self, machine: usize, number: u64) {
         let state = if number.is_multiple_of(2) { ServiceState::Healthy } else { ServiceState::Failing };
-        // Agents below feature level 12 do not see the first two names.
         let name = ["S_0", "s.1", "s2", "s3"][number as usize % 4];
         self.feed(machine, registration(name, ":80", state));
     }
@@ -213,10 +211,8 @@ impl World {
 
     /// Describes two agents whose service lists differ, if there are any.
     fn services_differ(&self) -> Option<String> {
-        let has_old_agent = self.machines.iter().any(|m| m.is_participant() && m.feature_level < LEVEL_SERVICE_DETAILS);
         let listed = |m: &Machine| {
             let all = m.process.as_ref()?.node.services().iter().filter(|service| service.state != ServiceState::Lost);
-            let all = all.filter(|service| !has_old_agent || check_name(&service.name).is_ok());
             let all = all.map(|service| (service.name.clone(), service.agent.clone(), service.state));
             Some((m.name.clone(), all.collect::<Vec<_>>()))
         };

@@ -13,6 +13,7 @@ use super::random::Random;
 use crate::machine::access::AccessTable;
 use crate::machine::catalog::Shard;
 use crate::node::{Answer, Gate, KnownPeer, Node, Rank, ShardKey, StoredCatalog};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::wal::Disk;
 use quorate_raft::wal::sim::SimDisk;
@@ -27,7 +28,7 @@ const WALL_ORIGIN_US: i64 = 1_700_000_000_000_000;
 /// The current agent version.
 const VERSION: &str = "1.0.0";
 /// The version of an agent that has not been upgraded, and the feature level (format version) that it supports.
-const OLD_VERSION: (&str, u32) = ("0.9.0", 1);
+const OLD_VERSION: (&str, u32) = ("0.9.0", LEVEL_MIN);
 
 /// A simulated machine, which outlives the processes that run on it.
 pub(super) struct Machine {

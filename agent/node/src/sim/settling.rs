@@ -1,8 +1,8 @@
 //! The last check of every run: once its faults have ended, the cluster stays as it is, and is fit for use.
 //!
 //! Machines that are lost for good stay lost, and wrong wall clocks stay wrong. Shards that have lost a majority of their
-//! replicas are exempt. So is the new topic if a lost member keeps the feature level too low for topics, or if such a shard
-//! keeps so many agents from finishing their departure that too few others remain.
+//! replicas are exempt. So is the new topic if such a shard keeps so many agents from finishing their departure that too
+//! few others remain.
 
 use super::client::{OperationKind, topic_name};
 use super::clock::NOMINAL_RATE;
@@ -12,7 +12,6 @@ use super::machine::Machine;
 use super::plan::{AgentPlan, Knobs, MS, SECOND, letter};
 use super::random::Random;
 use super::world::World;
-use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_raft::{NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +24,7 @@ const SETTLE_WITHIN_US: u64 = 30 * SECOND;
 const QUIET_US: u64 = 10 * SECOND;
 /// The share of the runs with repeated outages that watch the leaders until all failures have expired, in thousandths.
 const WATCHED_SHARE: u64 = 300;
-/// The time limit for a new topic to take a record. It allows the feature level to rise first.
+/// The time limit for a new topic to take a record.
 const TOPIC_WITHIN_US: u64 = 20 * SECOND;
 /// The time limit for a new agent to join, and then to get each copy.
 const COPY_WITHIN_US: u64 = 60 * SECOND;
@@ -159,11 +158,7 @@ impl World {
     }
 
     fn check_new_topic(&mut self) {
-        let is_lost = |machine: &Machine| {
-            machine.lost && self.checker.configuration().is_some_and(|it| it.is_member(machine.node))
-        };
-        let is_level_too_low = self.checker.level().is_none_or(|(level, _)| level < LEVEL_TOPICS);
-        if self.machines.iter().any(is_lost) && is_level_too_low || self.do_stuck_departures_leave_too_few_agents() {
+        if self.do_stuck_departures_leave_too_few_agents() {
             return self.counters.count("topics impossible");
         }
         let create =

@@ -126,18 +126,3 @@ fn dns_names_are_refused_with_an_outside_authority() {
     let change = w.begin_access(0, &add_name("a"), 5 * SECOND);
     assert_eq!(w.access_result(change), Err((Code::Refused, Effect::NotApplied)));
 }
-
-#[test]
-fn dns_names_are_refused_until_all_members_support_level_11() {
-    let mut plan = plan(3);
-    (plan.knobs.access_us, plan.knobs.cert_ttl_secs) = (100 * MS, 3_600);
-    let mut w = World::new(plan);
-    (w.machines[2].feature_level, w.clients_run) = (10, false);
-    w.machines[0].feature_level = 10;
-    w.run_to(30 * SECOND);
-    w.upgrade_to(0, "1.1.0", 11);
-    w.run_to(w.at + 10 * SECOND);
-    w.authority_info();
-    let change = w.begin_access(0, &add_name("a"), 5 * SECOND);
-    assert_eq!(w.access_result(change), Err((Code::Refused, Effect::NotApplied)));
-}

@@ -10,16 +10,11 @@ use quorate_protocol::api::RequestKind;
 use quorate_protocol::events::PAYLOAD_BYTES_MAX;
 
 /// Returns a cluster of the first `running` of `agents`. The others wait for [`start_late`].
-fn cluster(agents: usize, running: usize, feature_level: u32) -> World {
+fn cluster(agents: usize, running: usize) -> World {
     let mut w = World::new(plan(agents));
-    w.machines.iter_mut().for_each(|machine| machine.feature_level = feature_level);
     w.machines[running..].iter_mut().for_each(|machine| machine.retired = true);
     w.run_to(20 * SECOND);
     w
-}
-
-fn current_cluster(agents: usize, running: usize) -> World {
-    cluster(agents, running, crate::node::level::FEATURE_LEVEL)
 }
 
 /// Starts `agent`, which can reach only `seed`.
@@ -43,7 +38,7 @@ fn received(w: &World) -> Vec<usize> {
 
 #[test]
 fn member_that_is_cut_off_gets_an_event_although_all_others_have_restarted_since() {
-    let mut w = current_cluster(4, 4);
+    let mut w = cluster(4, 4);
     w.act(&Action::Isolate { agent: 3 });
     w.run_to(w.at + 20 * SECOND);
     w.send_event(0, 0);
@@ -58,7 +53,7 @@ fn member_that_is_cut_off_gets_an_event_although_all_others_have_restarted_since
 /// The restarted agents cannot learn from each other that the event is old, and the only agent that has it is cut off.
 #[test]
 fn agents_that_restart_together_do_not_get_an_old_event_from_a_member_that_returns() {
-    let mut w = current_cluster(3, 3);
+    let mut w = cluster(3, 3);
     w.send_event(2, 0);
     w.run_to(w.at + SECOND);
     w.act(&Action::Isolate { agent: 2 });
@@ -73,7 +68,7 @@ fn agents_that_restart_together_do_not_get_an_old_event_from_a_member_that_retur
 
 #[test]
 fn agent_that_starts_out_of_reach_gets_only_the_events_since_its_start() {
-    let mut w = current_cluster(3, 3);
+    let mut w = cluster(3, 3);
     w.send_event(0, 0);
     w.run_to(w.at + SECOND);
     w.act(&Action::Isolate { agent: 2 });
@@ -88,7 +83,7 @@ fn agent_that_starts_out_of_reach_gets_only_the_events_since_its_start() {
 
 #[test]
 fn event_that_waited_for_a_paused_agent_does_not_reach_one_that_started_meanwhile() {
-    let mut w = current_cluster(4, 3);
+    let mut w = cluster(4, 3);
     w.run_to(w.at + 1_000 * SECOND);
     w.act(&Action::Pause { agent: 1, for_us: 3 * SECOND });
     w.send_event(0, 0);
@@ -100,30 +95,10 @@ fn event_that_waited_for_a_paused_agent_does_not_reach_one_that_started_meanwhil
     assert_eq!(received(&w), [2, 2, 2, 1]);
 }
 
-/// Agents of level 11 send no times, so an upgraded agent relies on the summary of its first peer. A later agent that
-/// joins through it relies on its summary in turn.
-#[test]
-fn rolling_upgrade_runs_no_event_again() {
-    let mut w = cluster(4, 3, 11);
-    w.send_event(0, 0);
-    w.run_to(w.at + SECOND);
-    w.act(&Action::Upgrade { agent: 1, down_us: 100 * MS });
-    w.run_to(w.at + 5 * SECOND);
-    w.machines[3].upgrade();
-    start_late(&mut w, 3, 1);
-    w.run_to(w.at + 5 * SECOND);
-    w.act(&Action::Heal);
-    w.run_to(w.at + 30 * SECOND);
-    assert_eq!(received(&w), [1, 0, 1, 0]);
-    (0..4).for_each(|agent| w.send_event(agent, 1 + agent as u64));
-    w.run_to(w.at + SECOND);
-    assert_eq!(received(&w), [5, 4, 5, 4]);
-}
-
 /// The first missed events are evicted everywhere. Waiting for them must not keep the others from being resent.
 #[test]
 fn backlog_beyond_the_size_limit_arrives_as_far_as_it_is_retained() {
-    let mut w = current_cluster(3, 3);
+    let mut w = cluster(3, 3);
     w.act(&Action::Isolate { agent: 2 });
     w.run_to(w.at + 20 * SECOND);
     for number in 0..160 {

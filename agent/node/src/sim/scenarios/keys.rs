@@ -6,12 +6,11 @@ use crate::sim::client::OperationKind;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::store_request::{StoreRequest, decode, get, put, txn};
 use crate::sim::world::World;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Effect, Failure};
 use quorate_protocol::kv::request::{
     Action as KeyAction, Body, KeysRequest, KeysResponse, Mutation, Operation, Outcome,
 };
 use quorate_protocol::kv::{Compare, KeyValue};
-use quorate_protocol::levels::LEVEL_KEYS;
 use serde::de::DeserializeOwned;
 
 pub(super) fn set(key: &str, ttl_ms: Option<u64>) -> Mutation {
@@ -320,27 +319,6 @@ fn agent_behind_the_trim_gets_keys_sessions_and_locks_in_a_snapshot() {
     w.write_ok(behind, txn(vec![Compare::held("x", token), Compare::value("k", "created")], vec![put("k", "", None)]));
     assert!(w.get_key(behind, "brief").is_some());
     w.wait_for("the key expires", 95 * SECOND, |w| w.checker.expiring_keys() == 0);
-}
-
-#[test]
-fn keys_and_locks_are_refused_until_the_last_agent_is_upgraded() {
-    let mut w = World::new(plan(3));
-    w.machines.iter_mut().for_each(|machine| machine.feature_level = LEVEL_KEYS - 1);
-    w.wait_converged(15 * SECOND);
-    w.upgrade_to(0, "1.1.0", LEVEL_KEYS);
-    w.upgrade_to(1, "1.1.0", LEVEL_KEYS);
-    w.request(0, OperationKind::Transfer { to: Some(0) }).unwrap();
-    w.wait_converged(10 * SECOND);
-    for agent in 0..2 {
-        let write = w.write_keys(agent, set("k", None)).unwrap_err();
-        let lock = w.command(agent, 1, crate::sim::store_request::acquire(SECOND, true)).unwrap_err();
-        for failure in [write, w.ask_keys(agent, get("k")).unwrap_err(), lock] {
-            assert!(failure.code == Code::Refused && failure.what.contains("c supports only level 5"), "{failure:?}");
-        }
-    }
-    w.upgrade_to(2, "1.1.0", LEVEL_KEYS);
-    w.write_ok(2, set("k", None));
-    w.take_lock(2, 1, SECOND);
 }
 
 #[test]

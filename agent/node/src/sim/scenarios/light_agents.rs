@@ -1,4 +1,4 @@
-//! Light agents store nothing, wait for the feature level, and are dropped if they stay away.
+//! Light agents store nothing, and are dropped if they stay away.
 
 use super::plan;
 use crate::machine::registry::Registry;
@@ -8,7 +8,6 @@ use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::access::{AccessRequest, CredentialId, NewClusterToken};
 use quorate_protocol::api::Member;
-use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
 use quorate_protocol::listing::Completeness;
 
 pub(super) const SERVERS: usize = 3;
@@ -150,25 +149,6 @@ fn agent_with_a_light_key_is_light_without_the_flag() {
         assert_eq!(w.status(agent).unwrap().problems, [""; 0]);
         assert_eq!(w.members_at(agent).iter().filter(|member| member.is_light()).count(), 2);
     }
-}
-
-#[test]
-fn light_agent_waits_until_the_cluster_has_its_feature_level() {
-    let mut plan = light_plan(1);
-    plan.agents[3].start_us = 5 * SECOND;
-    let mut w = with_flags(plan);
-    w.machines[..SERVERS].iter_mut().for_each(|machine| machine.feature_level = LEVEL_LIGHT_AGENTS - 1);
-    for agent in 0..SERVERS {
-        w.run_to(w.at + 20 * SECOND);
-        assert!(!w.is_registered_as_light(3) && !w.was_ever_in_group(3));
-        let is_listed = |server| w.members_at(server).iter().any(|it| it.name == "d" && it.state == "alive");
-        assert!(!(0..SERVERS).any(is_listed), "it is a member after {agent} upgrades");
-        assert!(w.problems_of(3).contains("waits until the cluster has feature level 13"), "{}", w.problems_of(3));
-        w.act(&Action::Upgrade { agent, down_us: SECOND });
-    }
-    w.wait_light_registered();
-    w.wait_for("it is healthy", 20 * SECOND, |w| w.problems_of(3).is_empty());
-    assert!(!w.was_ever_in_group(3));
 }
 
 #[test]

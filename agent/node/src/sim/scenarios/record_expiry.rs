@@ -2,7 +2,6 @@
 //! unreadable, even if the boundary lies between two checkpoint markers (the log entries at which members save a
 //! checkpoint).
 
-use super::plan;
 use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, SECOND};
 use crate::sim::world::World;
@@ -12,15 +11,6 @@ const DAY: u64 = 86_400 * SECOND;
 const RECORD_BYTES: usize = 2_000;
 
 impl World {
-    /// Returns a converged cluster of three agents whose feature level (cluster-wide format version) is `level`.
-    fn formed_at(level: u32) -> Self {
-        let mut w = World::new(plan(3));
-        w.machines.iter_mut().for_each(|machine| machine.feature_level = level);
-        w.wait_converged(15 * SECOND);
-        w.wait_for("the level is raised", 30 * SECOND, |w| w.checker.level().is_some_and(|(now, _)| now == level));
-        w
-    }
-
     /// Appends `count` records of [`RECORD_BYTES`], one in each entry.
     fn append_entries(&mut self, count: u64) {
         for _ in 0..count {
@@ -53,27 +43,25 @@ impl World {
 
 #[test]
 fn each_retention_limit_applies_to_existing_records_within_seconds() {
-    for level in [4, 5] {
-        let mut w = World::formed_at(level);
-        w.append_entries(7);
-        w.run_to(w.at + 100 * SECOND);
-        w.append_entries(93);
-        w.set_policy(Some(90 * SECOND), None, None);
-        w.assert_first_offset_in(7..=7);
-        w.set_policy(None, None, Some(80));
-        w.assert_first_offset_in(20..=20);
-        w.append_entries(1);
-        w.assert_first_offset_in(21..=21);
-        // The first offset is checked as a range, because the size limit counts entries, and each entry is a little
-        // larger than its record.
-        w.set_policy(None, Some(40 * RECORD_BYTES as u64), None);
-        w.assert_first_offset_in(61..=67);
-    }
+    let mut w = World::formed(3);
+    w.append_entries(7);
+    w.run_to(w.at + 100 * SECOND);
+    w.append_entries(93);
+    w.set_policy(Some(90 * SECOND), None, None);
+    w.assert_first_offset_in(7..=7);
+    w.set_policy(None, None, Some(80));
+    w.assert_first_offset_in(20..=20);
+    w.append_entries(1);
+    w.assert_first_offset_in(21..=21);
+    // The first offset is checked as a range, because the size limit counts entries, and each entry is a little
+    // larger than its record.
+    w.set_policy(None, Some(40 * RECORD_BYTES as u64), None);
+    w.assert_first_offset_in(61..=67);
 }
 
 #[test]
 fn backup_hold_protects_records_between_checkpoint_markers() {
-    let mut w = World::formed_at(5);
+    let mut w = World::formed(3);
     w.append_entries(20);
     w.request(0, OperationKind::Hold).unwrap();
     w.set_policy(None, None, Some(5));
@@ -82,7 +70,7 @@ fn backup_hold_protects_records_between_checkpoint_markers() {
 
 #[test]
 fn size_of_checkpoint_markers_does_not_cause_record_deletion_under_small_size_limit() {
-    let mut w = World::formed_at(5);
+    let mut w = World::formed(3);
     w.set_policy(None, Some(2 * RECORD_BYTES as u64), None);
     w.append_entries(1);
     w.run_to(w.at + 60 * SECOND);
@@ -91,7 +79,7 @@ fn size_of_checkpoint_markers_does_not_cause_record_deletion_under_small_size_li
 
 #[test]
 fn age_limit_set_while_clocks_are_ahead_keeps_recent_records() {
-    let mut w = World::formed_at(5);
+    let mut w = World::formed(3);
     w.append_entries(10);
     for agent in 0..3 {
         w.act(&Action::Clock { agent, by_us: 40 * DAY as i64 });
@@ -104,7 +92,7 @@ fn age_limit_set_while_clocks_are_ahead_keeps_recent_records() {
 /// Clients compute trim points from the retention status, so that response must be linearizable.
 #[test]
 fn isolated_leader_does_not_answer_retention_status_request() {
-    let mut w = World::formed_at(5);
+    let mut w = World::formed(3);
     let leader = w.leader().unwrap();
     w.act(&Action::IsolateLeader);
     let show = w.send_request(None, leader, OperationKind::RetentionStatus, 5 * SECOND).unwrap();

@@ -167,22 +167,3 @@ fn requests_wait_or_get_retryable_error_until_feature_level_is_first_raised() {
     assert!(too_early >= 3, "too few requests arrived between the election and the new level");
     w.wait_for_response(idempotent).unwrap();
 }
-
-#[test]
-fn feature_level_error_names_agent_that_blocks_upgrade() {
-    let mut w = World::new(plan(3));
-    w.machines.iter_mut().for_each(|machine| machine.feature_level = 2);
-    w.wait_converged(15 * SECOND);
-    w.upgrade_to(0, "1.1.0", FEATURE_LEVEL);
-    w.upgrade_to(1, "1.1.0", FEATURE_LEVEL);
-    let name = w.status(2).unwrap().name;
-    w.request(0, OperationKind::Transfer { to: Some(0) }).unwrap();
-    let refused = |w: &mut World, why: &str| {
-        let failure = w.request(0, OperationKind::IdempotentAppend { first: 1_000, count: 1 }).unwrap_err();
-        assert!(failure.code == Code::Refused && failure.what.contains(&format!("{name} {why}")), "{failure:?}");
-    };
-    refused(&mut w, "supports only level 2");
-    w.act(&Action::Stop { agent: 2, down_us: 60 * SECOND });
-    w.run_to(w.at + 10 * SECOND);
-    refused(&mut w, "is not connected");
-}

@@ -6,7 +6,7 @@ use crate::node::{Reply, RequestBody};
 use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, SECOND};
 use crate::sim::world::World;
-use quorate_protocol::api::{AutopilotRequest, AutopilotResponse, Code, Effect, Failure, RequestKind, ResponseKind};
+use quorate_protocol::api::{AutopilotRequest, AutopilotResponse, Failure, RequestKind, ResponseKind};
 
 const KEY: &str = "replace_urgent_after";
 
@@ -88,17 +88,4 @@ fn urgent_replacement_applies_only_while_replace_after_has_its_default() {
     assert!(w.explanation(dead).ends_with("is replaced after 9 min"), "{}", w.explanation(dead));
     assert_eq!(w.configure(&[("replace_after", "10m")]), Ok(Some("15s".into())));
     w.wait_for("it is replaced", 5 * SECOND, |w| !w.votes(dead));
-}
-
-#[test]
-fn below_level_10_the_urgent_setting_is_refused_and_does_not_apply() {
-    let mut w = World::new(plan(4));
-    w.machines.iter_mut().for_each(|machine| machine.feature_level = 9);
-    w.wait_converged(15 * SECOND);
-    let refused = w.configure(&[("replace_after", "5s"), (KEY, "2m")]).unwrap_err();
-    assert_eq!((refused.code, refused.effect), (Code::Refused, Effect::NotApplied));
-    assert!(refused.what.contains("feature level 10"), "{refused}");
-    assert_eq!(w.configure(&[("voters_min", "5")]), Ok(None));
-    let dead = w.kill_follower();
-    w.assert_votes_for(dead, 150);
 }
