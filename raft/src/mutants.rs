@@ -401,6 +401,18 @@ mutants! {
     LevelRaisedAlone,
     /// An agent may connect although its version is too old for the feature level (the cluster-wide format version).
     OldProgramAdmitted,
+    /// An agent below the minimum feature level may connect while the log is at a level that it supports.
+    OldProgramAdmittedToOldLog,
+    /// An agent bootstraps a log although it has rejected the agent at a join address as too old.
+    OldClusterOverlooked,
+    /// A leader accepts requests before the log has reached the minimum feature level.
+    ServesBelowMinLevel,
+    /// A log below the minimum feature level rises only while all members are connected.
+    RaiseWaitsForAll,
+    /// A log below the minimum feature level rises to the leader's level, whatever the absent members support.
+    AbsentMemberLockedOut,
+    /// The autopilot changes the members before it raises the log to the minimum feature level.
+    RulesPrecedeRaise,
     /// A dead voter is removed although no learner replaces it.
     RemovedUnreplaced,
     /// The first available learner is promoted to voter, regardless of its availability zone.
@@ -463,6 +475,8 @@ mutants! {
     DeleteReportedEarly,
     /// A shard raises its feature level only while all its members are connected.
     ShardLevelWaitsForAll,
+    /// A shard rises only to the catalog's feature level, even if that is below the minimum.
+    ShardLevelWaitsForCatalog,
     /// Shards leave no disk space for the main log.
     ShardsUseWholeDisk,
     /// An agent acts on its catalog file before the file is durable.

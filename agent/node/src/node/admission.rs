@@ -9,7 +9,7 @@ use super::lineage_io::{LineageInput, Question};
 use super::references::Answer;
 use super::starts::{Start, Starts};
 use crate::machine::registry::Registry;
-use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
+use quorate_protocol::levels::{LEVEL_LIGHT_AGENTS, LEVEL_MIN};
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -150,6 +150,9 @@ impl Gate {
             return Err(Denied::Forgotten);
         }
         known.references(node).map_or(Ok(()), |references| references.check(answer))?;
+        if caller.supports < LEVEL_MIN && !mutant!(OldProgramAdmittedToOldLog) {
+            return Err(Denied::Unsupported { supports: caller.supports });
+        }
         if caller.supports < *level && !mutant!(OldProgramAdmitted) {
             return Err(Denied::Level { needed: *level, supports: caller.supports });
         }
@@ -194,7 +197,7 @@ mod tests {
     const LOG: [u8; 16] = [7; 16];
 
     fn caller(node: u64, name: &str, epoch: u64, boot: u64) -> Caller<'_> {
-        Caller { node, name, epoch, boot, log_id: None, supports: 2 }
+        Caller { node, name, epoch, boot, log_id: None, supports: LEVEL_MIN }
     }
 
     fn registry(names: &[(u64, &str)]) -> (Registry, Boots) {
@@ -243,13 +246,25 @@ mod tests {
         let draw = |registry: &Registry| {
             Gate::build(("a".into(), 1), &boots, registry, |_| None, |_| false, Default::default())
         };
-        let old = Caller { supports: 2, ..caller(2, "b", 5, 50) };
+        let old = caller(2, "b", 5, 50);
         assert_eq!(draw(&registry).admit(&old), Ok(()));
-        registry.command(Command::RaiseLevel { level: 3 });
+        registry.command(Command::RaiseLevel { level: 14 });
         let why = draw(&registry).admit(&old).unwrap_err();
-        assert_eq!(why, Denied::Level { needed: 3, supports: 2 });
-        assert!(why.to_string().contains("feature level 3") && why.to_string().contains("upgrade it"), "{why}");
-        assert_eq!(draw(&registry).admit(&Caller { supports: 3, ..old }), Ok(()));
+        assert_eq!(why, Denied::Level { needed: 14, supports: 13 });
+        assert!(why.to_string().contains("feature level 14") && why.to_string().contains("upgrade it"), "{why}");
+        assert_eq!(draw(&registry).admit(&Caller { supports: 14, ..old }), Ok(()));
+    }
+
+    #[test]
+    fn agent_below_minimum_level_is_rejected_whatever_the_level_of_the_log() {
+        let (mut registry, boots) = registry(&[(2, "b")]);
+        let (old, refused) = (Caller { supports: 12, ..caller(2, "b", 5, 50) }, Denied::Unsupported { supports: 12 });
+        assert_eq!(Gate::default().admit(&old), Err(refused.clone()));
+        for level in [1, 12, 13, 14] {
+            registry.command(Command::RaiseLevel { level });
+            let gate = Gate::build(("a".into(), 1), &boots, &registry, |_| None, |_| false, Default::default());
+            assert_eq!(gate.admit(&old), Err(refused.clone()), "level {level}");
+        }
     }
 
     /// A node that the member registry lists as removed may still connect while it is in the current Raft

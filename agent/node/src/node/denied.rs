@@ -2,7 +2,7 @@
 //!
 //! The decision itself is made in `admission`.
 
-use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
+use quorate_protocol::levels::{LEVEL_LIGHT_AGENTS, LEVEL_MIN};
 use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
 use std::time::Duration;
 
@@ -65,6 +65,14 @@ pub enum Denied {
         /// The cluster's feature level (format version).
         needed: u32,
         /// The highest feature level (cluster-wide format version) that the agent supports.
+        supports: u32,
+    },
+    /// The agent is too old to run in one cluster with this release. The operators of both agents see the message.
+    #[error(
+        "version 0.2 needs feature level {LEVEL_MIN} of every agent, and this program supports only {supports}; stop all agents that are older than 0.1.5 or have a lower --feature-level-max, back up their data, and upgrade them together"
+    )]
+    Unsupported {
+        /// The highest feature level that the agent supports.
         supports: u32,
     },
     /// The agent's name belongs to another node that is alive.
@@ -133,6 +141,7 @@ mod tests {
             (Denied::NameHeld { holder: 3 }, "name_held"),
             (Denied::NameKept { holder: 3, left: Duration::from_secs(10) }, "name_kept"),
             (Denied::Level { needed: 3, supports: 2 }, "level"),
+            (Denied::Unsupported { supports: 12 }, "level"),
             (Denied::LightTooEarly, "light"),
         ];
         for (denied, word) in all {

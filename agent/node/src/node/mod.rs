@@ -561,7 +561,9 @@ impl Node {
         }
         let (host, cx) = (&self.host, &mut self.replica.cx);
         let founders = self.formation.voted_proposal().map_or(&[][..], |proposal| proposal.founders());
-        let requested = if host.is_founding(&cx.state.access) {
+        let requested = if !cx.has_min_level() {
+            None
+        } else if host.is_founding(&cx.state.access) {
             self.access.next_command(host, cx, now, founders)
         } else {
             let requested = self.operations.next_command(host, cx, now);

@@ -37,7 +37,7 @@ use crate::machine::registry::{Command, PinnedRole};
 use crate::machine::settings::Settings;
 use crate::node::{Bootstrap, RaftMessage};
 use quorate_protocol::codec;
-use quorate_protocol::levels::{LEVEL_ABSENCES, LEVEL_LIGHT_AGENTS, LEVEL_URGENT};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::record;
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
@@ -120,6 +120,8 @@ pub(super) struct InvariantChecker {
     /// The committed value of `replace_urgent_after`, if it was changed.
     replace_urgent_after: Option<Duration>,
     levels_raised: u64,
+    /// The number of entries that were on the disks before the run. They may be those of an older release.
+    pub(super) prebuilt_entries: u64,
     violation: Option<Violation>,
 }
 
@@ -384,6 +386,7 @@ impl InvariantChecker {
         {
             self.holders.extend(bootstrap_entry.founders().map(|member| (member.name.clone(), member.node)));
         }
+        self.check_min_level(entry);
         self.check_deletion(entry, at);
         self.check_compaction(entry, at);
         match header.kind {
@@ -407,6 +410,30 @@ impl InvariantChecker {
         self.record_fences(entry);
         self.record_catalog(entry);
         self.record_access(entry);
+    }
+
+    /// Treats entries that were on the disks before the run as committed, each at the time of its timestamp.
+    #[cfg(test)]
+    pub(super) fn commit_prebuilt(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            self.on_commit(entry, entry.header().time.0.abs_diff(entries[0].header().time.0));
+        }
+    }
+
+    /// Checks that the leader of a log below the minimum feature level does nothing but raise it.
+    fn check_min_level(&mut self, entry: &Entry) {
+        let (level, index) = (self.level.map_or(1, |(level, _)| level), entry.header().index.0);
+        if level >= LEVEL_MIN || index <= self.prebuilt_entries {
+            return;
+        }
+        let is_allowed = match entry.header().kind {
+            EntryKind::Founding | EntryKind::Noop => true,
+            EntryKind::Registry => {
+                matches!(codec::decode(&entry.payload(), "registry"), Ok(Command::RaiseLevel { .. }))
+            }
+            EntryKind::Normal | EntryKind::Configuration => false,
+        };
+        self.check(is_allowed, Invariant::LevelForAll, || format!("entry {index} is written at feature level {level}"));
     }
 
     fn on_departure(&mut self, node: u64) {
@@ -441,25 +468,10 @@ impl InvariantChecker {
             Ok(Command::Place(placement)) => self.on_placement(placement),
             Ok(Command::Configure(settings)) => self.settings = Some(settings),
             Ok(Command::ConfigureUrgent { settings, replace_urgent_after_ms }) => {
-                let level = self.level.map_or(0, |(level, _)| level);
-                self.check(level >= LEVEL_URGENT, Invariant::LevelForAll, || {
-                    format!("a setting is too new for level {level}")
-                });
                 self.settings = Some(settings);
                 self.replace_urgent_after = Some(Duration::from_millis(replace_urgent_after_ms));
             }
-            Ok(Command::RecordAbsences(_)) => {
-                let level = self.level.map_or(0, |(level, _)| level);
-                self.check(level >= LEVEL_ABSENCES, Invariant::LevelForAll, || {
-                    format!("level {level} has no absences")
-                });
-            }
-            Ok(Command::RegisterLight(_) | Command::DropLight(_)) => {
-                let level = self.level.map_or(0, |(level, _)| level);
-                self.check(level >= LEVEL_LIGHT_AGENTS, Invariant::LevelForAll, || {
-                    format!("level {level} has no light agents")
-                });
-            }
+            Ok(Command::RecordAbsences(_) | Command::RegisterLight(_) | Command::DropLight(_)) => {}
             Ok(Command::RaiseLevel { level }) => {
                 let before = self.level.replace((level, entry.header().index.0)).map_or(0, |(level, _)| level);
                 self.check(level > before, Invariant::LevelForAll, || format!("feature level {level} is no raise"));

@@ -89,7 +89,8 @@ invariants! {
     OneConfiguration = "one-configuration",
     /// Only members that left or lost their disk are removed, and the Raft group stays within its size limits.
     SafeMembership = "safe-membership",
-    /// The feature level (cluster-wide format version) is raised only to a level that all members support.
+    /// The feature level (cluster-wide format version) is raised only to a level that all members support, and
+    /// reaches the minimum before anything else is written.
     LevelForAll = "level-for-all",
     /// After a configuration change, the voters that responded recently form a quorum. A change never shrinks the Raft
     /// group below its minimum size.

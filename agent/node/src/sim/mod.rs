@@ -116,6 +116,7 @@ mod generate;
 mod gossip_progress;
 mod handler_lists;
 mod handshake;
+mod history;
 mod invariant;
 mod key_client;
 mod key_clients;

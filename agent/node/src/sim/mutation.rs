@@ -116,6 +116,14 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::ReplacedTooSoon | Mutant::RemovedUnreplaced | Mutant::LevelRaisedAlone | Mutant::OldProgramAdmitted => {
             Harness::Churn
         }
+        // Generated runs have neither an old log nor an agent below the minimum feature level.
+        Mutant::OldProgramAdmittedToOldLog
+        | Mutant::OldClusterOverlooked
+        | Mutant::ServesBelowMinLevel
+        | Mutant::RaiseWaitsForAll
+        | Mutant::AbsentMemberLockedOut
+        | Mutant::RulesPrecedeRaise
+        | Mutant::ShardLevelWaitsForCatalog => Harness::Tales("old_logs::"),
         // Generated runs miss the following bugs. Messages are rarely lost, and the content of a lost message usually
         // arrives by another path anyway.
         Mutant::LostEventsStayLost => {

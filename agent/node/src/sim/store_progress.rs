@@ -10,7 +10,6 @@ use super::world::World;
 use quorate_protocol::kv::TOTAL_BYTES_DEFAULT;
 use quorate_protocol::kv::locks::LockCommand;
 use quorate_protocol::kv::request::{Action, Body, KeysRequest, KeysResponse, Mutation};
-use quorate_protocol::levels::LEVEL_KEYS;
 
 /// The time limit for an agent to serve a request. It may first have to fetch a snapshot.
 const SERVE_WITHIN_US: u64 = 30 * SECOND;
@@ -22,13 +21,6 @@ const EXPIRE_WITHIN_US: u64 = 5 * SECOND;
 impl World {
     fn uses_keys(&self) -> bool {
         self.plan.knobs.keys_us > 0 && self.checker.violation().is_none()
-    }
-
-    /// Returns whether a dead member, whose feature level is unknown, holds the log's level back. It does so until an
-    /// operator removes it or it is evicted, which takes longer than a run.
-    fn lacks_level_of_keys(&self) -> bool {
-        self.checker.level().is_none_or(|(level, _)| level < LEVEL_KEYS)
-            && self.machines.iter().any(|machine| machine.lost && !self.checker.has_departed(machine.node.get()))
     }
 
     /// Returns the only write of a new session.
@@ -68,7 +60,6 @@ impl World {
         for &machine in machines {
             let deadline = self.at + SERVE_WITHIN_US;
             while self.uses_keys()
-                && !self.lacks_level_of_keys()
                 && !self.checker.has_departed(self.machines[machine].node.get())
                 && let Err(outcome) = self.write_and_read(machine)
             {

@@ -140,6 +140,7 @@ fn refused(denied: Denied) -> Refused {
         | Denied::NameKept { .. }
         | Denied::Namesake { .. }
         | Denied::Level { .. }
+        | Denied::Unsupported { .. }
         | Denied::LightTooEarly => Code::NotAdmitted,
     };
     Refused::new(code, denied.to_string())

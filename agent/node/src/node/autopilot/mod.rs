@@ -7,6 +7,7 @@
 mod absences;
 mod decisions;
 mod explain;
+mod feature_level;
 mod growth;
 mod observe;
 mod overrides;
@@ -96,7 +97,7 @@ impl Autopilot {
     /// Returns whether this agent may propose a change to the Raft group now.
     pub(crate) fn can_change_group(&self, cx: &Context, now: Now) -> bool {
         let skips_checks = mutant!(ChangeBeforeOwnTerm);
-        let is_ready = cx.raft.is_leader() && (cx.is_ready_leader() || skips_checks);
+        let is_ready = cx.raft.is_leader() && (cx.is_established_leader() || skips_checks);
         let is_busy = self.plan.step.is_some() && !mutant!(TwoChanges);
         // Wait until the log is fully applied, so that no decision is based on a stale member registry.
         if !is_ready || is_busy || now.mono < self.plan.not_before || !(cx.is_applied() || skips_checks) {
@@ -215,16 +216,19 @@ fn rule_of(command: &Command) -> Rule {
 }
 
 impl Plan {
-    /// Returns the step of the first rule that proposes one. The order defines the priority: requested changes, then
-    /// repairs, then improvements.
+    /// Returns the step of the first rule that proposes one. The order defines the priority: the minimum feature level,
+    /// requested changes, repairs, and improvements.
     fn decide(
         &mut self,
         group: &Group<'_>,
         refused: &mut Option<(registration::Rejections, bool)>,
     ) -> Option<(Rule, Step)> {
         self.absences.observe_level(group.state.registry.level());
+        if !group.has_min_level() && !mutant!(RulesPrecedeRaise) {
+            return Some(("level", feature_level::raise(group)?));
+        }
         if group.host.is_founding(&group.state.access) && !mutant!(MembersChangeWhileFounding) {
-            return Some(("level", rebalance::raise_level(group)?));
+            return None;
         }
         if let Some(step) = removal::removal(group, &mut self.leaving) {
             return Some(("removal", step));
@@ -238,7 +242,7 @@ impl Plan {
             .or_else(|| Some(("supersede", removal::superseded(group)?)))
             .or_else(|| Some(("wish", overrides::operator_change(group)?)))
             .or_else(|| Some(("replacement", replacement::replacement(group)?)))
-            .or_else(|| Some(("level", rebalance::raise_level(group)?)))
+            .or_else(|| Some(("level", feature_level::raise(group)?)))
             .or_else(|| Some(("learner", growth::learners(group)?)))
             .or_else(|| Some(("growth", growth::voters(group, &mut self.growth)?)))
             .or_else(|| Some(("upgrade", rebalance::upgrade(group)?)))

@@ -5,33 +5,10 @@
 //! would endanger the quorum.
 
 use super::step::Step;
-use crate::machine::kafka_command::KafkaCommand;
-use crate::machine::registry::Command;
 use crate::node::group::{Group, Vacancy};
-use quorate_protocol::kafka_settings::{KafkaSettings, KafkaTopics};
-use quorate_protocol::levels::{LEVEL_BASE, LEVEL_CLUSTER_TOKENS, LEVEL_KAFKA_TOPICS};
-use quorate_raft::{Configuration, NodeId, mutant};
+use quorate_raft::{Configuration, NodeId};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-
-/// Raises the feature level (cluster-wide format version) once all members and all connected agents support a higher
-/// one.
-pub(super) fn raise_level(group: &Group<'_>) -> Option<Step> {
-    // A founder that is down must not block the founding. It has accepted a cluster token, so it supports their level.
-    let is_founding = group.host.is_founding(&group.state.access);
-    let mut common = if is_founding { LEVEL_CLUSTER_TOKENS } else { group.least_support(group.host)?.0? };
-    if mutant!(LevelRaisedAlone) {
-        common = group.host.options.feature_level;
-    }
-    let level = Some(common).filter(|level| *level > group.state.registry.level())?;
-    // Only a new log has the base level. The setting precedes the raise, so that no change of leader loses it.
-    let is_new = group.state.registry.level() == LEVEL_BASE && level >= LEVEL_KAFKA_TOPICS;
-    if is_new && group.host.shards.wants_own_kafka_topics && !group.state.kafka.settings().has_own_topics() {
-        let command = KafkaCommand::Configure(KafkaSettings { topics: KafkaTopics::Own, ..KafkaSettings::default() });
-        return Some(Step::Registry(Command::Kafka(command), "the new cluster has --kafka-topics own".into()));
-    }
-    Some(Step::Registry(Command::RaiseLevel { level }, format!("all members support feature level {level}")))
-}
 
 /// Replaces voters that run an older version with standby learners of the newest version, in a single change. The rule
 /// waits until there is one such learner for each older voter. If the Raft group has no room for that many learners,

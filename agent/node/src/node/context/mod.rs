@@ -50,9 +50,10 @@ use quorate_protocol::api::{Code, Failure, Reason};
 use quorate_protocol::codec;
 use quorate_protocol::compaction::Compaction;
 use quorate_protocol::kv::locks::LockName;
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::retention::Policy;
 use quorate_raft::wal::{Entry, EntryKind};
-use quorate_raft::{LogIndex, Mono, NodeId, Now, Position, Term, Wall};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Position, Term, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -267,12 +268,23 @@ impl LeaderState {
 }
 
 impl Context {
-    /// Returns whether this node is the leader and has applied the first entry of its term. Only then may it validate
-    /// appends. Returns `false` during a leadership transfer, so that requests wait for the next leader.
+    /// Returns whether this node may accept requests: it is an [established leader](Self::is_established_leader), and
+    /// the log has reached [`LEVEL_MIN`]. Until then, requests wait or are retried.
     pub(crate) fn is_ready_leader(&self) -> bool {
+        self.is_established_leader() && (self.has_min_level() || mutant!(ServesBelowMinLevel))
+    }
+
+    /// Returns whether this node is the leader and has applied the first entry of its term, so that its state is
+    /// complete. Returns `false` during a leadership transfer, so that requests wait for the next leader.
+    pub(crate) fn is_established_leader(&self) -> bool {
         let leads = self.raft.is_leader() && !self.leading.is_transferring;
         let has_state = self.applied.halted.is_none() && !self.applied.lacks_state;
         leads && self.applied.term == self.raft.term() && has_state
+    }
+
+    /// Returns whether the log has reached [`LEVEL_MIN`]. Below it, the leader only raises the level.
+    pub(crate) fn has_min_level(&self) -> bool {
+        self.state.registry.level() >= LEVEL_MIN
     }
 
     /// Returns the state that a command machine may read to answer a query.

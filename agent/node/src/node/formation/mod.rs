@@ -200,13 +200,15 @@ impl Formation {
                 self.searches_first && self.seeds.has_pending_lookup() && now.mono.since(at) < RESOLVER_TIMEOUT;
             // A refusal is an answer too. After a lost disk, the cluster holds this agent's name for a while.
             let is_refused = self.seeds.refusal().is_some();
+            // An agent that is too old to connect cannot report its log either.
+            let may_have_log = self.seeds.has_old_agent() && !mutant!(OldClusterOverlooked);
             if sees_log {
                 self.bootstrap_at = None;
                 cx.note(
                     Level::Info,
                     "an agent at a join address belongs to a cluster; joining it instead of bootstrapping one",
                 );
-            } else if now.mono >= at && !yields && !is_resolving && !is_refused {
+            } else if now.mono >= at && !yields && !is_resolving && !is_refused && !may_have_log {
                 self.bootstrap_at = None;
                 cx.signal(Signal::Bootstrap);
             }

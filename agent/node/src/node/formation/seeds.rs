@@ -7,6 +7,7 @@ mod unanswered;
 
 pub(crate) use unanswered::PresentAgents;
 
+use crate::node::denied::Denied;
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -88,6 +89,8 @@ struct SeedAddress {
     node: Option<u64>,
     /// The time and reason of the rejection, if the peer at this address rejected this agent.
     refusal: Option<(Mono, String)>,
+    /// Whether the agent at this address was rejected as too old. It may belong to a cluster.
+    has_old_agent: bool,
     /// The id and name of the node that was last seen at this address before this agent restarted.
     last_seen: Option<(u64, String)>,
 }
@@ -216,6 +219,7 @@ impl Seeds {
         let entry = self.addresses.get_mut(&addr)?;
         entry.retry.ended();
         // A timeout does not clear an earlier rejection. Only a successful response does.
+        entry.has_old_agent |= refusal.is_none() && Denied::word_of(why) == Some("level");
         entry.refusal = refusal.map(|why| (now, why)).or(entry.refusal.take());
         entry.retry.should_log(now, why).then(|| format!("join address {label}: {why}; trying again"))
     }
@@ -225,6 +229,7 @@ impl Seeds {
         if let Some(entry) = seed.parse().ok().and_then(|addr| self.addresses.get_mut(&addr)) {
             entry.node = Some(node);
             entry.refusal = None;
+            entry.has_old_agent = false;
             entry.retry = RetryState { next: entry.retry.next, ..RetryState::from(Mono(0)) };
         }
     }
@@ -241,6 +246,11 @@ impl Seeds {
     pub(crate) fn refusal(&self) -> Option<&str> {
         let newest = self.addresses.values().filter_map(|entry| entry.refusal.as_ref()).max_by_key(|(at, _)| *at);
         newest.map(|(_, why)| &**why)
+    }
+
+    /// Returns whether the last agent that responded at some join address was rejected as too old.
+    pub(crate) fn has_old_agent(&self) -> bool {
+        self.addresses.values().any(|entry| entry.has_old_agent)
     }
 
     /// Clears all rejections, which are obsolete once this agent is admitted.
@@ -286,7 +296,14 @@ impl Seeds {
 
 impl SeedAddress {
     fn new(now: Mono) -> Self {
-        Self { retry: RetryState::from(now), is_configured: false, node: None, refusal: None, last_seen: None }
+        Self {
+            retry: RetryState::from(now),
+            is_configured: false,
+            node: None,
+            refusal: None,
+            has_old_agent: false,
+            last_seen: None,
+        }
     }
 }
 

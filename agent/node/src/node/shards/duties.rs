@@ -10,6 +10,7 @@ use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::replica::Replica;
 use crate::node::replica::leadership::Backoff;
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::time::Duration;
 
@@ -95,11 +96,13 @@ impl Duties {
         let cx = &mut replica.cx;
         let is_settled =
             cx.raft.configuration_index() <= cx.raft.committed() && cx.raft.configuration().outgoing.is_empty();
-        if !cx.is_ready_leader() || !cx.is_applied() || !is_settled || self.proposed.is_some() {
+        if !cx.is_established_leader() || !cx.is_applied() || !is_settled || self.proposed.is_some() {
             return;
         }
         // The catalog has the level. Asking the members would block a shard whose initial member died before it started.
-        let level = host.shards.content().level;
+        // The catalog's level rises only with a quorum of the main log, which a shard must not need in order to serve.
+        let catalog_level = host.shards.content().level;
+        let level = if mutant!(ShardLevelWaitsForCatalog) { catalog_level } else { catalog_level.max(LEVEL_MIN) };
         let waits = mutant!(ShardLevelWaitsForAll) && cx.least_support(host).is_none_or(|(least, _)| least.is_none());
         if cx.state.registry.level() < level && !waits {
             let ticket = *self.proposed.insert(cx.token());

@@ -1,16 +1,22 @@
 //! Producer epochs across the rise to feature level 11, and deleted records across a change of leader.
 
 use super::plan;
+use crate::machine::dedup::hash_of;
+use crate::machine::internal_command::{self, InternalCommand};
 use crate::node::Reply;
 use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::fence_request::{Batch, FenceRequest};
+use crate::sim::history::batch;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::store_request::decode;
 use crate::sim::world::World;
-use quorate_protocol::api::Code;
+use bytes::BytesMut;
 use quorate_protocol::api::deletions::DeletedEnd;
-use quorate_protocol::levels::LEVEL_FENCING;
+use quorate_protocol::api::{Code, OpenProducerRequest};
 use quorate_protocol::limits::STREAM_DEFAULT;
+use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of};
+use quorate_protocol::record::dedup_header::{DedupHeader, DedupSource, join_with_dedup_header};
+use quorate_raft::wal::EntryKind;
 use std::collections::BTreeSet;
 
 fn send(w: &mut World, request: FenceRequest) -> Result<Reply, Code> {
@@ -20,20 +26,33 @@ fn send(w: &mut World, request: FenceRequest) -> Result<Reply, Code> {
 
 #[test]
 fn epoch_from_before_level_11_fences_older_ones_before_it_appends_again() {
-    let w = &mut World::new(plan(1));
-    w.machines[0].feature_level = LEVEL_FENCING - 1;
-    w.wait_for("a level", 15 * SECOND, |w| w.checker.level().is_some_and(|(level, _)| level == LEVEL_FENCING - 1));
+    let mut tokens = [0; 2];
+    let w = &mut World::with_old_log(plan(1), 1, 10, |history| {
+        let ids = [0, 1].map(|epoch| {
+            let name = ProducerEpoch { id: 1, epoch, topic: "t" }.name();
+            let id = hash_of("", &name);
+            let opening = OpenProducerRequest { who: String::new(), claim: claim_of(&name), name };
+            history.push(EntryKind::Normal, 0, &internal_command::encode(0, &[InternalCommand::Open(opening)]));
+            id
+        });
+        tokens = ids.map(|id| history.state.once.producers.get(id).unwrap().opened().token);
+        // At this level, the older epoch can still append after the newer one.
+        for epoch in [1, 0] {
+            let key = DedupSource::Producer { id: ids[epoch], token: tokens[epoch], at: 0 };
+            let header = DedupHeader { key, commit: None, progress: None, count: 1, lease_clock_s: 0 };
+            let mut joined = BytesMut::new();
+            join_with_dedup_header(&mut joined, &batch(10 * epoch as u64, 1), &header).unwrap();
+            history.push_batch(1, joined);
+        }
+    });
     let open = |w: &mut World, epoch| match send(w, FenceRequest::Open { epoch }) {
         Ok(Reply::Opened(opened)) => opened.token,
         other => panic!("{other:?}"),
     };
-    let tokens = [open(w, 0), open(w, 1)];
     let produce = |w: &mut World, epoch: usize, at| {
         let batch = Batch { first: 10 * epoch as u64 + at, count: 1, at };
         send(w, FenceRequest::Produce { epoch, token: tokens[epoch], batch }).map(drop)
     };
-    assert_eq!([produce(w, 1, 0), produce(w, 0, 0)], [Ok(()), Ok(())]);
-    w.upgrade_to(0, "1.1.0", LEVEL_FENCING);
     w.wait_for("the level is raised", 5 * SECOND, |w| w.checker.is_fencing());
     assert_eq!([produce(w, 1, 0), produce(w, 1, 1)], [Ok(()), Err(Code::NotFound)]);
     assert_eq!(open(w, 1), tokens[1]);

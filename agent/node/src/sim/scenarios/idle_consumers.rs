@@ -1,6 +1,7 @@
 //! Idle times across restarts and upgrades, and drops that race with a use.
 
 use super::plan;
+use crate::machine::internal_command::{self, InternalCommand};
 use crate::node::{Reply, RequestBody};
 use crate::sim::client::OperationKind;
 use crate::sim::plan::{Action, SECOND};
@@ -9,19 +10,7 @@ use quorate_protocol::api::idle::{Candidate, DropIdle, GroupUseProtocol, IdlePro
 use quorate_protocol::api::{CommandProtocol, Commit, ConsumerRequest, MachineRequest, RequestKind};
 use quorate_protocol::codec;
 use quorate_protocol::consumers::FencedCommit;
-use quorate_protocol::levels::LEVEL_IDLE;
-
-fn cluster(agents: usize, level: u32) -> World {
-    let mut w = World::new(plan(agents));
-    w.machines[0].feature_level = level;
-    w.wait_converged(20 * SECOND);
-    wait_for_level(&mut w, level);
-    w
-}
-
-fn wait_for_level(w: &mut World, level: u32) {
-    w.wait_for("the level is raised", 30 * SECOND, |w| w.checker.level().is_some_and(|(has, _)| has == level));
-}
+use quorate_raft::wal::EntryKind;
 
 fn send(w: &mut World, request: RequestKind) -> Option<usize> {
     w.send_body(None, w.leader().unwrap(), OperationKind::Fences, 5 * SECOND, RequestBody::Ask(request))
@@ -98,7 +87,7 @@ fn kept_by(w: &mut World, drop: MachineRequest) -> Vec<String> {
 
 #[test]
 fn drop_keeps_what_was_used_after_the_listing() {
-    let w = &mut cluster(3, LEVEL_IDLE);
+    let w = &mut World::formed(3);
     let names = ["abandoned", "commits", "opened", "sought", "fetched", "joined:s", "view/v", "red/view/v", "holds"];
     consume(w, open("holds", true));
     names[..8].iter().for_each(|name| create_offset(w, name));
@@ -120,7 +109,7 @@ fn drop_keeps_what_was_used_after_the_listing() {
 
 #[test]
 fn idle_time_begins_when_the_last_owner_or_member_ends() {
-    let w = &mut cluster(1, LEVEL_IDLE);
+    let w = &mut World::formed(1);
     create_offset(w, "silent:s");
     machine(w, MachineRequest::command::<GroupUseProtocol>(&("silent".into(), true)));
     w.run_to(w.at + 30 * SECOND);
@@ -137,7 +126,7 @@ fn idle_time_begins_when_the_last_owner_or_member_ends() {
 
 #[test]
 fn quiet_log_keeps_idle_times_across_restarts_but_adds_no_downtime() {
-    let w = &mut cluster(1, LEVEL_IDLE);
+    let w = &mut World::formed(1);
     create_offset(w, "old");
     for _ in 0..3 {
         w.run_to(w.at + 200 * SECOND);
@@ -151,14 +140,21 @@ fn quiet_log_keeps_idle_times_across_restarts_but_adds_no_downtime() {
 
 #[test]
 fn idle_time_counts_from_the_upgrade() {
-    let w = &mut cluster(1, LEVEL_IDLE - 1);
-    create_offset(w, "old");
-    w.run_to(w.at + 100 * SECOND);
-    create_offset(w, "recent");
-    w.upgrade_to(0, "1.1.0", LEVEL_IDLE);
-    wait_for_level(w, LEVEL_IDLE);
+    let mut late = plan(1);
+    late.agents[0].start_us = 120 * SECOND;
+    let w = &mut World::with_old_log(late, 1, 11, |history| {
+        for (name, clock_us) in [("old", 0), ("recent", 100 * SECOND)] {
+            history.time.0 += clock_us as i64;
+            let command = InternalCommand::Consume(open(name, false));
+            history.push(EntryKind::Normal, 0, &internal_command::encode(clock_us, &[command]));
+        }
+    });
+    w.run_to(120 * SECOND);
+    w.wait_converged(20 * SECOND);
     let drop = prepare_drop(w, &["old", "recent"]);
     assert_eq!(kept_by(w, drop.clone()), ["old", "recent"]);
     w.run_to(w.at + 16 * SECOND);
+    assert_eq!(kept_by(w, drop.clone()), ["recent"], "its lease lasted 10 s beyond the upgrade");
+    w.run_to(w.at + 10 * SECOND);
     assert_eq!(kept_by(w, drop), [""; 0]);
 }

@@ -1,17 +1,21 @@
 //! How long the leader lists a failed agent when all agents restart, and how long an agent that never met it does.
 
 use super::plan;
-use crate::sim::plan::{Action, SECOND};
+use crate::sim::plan::{Action, Plan, SECOND};
 use crate::sim::world::World;
 
 const MINUTE: u64 = 60 * SECOND;
 
-/// Returns a cluster that lists failed members for 15 minutes, and its two agents outside the Raft group.
-fn cluster(feature_level: u32) -> (World, Vec<usize>) {
+/// Returns a plan in which failed members are listed for 15 minutes, and two agents stay outside the Raft group.
+fn listing_plan() -> Plan {
     let mut plan = plan(5);
     (plan.knobs.replicas_max, plan.knobs.tombstone_us, plan.knobs.checkpoint_entries) = (3, 15 * MINUTE, 1);
-    let mut w = World::new(plan);
-    w.machines.iter_mut().for_each(|machine| machine.feature_level = feature_level);
+    plan
+}
+
+/// Returns a cluster of that plan, and its two agents outside the Raft group.
+fn cluster() -> (World, Vec<usize>) {
+    let mut w = World::new(listing_plan());
     w.run_to(20 * SECOND);
     let group = w.checker.configuration().unwrap();
     let outside = (0..5).filter(|agent| !group.is_member(w.machines[*agent].node)).collect();
@@ -33,7 +37,7 @@ fn row(w: &World, agent: usize) -> (String, String) {
 
 #[test]
 fn restarts_of_all_agents_neither_shorten_nor_extend_the_listing_of_a_failed_member() {
-    let (mut w, outside) = cluster(crate::node::level::FEATURE_LEVEL);
+    let (mut w, outside) = cluster();
     let (early, late) = (row(&w, outside[0]), row(&w, outside[1]));
     w.act(&Action::Kill { agent: outside[0], down_us: 25 * MINUTE });
     assert_eq!(failed_at(&mut w, 5), std::slice::from_ref(&early));
@@ -57,17 +61,13 @@ fn restarts_of_all_agents_neither_shorten_nor_extend_the_listing_of_a_failed_mem
 
 #[test]
 fn upgrade_does_not_list_a_member_that_an_earlier_release_has_dropped() {
-    let (mut w, outside) = cluster(11);
-    w.act(&Action::Kill { agent: outside[0], down_us: 60 * MINUTE });
-    assert_eq!(failed_at(&mut w, 17), []);
-    for agent in (0..5).filter(|agent| *agent != outside[0]) {
-        w.act(&Action::Upgrade { agent, down_us: SECOND });
-        w.run_to(w.at + 10 * SECOND);
-    }
-    assert_eq!(failed_at(&mut w, 19), []);
-    w.act(&Action::Kill { agent: outside[1], down_us: 60 * MINUTE });
+    let (dropped, running) = (3, 4);
+    let mut w = World::with_old_log(listing_plan(), 3, 11, |_| {});
+    w.hold_down(dropped);
+    assert_eq!(failed_at(&mut w, 2), []);
+    w.act(&Action::Kill { agent: running, down_us: 60 * MINUTE });
     w.act(&Action::CrashAll { down_us: SECOND });
-    assert_eq!(failed_at(&mut w, 21), [row(&w, outside[1])]);
+    assert_eq!(failed_at(&mut w, 4), [row(&w, running)]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::program::{Name, Step};
 use crate::sim::world::World;
 use quorate_protocol::api::Code;
+use quorate_protocol::levels::LEVEL_MIN;
 
 impl World {
     /// Restarts the agent with `version`. `supports` is the highest feature level (cluster-wide format version) that
@@ -22,7 +23,7 @@ impl World {
         self.assert_no_violation();
     }
 
-    fn level(&self) -> u32 {
+    pub(super) fn level(&self) -> u32 {
         self.checker.level().map_or(1, |(level, _)| level)
     }
 }
@@ -140,13 +141,28 @@ fn wiped_voter_with_older_version_does_not_let_the_group_outgrow_its_limit() {
     assert_eq!(configuration.members().len(), 3, "{configuration:?}");
 }
 
+/// The last release can found a cluster together with this one, even if the first leader is of this one.
+#[test]
+fn joint_bootstrap_with_an_old_agent_stays_at_its_level() {
+    for old in 0..3 {
+        let mut three = plan(3);
+        for agent in &mut three.agents {
+            (agent.bootstrap, agent.expect, agent.join) = (false, 3, vec![0, 1, 2]);
+        }
+        three.agents[old].old = true;
+        let mut w = World::new(three);
+        w.wait_converged(15 * SECOND);
+        w.append_ok(old);
+        assert_eq!(w.level(), LEVEL_MIN);
+    }
+}
+
 fn open(name: Name) -> OperationKind {
     OperationKind::Program(Step::Open { name, claim: 1, takes_over: true })
 }
 
-/// Every log starts at feature level 1 (the cluster-wide format version), and the first leader then raises the level. A
-/// request that needs a higher level may arrive before the raise. Such a request must not get an error that asks for an
-/// upgrade. Instead, an append waits, and other requests fail with a retryable error.
+/// Every log starts at feature level 1 (the cluster-wide format version), and the first leader then raises the level. An
+/// append that arrives before the raise waits, and other requests fail with a retryable error.
 #[test]
 fn requests_wait_or_get_retryable_error_until_feature_level_is_first_raised() {
     let mut slow = plan(1);
@@ -159,7 +175,8 @@ fn requests_wait_or_get_retryable_error_until_feature_level_is_first_raised() {
         for kind in [open(Name::Producer(0)), open(Name::Consumer(0)), OperationKind::Trim { before: 0 }] {
             if let Err(failure) = w.request(0, kind) {
                 assert_eq!(failure.code, Code::NoQuorum, "{failure:?}");
-                too_early += usize::from(failure.what.contains("feature level"));
+                // The second entry is the first of the leader's term.
+                too_early += usize::from(w.machines[0].main.durable.log.len() == 2);
             }
         }
         w.run_to(w.at + 10 * MS);

@@ -724,7 +724,7 @@ fn check_shard(cx: &Context, pending: &Pending) -> Result<(), Failure> {
 /// applied an entry of its own term.
 #[inline]
 fn can_validate(cx: &Context) -> bool {
-    cx.is_ready_leader() || cx.raft.is_leader() && mutant!(JudgedBeforeOwnEntry)
+    cx.is_ready_leader() || mutant!(JudgedBeforeOwnEntry) && cx.raft.is_leader() && cx.has_min_level()
 }
 
 fn too_many_uncommitted() -> Failure {

@@ -9,6 +9,7 @@ mod isolation;
 mod leadership;
 mod lost_files;
 mod moves;
+mod old_logs;
 mod overload;
 mod placement;
 mod rebuild;
