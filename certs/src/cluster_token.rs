@@ -21,7 +21,7 @@ use rustls_pki_types::PrivateKeyDer;
 
 use crate::entropy::entropy;
 use crate::nameless::nameless;
-use crate::token::{CHECKSUM_BYTES, body, checksum, decode, ed25519_key, trimmed};
+use crate::token::{CHECKSUM_BYTES, body, checksum, decode, ed25519_key};
 use crate::{CertsError, ClusterId, KeyHash, TokenError};
 
 const SERVER_PREFIX: &str = "qs1_";
@@ -78,7 +78,7 @@ impl ClusterToken {
 
     /// Returns whether `text` begins like a cluster token of either kind.
     pub fn has_prefix(text: &str) -> bool {
-        [SERVER_PREFIX, LIGHT_PREFIX].iter().any(|prefix| trimmed(text).starts_with(prefix))
+        [SERVER_PREFIX, LIGHT_PREFIX].iter().any(|prefix| text.trim().starts_with(prefix))
     }
 
     /// Returns whether a caller that connects to the TLS server name `name` asks for the proof of a cluster token.
@@ -136,7 +136,7 @@ impl FromStr for ClusterToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let is_light = trimmed(text).starts_with(LIGHT_PREFIX);
+        let is_light = text.trim().starts_with(LIGHT_PREFIX);
         let prefix = if is_light { LIGHT_PREFIX } else { SERVER_PREFIX };
         let (digits, sum) = body(text, prefix, 2 * (SECRET_BYTES + CHECKSUM_BYTES))?.split_at(2 * SECRET_BYTES);
         let bytes = decode(digits)?;
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn derived_values_never_change() {
         let text = format!("qs1_{}58badd9b", "01".repeat(32));
-        let token: ClusterToken = format!("\u{feff}{text}\r\n").parse().unwrap();
+        let token: ClusterToken = format!("{text}\r\n").parse().unwrap();
         assert_eq!(token.reveal(), text);
         assert_eq!(hex::encode(token.cluster().to_bytes()), "1e429dd3ad3de81086677f84b6bbc83b");
         assert_eq!(token.server_name(), "token-d22f9c7b7b0199c7.quorate.internal");

@@ -4,6 +4,7 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use quorate_primitives::text;
 use rcgen::KeyPair;
 
 use crate::certificates::has_provisional_dates;
@@ -114,8 +115,8 @@ impl IdentityDir {
     /// for a mount point, and would detach the lock.
     fn replacement_steps(&self, issued: &Issued) -> [(PathBuf, Privacy, String); 5] {
         let Paths { ca, cert, key } = Paths::of(&self.dir);
-        let extended = |path: &Path, new: &str| match fs::read_to_string(path) {
-            Ok(old) if old.contains(new) => old,
+        let extended = |path: &Path, new: &str| match fs::read(path).as_deref().map(text::decode_lossy) {
+            Ok(old) if old.contains(new) => old.into_owned(),
             Ok(old) => format!("{}\n{new}", old.trim_end()),
             Err(_) => new.to_owned(),
         };

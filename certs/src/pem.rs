@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use ::pem;
+use quorate_primitives::text;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -29,8 +30,9 @@ struct Block<'a> {
 
 /// Parses all certificates in a file. Fails unless there are between one and [`BLOCKS_MAX`].
 pub(crate) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertsError> {
+    let text = text::decode_lossy(bytes);
     let mut all = Vec::new();
-    for block in blocks(bytes).map_err(|why| malformed(path, why))? {
+    for block in blocks(text.as_bytes()).map_err(|why| malformed(path, why))? {
         match block.label {
             // `X509 CERTIFICATE` is the label used by early OpenSSL releases.
             b"CERTIFICATE" | b"X509 CERTIFICATE" => {
@@ -52,7 +54,7 @@ pub(crate) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateD
         }
     }
     match all.len() {
-        0 if find(bytes, b"PRIVATE KEY-----").is_some() => {
+        0 if text.contains("PRIVATE KEY-----") => {
             Err(malformed(path, "it contains a private key instead of a certificate; were two files swapped?"))
         }
         0 => Err(malformed(path, diagnose_non_pem(bytes, "it contains no PEM certificate"))),
@@ -64,8 +66,9 @@ pub(crate) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateD
 /// Parses all private keys in a file. Fails unless there are between one and [`BLOCKS_MAX`].
 pub(crate) fn keys(path: &Path, bytes: &[u8]) -> Result<Vec<PrivateKeyDer<'static>>, CertsError> {
     const NONE: &str = "it contains no private key in PEM";
+    let text = text::decode_lossy(bytes);
     let mut all = Vec::new();
-    for block in blocks(bytes).map_err(|why| malformed(path, why))? {
+    for block in blocks(text.as_bytes()).map_err(|why| malformed(path, why))? {
         match block.label {
             b"PRIVATE KEY" | b"EC PRIVATE KEY" | b"RSA PRIVATE KEY" if !block.is_encrypted() => {
                 let read = PrivateKeyDer::from_pem_slice(&block.normalized(block.label));
@@ -92,19 +95,15 @@ pub fn write(certificates: &[impl AsRef<[u8]>]) -> String {
     certificates.iter().map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.as_ref()), lines)).collect()
 }
 
-/// Returns the error message for a file without a usable PEM block. Recognizes UTF-16, PKCS #12 and DER from the first
-/// bytes, and otherwise returns `fallback`.
+/// Returns the error message for a file without a usable PEM block. Recognizes PKCS #12 and DER from the first bytes,
+/// and otherwise returns `fallback`.
 fn diagnose_non_pem(bytes: &[u8], fallback: &'static str) -> &'static str {
-    match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is UTF-16 text; save it as UTF-8",
-        // DER and PKCS #12 files both start with an ASN.1 SEQUENCE, so distinguish them by its first element. That
-        // element is another SEQUENCE in a certificate, the version number 0 or 1 in a key, and the version number 3 in
-        // PKCS #12.
-        _ => match der_sequence(bytes) {
-            Some([2, 1, 3, ..]) => "it is PKCS #12, not PEM; convert it with `openssl pkcs12 -nodes -in FILE`",
-            Some(_) => "it is DER, not PEM; convert it with `openssl x509 -inform der` or `openssl pkey -inform der`",
-            None => fallback,
-        },
+    // DER and PKCS #12 files both start with an ASN.1 SEQUENCE, so distinguish them by its first element. That element
+    // is another SEQUENCE in a certificate, the version number 0 or 1 in a key, and the version number 3 in PKCS #12.
+    match der_sequence(bytes) {
+        Some([2, 1, 3, ..]) => "it is PKCS #12, not PEM; convert it with `openssl pkcs12 -nodes -in FILE`",
+        Some(_) => "it is DER, not PEM; convert it with `openssl x509 -inform der` or `openssl pkey -inform der`",
+        None => fallback,
     }
 }
 

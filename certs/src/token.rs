@@ -85,8 +85,7 @@ impl TokenError {
 /// A secret with which an agent or a client obtains its first certificate.
 ///
 /// It contains a private key and the hash of the authority's key, so that both sides of the first connection are
-/// authenticated. The cluster knows only [`key_hash`](Self::key_hash). Parsing ignores surrounding whitespace and a
-/// byte order mark.
+/// authenticated. The cluster knows only [`key_hash`](Self::key_hash). Parsing ignores surrounding whitespace.
 #[derive(Clone)]
 pub struct JoinToken {
     seed: [u8; 32],
@@ -173,7 +172,7 @@ impl fmt::Debug for JoinToken {
 
 /// A bearer secret for HTTP requests. The cluster knows only its [`hash`](Self::hash).
 ///
-/// Parsing ignores surrounding whitespace and a byte order mark.
+/// Parsing ignores surrounding whitespace.
 #[derive(Clone)]
 pub struct ApiToken {
     secret: [u8; 32],
@@ -221,18 +220,13 @@ impl fmt::Debug for ApiToken {
     }
 }
 
-/// Returns `text` without surrounding whitespace and a byte order mark.
-pub(crate) fn trimmed(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
-}
-
 pub(crate) fn ed25519_key(seed: &[u8; 32]) -> PrivateKeyDer<'static> {
     PrivatePkcs8KeyDer::from([ED25519_PRIVATE_PREFIX, seed].concat()).into()
 }
 
 /// Returns the `length` bytes that follow `prefix` in `text`.
 pub(crate) fn body<'a>(text: &'a str, prefix: &'static str, length: usize) -> Result<&'a [u8], TokenError> {
-    let text = trimmed(text);
+    let text = text.trim();
     match text.strip_prefix(prefix) {
         Some(body) if !body.is_ascii() => Err(TokenError::Damaged),
         Some(body) if body.len() == length => Ok(body.as_bytes()),

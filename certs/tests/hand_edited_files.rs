@@ -58,6 +58,20 @@ fn all_cas_in_bundle_are_loaded_regardless_of_formatting() {
     }
 }
 
+#[test]
+fn identity_in_utf16_loads_like_a_clean_one() {
+    let (cluster, ours, _) = two_authorities();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().join("n1");
+    ours.issue(&agent(cluster), Validity::default()).unwrap().save(&dir).unwrap();
+    let clean = Identity::load(&dir).unwrap();
+    for file in ["ca.pem", "cert.pem", "key.pem"].map(|name| dir.join(name)) {
+        let text = format!("{BYTE_ORDER_MARK}{}", fs::read_to_string(&file).unwrap());
+        fs::write(file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    }
+    assert_eq!(Identity::load(&dir).unwrap().chain(), clean.chain());
+}
+
 /// A partly unreadable `ca.pem` is rejected with an error that names the file, so that the operator does not mistake a
 /// missing CA for a network problem.
 #[test]
@@ -65,7 +79,6 @@ fn damaged_ca_bundle_is_rejected_with_specific_error() {
     let (cluster, ours, other) = two_authorities();
     let issued = ours.issue(&agent(cluster), Validity::default()).unwrap();
     let (a, b) = (ours.ca_pem(), other.ca_pem());
-    let utf16: Vec<u8> = format!("{BYTE_ORDER_MARK}{a}{b}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let dir = tempfile::tempdir().unwrap();
     issued.save(&dir.path().join("n1")).unwrap();
     let dir = dir.path().join("n1");
@@ -79,7 +92,6 @@ fn damaged_ca_bundle_is_rejected_with_specific_error() {
         ("damaged", format!("{a}{}", b.replace("M", "*")).into_bytes()),
         ("TRUSTED CERTIFICATE", format!("{a}{}", b.replace("CERTIFICATE", "TRUSTED CERTIFICATE")).into_bytes()),
         ("PKCS #7", b.replace("CERTIFICATE", "PKCS7").into_bytes()),
-        ("UTF-16", utf16),
         ("DER", pem_to_der(a)),
         ("no PEM certificate", Vec::new()),
     ] {

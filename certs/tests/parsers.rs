@@ -17,7 +17,7 @@ fn join_token() -> JoinToken {
 #[test]
 fn tokens_round_trip_with_surrounding_whitespace() {
     let (join, api) = (join_token(), ApiToken::generate().unwrap());
-    for (before, after) in [("", ""), ("", "\n"), ("\u{feff}", "\r\n"), (" \t", "\u{a0}\n\n")] {
+    for (before, after) in [("", ""), ("", "\n"), ("", "\r\n"), (" \t", "\u{a0}\n\n")] {
         let parsed: JoinToken = format!("{before}{}{after}", join.reveal()).parse().unwrap();
         assert_eq!((parsed.key_hash(), parsed.authority()), (join.key_hash(), join.authority()));
         assert!(format!("{before}{}{after}", api.reveal()).parse::<ApiToken>().unwrap().matches(&api.hash()));

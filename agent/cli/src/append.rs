@@ -3,7 +3,6 @@
 //! committed, the command ends with a dedicated exit code.
 
 pub(crate) mod batches;
-mod encoding;
 mod input;
 mod lines;
 pub(crate) mod pipeline;

@@ -1,5 +1,6 @@
 //! Verifies the TLS certificates of servers outside the cluster, such as the target of a health check or a database.
 
+use quorate_primitives::text;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -43,9 +44,9 @@ pub struct Verifier {
 impl Verifier {
     /// Creates a verifier that trusts the certificates in a PEM file.
     pub fn load(path: &Path) -> Result<Self, String> {
-        let text = crate::named_file::access(path, std::fs::read).map_err(|error| error.to_string())?;
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
-        let trusted: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(text).flatten().collect();
+        let bytes = crate::named_file::access(path, std::fs::read).map_err(|error| error.to_string())?;
+        let text = text::decode_lossy(&bytes);
+        let trusted: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), quorate_certs::provider()).build();

@@ -4,7 +4,12 @@
 
 #![no_std]
 
+#[cfg(feature = "text")]
+extern crate std;
+
 mod split_mix;
+#[cfg(feature = "text")]
+pub mod text;
 mod token_bucket;
 
 pub use split_mix::SplitMix64;

@@ -18,7 +18,6 @@ mod options;
 pub mod paths;
 mod services;
 mod syntax_hints;
-mod text;
 pub mod token;
 
 pub use checks::Check;

@@ -11,6 +11,7 @@ use super::{Global, address, dev, logging, next_machine, switch};
 use AddressOrInterface::{Address, Interface};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
+use quorate_primitives::text;
 use quorate_protocol::api::control::ReloadReport;
 use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::quotes;
@@ -435,17 +436,18 @@ pub(super) fn logs_json(args: &[OsString], commands: &clap::Command) -> bool {
 
 /// Returns whether a rejected configuration file asks for JSON logs. Works even if the file is not valid TOML.
 fn wants_json(path: &Path) -> bool {
-    let text = directory::files(path).iter().flat_map(std::fs::read).collect::<Vec<_>>().join(&b'\n');
     let log_format_of =
         |line: &str| Some(line.trim_start().strip_prefix("log_format")?.split('#').next()?.to_ascii_lowercase());
-    String::from_utf8_lossy(&text).lines().filter_map(log_format_of).any(|format| format.contains("json"))
+    let asks =
+        |bytes: Vec<u8>| text::decode_lossy(&bytes).lines().filter_map(log_format_of).any(|it| it.contains("json"));
+    directory::files(path).iter().flat_map(std::fs::read).any(asks)
 }
 
 /// Converts a configuration error into a CLI error. Two causes may be temporary: a transient disk error, and a network
 /// interface that does not exist yet. They get the generic exit code, so that a supervisor may restart the agent.
 fn config_error(error: ConfigError, path: Option<&Path>) -> CliError {
     let is_transient = path.into_iter().flat_map(directory::files).any(|file| match std::fs::read(file) {
-        Ok(text) => Config::lacks_interface(&String::from_utf8_lossy(&text)),
+        Ok(bytes) => Config::lacks_interface(&text::decode_lossy(&bytes)),
         Err(error) => !server::needs_operator(&error),
     });
     CliError { exit: if is_transient { Exit::Error } else { Exit::Config }, ..error.into() }

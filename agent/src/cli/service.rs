@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use quorate_client::client::Client;
 use quorate_client::named_file;
 use quorate_gateway::json::service::ServicesObject;
+use quorate_primitives::text;
 use quorate_protocol::duration;
 use quorate_protocol::fields;
 use quorate_protocol::listing::Completeness;
@@ -248,7 +249,7 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
     .build();
     for header in &args.header {
         let lines = header.strip_prefix('@').map_or_else(|| Ok(header.clone()), read_headers)?;
-        for line in lines.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty()) {
+        for line in lines.lines().filter(|line| !line.trim().is_empty()) {
             // The error message omits the header line, because it may contain a secret.
             let (name, value) =
                 line.split_once([':', '=']).ok_or_else(|| invalid("write a header as 'NAME: VALUE'".into()))?;
@@ -298,9 +299,7 @@ fn check(text: &str) -> Result<CheckDefinition, duration::DurationError> {
 }
 
 fn read_headers(path: &str) -> Result<String, CliError> {
-    let mut text = String::new();
-    let read =
-        named_file::open(path.as_ref()).and_then(|file| file.take(HEADER_FILE_BYTES_MAX).read_to_string(&mut text));
+    let read = named_file::open(path.as_ref()).and_then(|file| text::read_to_string(file.take(HEADER_FILE_BYTES_MAX)));
     let what = format!("cannot read the headers in {}", quorate_protocol::limits::shown(path));
-    read.map(|_| text).map_err(|error| CliError::system(&what, &error, "name a text file in UTF-8"))
+    read.map_err(|error| CliError::system(&what, &error, "name a text file in UTF-8"))
 }

@@ -11,6 +11,7 @@ use super::{Global, confirm, switch};
 use clap::{Args, Subcommand};
 use quorate_client::client::Client;
 use quorate_client::named_file::{self, Rights};
+use quorate_primitives::text;
 use quorate_protocol::limits::{check_readable_stream, printable};
 use quorate_view::view::{Database, Mapping, Position, Postgres, Sqlite, TableComparison, View, ViewError};
 use serde_json::{Value, json};
@@ -136,7 +137,7 @@ fn database(command: &ViewCommand, mapping: Option<Mapping>) -> Result<Database,
             let mut postgres = Postgres::new(url).map_err(view_error)?;
             if let Some(path) = password_file {
                 let text = read_text(path)?;
-                postgres = postgres.password(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default());
+                postgres = postgres.password(text.lines().next().unwrap_or_default());
             }
             mapping.iter().try_fold(postgres, Postgres::mapping).map(Database::from)
         }
@@ -173,9 +174,12 @@ fn read_mapping(path: &Path) -> Result<Mapping, CliError> {
 }
 
 fn read_text(path: &Path) -> Result<String, CliError> {
-    let mut text = String::new();
-    let why = match named_file::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)) {
-        Ok(len) if len as u64 <= FILE_BYTES_MAX => return Ok(text),
+    let mut bytes = Vec::new();
+    let why = match named_file::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Ok(len) if len as u64 <= FILE_BYTES_MAX => match text::decode(&bytes) {
+            Ok(text) => return Ok(text.into_owned()),
+            Err(error) => error.to_string(),
+        },
         Ok(_) => format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20),
         Err(error) => error.to_string(),
     };

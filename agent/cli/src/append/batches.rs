@@ -74,8 +74,6 @@ pub(super) enum Input {
 /// The reason that reading stopped before the end of stdin. No part of the affected batch was sent.
 #[derive(Debug, PartialEq)]
 pub(crate) enum InputError {
-    /// Stdin uses the named encoding, in which a newline is more than one byte.
-    Encoding(&'static str),
     /// An invalid line: its 1-based number and the reason.
     Line(u64, String),
     /// Reading stdin failed: the 1-based number of the line being read, and the error.

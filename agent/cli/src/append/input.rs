@@ -1,10 +1,8 @@
 //! Reads the lines of stdin, and verifies and skips those that earlier runs appended.
 //!
-//! Lines are never modified, except that a leading byte order mark is removed. A complete batch is sent without waiting
-//! for further input.
+//! Lines are bytes, and are never converted. A complete batch is sent without waiting for further input.
 
 use super::batches::{Batcher, Input, InputError, LineFormat, Sink};
-use super::encoding::{self, Encoding};
 use crate::resume::Prefix;
 use quorate_protocol::api::progress::Progress;
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
@@ -45,29 +43,14 @@ fn read_lines(
             batcher.flush(sink)?;
         }
         let number = lines + 1;
-        let (mut line, is_last) =
-            match read_line(&mut from).map_err(|e| InputError::Unreadable(number, e.to_string()))? {
-                Line::End => break,
-                Line::Complete(line) => (line, false),
-                Line::Unterminated(line) => (line, true),
-                Line::TooLong => {
-                    return Err(InputError::Line(number, format!("it has more than {RECORD_BYTES_MAX_CEILING} bytes")));
-                }
-            };
-        if number == 1 {
-            match encoding::detect(&line, from.buffer().first().copied()) {
-                Encoding::Plain => {}
-                Encoding::Utf8WithBom(mark) => {
-                    line.drain(..mark);
-                    sink.send(Input::Note("the byte order mark before the first line was removed".into()))?;
-                    // A file that contains only a byte order mark has no lines.
-                    if is_last && line.is_empty() {
-                        break;
-                    }
-                }
-                Encoding::Wide(name) => return Err(InputError::Encoding(name)),
+        let (line, is_last) = match read_line(&mut from).map_err(|e| InputError::Unreadable(number, e.to_string()))? {
+            Line::End => break,
+            Line::Complete(line) => (line, false),
+            Line::Unterminated(line) => (line, true),
+            Line::TooLong => {
+                return Err(InputError::Line(number, format!("it has more than {RECORD_BYTES_MAX_CEILING} bytes")));
             }
-        }
+        };
         lines = number;
         if let Some(progress) = batcher.progress.as_mut().filter(|_| number <= skip.lines) {
             progress.advance(&line);
@@ -79,7 +62,7 @@ fn read_lines(
             }
             continue;
         }
-        if !has_noted && let Some(what) = encoding::content_note(&line) {
+        if !has_noted && let Some(what) = content_note(&line) {
             has_noted = true;
             sink.send(Input::Note(format!("line {number} of stdin {what}")))?;
         }
@@ -95,6 +78,27 @@ fn read_lines(
         }
     }
     if lines < skip.lines { Err(InputError::Short(lines)) } else { Ok(()) }
+}
+
+/// Returns a note, with a remedy, if `line` has probably unintended contents: NUL bytes, invalid UTF-8 or a trailing
+/// carriage return.
+fn content_note(line: &[u8]) -> Option<&'static str> {
+    if std::str::from_utf8(line).is_err() {
+        return Some(
+            "is not UTF-8 and is appended unchanged; if it is text, put `iconv -f ENCODING -t UTF-8 |` before this command",
+        );
+    }
+    if line.contains(&0) {
+        return Some(
+            "contains NUL bytes, which are kept in the value; if they separate values, put `tr '\\0' '\\n' |` before this command",
+        );
+    }
+    if line.ends_with(b"\r") {
+        return Some(
+            "ends with a carriage return, which is kept in the value; to remove it, put `tr -d '\\r' |` before this command",
+        );
+    }
+    None
 }
 
 /// The result of reading one line.
@@ -237,12 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn utf8_bom_is_stripped_and_utf16_is_rejected() {
-        assert_eq!(batches(b"\xef\xbb\xbfa\nb\n", 1).concat(), [b"a", b"b"]);
-        assert!(matches!(inputs(b"\xef\xbb\xbfa\n", 1).as_slice(), [Input::Note(_), Input::Batches(_)]));
-        assert!(matches!(inputs(b"\xef\xbb\xbf", 1).as_slice(), [Input::Note(_)]), "an empty file has no line");
-        assert_eq!(batches(b"\xef\xbb\xbf\n", 1).concat(), [b""]);
-        assert_eq!(inputs(b"\xff\xfea\0\n\0", 1), [Input::InputError(InputError::Encoding("UTF-16"))]);
+    fn byte_order_mark_is_part_of_the_first_value() {
+        assert_eq!(batches(b"\xef\xbb\xbfa\nb\n", 1).concat(), [&b"\xef\xbb\xbfa"[..], b"b"]);
+        assert_eq!(batches(b"\xff\xfea\0\n\0", 1).concat(), [&b"\xff\xfea\0"[..], b"\0"]);
     }
 
     #[test]
@@ -265,7 +266,6 @@ mod tests {
         }
         assert_eq!(resumed(b"a\n"), [Input::InputError(InputError::Short(1))]);
         assert_eq!(resumed(b""), [Input::InputError(InputError::Short(0))]);
-        assert_eq!(resumed(b"\xef\xbb\xbf").last(), Some(&Input::InputError(InputError::Short(0))));
         assert_eq!(inputs_after(Some(Prefix { hash: None, ..before }), b"x\ny\n", 1), [Input::Skipped]);
     }
 

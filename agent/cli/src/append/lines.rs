@@ -177,10 +177,6 @@ fn first_lines(count: u64) -> String {
 /// what to fix before resuming.
 pub(super) fn local_error(stop_reason: Result<(), StopReason>) -> CliError {
     let (exit, what, next) = match stop_reason {
-        Err(StopReason::InvalidInput(InputError::Encoding(name))) => {
-            let what = format!("stdin is {name} text, which cannot be split into lines");
-            (Exit::Usage, what, format!("convert it with `iconv -f {name} -t UTF-8`"))
-        }
         Err(StopReason::InvalidInput(InputError::Line(line, why))) => {
             (Exit::Error, format!("line {line} of stdin was refused ({why})"), format!("correct line {line}"))
         }
@@ -265,10 +261,10 @@ mod tests {
         let result = final_result(Err(StopReason::InvalidInput(InputError::Unreadable(8, "EIO".into()))), Ok(7), false)
             .unwrap_err();
         assert_eq!((result.message.as_str(), result.line), ("cannot read line 8 of stdin (EIO)", Some(8)));
-        let result =
-            final_result(Err(StopReason::InvalidInput(InputError::Encoding("UTF-16"))), Ok(0), false).unwrap_err();
-        assert_eq!((result.exit, result.outcome), (Exit::Usage, Outcome::NotApplied));
-        assert!(result.hint.contains("iconv -f UTF-16 -t UTF-8") && result.hint.contains("no line was appended"));
+        let result = final_result(Err(StopReason::InvalidInput(InputError::Line(1, "too long".into()))), Ok(0), false)
+            .unwrap_err();
+        assert_eq!((result.exit, result.outcome), (Exit::Error, Outcome::NotApplied));
+        assert!(result.hint.contains("correct line 1") && result.hint.contains("no line was appended"));
     }
 
     #[test]

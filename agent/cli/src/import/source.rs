@@ -2,31 +2,26 @@
 
 use crate::output::{CliError, Exit, Outcome};
 use quorate_gateway::json::record_input::{self, Decoded};
+use quorate_primitives::text;
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::limits::{RECORD_BYTES_MAX_CEILING, is_reserved_stream};
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Maximum length of an input line. JSON escaping can expand one byte to six.
 const LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX_CEILING + (1 << 20);
-pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// File types that are commonly passed by mistake, as (magic bytes, description, hint).
-pub const WRONG_FILE_TYPES: [(&[u8], &str, &str); 12] = [
+const WRONG_FILE_TYPES: [(&[u8], &str, &str); 4] = [
     (quorate_server::backup::MAGIC, "the file is a backup", "use `quorate restore`"),
     (b"\x1f\x8b", "the file is compressed", "unpack it with `gunzip`"),
     (b"\x28\xb5\x2f\xfd", "the file is compressed", "unpack it with `unzstd`"),
     (b"\xfd7zXZ\0", "the file is compressed", "unpack it with `unxz`"),
-    (b"\xff\xfe\0\0", "the file is UTF-32 text", "convert it with `iconv -f UTF-32 -t UTF-8`"),
-    (b"\0\0\xfe\xff", "the file is UTF-32 text", "convert it with `iconv -f UTF-32 -t UTF-8`"),
-    (b"\xff\xfe", "the file is UTF-16 text", "convert it with `iconv -f UTF-16 -t UTF-8`"),
-    (b"\xfe\xff", "the file is UTF-16 text", "convert it with `iconv -f UTF-16 -t UTF-8`"),
-    (b"{\0", "the file is UTF-16 text", "convert it with `iconv -f UTF-16LE -t UTF-8`"),
-    (b"\0{", "the file is UTF-16 text", "convert it with `iconv -f UTF-16BE -t UTF-8`"),
-    (b"\0[", "the file is UTF-16 text", "convert it with `iconv -f UTF-16BE -t UTF-8`"),
-    (b"[\0", "the file is UTF-16 text", "convert it with `iconv -f UTF-16LE -t UTF-8`"),
 ];
-const JSON_ARRAY: (&[u8], &str, &str) =
-    (b"[", "the file is a JSON array", "write each element on a line of its own, as `jq -c '.[]'` does");
+
+/// Returns a description and a hint if an input that begins with `head` is of a type that is passed by mistake.
+pub fn wrong_file_type(head: &[u8]) -> Option<(&'static str, &'static str)> {
+    WRONG_FILE_TYPES.iter().find(|(magic, ..)| head.starts_with(magic)).map(|&(_, what, hint)| (what, hint))
+}
 
 /// The records that a run imports: those of one stream, or all except durable events (user events that are stored in
 /// the log). The records of `$` streams are never imported.
@@ -58,7 +53,7 @@ pub(super) struct ByText<T> {
 
 /// A reader of the non-blank lines of an input.
 pub(super) struct Source<R> {
-    from: BufReader<R>,
+    from: text::Reader<BufReader<R>>,
     line: Vec<u8>,
     /// The current line without its partition. Empty if it has none.
     plain: Vec<u8>,
@@ -68,7 +63,8 @@ pub(super) struct Source<R> {
 
 impl<R: Read> Source<R> {
     pub(super) fn new(from: R) -> Self {
-        Self { from: BufReader::with_capacity(BUFFER_BYTES, from), line: Vec::new(), plain: Vec::new(), number: 0 }
+        let from = text::Reader::new(BufReader::with_capacity(BUFFER_BYTES, from));
+        Self { from, line: Vec::new(), plain: Vec::new(), number: 0 }
     }
 
     /// Returns the number of the current line.
@@ -77,7 +73,7 @@ impl<R: Read> Source<R> {
     }
 
     fn text(&self) -> &[u8] {
-        trimmed(&self.line)
+        self.line.trim_ascii()
     }
 
     /// Returns the current line as it is hashed.
@@ -93,11 +89,20 @@ impl<R: Read> Source<R> {
             }
             self.line.clear();
             self.number += 1;
+            if self.number == 1
+                && let Some((what, hint)) = self.from.peek_encoded().ok().and_then(wrong_file_type)
+            {
+                return Err(self.invalid(what, hint));
+            }
             match self.from.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut self.line) {
                 Ok(0) => return Ok(None),
                 Ok(LINE_BYTES_MAX) => return Err(self.invalid("it is too long", "shorten it")),
                 Ok(_) if self.text().is_empty() => {}
                 Ok(_) => return self.decode().map(Some),
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    let error = CliError::new(Exit::Error, error.to_string(), text::Malformed::REMEDY);
+                    return Err(error.outcome(Outcome::NotApplied));
+                }
                 Err(error) => {
                     let what = format!("cannot read line {}", self.number);
                     return Err(CliError::system(&what, &error, "check where the input comes from"));
@@ -107,7 +112,7 @@ impl<R: Read> Source<R> {
     }
 
     fn decode(&mut self) -> Result<Decoded, CliError> {
-        let text = trimmed(&self.line);
+        let text = self.line.trim_ascii();
         let decoded = record_input::decode(text).map_err(|why| self.explain(&why))?;
         self.plain.clear();
         if let Some(start) = decoded.partition.and_then(|partition| text.strip_suffix(partition.line_end().as_bytes()))
@@ -129,18 +134,15 @@ impl<R: Read> Source<R> {
     }
 
     fn explain(&self, why: &str) -> CliError {
-        let line = self.line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.line);
-        let is_other = |(start, ..): &&(&[u8], &str, &str)| self.number == 1 && line.starts_with(start);
-        if let Some((_, what, hint)) = WRONG_FILE_TYPES.iter().chain([&JSON_ARRAY]).find(is_other) {
-            return self.invalid(what, hint);
+        if self.number == 1 && self.line.starts_with(b"[") {
+            let hint = "write each element on a line of its own, as `jq -c '.[]'` does";
+            return self.invalid("the file is a JSON array", hint);
         }
         let is_incomplete = serde_json::from_slice::<serde::de::IgnoredAny>(self.text()).is_err_and(|it| it.is_eof());
         let hint = if is_incomplete && !self.line.ends_with(b"\n") {
             "the input ends in the middle of this line; give the complete input"
         } else if is_incomplete {
             "write each record on one line, as `jq -c .` does"
-        } else if std::str::from_utf8(&self.line).is_err() {
-            "the line is not UTF-8; convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`"
         } else if self.text().contains(&b'\r') {
             "end each line with a line feed, as `tr '\\r' '\\n'` does"
         } else {
@@ -153,11 +155,6 @@ impl<R: Read> Source<R> {
         let what = format!("line {} is not a valid record ({why})", self.number);
         CliError::new(Exit::Error, what, hint).outcome(Outcome::NotApplied)
     }
-}
-
-/// Returns `line` without a byte order mark or surrounding whitespace, which editors may add.
-fn trimmed(line: &[u8]) -> &[u8] {
-    line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii()
 }
 
 #[cfg(test)]
@@ -174,8 +171,11 @@ mod tests {
 
     #[test]
     fn source_ignores_crlf_blank_lines_and_byte_order_marks() {
-        let saved_again = texts(b"\xef\xbb\xbf{\"value\":1}\r\n\r\n \n\xef\xbb\xbf{\"value\":2}").unwrap();
-        assert_eq!(saved_again, [b"{\"value\":1}", b"{\"value\":2}"]);
+        let text = "\u{feff}{\"value\":1}\r\n\r\n \n{\"value\":2}";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for saved in [text.as_bytes(), &utf16] {
+            assert_eq!(texts(saved).unwrap(), [b"{\"value\":1}", b"{\"value\":2}"]);
+        }
     }
 
     #[test]
@@ -186,6 +186,7 @@ mod tests {
             (b"{\n\"value\":1}\n", "line 1 ", "jq -c ."),
             (b"[{\"value\":1}]\n", "line 1 ", "jq -c '.[]'"),
             (b"{\"value\":\"\xe4\"}\n", "line 1 ", "iconv"),
+            (b"\x1f\x8b\x08", "line 1 ", "gunzip"),
             (b"{\"value\":1}\r{\"value\":2}\r", "line 1 ", "line feed"),
         ] {
             let error = texts(input).unwrap_err();

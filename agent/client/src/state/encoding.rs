@@ -56,6 +56,8 @@ where
 }
 
 /// Returns the JSON of a command. Editors on Windows begin a file with a byte order mark.
+///
+/// Every release must apply a stored command in the same way, so no other encoding may become readable here.
 pub(super) fn command_json(record: &Record) -> &[u8] {
     record.value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&record.value)
 }

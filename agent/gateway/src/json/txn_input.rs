@@ -3,6 +3,7 @@
 use super::key_input::{self, Bounded, Object, parse_ttl, present};
 use bytes::Bytes;
 use quorate_client::client::{Kv, Txn};
+use quorate_primitives::text;
 use quorate_protocol::kv::{Compare, TXN_OPERATIONS_MAX, check_txn_counts};
 use quorate_protocol::limits::Illegal;
 use serde::Deserialize;
@@ -155,12 +156,12 @@ impl Transaction {
 /// Decodes a transaction. `source` names the input in the error, which describes why it is invalid.
 pub fn parse(json: &[u8], source: &str) -> Result<Transaction, InvalidTxn> {
     use InvalidTxn::{Malformed, TooLarge};
-    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let json = text::decode(json).map_err(|error| Malformed(error.to_string()))?;
     if json.trim_ascii().is_empty() {
         return Err(Malformed(format!("{source} is empty")));
     }
     let Object(TxnFields { when, then }) =
-        serde_json::from_slice(json).map_err(|error| Malformed(key_input::json_error(&error)))?;
+        serde_json::from_str(&json).map_err(|error| Malformed(key_input::json_error(&error)))?;
     if when.len == 0 && then.len == 0 {
         return Err(Malformed("it has no comparison and no operation".into()));
     }

@@ -1,6 +1,7 @@
 //! Reads the file in `--config`, or the files `*.toml` in that directory.
 
-use super::{CONFIG_BYTES_MAX, ConfigError, text};
+use super::{CONFIG_BYTES_MAX, ConfigError};
+use quorate_primitives::text;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -108,7 +109,7 @@ fn read_file(path: &Path, shown: &Path) -> Result<Source, ConfigError> {
         return Err(ConfigError::new(what, why, "is this the right file?"));
     }
     let bytes = fs::read(path).map_err(|error| unreadable(shown, &error))?;
-    let text = text::decode(bytes).map_err(|text::DecodeError { why, next }| ConfigError::new(what, why, next))?;
+    let text = text::decode(&bytes).map_err(|why| ConfigError::new(what, why, text::Malformed::REMEDY))?.into_owned();
     Ok(Source { name: shown.display().to_string(), text })
 }
 

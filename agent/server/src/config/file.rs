@@ -25,7 +25,7 @@ impl Config {
     /// exist.
     #[doc(hidden)]
     pub fn lacks_interface(text: &str) -> bool {
-        let table = text.trim_start_matches('\u{feff}').parse::<toml::Table>();
+        let table = text.parse::<toml::Table>();
         table.is_ok_and(|table| {
             table.get("bind").and_then(toml::Value::as_str).is_some_and(super::addresses::lacks_interface)
         })

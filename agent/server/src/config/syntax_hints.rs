@@ -18,7 +18,7 @@ const MOVE_HINT: &str = "move the agent's settings above the first table";
 
 /// Returns why the line at `index` was rejected and how to correct it. `message` is the parser's reason.
 pub(super) fn hint(text: &str, index: usize, message: &str) -> Option<(String, String)> {
-    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
+    let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let line = *lines.get(index)?;
     if let header @ ("[service]" | "[handler]" | "[service.check]") = strip_comment(line) {
         return Some(("this table needs double brackets".into(), format!("write [{header}]")));

@@ -1,7 +1,8 @@
 //! Reads a join token or cluster tokens from a file, or from their environment variable. No error quotes the token.
 
-use super::{ConfigError, text};
+use super::ConfigError;
 use quorate_certs::{ClusterToken, JoinToken, TokenError};
+use quorate_primitives::text;
 use quorate_protocol::quotes::unquoted;
 use quorate_protocol::redaction::resembles_token;
 use std::ffi::OsString;
@@ -114,13 +115,14 @@ impl TokenSource {
     fn parse(&self) -> Result<(), ConfigError> {
         let (origin, text) = match (&self.file, &self.variable) {
             (Some(file), _) => (file.display().to_string(), read_file(file, "--token-file")?),
-            (None, Some(value)) => (TOKEN_VARIABLE.to_owned(), value.to_string_lossy().into_owned()),
+            // The variable is often set from a file. Malformed bytes fail the token's checksum.
+            (None, Some(value)) => (TOKEN_VARIABLE.to_owned(), text::decode_lossy(value.as_encoded_bytes()).into()),
             (None, None) => {
                 let next = format!("set {TOKEN_VARIABLE} or --token-file; `quorate token create` makes a token");
                 return Err(ConfigError::new("the token is missing", "it is exchanged for a certificate", next));
             }
         };
-        let text = unquoted(text.trim_start_matches('\u{feff}').trim());
+        let text = unquoted(text.trim());
         if words(text).any(ClusterToken::has_prefix) {
             let tokens = parse_cluster_tokens(text, &origin)?;
             *self.cluster_tokens.lock().unwrap_or_else(PoisonError::into_inner) = tokens;
@@ -181,7 +183,7 @@ pub(crate) fn read_file(path: &Path, flag: &str) -> Result<String, ConfigError> 
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
         .map_err(|error| ConfigError::new(&what, error, format!("check the path given with {flag}")))?;
-    text::decode(bytes).map_err(|text::DecodeError { why, next }| ConfigError::new(what, why, next))
+    Ok(text::decode(&bytes).map_err(|why| ConfigError::new(what, why, text::Malformed::REMEDY))?.into_owned())
 }
 
 #[cfg(test)]

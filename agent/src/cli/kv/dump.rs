@@ -9,9 +9,10 @@
 //! | `etcdctl get -w json` | an object with `header` and, unless it is empty, `kvs` | Base64, as are the keys |
 
 use super::report::{input_error, keys};
-use crate::cli::import::source::{BYTE_ORDER_MARK, WRONG_FILE_TYPES};
+use crate::cli::import::source::wrong_file_type;
 use crate::cli::output::{CliError, bytes};
 use quorate_gateway::json::key_input::{self, Object};
+use quorate_primitives::text;
 use quorate_protocol::codec::from_base64;
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::kv::{KEY_OVERHEAD_BYTES, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, check_key};
@@ -57,16 +58,18 @@ pub(super) struct Dump {
 
 impl Dump {
     /// Reads all of `from`, and stops at the first error.
-    pub(super) fn read(mut from: impl Read) -> Result<Self, CliError> {
-        let unreadable =
-            |error: io::Error| input_error(format!("cannot read the input ({error})"), "check where it comes from");
-        let mut head = Vec::new();
-        from.by_ref().take(64).read_to_end(&mut head).map_err(unreadable)?;
-        if let Some((_, what, hint)) = WRONG_FILE_TYPES.iter().find(|(magic, ..)| head.starts_with(magic)) {
-            return Err(input_error(*what, hint));
+    pub(super) fn read(from: impl Read) -> Result<Self, CliError> {
+        let unreadable = |error: io::Error| {
+            let is_malformed = error.kind() == io::ErrorKind::InvalidData;
+            let hint = if is_malformed { text::Malformed::REMEDY } else { "check where it comes from" };
+            input_error(format!("cannot read the input ({error})"), hint)
+        };
+        let mut from = text::Reader::new(BufReader::new(from));
+        if let Some((what, hint)) = wrong_file_type(from.peek_encoded().map_err(unreadable)?) {
+            return Err(input_error(what, hint));
         }
-        let head = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
-        let mut json = serde_json::Deserializer::from_reader(BufReader::with_capacity(64 << 10, head.chain(from)));
+        // The parser reads single bytes, which is fastest from the standard library's buffer.
+        let mut json = serde_json::Deserializer::from_reader(BufReader::with_capacity(64 << 10, from));
         let mut dump = Self::default();
         loop {
             let parsed = match json.end() {
@@ -158,8 +161,6 @@ impl Dump {
 fn invalid(error: &serde_json::Error) -> CliError {
     let hint = if error.is_eof() {
         "the input ends too early; give all of it".to_owned()
-    } else if error.to_string().starts_with("invalid unicode") {
-        "if it is not UTF-8, convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`".to_owned()
     } else if error.is_syntax() {
         format!("give {FORMATS}")
     } else {
@@ -342,7 +343,10 @@ mod tests {
     fn byte_order_mark_crlf_and_empty_results_are_accepted() {
         for text in [EXPORTED, CONSUL, ETCD] {
             let saved = format!("\u{feff}{}\r\n\r\n", text.replace('\n', "\r\n"));
-            assert_eq!(Dump::read(saved.as_bytes()).unwrap().entries, Dump::read(text.as_bytes()).unwrap().entries);
+            let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for saved in [saved.as_bytes(), &utf16] {
+                assert_eq!(Dump::read(saved).unwrap().entries, Dump::read(text.as_bytes()).unwrap().entries);
+            }
         }
         for empty in ["", "\u{feff}", "[]\n", r#"{"header":{"revision":1}}"#, r#"{"header":{},"kvs":null}"#] {
             let dump = Dump::read(empty.as_bytes()).unwrap();
@@ -375,7 +379,7 @@ mod tests {
             let error = Dump::read(format!("{EXPORTED}{text}").as_bytes()).unwrap_err();
             assert!(error.line == Some(5) && error.message.contains(why), "{why}: {error:?}");
         }
-        assert!(Dump::read(&b"\xff\xfe[\0]\0"[..]).unwrap_err().hint.contains("iconv -f UTF-16"));
+        assert!(Dump::read(&b"{\"key\":\"\xe4\"}"[..]).unwrap_err().hint.contains("iconv"));
     }
 
     /// Fuzzes the parser, which is private and so cannot have an external fuzz target. `QUORATE_FUZZ_SECONDS` sets the

@@ -114,8 +114,8 @@ fn backup_reports_sha256_and_is_rejected_by_import() {
     );
     let import = || cluster.run_via("n1", &["import", path_str(&file)]);
     assert!(import().one_error(1).contains("`quorate restore`"));
-    std::fs::write(&file, b"\xff\xfe{\0}\0").unwrap();
-    assert!(import().one_error(1).contains("iconv -f UTF-16"));
+    std::fs::write(&file, b"{\"value\":\"M\xfcller\"}\n").unwrap();
+    assert!(import().one_error(1).contains("line 1 is not UTF-8 text"));
 }
 
 /// An export is identical to the JSON output of `tail`.

@@ -128,22 +128,18 @@ fn quoted_docker_env_file_variables_are_accepted() {
     assert_eq!(run(&["doctor"]).json()["agent"], "n1");
 }
 
-/// A UTF-8 byte order mark in the configuration file is ignored. Another encoding is rejected with an error that names
-/// it.
 #[test]
-fn config_file_accepts_utf8_bom_and_rejects_other_encodings() {
+fn config_file_may_be_utf16_but_not_malformed() {
     let mut cluster = Cluster::new();
     let text = "# für alle\r\nname = \"a\"\r\ndev = true\r\nbind = \"127.0.0.1:0\"\r\n";
     let file = cluster.path("q.toml");
     let agent = |cluster: &Cluster, file: &Path| cluster.command(&["agent", "--config", file.to_str().unwrap()]);
     let latin: Vec<u8> = text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect();
     let utf16: Vec<u8> = "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-    for (bytes, name) in [(latin, "Latin-1"), (utf16, "UTF-16")] {
-        fs::write(&file, bytes).unwrap();
-        let refused = CommandOutput::run(&mut agent(&cluster, &file));
-        assert!(refused.one_error(78).contains(name) && refused.err.contains("iconv"), "{}", refused.err);
-    }
-    fs::write(&file, format!("\u{feff}{text}")).unwrap();
+    fs::write(&file, latin).unwrap();
+    let refused = CommandOutput::run(&mut agent(&cluster, &file));
+    assert!(refused.one_error(78).contains("line 1 is not UTF-8") && refused.err.contains("iconv"), "{}", refused.err);
+    fs::write(&file, utf16).unwrap();
     let command = agent(&cluster, &file);
     cluster.spawn("a", command).unwrap();
 }

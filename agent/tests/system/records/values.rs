@@ -57,38 +57,15 @@ fn hyphen_is_literal_value_after_double_dash_or_value_flag() {
     assert_eq!(last, ["-", "typed"]);
 }
 
-/// UTF-16 and UTF-32 input is rejected, and the error suggests a command that converts the input. A UTF-8 byte order
-/// mark is dropped with a warning. Other suspicious input, such as carriage returns, is stored unchanged but also
-/// produces a warning.
+/// Suspicious input, such as carriage returns, is stored unchanged, with a warning.
 #[test]
-fn append_rejects_utf16_input_and_warns_about_suspicious_text() {
+fn append_takes_bytes_and_warns_about_suspicious_text() {
     let cluster = one_agent();
     let certs = cluster.client_certs("writer", Role::Append);
     let append =
         |input: &[u8]| CommandOutput::run_with_input(&mut cluster.command_via("n1", &certs, &["append", "-"]), input);
-    let text = "{\"id\":1}\r\n{\"id\":2}\r\n";
-    let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    let widest: Vec<u8> = text.chars().flat_map(|c| (c as u32).to_le_bytes()).collect();
-    for (name, input) in [
-        ("UTF-16", [&b"\xff\xfe"[..], &little].concat()),
-        ("UTF-16", [&b"\xfe\xff"[..], &big].concat()),
-        ("UTF-32", [&b"\xff\xfe\0\0"[..], &widest].concat()),
-        ("UTF-16LE", little),
-        ("UTF-16BE", big),
-        ("UTF-32LE", widest),
-    ] {
-        let output = append(&input);
-        let error = output.one_error(2);
-        assert!(error.contains(&format!("iconv -f {name} -t UTF-8")), "{error}");
-    }
-    assert!(records(&cluster, &[]).is_empty(), "nothing of it was appended");
-
-    let marked = append(b"\xef\xbb\xbf{\"id\":1}\n{\"id\":2}\n");
-    assert_eq!((marked.ok(), marked.err.lines().count()), ("0\n1\n", 1));
-    assert!(marked.err.contains("byte order mark"), "{}", marked.err);
-    let ids: Vec<_> = records(&cluster, &[]).into_iter().map(|record| record["value"]["id"].clone()).collect();
-    assert_eq!(ids, [1, 2]);
+    assert_eq!(append(b"\xef\xbb\xbfone\n").ok(), "0\n");
+    assert_eq!(records(&cluster, &[])[0]["value"], "\u{feff}one");
 
     for (input, warning) in [
         (&b"one\r\ntwo\r\n"[..], "line 1 of stdin ends with a carriage return"),

@@ -2,6 +2,7 @@
 
 use super::duration;
 use super::reply::Error;
+use quorate_primitives::text;
 use quorate_protocol::codec::base64;
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::limits::shown;
@@ -49,8 +50,9 @@ fn is_unset(value: &Value) -> bool {
 
 impl Fields {
     pub(super) fn parse(body: &[u8]) -> Result<Self, Error> {
-        let object = serde_json::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body));
-        Self::new(object.map_err(|error| Error::bad_request(format!("Request decode failed: {error}")))?)
+        let failed = |why: String| Error::bad_request(format!("Request decode failed: {why}"));
+        let json = text::decode(body).map_err(|error| failed(error.to_string()))?;
+        Self::new(serde_json::from_str(&json).map_err(|error| failed(error.to_string()))?)
     }
 
     /// Fails if two spellings of a field have different values. The order in which they were sent is unknown here.

@@ -19,6 +19,7 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use quorate_certs::Role;
 use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Expect, Idempotency, Topic};
+use quorate_primitives::text;
 use quorate_protocol::kv::{STORE_DEFAULT, check_store};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, check_stream, shown};
 use quorate_protocol::record::{self, Record, Stored, add_to_batch, encode_batch, outlines};
@@ -162,7 +163,11 @@ async fn append_batch(
 
 /// Converts the body to the log's format, one record at a time. Also returns the partition that each line names.
 fn to_batch(body: &[u8], stream: &str, value_limit: Limit) -> Result<(Bytes, Vec<Option<Partition>>), Problem> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let body = text::decode(body).map_err(|error| {
+        Problem::usage(format!("the batch is invalid ({error})"), "send UTF-8; none was appended")
+            .with("line", &error.line)
+    })?;
+    let body = body.as_bytes();
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::usage("the batch is a JSON array", "send one object on each line, without brackets"));
     }

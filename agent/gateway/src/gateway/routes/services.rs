@@ -12,6 +12,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use quorate_certs::Role;
 use quorate_client::client::{Client, ServiceWatch};
+use quorate_primitives::text;
 use quorate_protocol::events::ServiceObject;
 use quorate_protocol::fields;
 use quorate_protocol::limits::shown;
@@ -106,14 +107,11 @@ async fn change(client: &Client, request: ServiceRequest) -> Result<Response, Pr
 async fn definition<T: DeserializeOwned>(call: &Call<impl Sync>, body: Body) -> Result<T, Problem> {
     call.require(Role::Append)?;
     let payload = call.body(body, DEFINITION_LIMIT).await?;
-    serde_json::from_slice(payload.bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&payload.bytes)).map_err(
-        |error| {
-            Problem::usage(
-                format!("the definition is invalid: {error}"),
-                "send JSON with the keys of the configuration file",
-            )
-        },
-    )
+    let invalid = |why: String| {
+        Problem::usage(format!("the definition is invalid: {why}"), "send JSON with the keys of the configuration file")
+    };
+    let json = text::decode(&payload.bytes).map_err(|error| invalid(error.to_string()))?;
+    serde_json::from_str(&json).map_err(|error| invalid(error.to_string()))
 }
 
 /// Adds an instance to this agent, or replaces the one with its id.

@@ -2,6 +2,7 @@
 
 use super::url::Settings;
 use quorate_client::named_file;
+use quorate_primitives::text;
 use quorate_protocol::limits::shown;
 use std::env::{home_dir, var_os};
 use std::io::ErrorKind;
@@ -18,12 +19,8 @@ pub(super) fn in_home(name: &str) -> Option<PathBuf> {
 /// Returns the lines of a file without its comments. A file that cannot be read has none.
 fn lines(path: &Path) -> Vec<String> {
     let bytes = named_file::access(path, std::fs::read).unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes);
-    text.trim_start_matches('\u{feff}')
-        .lines()
-        .filter(|line| !line.trim_start().starts_with('#'))
-        .map(Into::into)
-        .collect()
+    // libpq accepts these files in any encoding, and they may have lines for other programs.
+    text::decode_lossy(&bytes).lines().filter(|line| !line.trim_start().starts_with('#')).map(Into::into).collect()
 }
 
 /// Returns the settings of the service `name`, from the user's file or else from the system's.

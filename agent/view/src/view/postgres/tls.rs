@@ -3,6 +3,7 @@
 use super::files::in_home;
 use super::url::Settings;
 use quorate_client::trust::{Verifier, system_bundle, webpki_error};
+use quorate_primitives::text;
 use quorate_protocol::limits::printable;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -82,10 +83,13 @@ fn client_identity(settings: &mut Settings, ignored: &mut Vec<String>) -> Result
     let load = || {
         let files = certificate.zip(key.or_else(|| in_home(".postgresql/postgresql.key")));
         let (certificate, key) = files.ok_or("set both sslcert and sslkey, or neither")?;
-        let open = |path: &PathBuf| quorate_client::named_file::open(path).map_err(|why| unreadable(path, why));
-        let chain: Result<_, _> = CertificateDer::pem_reader_iter(open(&certificate)?).collect();
+        let read = |path: &PathBuf| match quorate_client::named_file::access(path, std::fs::read) {
+            Ok(bytes) => Ok(text::decode_lossy(&bytes).into_owned()),
+            Err(why) => Err(unreadable(path, why)),
+        };
+        let chain: Result<_, _> = CertificateDer::pem_slice_iter(read(&certificate)?.as_bytes()).collect();
         let chain: Vec<_> = chain.map_err(|why| unreadable(&certificate, why))?;
-        let private = PrivateKeyDer::from_pem_reader(open(&key)?).map_err(|why| unreadable(&key, why))?;
+        let private = PrivateKeyDer::from_pem_slice(read(&key)?.as_bytes()).map_err(|why| unreadable(&key, why))?;
         let private =
             quorate_certs::provider().key_provider.load_private_key(private).map_err(|why| unreadable(&key, why))?;
         if chain.first().and_then(|own| public_key(own).ok()) != private.public_key() {
