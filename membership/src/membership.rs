@@ -72,7 +72,8 @@ pub struct Membership {
     /// renewal count in its SWIM identity. A peer that holds an even higher count for this node still considers it
     /// failed. Without this backoff, that peer would make this node rejoin endlessly.
     pub(crate) renew_from: Mono,
-    pub(crate) renew_wait: Duration,
+    /// The number of rejoins since the backoff was reset.
+    pub(crate) rejoins: u32,
     /// Earliest time at which this node may raise its renewal count (the number of rejoins in its SWIM identity) above
     /// a forged count that a peer holds. The forged count keeps triggering ordinary rejoins until it is exceeded. Those
     /// rejoins keep postponing `renew_from`, so this backoff must be separate.
@@ -172,7 +173,7 @@ impl Membership {
             phase: Phase::Member,
             departed: false,
             renew_from: Mono(0),
-            renew_wait: Duration::ZERO,
+            rejoins: 0,
             supersede_from: Mono(0),
             correct_from: Mono(0),
             failure_reports: BTreeMap::new(),

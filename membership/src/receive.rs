@@ -11,13 +11,13 @@ use crate::swim::Channel;
 use crate::trust::{Credibility, is_implausible};
 use crate::violation::ProtocolViolation;
 use foca::{Message, State};
+use quorate_primitives::Backoff;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Initial backoff between two rejoins under a new SWIM identity, after this node was declared failed. The backoff
-/// doubles up to [`RENEW_WAIT_MAX`]. It is reset once that maximum time has passed without a rejoin.
-const RENEW_WAIT_MIN: Duration = Duration::from_secs(1);
-const RENEW_WAIT_MAX: Duration = Duration::from_secs(60);
+/// The backoff between two rejoins under a new SWIM identity, after this node was declared failed. It is reset once its
+/// maximum has passed without a rejoin.
+const RENEW_WAITS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 impl Membership {
     /// Handles a gossip datagram, received directly or over a stream.
@@ -181,7 +181,7 @@ impl Membership {
     /// have accepted. Those peers would otherwise ignore this node's real identity as outdated.
     pub(crate) fn supersede_renewal(&mut self, renewal: u32) {
         if self.now.mono >= self.supersede_from && renewal > self.swim.identity().renewal {
-            self.supersede_from = self.now.mono.after(RENEW_WAIT_MIN);
+            self.supersede_from = self.now.mono.after(RENEW_WAITS.pause());
             let effects = self.swim.supersede_renewal(renewal);
             self.apply_effects(effects);
         }
@@ -197,10 +197,9 @@ impl Membership {
     pub(crate) fn on_identity_renewed(&mut self) {
         self.counters.renewals += 1;
         self.on_refuted();
-        let was_quiet = self.now.mono >= self.renew_from.after(RENEW_WAIT_MAX);
-        self.renew_wait =
-            if was_quiet { RENEW_WAIT_MIN } else { (self.renew_wait * 2).clamp(RENEW_WAIT_MIN, RENEW_WAIT_MAX) };
-        self.renew_from = self.now.mono.after(self.renew_wait);
+        let was_quiet = self.now.mono >= self.renew_from.after(RENEW_WAITS.max());
+        self.rejoins = if was_quiet { 1 } else { self.rejoins.saturating_add(1) };
+        self.renew_from = self.now.mono.after(RENEW_WAITS.after(self.rejoins - 1));
         self.roster.observe(self.swim.me(), self.now);
         let connected = self.roster.visible().filter(|entry| entry.connected && entry.node != self.me);
         let identities = connected.filter_map(|entry| entry.swim).map(|seen| seen.identity);

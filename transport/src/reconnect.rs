@@ -1,6 +1,7 @@
 //! The reconnect loop, which redials a persistent peer whenever there is no connection in either direction. It retries
 //! indefinitely, with exponential backoff.
 
+use quorate_primitives::Backoff;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ async fn redial(inner: Arc<Inner>, node: u64, context: ReconnectContext) {
 /// Returns the exponential backoff after `failures` failures. It is jittered between 50 and 100 %, so that nodes that
 /// disconnected together do not redial together.
 fn backoff(limits: &Limits, failures: u32) -> Duration {
-    let doubled = limits.redial_min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(limits.redial_max);
+    let doubled = Backoff::new(limits.redial_min, limits.redial_max).after(failures.saturating_sub(1));
     let mut random = [0; 4];
     // If the random number generator fails, the longest backoff is the safe choice.
     let jitter = match SystemRandom::new().fill(&mut random) {

@@ -7,10 +7,12 @@
 #[cfg(feature = "text")]
 extern crate std;
 
+mod backoff;
 mod split_mix;
 #[cfg(feature = "text")]
 pub mod text;
 mod token_bucket;
 
+pub use backoff::Backoff;
 pub use split_mix::SplitMix64;
 pub use token_bucket::TokenBucket;

@@ -5,6 +5,7 @@ use crate::output::{CliError, Exit, Ui};
 use crate::record::RecordObject;
 use quorate_client::client::{ClientError, Consumer, Item};
 use quorate_client::named_file::Rights;
+use quorate_primitives::Backoff;
 use quorate_server::server::lifecycle::children::{self, Child, GRACE, Group};
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 
 /// Number of retries of a failed command. The pause doubles before each retry.
 const RETRIES: u32 = 5;
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::MAX);
 /// The exit codes with which a shell reports a command that it cannot execute or cannot find.
 const NOT_STARTED: [i32; 2] = [126, 127];
 
@@ -93,7 +94,7 @@ impl Exec<'_> {
             serde_json::to_writer(&mut input, &RecordObject::decoded(item)).map_err(|why| spawn_error(why.into()))?;
             input.push(b'\n');
         }
-        let mut pauses = (0..retries).map(|n| FIRST_PAUSE * (1 << n));
+        let mut pauses = (0..retries).map(|n| RETRY_PAUSES.after(n));
         while !self.is_stopping() {
             consumer.check_lease().map_err(BatchError::Client)?;
             let status = self.run_once(consumer, &input).await.map_err(spawn_error)?;

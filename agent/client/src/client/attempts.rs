@@ -3,7 +3,8 @@
 //! A margin before the deadline is reserved for the response to arrive. An attempt in the last milliseconds would get
 //! no response, so the client would have to report an unknown outcome instead of a certain "not applied".
 
-use super::backoff::Backoff;
+use super::backoff;
+use quorate_primitives::Backoff;
 use quorate_protocol::duration::DURATION_MAX;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ pub(super) struct Attempts {
 
 impl Attempts {
     pub(super) fn until(deadline: Instant) -> Self {
-        Self { deadline, respond_by: None, backoff: Backoff::REQUEST }
+        Self { deadline, respond_by: None, backoff: backoff::REQUEST }
     }
 
     /// Returns how long the agent may take to respond to an attempt that is sent at `now`, in milliseconds.

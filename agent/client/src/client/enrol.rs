@@ -3,7 +3,7 @@
 //! The new key is on disk before it is sent, and a repeated request uses it again. The cluster renews a key only once,
 //! so a lost response would otherwise be final.
 
-use super::backoff::Backoff;
+use super::backoff;
 use crate::resolver;
 use bytes::Bytes;
 use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Refusal};
@@ -185,7 +185,7 @@ impl Enrolment<'_> {
     #[doc(hidden)]
     pub async fn repeat(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let (started, timeout) = (Instant::now(), super::attempts::bounded(timeout));
-        let (mut earlier, mut failures, pause) = (None, 0, Backoff::ENROLMENT.after(0));
+        let (mut earlier, mut failures, pause) = (None, 0, backoff::ENROLMENT.pause());
         loop {
             let error = match self.attempt(started + timeout).await {
                 Ok(identity) => return Ok(identity),
@@ -300,7 +300,7 @@ pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> std::io::Res
 
 /// Returns a random delay, whose bounds grow with the number of consecutive `failures`.
 fn backoff(failures: u32, random: u32) -> Duration {
-    let bound = Backoff::ENROLMENT.after(failures.saturating_sub(1));
+    let bound = backoff::ENROLMENT.after(failures.saturating_sub(1));
     bound / 4 + (bound - bound / 4) * random / u32::MAX
 }
 
@@ -339,7 +339,7 @@ async fn ask_host(host: String, joiner: Joiner, request: Bytes, deadline: Instan
 /// remaining validity, or a second if that is longer.
 pub fn retry_pause(identity: &Identity, attempts: u32) -> Duration {
     let limit = (time_until(identity.not_after()) / 10).max(Duration::from_secs(1));
-    Backoff::CERTIFICATE.after(attempts.saturating_sub(1)).min(limit)
+    backoff::CERTIFICATE.after(attempts.saturating_sub(1)).min(limit)
 }
 
 /// Returns the time until `date` by the system clock, or zero if it has passed.

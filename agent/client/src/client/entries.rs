@@ -3,7 +3,7 @@
 //! The client does not trust an agent's data: it verifies the checksums of every entry, and checks that the entry
 //! follows the previous one.
 
-use super::backoff::Backoff;
+use super::backoff;
 use super::error::ClientError;
 use super::item::Item;
 use super::log_binding::log_mismatch;
@@ -14,6 +14,7 @@ use super::source::{Received, TailSource, agent_log_id};
 use super::spread::AgentSelector;
 use super::{Client, error_from_failure, last};
 use bytes::Bytes;
+use quorate_primitives::Backoff;
 use quorate_protocol::api::{Code, Failure, ReadLevel, RecordFilter, Start, TailFrom, read_failed};
 use quorate_protocol::compaction::{BaseInfo, BaseVerdict, ReadGuard};
 use quorate_protocol::limits::printable;
@@ -166,7 +167,7 @@ impl EntryTail {
             retry_deadline: None,
             last_failure: None,
             retry_state: Arc::default(),
-            backoff: Backoff::TAIL,
+            backoff: backoff::TAIL,
             resume_at: None,
             should_switch_agent: false,
             pending_error: None,
@@ -317,11 +318,11 @@ impl EntryTail {
                         self.retry_deadline.get_or_insert(new_deadline).saturating_duration_since(Instant::now());
                     if left.is_zero() && !matches!(error, ClientError::Failed(_)) {
                         self.pending_error = self.last_failure.take().or(Some(error));
-                    } else if left <= Backoff::TAIL.after(0) {
+                    } else if left <= backoff::TAIL.pause() {
                         self.pending_error = Some(error);
                     } else {
                         self.last_failure = (left < FINAL_ATTEMPTS_WINDOW).then_some(error);
-                        sleep(Backoff::TAIL.after(0)).await;
+                        sleep(backoff::TAIL.pause()).await;
                     }
                 }
                 Err(error) if persistent => {
@@ -356,7 +357,7 @@ impl EntryTail {
     fn reset_retries(&mut self) {
         self.retry_deadline = None;
         self.last_failure = None;
-        self.backoff = Backoff::TAIL;
+        self.backoff = backoff::TAIL;
         self.retry_state.clear_error();
     }
 

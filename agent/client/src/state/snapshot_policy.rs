@@ -1,7 +1,8 @@
 //! Decides when a replica writes a snapshot.
 
 use super::interpreter::Counters;
-use crate::client::backoff::Backoff;
+use crate::client::backoff;
+use quorate_primitives::Backoff;
 use quorate_protocol::api::MachineInfo;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ impl SnapshotPolicy {
             own: None,
             newest: (None, now),
             due_since: None,
-            backoff: Backoff::SNAPSHOT,
+            backoff: backoff::SNAPSHOT,
             not_before: now,
         }
     }
@@ -44,7 +45,7 @@ impl SnapshotPolicy {
     pub(super) fn should_write(&mut self, info: &MachineInfo, own: &Counters, now: Instant) -> bool {
         let (id, last) = (info.snapshot.map(|snapshot| snapshot.id), info.snapshot.unwrap_or_default());
         if id != self.newest.0 {
-            (self.newest, self.due_since, self.backoff) = ((id, now), None, Backoff::SNAPSHOT);
+            (self.newest, self.due_since, self.backoff) = ((id, now), None, backoff::SNAPSHOT);
         }
         let since = own.command_bytes.saturating_sub(last.command_bytes);
         let is_worthwhile = since >= COMMAND_BYTES_MIN || now - self.newest.1 >= SMALL_INTERVAL;

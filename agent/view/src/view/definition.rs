@@ -5,13 +5,13 @@ use super::database::{Database, Failure, Live, Purpose};
 use super::error::{ViewError, describe};
 use super::report::Notice;
 use quorate_client::client::{Client, ClientError};
+use quorate_primitives::Backoff;
 use quorate_protocol::limits::check_readable_stream;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The first and the longest delay between two attempts.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
 
 /// Everything that the user has specified about a view, and which part of it this is.
 #[derive(Clone)]
@@ -119,15 +119,15 @@ impl Definition {
     }
 }
 
-/// Exponential backoff for temporary errors.
+/// The consecutive temporary errors of one operation.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
-    pause: Duration,
+pub(super) struct Retries {
+    failures: u32,
     /// The cause that was reported last. A repeated cause is reported only once.
     reported: String,
 }
 
-impl Backoff {
+impl Retries {
     /// Returns whether a failure was reported.
     pub(super) fn is_retrying(&self) -> bool {
         !self.reported.is_empty()
@@ -143,8 +143,9 @@ impl Backoff {
             self.reported.clone_from(&why);
             (definition.notify)(&Notice::Retrying { why });
         }
-        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        tokio::time::sleep(self.pause).await;
+        let pause = RETRY.after(self.failures);
+        self.failures = self.failures.saturating_add(1);
+        tokio::time::sleep(pause).await;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! An entry holds only whole appends, so a batch never splits one.
 
 use super::cursor::Position;
-use super::definition::{Backoff, Definition};
+use super::definition::{Definition, Retries};
 use super::error::ViewError;
 use super::report::Notice;
 use quorate_client::client::gaps::{Cursor, Located};
@@ -96,14 +96,14 @@ struct Reader {
 
 impl Reader {
     async fn run(mut self) {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::default();
         // An earlier feed may have extended the end, and stopped before it.
         let mut is_end_checked = !self.definition.client.is_compacted();
         while !std::mem::replace(&mut is_end_checked, true) || !self.is_done() {
             let result = match self.read().await {
                 // A trim has overtaken the tail. The next attempt finds out whether it deleted any of these records.
                 Err(ViewError::Client(error)) if self.definition.client.is_trim(&error) => Ok(()),
-                Err(error) if self.until.is_none() => backoff.after(error, &self.definition).await,
+                Err(error) if self.until.is_none() => retries.after(error, &self.definition).await,
                 result => result,
             };
             if let Err(error) = result {

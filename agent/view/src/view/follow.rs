@@ -5,7 +5,7 @@
 
 use super::cursor::{Cursor, Position};
 use super::database::Live;
-use super::definition::{Backoff, Definition};
+use super::definition::{Definition, Retries};
 use super::error::ViewError;
 use super::feed::{Feed, boundary, locate, position_at};
 use super::progress::Progress;
@@ -56,7 +56,7 @@ pub(super) async fn follow(
         progress,
         committed: &committed,
         stopping: stopping.subscribe(),
-        backoff: Backoff::default(),
+        retries: Retries::default(),
         suspect: None,
     };
     let abandon = async {
@@ -95,10 +95,10 @@ enum Started {
 }
 
 async fn start(definition: &Definition, progress: &Progress, until: Until) -> Result<Started, ViewError> {
-    let mut backoff = Backoff::default();
+    let mut retries = Retries::default();
     loop {
         match try_start(definition, progress, until).await {
-            Err(error) if until == Until::Stopped => backoff.after(error, definition).await?,
+            Err(error) if until == Until::Stopped => retries.after(error, definition).await?,
             result => return result,
         }
     }
@@ -215,7 +215,7 @@ struct Owner<'a> {
     progress: &'a Progress,
     committed: &'a watch::Sender<Option<Position>>,
     stopping: watch::Receiver<bool>,
-    backoff: Backoff,
+    retries: Retries,
     suspect: Option<Suspect>,
 }
 
@@ -226,7 +226,7 @@ impl Owner<'_> {
                 Ok(Outcome::Finished) => break,
                 Ok(Outcome::Reconnect) => {}
                 Err(error @ ViewError::Client(_)) if self.plan.until.is_some() => return Err(error),
-                Err(error) => self.backoff.after(error, &self.plan.definition).await?,
+                Err(error) => self.retries.after(error, &self.plan.definition).await?,
             }
         }
         Ok(())
@@ -276,13 +276,13 @@ impl Owner<'_> {
             if !is_current {
                 return Ok(Outcome::Reconnect);
             }
-            if self.backoff.is_retrying() {
+            if self.retries.is_retrying() {
                 (self.plan.definition.notify)(&Notice::Started { offset: cursor.position.offset });
             }
             cursor.position = read;
             self.consumer.report(read.offset, next_number(&cursor));
             self.publish(&cursor);
-            self.backoff = Backoff::default();
+            self.retries = Retries::default();
             if is_last {
                 return Ok(Outcome::Finished);
             }
@@ -321,7 +321,7 @@ impl Owner<'_> {
             self.consumer.reset(offset, next_number(&cursor))?;
         }
         // After a failure, a new connection does not show that the cause is gone: a full disk still accepts one.
-        if self.suspect.is_none() && !self.backoff.is_retrying() {
+        if self.suspect.is_none() && !self.retries.is_retrying() {
             (definition.notify)(&Notice::Started { offset });
         }
         self.publish(&cursor);

@@ -2,7 +2,7 @@
 
 use super::cursor::{Cursor, Position};
 use super::database::Live;
-use super::definition::{Backoff, Definition};
+use super::definition::{Definition, Retries};
 use super::error::ViewError;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -70,13 +70,13 @@ impl Progress {
     /// Publishes the database's cursor repeatedly, until a permanent error occurs.
     async fn poll(&self, definition: &Definition, log_id: &str) -> ViewError {
         let _polling = self.polling.lock().await;
-        let (mut backoff, mut interval) = (Backoff::default(), POLL_MIN);
+        let (mut retries, mut interval) = (Retries::default(), POLL_MIN);
         loop {
             let started = Instant::now();
             let result = match self.read(definition).await {
                 Ok(Some(cursor)) => definition.verify(&cursor, log_id).map(|()| self.publish(&cursor)),
                 Ok(None) => Ok(()),
-                Err(error) => backoff.after(error, definition).await,
+                Err(error) => retries.after(error, definition).await,
             };
             if let Err(error) = result {
                 return error;

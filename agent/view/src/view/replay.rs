@@ -5,7 +5,7 @@
 
 use super::cursor::Position;
 use super::database::{Purpose, Scratch};
-use super::definition::{Backoff, Definition};
+use super::definition::{Definition, Retries};
 use super::error::ViewError;
 use super::feed::{Feed, boundary};
 use super::report::{Notice, TableComparison};
@@ -60,7 +60,7 @@ async fn attempt_until_done(
         }
         Purpose::Rebuild | Purpose::Trial => None,
     };
-    let mut backoff = Backoff::default();
+    let mut retries = Retries::default();
     loop {
         let attempt = async {
             let scratch = slot.insert(definition.database.0.scratch(&definition.name, purpose).await?);
@@ -74,7 +74,7 @@ async fn attempt_until_done(
         match attempt.await {
             Err(error @ ViewError::Unavailable { .. }) => {
                 *slot = None;
-                backoff.after(error, definition).await?;
+                retries.after(error, definition).await?;
             }
             result => return result,
         }

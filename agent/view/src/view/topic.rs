@@ -2,7 +2,7 @@
 
 use super::cursor::Position;
 use super::database::{Purpose, Scope};
-use super::definition::{Backoff, Definition};
+use super::definition::{Definition, Retries};
 use super::error::ViewError;
 use super::follow::{Until, first_position, follow};
 use super::progress::Progress;
@@ -260,13 +260,13 @@ impl TopicView {
     /// Finds the shards, and creates or verifies the view. Also returns its build.
     async fn start(&self, until: Until) -> Result<(Arc<Shards>, u64), ViewError> {
         self.definition.stream.as_deref().map_or(Ok(()), check_readable_stream)?;
-        let (mut backoff, mut has_connected) = (Backoff::default(), false);
+        let (mut retries, mut has_connected) = (Retries::default(), false);
         loop {
             match self.try_start(&mut has_connected).await {
-                Err(error) if until == Until::Stopped => backoff.after(error, &self.definition).await?,
+                Err(error) if until == Until::Stopped => retries.after(error, &self.definition).await?,
                 // Processes that create the view at the same time conflict in the database.
                 Err(error @ ViewError::Unavailable { .. }) if has_connected => {
-                    backoff.after(error, &self.definition).await?;
+                    retries.after(error, &self.definition).await?;
                 }
                 result => return result,
             }

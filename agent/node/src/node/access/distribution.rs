@@ -12,6 +12,7 @@ use crate::node::io::Class;
 use crate::node::light;
 use crate::node::message::PeerMessage;
 use bytes::Bytes;
+use quorate_primitives::Backoff;
 use quorate_protocol::codec;
 use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_APPENDED_ACCESS};
 use quorate_raft::Mono;
@@ -23,8 +24,8 @@ const HISTORY_MAX: usize = 8;
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// A larger chunk goes over the bulk connection, so that it does not delay heartbeats.
 const PEER_CHUNK_BYTES_MAX: usize = 8 << 10;
-/// How long the leader waits for the response to a probe. An agent ignores probes until it knows the leader.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long the leader waits for the responses to its probes. An agent ignores probes until it knows the leader.
+const PROBE_TIMEOUTS: Backoff = Backoff::new(Duration::from_millis(100), TIMEOUT_MAX);
 /// The longest wait for any response. It is long enough for a chunk on a slow link.
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The interval between batches. Each makes every agent write to its file.
@@ -41,7 +42,7 @@ struct Recipient {
     /// When to send the next probe, unless the agent is up to date by then.
     probe_at: Mono,
     /// The wait after that probe. It doubles while there is no response.
-    timeout: Duration,
+    timeouts: Backoff,
 }
 
 #[derive(Debug)]
@@ -115,7 +116,7 @@ impl Distribution {
     fn advance(&mut self, host: &Host, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
         let Some(table) = self.history.back() else { return };
         let new =
-            || Recipient { phase: Phase::Unknown, base: None, saved: None, probe_at: now, timeout: PROBE_TIMEOUT };
+            || Recipient { phase: Phase::Unknown, base: None, saved: None, probe_at: now, timeouts: PROBE_TIMEOUTS };
         let (recipient, current) = (self.recipients.entry(node).or_insert_with(new), table.version());
         let due = if recipient.base.is_some() { self.due } else { current };
         match recipient.phase {
@@ -134,8 +135,7 @@ impl Distribution {
                 recipient.send_chunk(cx, now, log_id, node);
             }
             _ if recipient.probe_at <= now => {
-                (recipient.phase, recipient.probe_at) = (Phase::Unknown, now.after(recipient.timeout));
-                recipient.timeout = (2 * recipient.timeout).min(TIMEOUT_MAX);
+                (recipient.phase, recipient.probe_at) = (Phase::Unknown, now.after(recipient.timeouts.advance()));
                 let probe = AccessMessage::Probe {
                     log_id,
                     is_empty: current == 0,

@@ -8,6 +8,7 @@ mod unanswered;
 pub(crate) use unanswered::PresentAgents;
 
 use crate::node::denied::Denied;
+use quorate_primitives::Backoff;
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,8 +17,7 @@ use std::time::Duration;
 /// The initial and maximum backoff between connection attempts to one join address. When many agents start at once,
 /// they can overload the agent that they all join. That overload lasts only a few hundred milliseconds, so the initial
 /// backoff is short.
-const RETRY_MIN: Duration = Duration::from_millis(100);
-const RETRY_MAX: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Minimum interval between two log lines with the same failure reason.
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent dials. A name may resolve to hundreds of agents, and reaching one is enough to discover
@@ -28,7 +28,7 @@ const CONCURRENT_DIALS_MAX: usize = 16;
 #[derive(Debug)]
 struct RetryState {
     next: Mono,
-    backoff: Duration,
+    backoff: Backoff,
     is_in_flight: bool,
     /// The reason for the last failure, and the time at which it was logged.
     last_failure: Option<(String, Mono)>,
@@ -36,7 +36,7 @@ struct RetryState {
 
 impl RetryState {
     fn from(now: Mono) -> Self {
-        Self { next: now, backoff: RETRY_MIN, is_in_flight: false, last_failure: None }
+        Self { next: now, backoff: RETRY, is_in_flight: false, last_failure: None }
     }
 
     fn is_due(&self, now: Mono) -> bool {
@@ -45,12 +45,12 @@ impl RetryState {
 
     fn begin(&mut self, now: Mono) {
         self.is_in_flight = true;
-        self.next = now.after(self.backoff);
+        self.next = now.after(self.backoff.pause());
     }
 
     fn ended(&mut self) {
         self.is_in_flight = false;
-        self.backoff = (self.backoff * 2).min(RETRY_MAX);
+        self.backoff.advance();
     }
 
     /// Records a failure reason, and returns whether it should be logged.
@@ -163,7 +163,7 @@ impl Seeds {
         addresses.sort_by_key(|(_, entry)| entry.retry.next);
         for (addr, entry) in addresses.into_iter().take(CONCURRENT_DIALS_MAX.saturating_sub(in_flight)) {
             if own.is_some() && entry.node == own {
-                entry.retry.backoff = RETRY_MAX;
+                entry.retry.backoff = Backoff::new(RETRY.max(), RETRY.max());
             }
             entry.retry.begin(now);
             due.push(addr.to_string());
@@ -188,7 +188,7 @@ impl Seeds {
         state.retry.last_failure = None;
         state.missing_targets.clear();
         if state.addrs != addrs {
-            state.retry.backoff = RETRY_MIN;
+            state.retry.backoff = RETRY;
             state.addrs = addrs;
         }
         for addr in state.addrs.clone() {
@@ -237,9 +237,7 @@ impl Seeds {
     /// Resets all backoffs, because the join addresses are the only way to rediscover the cluster.
     pub(crate) fn reset_backoff(&mut self) {
         let names = self.names.values_mut().map(|name| &mut name.retry);
-        names
-            .chain(self.addresses.values_mut().map(|entry| &mut entry.retry))
-            .for_each(|retry| retry.backoff = RETRY_MIN);
+        names.chain(self.addresses.values_mut().map(|entry| &mut entry.retry)).for_each(|retry| retry.backoff = RETRY);
     }
 
     /// Returns the most recent reason that an agent at a join address gave for rejecting this agent.

@@ -3,6 +3,7 @@
 //! A gossip message for an unconnected member is queued until the connection is up or the message expires. The pool never
 //! dials by itself and makes no membership decisions.
 
+use quorate_primitives::Backoff;
 use quorate_primitives::TokenBucket;
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,8 +32,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of messages queued for one pending connection.
 const QUEUED_MAX: usize = 8;
 /// The initial and maximum backoff before an unreachable member is dialed again. It doubles with each failure.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const REDIAL: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Maximum number of members for which a backoff is tracked.
 const BACKOFF_ENTRIES_MAX: usize = 4096;
 
@@ -128,9 +128,9 @@ impl ConnectionPool {
     /// Records a failed dial, and starts the member's backoff.
     pub(crate) fn failed(&mut self, node: u64, now: Mono) {
         if self.dialling.remove(&node).is_some() && !self.up.contains_key(&node) {
-            self.backoffs.retain(|_, (_, until)| now < until.after(BACKOFF_MAX));
+            self.backoffs.retain(|_, (_, until)| now < until.after(REDIAL.max()));
             let failures = self.backoffs.get(&node).map_or(0, |(failures, _)| *failures);
-            let backoff = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
+            let backoff = REDIAL.after(failures);
             if self.backoffs.len() < BACKOFF_ENTRIES_MAX {
                 self.backoffs.insert(node, (failures + 1, now.after(backoff)));
             }

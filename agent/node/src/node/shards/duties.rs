@@ -9,7 +9,7 @@ use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::replica::Replica;
-use crate::node::replica::leadership::Backoff;
+use crate::node::replica::leadership::HandoverDelay;
 use quorate_protocol::levels::LEVEL_MIN;
 use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct Duties {
     /// The term that this replica leads, and the preferred leader at its start. That is forgotten after a move.
     term: Option<(Term, Option<u64>)>,
     /// The preferred leader, and the delay between the transfers to it.
-    returns: (Option<u64>, Backoff),
+    returns: (Option<u64>, HandoverDelay),
     moving_not_before: Mono,
     has_transferred_to_stop: bool,
     /// The last time at which this replica was transferring leadership.
@@ -53,7 +53,7 @@ impl Duties {
             let is_planned = self.term.get_or_insert((term, preferred)).1 != preferred;
             let group = Group::new(host, cx, now);
             if self.returns.0 != preferred {
-                self.returns = (preferred, Backoff::default());
+                self.returns = (preferred, HandoverDelay::default());
             }
             let (_, backoff) = &mut self.returns;
             if backoff.is_due(now.mono)

@@ -11,6 +11,7 @@ use quorate_client::client::enrol::time_until;
 use quorate_gateway::gateway::listener::Tls;
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::Certified;
+use quorate_primitives::Backoff;
 use quorate_protocol::access::{AccessCall, AccessRequest, ApiCertificateRequest};
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec;
@@ -26,8 +27,7 @@ use tokio_rustls::rustls::ServerConfig;
 
 const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
 /// The pause after an attempt doubles between these bounds, until the certificate needs no renewal.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// The longest interval between two checks of the clock and of the machine's addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The age at which a certificate without a DNS name is replaced, because GnuTLS refuses it. A leader of version 0.1.1
@@ -74,12 +74,12 @@ impl IssuedCertificate {
 
     /// Obtains and renews the certificate, and warns if it does not cover `kafka_host`. Runs until it is aborted.
     pub(super) async fn renew(mut self, mut context: Context, kafka_host: Option<String>) {
-        let (mut pause, mut warn_at, mut was_covered) = (PAUSE_MIN, None, true);
+        let (mut backoff, mut warn_at, mut was_covered) = (RETRY, None, true);
         loop {
             let (table, ips) = (context.access.borrow_and_update().clone(), self.addresses());
             let left = self.due_at(&ips, table.as_ref()).map_or(Duration::ZERO, time_until);
             if !left.is_zero() {
-                (pause, warn_at) = (PAUSE_MIN, None);
+                (backoff, warn_at) = (RETRY, None);
                 let missing =
                     kafka_host.as_ref().filter(|host| self.present.as_ref().is_some_and(|it| !it.covers(host)));
                 if let Some(host) = missing.filter(|_| was_covered) {
@@ -107,8 +107,7 @@ impl IssuedCertificate {
                 }
             }
             // Pause after a success too: by a clock that is far ahead, a new certificate is due at once.
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.advance()).await;
         }
     }
 

@@ -9,6 +9,7 @@ use crate::config::AgentOptions;
 use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::{Agent, Error, Extras};
 use quorate_certs::CertsError;
+use quorate_primitives::Backoff;
 use quorate_protocol::log;
 use quorate_transport::BindError;
 use std::path::PathBuf;
@@ -18,10 +19,9 @@ use std::time::{Duration, Instant};
 /// A function that resolves the agent's options for each start attempt.
 pub(crate) type OptionsResolver = Arc<dyn Fn() -> Result<AgentOptions, Error> + Send + Sync>;
 
-/// Bounds of the exponential backoff between start attempts: quick at first, but never frequent enough to load the
+/// The backoff between start attempts: quick at first, but never frequent enough to load the
 /// machine.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(3);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 /// How long to wait for a port that is in use. A stopping agent holds its port only briefly. Any other process is
 /// assumed to keep the port.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub(super) async fn start(
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
     let refusals = &extras.reload_refusals;
     let started_at = Instant::now();
-    let (mut backoff, mut log) = (BACKOFF_MIN, WaitLog::default());
+    let (mut backoff, mut log) = (RETRY, WaitLog::default());
     loop {
         let (options, extras) = (Arc::clone(&options), extras.clone());
         let attempt = move || {
@@ -69,7 +69,7 @@ pub(super) async fn start(
             waiting(&what);
         }
         tokio::select! {
-            () = tokio::time::sleep(backoff) => backoff = (backoff * 2).min(BACKOFF_MAX),
+            () = tokio::time::sleep(backoff.advance()) => {}
             action = signals.next() => if cancels_start(&action, hook, refusals) { return Ok(None) },
         }
     }

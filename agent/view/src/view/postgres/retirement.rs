@@ -4,14 +4,14 @@ use super::catalog::Object;
 use super::connection::Connection;
 use crate::view::database::{Failure, quoted};
 use crate::view::error::describe;
+use quorate_primitives::Backoff;
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, Row};
 
 /// The first and the longest wait for the locks of the old tables. New readers queue behind `DROP`. The longest
 /// wait exceeds the default `deadlock_timeout`, after which the server cancels an autovacuum that holds a lock.
-const LOCK_WAIT_MIN: Duration = Duration::from_millis(200);
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(3);
+const LOCK_WAITS: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 
 /// The start of the queries below. It selects the relations of the schema `$1` with the names `$2`, each with the id of
 /// its successor in the schema `$3`.
@@ -79,12 +79,13 @@ impl Retirement<'_> {
 
     /// Drops the objects. While a long transaction uses one, it pauses between attempts to let others read.
     pub(super) async fn drop_objects(&self) -> Result<(), Failure> {
-        let (tx, mut wait) = (&self.connection.tx, LOCK_WAIT_MIN);
+        let (tx, mut waits) = (&self.connection.tx, LOCK_WAITS);
         let is_locked = |failure: &Failure| {
             let state = failure.cause.downcast_ref().and_then(Error::code);
             state == Some(&SqlState::LOCK_NOT_AVAILABLE) || state == Some(&SqlState::T_R_DEADLOCK_DETECTED)
         };
         loop {
+            let wait = waits.advance();
             tx.batch_execute(&format!("SAVEPOINT locks; SET LOCAL lock_timeout = {}", wait.as_millis())).await?;
             match self.try_drop().await {
                 Err(failure) if is_locked(&failure) => tx.batch_execute("ROLLBACK TO locks; RELEASE locks").await?,
@@ -92,7 +93,6 @@ impl Retirement<'_> {
                 Ok(()) => return Ok(tx.batch_execute("RELEASE locks; SET LOCAL lock_timeout TO DEFAULT").await?),
             }
             tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(LOCK_WAIT_MAX);
         }
     }
 

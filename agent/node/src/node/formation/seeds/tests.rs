@@ -91,7 +91,7 @@ fn host_names_are_resolved_again_but_connected_addresses_are_not_redialed() {
     all.answered("10.0.0.2:7373", 2);
     assert!(all.failed(Mono(1), "10.0.0.9:7373", "silence", None).is_some_and(|text| text.contains("10.0.0.9:7373")));
     assert_eq!(all.failed(Mono(2), "10.0.0.9:7373", "silence", None), None, "the failure was already reported");
-    let later = Mono(0).after(RETRY_MAX * 2);
+    let later = Mono(0).after(RETRY.max() * 2);
     assert_eq!(all.due(later, None, is_here), ["all:7373", "10.0.0.9:7373"]);
 
     // The name now resolves elsewhere, so its old addresses are no longer dialed.
@@ -100,7 +100,7 @@ fn host_names_are_resolved_again_but_connected_addresses_are_not_redialed() {
     // A failed lookup keeps the previously resolved addresses.
     assert!(all.resolved(later, "all:7373", Err("away".into())).is_some());
     all.failed(later, "10.0.0.3:7373", "silence", None);
-    assert!(all.due(later.after(RETRY_MAX), None, |_| false).contains(&"10.0.0.3:7373".to_owned()));
+    assert!(all.due(later.after(RETRY.max()), None, |_| false).contains(&"10.0.0.3:7373".to_owned()));
 }
 
 #[test]
@@ -126,11 +126,11 @@ fn seed_address_that_routes_back_to_self_is_retried() {
     let due = |one: &mut Seeds, now| one.due(now, Some(ME), |node| node == 2).len();
     assert_eq!(due(&mut one, Mono(0)), 1);
     one.answered("10.0.0.100:7373", ME);
-    let again = Mono(0).after(RETRY_MIN);
+    let again = Mono(0).after(RETRY.pause());
     assert_eq!(due(&mut one, again), 1);
     one.answered("10.0.0.100:7373", ME);
-    assert_eq!(due(&mut one, again.after(RETRY_MAX / 2)), 0, "not all the time");
-    assert_eq!(due(&mut one, again.after(RETRY_MAX)), 1);
+    assert_eq!(due(&mut one, again.after(RETRY.max() / 2)), 0, "not all the time");
+    assert_eq!(due(&mut one, again.after(RETRY.max())), 1);
     one.answered("10.0.0.100:7373", 2);
-    assert_eq!(due(&mut one, again.after(RETRY_MAX * 3)), 0);
+    assert_eq!(due(&mut one, again.after(RETRY.max() * 3)), 0);
 }

@@ -1,25 +1,29 @@
 //! Spaces out the handovers that are optional: from an unstable leader, and to a shard's preferred leader.
 
+use quorate_primitives::Backoff;
 use quorate_raft::Mono;
 use std::time::Duration;
 
 /// A delay between attempts that doubles with each.
 #[derive(Debug, Default)]
-pub(crate) struct Backoff {
+pub(crate) struct HandoverDelay {
     not_before: Mono,
-    delay: Duration,
+    /// The number of attempts since the last quiet window.
+    attempts: u32,
 }
 
-impl Backoff {
+impl HandoverDelay {
     pub(crate) fn is_due(&self, now: Mono) -> bool {
         now >= self.not_before
     }
 
     /// Records an attempt. The delay grows from `base` to `window`, and starts anew once no attempt was needed for `window`.
     pub(crate) fn record_attempt(&mut self, now: Mono, base: Duration, window: Duration) {
-        let is_repeated = now.since(self.not_before) < window;
-        self.delay = if is_repeated { self.delay.saturating_mul(2).min(window).max(base) } else { base };
-        self.not_before = now.after(self.delay);
+        if now.since(self.not_before) >= window {
+            self.attempts = 0;
+        }
+        self.not_before = now.after(Backoff::new(base, window.max(base)).after(self.attempts));
+        self.attempts = self.attempts.saturating_add(1);
     }
 }
 
@@ -30,7 +34,7 @@ mod tests {
     #[test]
     fn delay_doubles_up_to_the_window_and_starts_anew_after_a_quiet_window() {
         let (base, window) = (Duration::from_secs(60), Duration::from_secs(600));
-        let mut backoff = Backoff::default();
+        let mut backoff = HandoverDelay::default();
         let mut attempt_after = |quiet: Duration| {
             let now = backoff.not_before.after(quiet);
             assert!(backoff.is_due(now));

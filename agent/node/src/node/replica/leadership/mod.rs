@@ -8,7 +8,7 @@ mod snapshot_space;
 mod stalled_commits;
 mod transfer;
 
-pub(crate) use backoff::Backoff;
+pub(crate) use backoff::HandoverDelay;
 
 use crate::node::context::{Context, Requester, SnapshotSpace, Transfer};
 use crate::node::group::Group;

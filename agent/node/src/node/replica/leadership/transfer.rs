@@ -3,7 +3,7 @@
 //!
 //! A transfer takes at most an election timeout, plus the time for a few writes if disks or links are slow.
 
-use super::backoff::Backoff;
+use super::backoff::HandoverDelay;
 use crate::node::context::{Context, Requester, Timer, Transfer};
 use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
@@ -64,7 +64,7 @@ pub(super) struct Transfers {
     /// The earliest time at which this node may start another transfer on its own.
     not_before: Mono,
     /// Delays only the transfers because of instability, so that those for a faulty disk never wait for it.
-    unstable: Backoff,
+    unstable: HandoverDelay,
 }
 
 impl Transfers {

@@ -14,6 +14,7 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level, Offence, Output, RepairFailed};
 use crate::node::message::{PeerMessage, RepairResponse};
 use crate::node::options::configuration_of;
+use quorate_primitives::Backoff;
 use quorate_protocol::api::DamagedEntries;
 use quorate_protocol::diagnosis::Cause;
 use quorate_raft::wal::{DamagedRange, Entry, Repaired};
@@ -27,11 +28,10 @@ const CHUNKS_WRITING_MAX: usize = 1;
 /// How long to wait for a repair chunk before trying another member. This allows for a read from a busy disk and for
 /// sending a megabyte over a slow link.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The backoff after all members failed to supply a range: the initial delay, the maximum, and the lower maximum if
+/// The backoff after all members failed to supply a range, and the shorter one if
 /// some member failed only temporarily.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
-const TRANSIENT_BACKOFF_MAX: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+const TRANSIENT_RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
 /// The delay before retrying a repair that failed for lack of disk space.
 const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The maximum number of control entries (such as Raft configurations and member registrations) buffered during a
@@ -300,8 +300,7 @@ impl Repair {
         self.range_cursor = self.range_cursor.wrapping_add(1);
         if self.range_cursor.is_multiple_of(self.damaged.len().max(1)) {
             let had_transient_failure = std::mem::take(&mut self.had_transient_failure);
-            let backoff_max = if had_transient_failure { TRANSIENT_BACKOFF_MAX } else { BACKOFF_MAX };
-            let wait = BACKOFF_MIN.saturating_mul(1 << self.rounds.min(5)).min(backoff_max);
+            let wait = if had_transient_failure { TRANSIENT_RETRY } else { RETRY }.after(self.rounds);
             self.rounds = self.rounds.saturating_add(1);
             self.not_before = now.mono.after(wait);
         }

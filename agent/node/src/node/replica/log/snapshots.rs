@@ -13,6 +13,7 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Garbage, Level, Output};
 use crate::node::message::PeerMessage;
 use crate::node::state_message::{SNAPSHOT_CHUNK_BYTES_MAX, StateHash, StateMessage};
+use quorate_primitives::Backoff;
 use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_UNCONFIRMED_SNAPSHOTS};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,7 +147,7 @@ impl Snapshots {
 
     /// Returns the time to wait for the first chunk. It doubles with each timeout, because the link may be slow.
     fn first_chunk_timeout(&self) -> Duration {
-        RESPONSE_TIMEOUT.saturating_mul(2u32.saturating_pow(self.timeouts)).min(LARGE_SNAPSHOT_TIMEOUT)
+        Backoff::new(RESPONSE_TIMEOUT, LARGE_SNAPSHOT_TIMEOUT).after(self.timeouts)
     }
 
     fn announce_missing_state(&mut self, host: &Host, cx: &mut Context, node: u64) {

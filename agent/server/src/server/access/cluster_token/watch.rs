@@ -9,6 +9,7 @@ use crate::server::data_dir::archive::FORMATION;
 use crate::server::data_dir::files;
 use quorate_certs::ClusterId;
 use quorate_node::bootstrap::Record;
+use quorate_primitives::Backoff;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::Problem;
 use quorate_protocol::log;
@@ -22,8 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// The shortest and the longest interval between two inquiries of an agent that waits to found a cluster. Each may take
 /// that long, so slow links answer in the end.
-const FOUNDING_INTERVAL_MIN: Duration = Duration::from_millis(250);
-const FOUNDING_INTERVAL_MAX: Duration = Duration::from_secs(2);
+const FOUNDING_INTERVALS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 const MEMBER_INTERVAL: Duration = Duration::from_secs(15);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -88,8 +88,9 @@ impl Watch {
     }
 
     async fn inquire(&self) -> JoinAs {
-        let (mut interval, mut has_warned) = (FOUNDING_INTERVAL_MIN, false);
+        let (mut intervals, mut has_warned) = (FOUNDING_INTERVALS, false);
         while self.is_founding && self.log_id.borrow().is_none() {
+            let interval = intervals.advance();
             let next = Instant::now() + interval;
             let answers = Answers::collect(&self.hosts, &self.tokens.own_cluster_tokens(), interval).await;
             if self.log_id.borrow().is_none() && self.is_of_others(&answers) {
@@ -103,7 +104,6 @@ impl Watch {
                 );
             }
             sleep_until(next).await;
-            interval = (interval * 2).min(FOUNDING_INTERVAL_MAX);
         }
         loop {
             // The first wait lets the agent connect to its peers.
