@@ -13,20 +13,19 @@ mod directory_owner;
 use super::Global;
 use super::output::{CliError, Exit};
 use directory_owner::{Invoker, choose_owner, path_entries};
+use nix::unistd::{Uid, User, getgrouplist};
 use quorate_client::named_file::user::sudo_uid;
 use quorate_client::named_file::{self, Rights};
 use quorate_protocol::limits::printable;
 use quorate_server::descriptor;
 use rustix::process::Gid;
+use std::ffi::CString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Whether the command inspects a data directory that only its owner can use, so that other users' agents are irrelevant.
 static KEEPS_USER: AtomicBool = AtomicBool::new(false);
-
-/// Maximum number of bytes read from `/etc/passwd` or `/etc/group`.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of entries scanned per directory.
 const ENTRIES_MAX: usize = 4096;
@@ -42,8 +41,7 @@ struct Owner {
 
 impl Owner {
     fn of(dir: PathBuf, uid: u32, gid: u32) -> Self {
-        let name = lines("/etc/passwd").iter().find_map(|line| user(line, uid));
-        Self { dir, uid, gid, name }
+        Self { dir, uid, gid, name: account(uid).map(|user| user.name) }
     }
 
     /// Returns the user in the form that `sudo -u` accepts.
@@ -111,7 +109,7 @@ pub fn is_root() -> bool {
 fn act_as(owner: &Owner) -> Result<(), CliError> {
     // Adopt the user's supplementary groups too: a private key may be readable only through one of them, as in
     // /etc/ssl/private.
-    let mut groups = groups_of(owner);
+    let mut groups = groups_of(owner.uid);
     // A unit may give the agent a further group, which its directories then have. `chown USER` leaves the group root.
     if groups.is_empty() || owner.gid != 0 && !groups.contains(&owner.gid) {
         groups.push(owner.gid);
@@ -124,17 +122,16 @@ fn act_as(owner: &Owner) -> Result<(), CliError> {
 }
 
 /// Returns the groups of the user, beginning with the primary one. An unknown user has none.
-fn groups_of(owner: &Owner) -> Vec<u32> {
-    let Some(name) = &owner.name else {
-        // `id` also knows the users of a directory service, such as LDAP.
-        let output =
-            std::process::Command::new("/usr/bin/id").arg("-G").arg(owner.uid.to_string()).env_clear().output();
-        let listed = output.map(|output| output.stdout).unwrap_or_default();
-        return String::from_utf8_lossy(&listed).split_whitespace().filter_map(|gid| gid.parse().ok()).collect();
-    };
-    let account = lines("/etc/passwd").into_iter().find(|line| user(line, owner.uid).is_some());
-    let primary = account.and_then(|line| line.split(':').nth(3)?.parse::<u32>().ok());
-    primary.into_iter().chain(lines("/etc/group").iter().filter_map(|line| group_of(line, name))).collect()
+fn groups_of(uid: u32) -> Vec<u32> {
+    let Some(user) = account(uid) else { return Vec::new() };
+    let listed = CString::new(user.name).ok().and_then(|name| getgrouplist(&name, user.gid).ok());
+    let others = listed.into_iter().flatten().filter(|gid| *gid != user.gid);
+    [user.gid].into_iter().chain(others).map(|gid| gid.as_raw()).collect()
+}
+
+/// Looks a user up as the system does, also in a directory service such as LDAP.
+fn account(uid: u32) -> Option<User> {
+    User::from_uid(Uid::from_raw(uid)).ok().flatten()
 }
 
 /// Returns a hint with the command that reaches another user's agents, if such agents may exist.
@@ -181,7 +178,7 @@ pub(crate) fn owner_description() -> String {
 }
 
 fn name_of(uid: u32) -> String {
-    lines("/etc/passwd").iter().find_map(|line| user(line, uid)).unwrap_or_else(|| uid.to_string())
+    account(uid).map_or_else(|| uid.to_string(), |user| user.name)
 }
 
 fn display_name(owner: &Owner) -> String {
@@ -203,30 +200,6 @@ fn owner() -> Option<Owner> {
 fn owner_of(dir: PathBuf) -> Option<Owner> {
     let meta = std::fs::symlink_metadata(&dir).ok().filter(std::fs::Metadata::is_dir)?;
     (meta.uid() != rustix::process::geteuid().as_raw()).then(|| Owner::of(dir, meta.uid(), meta.gid()))
-}
-
-/// Returns the user name in a line of `/etc/passwd`, if the line is for `uid`.
-fn user(line: &str, uid: u32) -> Option<String> {
-    let mut fields = line.split(':');
-    let name = fields.next()?;
-    (fields.nth(1)?.parse() == Ok(uid)).then(|| name.to_owned())
-}
-
-/// Returns the group id in a line of `/etc/group`, if the user `name` is a member.
-fn group_of(line: &str, name: &str) -> Option<u32> {
-    let mut fields = line.split(':');
-    let gid = fields.nth(2)?.parse().ok()?;
-    fields.next()?.trim_end().split(',').any(|member| member == name && !name.is_empty()).then_some(gid)
-}
-
-fn lines(file: &str) -> Vec<String> {
-    use std::io::Read;
-    let mut text = Vec::new();
-    let read = std::fs::File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));
-    if read.is_err() {
-        return Vec::new();
-    }
-    String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
 }
 
 /// Returns the current command line as a `sudo` command that runs as `owner`.
@@ -259,13 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn parses_passwd_and_group_lines() {
-        let line = "quorate:x:991:990::/var/lib/quorate:/usr/sbin/nologin";
-        assert_eq!(user(line, 991).as_deref(), Some("quorate"));
-        assert_eq!(user(line, 990), None);
-        assert_eq!(group_of("ssl-cert:x:110:postgres,quorate", "quorate"), Some(110));
-        assert_eq!(group_of("quorate:x:990:", "quorate"), None);
-        assert_eq!(group_of("root:x:0:", ""), None, "a user without a name is in no group");
-        assert_eq!(group_of("broken", "quorate"), None);
+    fn groups_begin_with_the_primary_one_and_an_unknown_user_has_none() {
+        assert_eq!((name_of(0), groups_of(0)[0]), ("root".into(), 0));
+        assert_eq!((name_of(4_000_000_123), groups_of(4_000_000_123)), ("4000000123".into(), vec![]));
     }
 }
