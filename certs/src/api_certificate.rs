@@ -49,7 +49,8 @@ impl ApiCertificate {
     fn parse((cert_path, cert_pem): (&Path, &[u8]), (key_path, key_pem): (&Path, &[u8])) -> Result<Self, CertsError> {
         let (mut chain, mut keys) = (certificates(cert_path, cert_pem)?, keys(key_path, key_pem)?);
         let provider = provider();
-        let unsupported = || malformed(key_path, "its key must be RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519");
+        let unsupported =
+            || malformed(key_path, "its key must be RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519");
         keys.retain(|key| provider.key_provider.load_private_key(key.clone_key()).is_ok());
         if keys.is_empty() {
             return Err(unsupported());

@@ -15,6 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::certificates::dates;
 use crate::entropy::entropy;
 use crate::files::{self, Privacy};
+use crate::key::p256_pair;
 use crate::pem::{self, malformed};
 use crate::{CertsError, ClusterId, Date, Principal, PrivateKey, Subject};
 
@@ -146,9 +147,7 @@ impl Authority {
         let key = files::read(&key_path, "the private key of the authority", next)?;
         files::check_key_permissions(&key_path)?;
         let mut all = pem::certificates(&cert_path, &cert)?;
-        let key = pem::keys(&key_path, &key)?
-            .into_iter()
-            .find_map(|der| KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).ok());
+        let key = pem::keys(&key_path, &key)?.iter().find_map(p256_pair);
         let key = key.ok_or_else(|| malformed(&key_path, "it contains no P-256 private key in PEM"))?;
         // `ca.pem` can hold several certificates: other CAs during a rotation, and renewals of this CA, which share its
         // key. Use the one that matches the key and expires last.

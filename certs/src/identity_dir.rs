@@ -5,11 +5,11 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use quorate_primitives::text;
-use rcgen::KeyPair;
 
 use crate::certificates::has_provisional_dates;
 use crate::files::{self, Privacy, io_error};
 use crate::identity::Paths;
+use crate::key::p256_pair;
 use crate::pem::{certificates, keys, malformed};
 use crate::{CertsError, Identity, Issued, PrivateKey};
 
@@ -75,9 +75,8 @@ impl IdentityDir {
     /// Returns the key of the present certificate, even if that has expired.
     pub fn current_key(&self) -> Result<PrivateKey, CertsError> {
         let der = Identity::load_for_renewal(&self.dir)?.key();
-        let pair = KeyPair::from_der_and_sign_algo(&der, &rcgen::PKCS_ECDSA_P256_SHA256);
-        let unsupported = |_| malformed(&Paths::of(&self.dir).key, "it contains no P-256 private key in PEM");
-        pair.map(|pair| PrivateKey::of(&pair)).map_err(unsupported)
+        let unsupported = || malformed(&Paths::of(&self.dir).key, "it contains no P-256 private key in PEM");
+        p256_pair(&der).map(|pair| PrivateKey::of(&pair)).ok_or_else(unsupported)
     }
 
     /// Validates `issued` against the system clock, and makes it the directory's identity. If it is invalid, nothing

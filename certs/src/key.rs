@@ -5,7 +5,7 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use webpki::EndEntityCert;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
@@ -174,9 +174,15 @@ impl PrivateKey {
 
     fn parse(path: &Path, pem: &[u8]) -> Result<Self, CertsError> {
         let all = keys(path, pem)?;
-        let pair = all.iter().find_map(|der| KeyPair::from_der_and_sign_algo(der, &PKCS_ECDSA_P256_SHA256).ok());
+        let pair = all.iter().find_map(p256_pair);
         pair.map(|pair| Self::of(&pair)).ok_or_else(|| malformed(path, "it contains no P-256 private key in PEM"))
     }
+}
+
+/// Parses a P-256 key in PKCS #8. rcgen would also parse SEC 1, but then save those bytes under the label of PKCS #8.
+pub(crate) fn p256_pair(key: &PrivateKeyDer<'_>) -> Option<KeyPair> {
+    let PrivateKeyDer::Pkcs8(key) = key else { return None };
+    KeyPair::from_pkcs8_der_and_sign_algo(key, &PKCS_ECDSA_P256_SHA256).ok()
 }
 
 impl fmt::Debug for PrivateKey {

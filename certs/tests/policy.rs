@@ -4,6 +4,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use quorate_certs::{
     AgentName, Authority, CertsError, ClusterId, Date, Fault, Identity, IdentityDir, Issued, JOIN_ALPN, JoinToken,
     Joiner, KeyHash, KeyStatus, OwnAuthority, Policy, Principal, PrivateKey, PublicKey, Refusal, Role, Subject, Tls,
@@ -11,7 +13,7 @@ use quorate_certs::{
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, SanType};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ClientConnection, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, NamedGroup, ServerConnection};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -133,9 +135,9 @@ use Outcome::{Accepted, ClientRefuses, ServerRefuses};
 fn handshake(server: &Tls, client: impl FnOnce(&Verdict) -> ClientConfig) -> Outcome {
     let (at_server, at_client) = (Verdict::new(), Verdict::new());
     let name = server.server_name().try_into().unwrap();
-    let client = ClientConnection::new(Arc::new(client(&at_client)), name).unwrap();
+    let mut client = ClientConnection::new(Arc::new(client(&at_client)), name).unwrap();
     let config = server.server(&[PEER, RPC, JOIN_ALPN], &at_server).unwrap();
-    let results = crate::shake::run_handshake(client, ServerConnection::new(Arc::new(config)).unwrap());
+    let results = crate::shake::run_handshake(&mut client, ServerConnection::new(Arc::new(config)).unwrap());
     match (at_client.refusal(), results) {
         (None, (Ok(()), Ok(()))) => Accepted,
         (Some(why), (Err(_), _)) => ClientRefuses(why),
@@ -150,6 +152,32 @@ fn connect(server: &Tls, client: &Tls) -> Outcome {
 
 fn join(server: &Tls, joiner: &Joiner) -> Outcome {
     handshake(server, |verdict| joiner.client(verdict).unwrap())
+}
+
+/// An update of rustls can change its preferred group, and P-384 would cost each handshake ten times the CPU time.
+#[test]
+fn handshakes_negotiate_the_post_quantum_group_in_one_round_trip() {
+    let mut cluster = Cluster::new();
+    let (agent, token) = (cluster.issue(&cluster.agent("a")), cluster.token());
+    let (tls, verdict) = (cluster.tls(&agent), Verdict::new());
+    let joiner = Joiner::with_token(&token).unwrap();
+    for config in [tls.client(PEER, &verdict).unwrap(), joiner.client(&verdict).unwrap()] {
+        let mut client = ClientConnection::new(Arc::new(config), tls.server_name().try_into().unwrap()).unwrap();
+        let server = ServerConnection::new(Arc::new(tls.server(&[PEER, JOIN_ALPN], &verdict).unwrap())).unwrap();
+        assert_eq!(crate::shake::run_handshake(&mut client, server), (Ok(()), Ok(())));
+        assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519MLKEM768);
+        assert_eq!(client.handshake_kind(), Some(HandshakeKind::Full));
+    }
+}
+
+/// The key would be saved as PKCS #8, and could then not be loaded.
+#[test]
+fn signing_key_in_sec1_is_refused() {
+    let pkcs8 = pem::parse(PrivateKey::generate().unwrap().pem()).unwrap();
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8.contents()).unwrap();
+    let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().unwrap();
+    let text = pem::encode(&pem::Pem::new("EC PRIVATE KEY", sec1.as_ref()));
+    assert!(PrivateKey::from_pem(text.as_bytes()).unwrap_err().to_string().contains("no P-256 private key"));
 }
 
 /// Extracts the token's key from its text, independently of the crate.

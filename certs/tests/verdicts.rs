@@ -144,8 +144,8 @@ impl CertCase {
             .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
             .with_client_cert_resolver(presented);
         config.alpn_protocols = vec![ALPN.to_vec()];
-        let client = ClientConnection::new(Arc::new(config), DNS.try_into().unwrap()).unwrap();
-        let (_, ours) = run_handshake(client, server);
+        let mut client = ClientConnection::new(Arc::new(config), DNS.try_into().unwrap()).unwrap();
+        let (_, ours) = run_handshake(&mut client, server);
         outcome(ours, &verdict)
     }
 
@@ -153,14 +153,14 @@ impl CertCase {
         let (tls, presented) = (adjust(self.verifier_tls(good)?), self.presented(good)?);
         let verdict = Verdict::new();
         let config = tls.client(ALPN, &verdict).unwrap();
-        let client = ClientConnection::new(Arc::new(config), DNS.try_into().unwrap()).unwrap();
+        let mut client = ClientConnection::new(Arc::new(config), DNS.try_into().unwrap()).unwrap();
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .with_no_client_auth()
             .with_cert_resolver(presented);
         config.alpn_protocols = vec![ALPN.to_vec()];
-        let (ours, _) = run_handshake(client, ServerConnection::new(Arc::new(config)).unwrap());
+        let (ours, _) = run_handshake(&mut client, ServerConnection::new(Arc::new(config)).unwrap());
         outcome(ours, &verdict)
     }
 }

@@ -27,9 +27,9 @@ fn handshake(client: &Identity, server: &Identity, name: &str) -> Outcome {
     let (of_client, of_server) = (Verdict::new(), Verdict::new());
     let config = Tls::new(client).unwrap().client(ALPN, &of_client).unwrap();
     let server_name = name.to_owned().try_into().unwrap();
-    let connection = ClientConnection::new(Arc::new(config), server_name).unwrap();
+    let mut connection = ClientConnection::new(Arc::new(config), server_name).unwrap();
     let config = Tls::new(server).unwrap().server(&[ALPN], &of_server).unwrap();
-    let (at_client, at_server) = run_handshake(connection, ServerConnection::new(Arc::new(config)).unwrap());
+    let (at_client, at_server) = run_handshake(&mut connection, ServerConnection::new(Arc::new(config)).unwrap());
     let to_refusal = |result: Result<(), rustls::Error>, verdict: &Verdict, own: &Identity| {
         result.map_err(|error| match (verdict.refusal(), error) {
             (Some(refusal), _) => refusal,
@@ -170,8 +170,8 @@ fn certificate_of_other_cluster_is_rejected_despite_shared_ca() {
     let client = Identity::from_issued(&dev.issue(&subject, Validity::default()).unwrap()).unwrap();
     let verdict = Verdict::new();
     let server = Tls::new(&a).unwrap().server(&[ALPN], &verdict).unwrap();
-    let connection = client_with_standard_verifier(&client, &ours);
-    let (at_client, _) = run_handshake(connection, ServerConnection::new(Arc::new(server)).unwrap());
+    let mut connection = client_with_standard_verifier(&client, &ours);
+    let (at_client, _) = run_handshake(&mut connection, ServerConnection::new(Arc::new(server)).unwrap());
     assert_eq!(verdict.refusal(), Some(Refusal::OtherCluster { theirs: Some(theirs) }));
     assert_eq!(Refusal::from_rustls(&at_client.unwrap_err()), Refusal::OtherCluster { theirs: None });
 }
@@ -188,8 +188,8 @@ fn missing_client_certificate_is_reported_on_both_sides() {
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN.to_vec()];
     let dns = fixture.cluster.agent_dns().try_into().unwrap();
-    let connection = ClientConnection::new(Arc::new(config), dns).unwrap();
-    let (at_client, at_server) = run_handshake(connection, ServerConnection::new(Arc::new(server)).unwrap());
+    let mut connection = ClientConnection::new(Arc::new(config), dns).unwrap();
+    let (at_client, at_server) = run_handshake(&mut connection, ServerConnection::new(Arc::new(server)).unwrap());
     assert_eq!(Refusal::from_rustls(&at_server.unwrap_err()), Refusal::NoCertificate);
     assert_eq!(Refusal::from_rustls(&at_client.unwrap_err()), Refusal::NoCertificate);
 }
@@ -277,8 +277,9 @@ impl RogueCa {
             })
             .unwrap();
         config.alpn_protocols = vec![ALPN.to_vec()];
-        let connection = ClientConnection::new(Arc::new(config), self.cluster.agent_dns().try_into().unwrap()).unwrap();
-        let (at_client, at_server) = run_handshake(connection, ServerConnection::new(Arc::new(server)).unwrap());
+        let mut connection =
+            ClientConnection::new(Arc::new(config), self.cluster.agent_dns().try_into().unwrap()).unwrap();
+        let (at_client, at_server) = run_handshake(&mut connection, ServerConnection::new(Arc::new(server)).unwrap());
         assert!(at_server.is_err());
         (verdict.refusal(), Refusal::from_rustls(&at_client.unwrap_err()))
     }
@@ -287,7 +288,8 @@ impl RogueCa {
     fn reject_as_server(&self, issued: &Issued) -> Option<Refusal> {
         let verdict = Verdict::new();
         let client = Tls::new(&self.trust).unwrap().client(ALPN, &verdict).unwrap();
-        let connection = ClientConnection::new(Arc::new(client), self.cluster.agent_dns().try_into().unwrap()).unwrap();
+        let mut connection =
+            ClientConnection::new(Arc::new(client), self.cluster.agent_dns().try_into().unwrap()).unwrap();
         let key: rustls_pki_types::PrivateKeyDer<'static> =
             rustls_pki_types::pem::PemObject::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
         let chain = vec![rustls_pki_types::pem::PemObject::from_pem_slice(issued.cert_pem.as_bytes()).unwrap()];
@@ -298,7 +300,7 @@ impl RogueCa {
             .with_single_cert(chain, key)
             .unwrap();
         config.alpn_protocols = vec![ALPN.to_vec()];
-        let (at_client, _) = run_handshake(connection, ServerConnection::new(Arc::new(config)).unwrap());
+        let (at_client, _) = run_handshake(&mut connection, ServerConnection::new(Arc::new(config)).unwrap());
         assert!(at_client.is_err());
         verdict.refusal()
     }

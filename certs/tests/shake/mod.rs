@@ -5,7 +5,7 @@ use rustls::{ClientConnection, ServerConnection};
 /// Exchanges bytes between `client` and `server` until the handshake completes, or one side fails and the other has
 /// received its alert. Returns the client's and the server's result.
 pub(crate) fn run_handshake(
-    mut client: ClientConnection,
+    client: &mut ClientConnection,
     mut server: ServerConnection,
 ) -> (Result<(), rustls::Error>, Result<(), rustls::Error>) {
     let (mut at_client, mut at_server) = (Ok(()), Ok(()));
