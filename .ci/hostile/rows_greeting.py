@@ -66,7 +66,7 @@ async def malformed(lab):
                 lab.evil,
                 lambda c: hello(c, min=5, max=6),
                 protocol.VERSION,
-                ("1..1", "5..6"),
+                ("1..2", "5..6"),
             ),
             expect(
                 lab,
@@ -75,7 +75,7 @@ async def malformed(lab):
                 lab.evil,
                 lambda c: hello(c, min=0, max=0),
                 protocol.VERSION,
-                ("1..1", "0..0"),
+                ("1..2", "0..0"),
             ),
             expect(lab, "versions 3..1", alpn, lab.evil, lambda c: hello(c, min=3, max=1), protocol.VERSION),
             expect(
@@ -119,7 +119,7 @@ async def malformed(lab):
             lab.app,
             lambda _: protocol.rpc_hello(min=5, max=6),
             protocol.VERSION,
-            ("1..1", "5..6"),
+            ("1..2", "5..6"),
         ),
         expect(lab, "trailing bytes in the Hello", RPC, lab.app, lambda _: trailing(), protocol.MALFORMED),
         expect(lab, "a peer's Hello", RPC, lab.app, lambda c: hello(c), protocol.MALFORMED),

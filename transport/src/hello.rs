@@ -49,8 +49,11 @@ use crate::key::{PUBLIC_KEY_BYTES, SIGNATURE_BYTES, node_id, verify_signature};
 use crate::sanitize::prefix;
 use crate::{Code, LocalNode, LogId, NodeKey, PeerHello, Refused, sanitize};
 
-/// The lowest and highest protocol version that this build supports.
-pub(crate) const PROTOCOL: (u16, u16) = (1, 1);
+/// The lowest and highest protocol version that this build supports. Version 2 has the same messages as version 1. Only
+/// 0.1.5 needs version 1, and requiring 2 replaces [`REFUSED_CLIENTS`].
+pub(crate) const PROTOCOL: (u16, u16) = (1, 2);
+/// The releases whose clients are refused. Their greetings differ from that of 0.1.5 only in this text.
+const REFUSED_CLIENTS: [&str; 5] = ["0.1.0", "0.1.1", "0.1.2", "0.1.3", "0.1.4"];
 /// Maximum length of the software version string.
 const VERSION_BYTES_MAX: usize = 64;
 /// Maximum MessagePack nesting depth of a handshake message.
@@ -250,9 +253,15 @@ pub(crate) fn rpc_welcome(welcome: &RpcWelcome) -> Result<Vec<u8>, Refused> {
     encode(Kind::RpcWelcome, welcome)
 }
 
-/// Decodes an RPC client's Hello frame and checks its protocol versions.
+/// Decodes an RPC client's Hello frame, and checks its protocol versions and its release.
 pub(crate) fn decode_rpc_hello(frame: &[u8]) -> Result<RpcHello, Refused> {
-    decode_message(Kind::RpcHello, frame)
+    let hello: RpcHello = decode_message(Kind::RpcHello, frame)?;
+    // Other programs that use this crate may have the same version numbers, but they offer protocol version 2.
+    if hello.max == 1 && REFUSED_CLIENTS.contains(&hello.version.as_str()) {
+        let why = "clients older than 0.1.5 are not supported; upgrade the client's program, or its quorate library";
+        return Err(Refused::new(Code::Version, why));
+    }
+    Ok(hello)
 }
 
 /// Decodes an agent's RPC Welcome frame and checks its protocol versions.
@@ -428,7 +437,20 @@ mod tests {
         frame.extend_from_slice(&signature);
         let refused = read(Kind::Hello, &frame).unwrap_err();
         assert_eq!(refused.code, Code::Version);
-        assert!(refused.text.contains("1..1") && refused.text.contains("5..6"), "{}", refused.text);
+        assert!(refused.text.contains("1..2") && refused.text.contains("5..6"), "{}", refused.text);
+    }
+
+    #[test]
+    fn only_clients_of_releases_before_0_1_5_are_refused() {
+        let greet = |max, version: &str| {
+            let hello = RpcHello { min: 1, max, version: version.into(), features: 0 };
+            decode_rpc_hello(&encode(Kind::RpcHello, &hello).unwrap()).map(drop).map_err(|why| why.code)
+        };
+        for patch in 0..5 {
+            let version = format!("0.1.{patch}");
+            assert_eq!((greet(1, &version), greet(2, &version)), (Err(Code::Version), Ok(())), "{version}");
+        }
+        assert_eq!([greet(1, "0.1.5"), greet(1, "0.1.10"), greet(1, "")], [Ok(()); 3]);
     }
 
     /// Returns the fuzzing time: `QUORATE_FUZZ_SECONDS`, or one second by default.

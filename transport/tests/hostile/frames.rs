@@ -204,7 +204,14 @@ pub async fn raw_rpc_client(pki: &TestPki, agent: std::net::SocketAddr) -> quinn
 }
 
 pub async fn rpc_handshake(conn: &quinn::Connection) {
-    let (mut send, mut recv) = conn.open_bi().await.unwrap();
+    let mut recv = send_rpc_hello(conn, "evil").await;
+    let welcome = with_timeout(recv.read_to_end(1 << 16)).await.unwrap();
+    assert_eq!(welcome[4], 5, "a Welcome");
+}
+
+/// Sends the Hello of a client that supports only protocol version 1, and returns the stream for the Welcome.
+pub async fn send_rpc_hello(conn: &quinn::Connection, version: &'static str) -> quinn::RecvStream {
+    let (mut send, recv) = conn.open_bi().await.unwrap();
     #[derive(serde::Serialize)]
     struct Hello {
         min: u16,
@@ -213,11 +220,10 @@ pub async fn rpc_handshake(conn: &quinn::Connection) {
         features: u64,
     }
     let mut body = vec![4];
-    rmp_serde::encode::write_named(&mut body, &Hello { min: 1, max: 1, version: "evil", features: 0 }).unwrap();
+    rmp_serde::encode::write_named(&mut body, &Hello { min: 1, max: 1, version, features: 0 }).unwrap();
     send.write_all(&framed(&body)).await.unwrap();
     send.finish().unwrap();
-    let welcome = with_timeout(recv.read_to_end(1 << 16)).await.unwrap();
-    assert_eq!(welcome[4], 5, "a Welcome");
+    recv
 }
 
 /// A peer's stream with an unknown type tag is reset, and the connection stays open.

@@ -9,6 +9,7 @@ use quorate_certs::{Role, Tls, Verdict};
 use quorate_transport::rpc::{self, RpcClient};
 use quorate_transport::{Code, DialError, Event, Limits, NodeKey, node_id};
 
+use super::frames::send_rpc_hello;
 use super::raw_peer::{PEER, RawPeer, close_code, framed, raw_connect, raw_connect_from};
 use crate::common::{self, Agent, TestPki, loopback, with_timeout};
 
@@ -157,7 +158,7 @@ async fn version_mismatch_error_includes_both_version_ranges() {
     };
     assert_eq!(close.error_code.into_inner(), u64::from(Code::Version.number()));
     let text = String::from_utf8(close.reason.to_vec()).unwrap();
-    assert!(text.contains("1..1") && text.contains("5..6"), "{text}");
+    assert!(text.contains("1..2") && text.contains("5..6"), "{text}");
     assert_eq!(a.next_refusal().await.0.code, Code::Version);
 
     // The other direction: dial a server that supports only newer versions.
@@ -169,14 +170,30 @@ async fn version_mismatch_error_includes_both_version_ranges() {
         let conn = later.accept().await.unwrap().await.unwrap();
         let _ = conn.accept_bi().await;
         // The terminal escape sequence in this reason must not appear in the error.
-        conn.close(quinn::VarInt::from_u32(Code::Version.number()), b"this side speaks 5..6, the other 1..1\x1b[2J");
+        conn.close(quinn::VarInt::from_u32(Code::Version.number()), b"this side speaks 5..6, the other 1..2\x1b[2J");
         conn.closed().await;
     });
     let error = a.endpoint.dial(addr, None).await.unwrap_err();
     assert!(matches!(error, DialError::Version { .. }));
     let text = error.to_string();
-    assert!(text.contains("1..1") && text.contains("5..6") && !text.contains('\u{1b}'), "{text}");
+    assert!(text.contains("1..2") && text.contains("5..6") && !text.contains('\u{1b}'), "{text}");
     server_task.await.unwrap();
+}
+
+/// Such a client prints the reason, of which it keeps 200 characters.
+#[tokio::test]
+async fn client_of_version_0_1_4_is_refused_with_the_remedy() {
+    let pki = TestPki::new();
+    let mut a = Agent::start(&pki, "a");
+    let conn = raw_connect(&pki, a.addr, rpc::ALPN).await;
+    let _welcome = send_rpc_hello(&conn, "0.1.4").await;
+    let quinn::ConnectionError::ApplicationClosed(close) = with_timeout(conn.closed()).await else {
+        panic!("closed otherwise")
+    };
+    assert_eq!(close.error_code.into_inner(), u64::from(Code::Version.number()));
+    let text = String::from_utf8(close.reason.to_vec()).unwrap();
+    assert!(text.contains("older than 0.1.5") && text.contains("upgrade") && text.len() <= 200, "{text}");
+    assert_eq!(a.next_refusal().await.0.code, Code::Version);
 }
 
 /// While stalled handshakes occupy all the handshake slots that one source address may use, new connections from that
