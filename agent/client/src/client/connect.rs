@@ -1,11 +1,13 @@
 //! Connects to an agent: resolves host names, tries every address, and uses the first that responds.
 //!
-//! TLS rejects agents of other clusters.
+//! TLS rejects agents of other clusters. Agents older than 0.1.5 are rejected here, so no request needs to check for them.
 
 use super::backoff;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
 use quorate_certs::Refusal;
+use quorate_protocol::api::{self, not_applied};
+use quorate_protocol::levels::{self, LEVEL_MIN};
 use quorate_protocol::limits::shown;
 use quorate_transport::rpc::{RpcClient, RpcConnection};
 use quorate_transport::{Code, DialError};
@@ -25,8 +27,8 @@ const REASONS_MAX: usize = 4;
 /// Connects to the first of `addrs` (`HOST:PORT`) that responds, with staggered concurrent attempts, and retries until
 /// `deadline`.
 ///
-/// Fails immediately if every address rejects the client's identity, or if one reports it as revoked, because retrying
-/// would not help.
+/// Fails immediately if every address rejects the client's identity or has an incompatible version, or if one reports
+/// the identity as revoked, because retrying would not help.
 pub(super) async fn connect_any(
     connector: &Connector,
     addrs: &[String],
@@ -54,14 +56,19 @@ pub(super) async fn connect_during_rotation(
             Ok((addr, connection)) => return Ok((addr, Connection::Quic(connection))),
             Err(failures) => failures,
         };
-        let refused = !failures.is_empty() && failures.iter().all(|failure| failure.refused);
-        let may_renew = failures.iter().any(|failure| failure.has_other_authority)
+        let is_final = !failures.is_empty() && failures.iter().all(|failure| failure.cause != Cause::Unreachable);
+        let is_incompatible = failures.iter().any(|failure| failure.cause == Cause::Incompatible);
+        let may_renew = failures.iter().any(|failure| failure.cause == Cause::OtherAuthority)
             && renewed_by.is_some_and(|at| Instant::now() + 2 * backoff::PAUSE < at.min(deadline));
         let mut why: Vec<_> = failures.into_iter().map(|failure| failure.why).collect();
         why.dedup();
         why.truncate(REASONS_MAX);
         let why = why.join("; also ");
-        if refused && !may_renew {
+        if is_final && !may_renew {
+            if is_incompatible {
+                let hint = "upgrade the older program, and start the agents without `feature_level_max`";
+                return Err(ClientError::Failed(not_applied(api::Code::Refused, why, hint)));
+            }
             return Err(ClientError::NotAuthorised { why });
         }
         if !backoff::pause_before(deadline).await {
@@ -70,16 +77,26 @@ pub(super) async fn connect_during_rotation(
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// A later attempt may succeed.
+    Unreachable,
+    /// One side has rejected the other's identity.
+    Rejected,
+    /// The client does not know the authority of the agent's certificate.
+    OtherAuthority,
+    /// The versions of the client and the agent are too far apart.
+    Incompatible,
+}
+
 struct DialFailure {
     why: String,
-    refused: bool,
-    /// Whether the client does not know the authority of the agent's certificate.
-    has_other_authority: bool,
+    cause: Cause,
 }
 
 impl DialFailure {
     fn unreachable(why: String) -> Self {
-        Self { why, refused: false, has_other_authority: false }
+        Self { why, cause: Cause::Unreachable }
     }
 }
 
@@ -117,7 +134,10 @@ async fn try_addresses(
         tokio::select! {
             ended = attempts.join_next() => match ended {
                 // Dropping the `JoinSet` aborts the other attempts.
-                Some(Ok(Ok(found))) => return Ok(found),
+                Some(Ok(Ok((addr, connection)))) => match check_level(&connection) {
+                    Ok(()) => return Ok((addr, connection)),
+                    Err(failure) => failures.push(failure),
+                },
                 // Revocation is final, so the addresses that have not responded do not matter.
                 Some(Ok(Err(error))) if is_revoked(&error) => return Err(vec![dial_failure(&error)]),
                 Some(Ok(Err(error))) => failures.push(dial_failure(&error)),
@@ -130,12 +150,29 @@ async fn try_addresses(
     }
 }
 
+/// Closes the connection if the agent supports less than [`LEVEL_MIN`].
+fn check_level(connection: &RpcConnection) -> Result<(), DialFailure> {
+    let welcome = connection.welcome();
+    let level = levels::from_features(welcome.features);
+    if level >= LEVEL_MIN {
+        return Ok(());
+    }
+    connection.close();
+    let why = format!(
+        "the agent at {} is too old for this client: it runs version {} with feature level {level}, \
+         and the client needs 0.1.5 or later with level {LEVEL_MIN}",
+        connection.remote(),
+        welcome.version
+    );
+    Err(DialFailure { why, cause: Cause::Incompatible })
+}
+
 fn is_revoked(error: &DialError) -> bool {
     matches!(error, DialError::TheyRefused { why: Refusal::Revoked, .. }) || error.code() == Some(Code::Revoked)
 }
 
 fn dial_failure(error: &DialError) -> DialFailure {
-    let refused = error.refusal().is_some()
+    let is_rejected = error.refusal().is_some()
         || matches!(
             error.code(),
             Some(
@@ -149,7 +186,11 @@ fn dial_failure(error: &DialError) -> DialFailure {
         );
     // Discard the transport error's hint to the user, because `ClientError` adds its own hint.
     let [why, _] = error.what_and_next();
-    let has_other_authority =
-        matches!(error, DialError::NotTrusted { why: Refusal::OtherAuthority | Refusal::AuthorityRotated, .. });
-    DialFailure { why, refused, has_other_authority }
+    let cause = match error {
+        DialError::NotTrusted { why: Refusal::OtherAuthority | Refusal::AuthorityRotated, .. } => Cause::OtherAuthority,
+        DialError::Version { .. } => Cause::Incompatible,
+        _ if is_rejected => Cause::Rejected,
+        _ => Cause::Unreachable,
+    };
+    DialFailure { why, cause }
 }

@@ -134,7 +134,7 @@ impl Client {
 }
 
 impl EntryTail {
-    /// Creates a tail. If `filter` is set and the agent supports record filters, the tail yields individual records.
+    /// Creates a tail. If `filter` is set, the tail yields individual records.
     /// Otherwise it yields the whole entries that contain the records.
     pub(super) fn new(client: Client, mut from: TailFrom, mut filter: Option<RecordFilter>) -> Self {
         filter.iter_mut().for_each(|filter| filter.reports_base = client.is_compacted());

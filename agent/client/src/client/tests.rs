@@ -71,7 +71,7 @@ impl MockAgent {
 impl MockCluster {
     pub(crate) fn new() -> Self {
         let id = ClusterId::random().unwrap();
-        Self { id, authority: Authority::create(id).unwrap(), features: 0, log_id: Some([7; 16]) }
+        Self { id, authority: Authority::create(id).unwrap(), features: levels::to_features(levels::LEVEL_MIN), log_id: Some([7; 16]) }
     }
 
     pub(crate) fn identity(&self, subject: &Subject) -> Arc<Identity> {
@@ -135,6 +135,8 @@ async fn serve_stream(stream: quorate_transport::rpc::RpcStream, script: Script,
         // Hide the client's background member refresh from the test script.
         let reaction = match request {
             Request::Ask(RequestKind::Members) => Reaction::Silence,
+            // A tail of records also accepts whole entries, so one script serves both kinds of tails.
+            Request::Records(from, _) => script(Request::Tail(from)),
             request => script(request),
         };
         let (answers, dies) = match reaction {
@@ -240,7 +242,10 @@ async fn pipelined_appends_receive_matching_responses() {
     let mut tasks = tokio::task::JoinSet::new();
     for i in 0..200_u64 {
         let client = client.clone();
-        tasks.spawn(async move { (i, client.append(&[Record::of(i.to_string())]).await.unwrap().first) });
+        // Appends with different deadlines do not share a request.
+        let timeout = TEST_TIMEOUT + Duration::from_secs(i);
+        let append = async move { client.append_within(&[Record::of(i.to_string())], timeout).await };
+        tasks.spawn(async move { (i, append.await.unwrap().first) });
     }
     while let Some(done) = tasks.join_next().await {
         let (expected, got) = done.unwrap();
@@ -281,7 +286,7 @@ async fn plain_append_retries_only_temporary_not_applied_failures() {
 #[tokio::test]
 async fn conditional_append_is_sent_without_key_if_dedup_table_is_full() {
     use quorate_protocol::api::Idempotency;
-    let cluster = MockCluster { features: levels::to_features(4), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     for (answer, effect) in [(acked(5, 1), None), (failed(Code::Unknown, Effect::Unknown), Some(Effect::Unknown))] {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = count.clone();
@@ -389,7 +394,7 @@ async fn unpluggable(agent: &MockAgent) -> (MockAgent, Arc<AtomicBool>) {
 /// The requests have less time than the connection's idle timeout.
 #[tokio::test]
 async fn only_idempotent_append_is_repeated_when_agent_becomes_unreachable() {
-    let cluster = MockCluster { features: levels::to_features(4), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let (first, is_unplugged) = unpluggable(&cluster.mock_agent("a", |_| Reaction::Respond(acked(1, 1)))).await;
     let other = cluster.mock_agent("b", |_| Reaction::Respond(acked(2, 1)));
     let (client, records) = (cluster.client([&first]), [Record::of("x")]);

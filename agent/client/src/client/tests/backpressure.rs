@@ -10,11 +10,16 @@ fn slow_agent(cluster: &MockCluster, name: &str, first: u64, dies_at: usize) -> 
     let received = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&received);
     let agent = cluster.mock_agent(name, move |request| {
-        let Request::Append(_) = request else { return Reaction::Silence };
-        match counter.fetch_add(1, Ordering::Relaxed) {
-            number if number == dies_at => Reaction::Die,
-            number => Reaction::RespondAfter(Duration::from_millis(20), acked(first + number as u64, 1)),
+        let appends = match request {
+            Request::Append(_) => 1,
+            Request::OnTerms(_, options) => options.merged.unwrap(),
+            _ => return Reaction::Silence,
+        };
+        let number = counter.fetch_add(appends as usize, Ordering::Relaxed);
+        if (number..number + appends as usize).contains(&dies_at) {
+            return Reaction::Die;
         }
+        Reaction::RespondAfter(Duration::from_millis(20) * appends, acked(first + number as u64, appends.into()))
     });
     (agent, received)
 }
@@ -24,7 +29,9 @@ async fn overload(client: &Client, count: u64) -> Vec<Result<Appended, ClientErr
     client.session(Instant::now() + TEST_TIMEOUT).await.unwrap();
     let append = async |number: u64| {
         tokio::time::sleep(Duration::from_millis(4 * number)).await;
-        client.append(&[Record::of("x")]).await
+        // Appends that a busy machine starts together would share a request if they had the same deadline.
+        let timeout = TEST_TIMEOUT + Duration::from_millis(2 * (number % 100));
+        client.append_within(&[Record::of("x")], timeout).await
     };
     join_all((0..count).map(&append)).await
 }

@@ -31,7 +31,7 @@ fn agent(cluster: &MockCluster, name: &str, has_leader: bool) -> MockAgent {
 
 #[tokio::test]
 async fn consumer_commit_fails_over_from_agent_without_leader() {
-    let cluster = MockCluster { features: levels::to_features(4), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let (partitioned, connected) = (agent(&cluster, "cut-off", false), agent(&cluster, "connected", true));
     let client = cluster.client([&partitioned]);
     let consumer = client.consumer("c").open().await.unwrap();

@@ -2,8 +2,6 @@
 
 use super::*;
 use quorate_protocol::api::Reason;
-use quorate_protocol::codec;
-use quorate_protocol::kv::request::{Action, Body, KeysResponse, Outcome};
 
 fn failure(code: Code, effect: Effect, hint: &str) -> Failure {
     Failure { code, effect, what: "it failed".into(), hint: hint.into() }
@@ -48,21 +46,20 @@ async fn only_an_idempotent_command_is_called_safe_to_repeat() {
 }
 
 #[tokio::test]
-async fn put_with_an_id_continues_at_an_agent_without_strict_ids() {
-    let script = |request| {
-        let Request::Ask(RequestKind::Keys { request, .. }) = request else { return Reaction::Silence };
-        if matches!(&request.action, Action::Write(write) if write.id.as_ref().unwrap().is_strict) {
-            return Reaction::Die;
-        }
-        let body = Body::Outcome(Outcome::Written { revision: 7, deleted: 0 });
-        Reaction::Respond(Response::Machine(codec::encode(&KeysResponse { applied: 1, body }).into()))
-    };
-    let mut cluster = MockCluster { features: levels::to_features(10), ..MockCluster::new() };
-    let new = cluster.mock_agent("new", script);
-    cluster.features = levels::to_features(9);
-    let (old, client) = (cluster.mock_agent("old", script), cluster.client([&new]));
-    client.shared.session(Instant::now() + TEST_TIMEOUT).await.unwrap();
-    client.shared.addrs().push(old.addr.clone());
-    assert_eq!(client.kv("default").put_builder("k", "v").id("once").send().await, Ok(7));
-    assert!(old.last_client().is_some());
+async fn agent_below_the_minimum_level_is_refused_at_once_unless_another_can_serve() {
+    let mut cluster = MockCluster::new();
+    let current = cluster.mock_agent("current", |_| Reaction::Respond(acked(7, 1)));
+    cluster.features = levels::to_features(levels::LEVEL_MIN - 1);
+    let old = cluster.mock_agent("old", |_| Reaction::Respond(acked(0, 1)));
+
+    let started = Instant::now();
+    let error = cluster.client([&old]).append(&[Record::of("a")]).await.unwrap_err();
+    assert!(started.elapsed() < TEST_TIMEOUT / 2 && !error.is_temporary(), "{error}");
+    assert_eq!(error.effect(), Effect::NotApplied);
+    for text in [old.addr.as_str(), "feature level 12", "needs 0.1.5 or later", "upgrade the older program"] {
+        assert!(error.to_string().contains(text), "{error}");
+    }
+
+    assert_eq!(cluster.client([&old, &current]).append(&[Record::of("a")]).await.unwrap().first, 7);
+    assert!(old.last_client().is_none(), "the old agent has received a stream");
 }

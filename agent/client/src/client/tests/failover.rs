@@ -62,7 +62,7 @@ async fn readers_switch_from_partitioned_agent_only_if_another_is_up_to_date() {
 /// A deposed leader keeps a proposed append until its deadline.
 #[tokio::test]
 async fn idempotent_append_leaves_an_agent_that_holds_it_without_a_leader() {
-    let cluster = MockCluster { features: levels::to_features(4), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let deposed = cluster.mock_agent("a", |request| match request {
         Request::Ask(RequestKind::Status) => Reaction::Respond(status(0, RECORD_BYTES_MAX_DEFAULT)),
         _ => Reaction::Silence,

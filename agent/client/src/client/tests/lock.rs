@@ -5,7 +5,7 @@ use quorate_protocol::kv::locks::{LeaseState, LockError};
 
 #[tokio::test]
 async fn lost_lock_reports_the_refusal_of_its_renewal_and_not_a_later_timeout() {
-    let cluster = MockCluster { features: levels::to_features(6), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let requests = AtomicUsize::new(0);
     let agent = cluster.mock_agent("full", move |_| match requests.fetch_add(1, Ordering::Relaxed) {
         0 => {
@@ -21,7 +21,7 @@ async fn lost_lock_reports_the_refusal_of_its_renewal_and_not_a_later_timeout() 
 
 #[tokio::test]
 async fn holder_that_is_no_longer_authorised_retries_only_a_few_times() {
-    let cluster = MockCluster { features: levels::to_features(6), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let requests = Arc::new(AtomicUsize::new(0));
     let counted = requests.clone();
     let agent = cluster.mock_agent("refusing", move |_| match counted.fetch_add(1, Ordering::Relaxed) {
@@ -38,7 +38,7 @@ async fn holder_that_is_no_longer_authorised_retries_only_a_few_times() {
 
 #[tokio::test]
 async fn wait_that_ends_on_full_disks_reports_a_held_lock() {
-    let cluster = MockCluster { features: levels::to_features(6), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let requests = AtomicUsize::new(0);
     let agent = cluster.mock_agent("full", move |_| match requests.fetch_add(1, Ordering::Relaxed) {
         0 => {

@@ -3,7 +3,6 @@
 use super::*;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use quorate_protocol::levels::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record::decode_batch;
 
 const APPENDS: usize = 200;
@@ -17,12 +16,11 @@ struct Received {
     requests: Vec<u32>,
 }
 
-/// Connects to an agent of `level` that acknowledges a request unless `react` has another reaction to its values.
+/// Connects to an agent that acknowledges a request unless `react` has another reaction to its values.
 async fn connect(
-    level: u32,
     react: impl Fn(&[String]) -> Option<Reaction> + Send + Sync + 'static,
 ) -> (Client, Arc<Mutex<Received>>) {
-    let cluster = MockCluster { features: levels::to_features(level), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let received = Arc::<Mutex<Received>>::default();
     let shared = Arc::clone(&received);
     let agent = cluster.mock_agent("a", move |request| {
@@ -66,15 +64,13 @@ fn assert_stored(results: &[Result<Appended, ClientError>], log: &[String]) {
 }
 
 #[tokio::test]
-async fn appends_share_requests_only_if_the_agent_counts_each_of_them() {
-    for (level, is_merged) in [(LEVEL_MERGED_APPENDS, true), (LEVEL_MERGED_APPENDS - 1, false)] {
-        let (client, received) = connect(level, |_| None).await;
-        let results = append_all(&client).await;
-        let Received { log, requests } = &*received.lock().unwrap();
-        assert!(results.iter().all(Result::is_ok), "{results:?}");
-        assert_stored(&results, log);
-        assert_eq!((requests.iter().sum::<u32>() as usize, requests.len() < APPENDS), (APPENDS, is_merged));
-    }
+async fn concurrent_appends_share_requests_that_count_each_of_them() {
+    let (client, received) = connect(|_| None).await;
+    let results = append_all(&client).await;
+    let Received { log, requests } = &*received.lock().unwrap();
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    assert_stored(&results, log);
+    assert_eq!((requests.iter().sum::<u32>() as usize, requests.len() < APPENDS), (APPENDS, true));
 }
 
 #[tokio::test]
@@ -82,7 +78,7 @@ async fn refusal_fails_only_the_appends_that_caused_it() {
     let is_forbidden = |value: &String| value.ends_with("7.0");
     let refusal = || Reaction::Respond(failed(Code::NotAuthorised, Effect::NotApplied));
     let (client, received) =
-        connect(LEVEL_MERGED_APPENDS, move |values| values.iter().any(is_forbidden).then(refusal)).await;
+        connect(move |values| values.iter().any(is_forbidden).then(refusal)).await;
     let results = append_all(&client).await;
     let Received { log, requests } = &*received.lock().unwrap();
     assert!(requests.iter().any(|appends| *appends > 1));
@@ -95,7 +91,7 @@ async fn appends_are_retried_after_a_temporary_failure() {
     let is_first = std::sync::atomic::AtomicBool::new(true);
     let busy = || Reaction::Respond(failed(Code::Busy, Effect::NotApplied));
     let react = move |values: &[String]| (values.len() > 3 && is_first.swap(false, Ordering::Relaxed)).then(busy);
-    let (client, received) = connect(LEVEL_MERGED_APPENDS, react).await;
+    let (client, received) = connect(react).await;
     let results = append_all(&client).await;
     let Received { log, requests } = &*received.lock().unwrap();
     assert!(results.iter().all(Result::is_ok) && requests.iter().sum::<u32>() as usize > APPENDS, "{results:?}");
@@ -107,7 +103,7 @@ async fn appends_that_may_have_been_applied_are_not_resent() {
     let unknown = [Code::Unknown, Code::NoQuorum, Code::NoSpace].map(|code| failed(code, Effect::Unknown));
     for response in unknown.into_iter().chain([acked(0, 10_000)]) {
         let (client, received) =
-            connect(LEVEL_MERGED_APPENDS, move |_| Some(Reaction::Respond(response.clone()))).await;
+            connect(move |_| Some(Reaction::Respond(response.clone()))).await;
         for result in append_all(&client).await {
             assert_eq!(result.unwrap_err().effect(), Effect::Unknown);
         }
@@ -117,7 +113,7 @@ async fn appends_that_may_have_been_applied_are_not_resent() {
 
 #[tokio::test]
 async fn append_keeps_its_own_deadline() {
-    let (client, _) = connect(LEVEL_MERGED_APPENDS, |_| Some(Reaction::Silence)).await;
+    let (client, _) = connect(|_| Some(Reaction::Silence)).await;
     let (records, short) = ([Record::of("x")], Duration::from_millis(50));
     let patient = || client.append_within(&records, Duration::MAX);
     tokio::select! {
@@ -131,7 +127,7 @@ async fn append_keeps_its_own_deadline() {
 
 #[tokio::test]
 async fn request_survives_cancelled_appends_unless_all_are_cancelled() {
-    let (client, received) = connect(LEVEL_MERGED_APPENDS, |_| None).await;
+    let (client, received) = connect(|_| None).await;
     assert!(client.append(&[Record::of("never sent")]).now_or_never().is_none());
     let (first, second) = ([Record::of("cancelled")], [Record::of("kept")]);
     let (mut cancelled, mut kept) = (Box::pin(client.append(&first)), Box::pin(client.append(&second)));
@@ -145,7 +141,7 @@ async fn request_survives_cancelled_appends_unless_all_are_cancelled() {
 #[tokio::test]
 async fn append_does_not_depend_on_the_runtime_of_another() {
     for is_answered in [true, false] {
-        let (client, _) = connect(LEVEL_MERGED_APPENDS, move |_| (!is_answered).then_some(Reaction::Silence)).await;
+        let (client, _) = connect(move |_| (!is_answered).then_some(Reaction::Silence)).await;
         let (records, timeout) = ([Record::of("x")], if is_answered { TEST_TIMEOUT } else { TEST_TIMEOUT / 100 });
         let append = || Box::pin(client.append_within(&records, timeout));
         let other = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -35,7 +35,7 @@ fn writes() -> impl Iterator<Item = (&'static str, Call)> {
 }
 
 fn cluster() -> MockCluster {
-    MockCluster { features: levels::to_features(9), ..MockCluster::new() }
+    MockCluster::new()
 }
 
 #[tokio::test]

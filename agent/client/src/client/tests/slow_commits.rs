@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 /// Returns a client whose agent grants every lock after `delay`, and each command with its timeout in milliseconds.
 fn granting_after(delay: Duration) -> (Client, mpsc::UnboundedReceiver<(LockAction, u32)>) {
-    let cluster = MockCluster { features: levels::to_features(6), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let (sender, commands) = mpsc::unbounded_channel();
     let agent = cluster.mock_agent("slow", move |request| {
         let Request::Ask(RequestKind::Machine { request, timeout_ms }) = request else { return Reaction::Silence };
@@ -56,7 +56,7 @@ async fn slow_grant_of_a_free_lock_outlasts_the_wait_for_a_holder() {
 
 #[tokio::test]
 async fn attempts_of_a_consumer_grow_until_a_commit_fits() {
-    let cluster = MockCluster { features: levels::to_features(10), ..MockCluster::new() };
+    let cluster = MockCluster::new();
     let agent = cluster.mock_agent("slow", |request| match request {
         Request::Ask(RequestKind::Consume { ask: ConsumerRequest::Commit { .. }, timeout_ms: ms @ ..600 }) => {
             Reaction::RespondAfter(Duration::from_millis(ms.into()), failed(Code::Late, Effect::Unknown))
