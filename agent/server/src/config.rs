@@ -158,7 +158,7 @@ pub struct Config {
     /// The highest feature level that this agent advertises. The feature level is a cluster-wide version number that
     /// determines which features and formats the cluster may use. Defaults to the highest level that the agent's binary
     /// supports. While any agent keeps the cluster at the previous release's level, the whole cluster can be rolled
-    /// back to that release.
+    /// back to that release. It must be at least 13.
     pub feature_level_max: Option<u32>,
     /// The maximum number of replicas of shards that this agent is given, from 0 to 4,096. Excess replicas move away.
     pub shard_replicas_max: u32,

@@ -150,9 +150,9 @@ pub(crate) struct AgentArgs {
     /// A file with the API token for requests to --consul that have none; only on loopback
     #[arg(long, env = "QUORATE_CONSUL_TOKEN_FILE", value_name = "FILE")]
     consul_token_file: Option<PathBuf>,
-    /// The highest feature level (cluster-wide format version) that this agent advertises. While any agent keeps the
-    /// cluster at the previous version's level, all agents can be rolled back to that version [default: the highest
-    /// that the agent supports]
+    /// The highest feature level (cluster-wide format version) that this agent advertises, at least 13. While any agent
+    /// keeps the cluster at the previous version's level, all agents can be rolled back to that version [default: the
+    /// highest that the agent supports]
     #[arg(long, env = "QUORATE_FEATURE_LEVEL_MAX", value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     feature_level_max: Option<u32>,
     /// The maximum number of replicas of shards that this agent is given, from 0 to 4096 [default: 1024]

@@ -71,7 +71,12 @@ impl MockAgent {
 impl MockCluster {
     pub(crate) fn new() -> Self {
         let id = ClusterId::random().unwrap();
-        Self { id, authority: Authority::create(id).unwrap(), features: levels::to_features(levels::LEVEL_MIN), log_id: Some([7; 16]) }
+        Self {
+            id,
+            authority: Authority::create(id).unwrap(),
+            features: levels::to_features(levels::LEVEL_MIN),
+            log_id: Some([7; 16]),
+        }
     }
 
     pub(crate) fn identity(&self, subject: &Subject) -> Arc<Identity> {

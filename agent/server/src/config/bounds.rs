@@ -8,8 +8,7 @@ use super::{
 };
 use quorate_protocol::address::join_address;
 use quorate_protocol::duration::{DURATION_MAX, written};
-use quorate_protocol::kafka_settings::KafkaTopics;
-use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_FIRST_RELEASE, LEVEL_KAFKA_TOPICS};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::limits;
 use quorate_protocol::services::SERVICES_MAX;
 use quorate_protocol::topics::ShardLimits;
@@ -117,15 +116,6 @@ impl Config {
         if let Some(Err(why)) = self.kafka_advertise.as_deref().map(super::api::check_advertised) {
             return bad("kafka_advertise", why, "correct it");
         }
-        if self.kafka_topics == Some(KafkaTopics::Own)
-            && self.feature_level_max.is_some_and(|max| max < LEVEL_KAFKA_TOPICS)
-        {
-            return bad(
-                "kafka_topics",
-                format!("`own` needs feature level {LEVEL_KAFKA_TOPICS}"),
-                "omit --feature-level-max",
-            );
-        }
         self.validate_light()?;
         self.validate_own_authority()?;
         self.validate_tunables()
@@ -203,10 +193,6 @@ impl Config {
         if let Some((_, flag, next)) = conflicts.into_iter().find(|(is_set, ..)| self.init && *is_set) {
             return bad("init", format!("it cannot be used together with {flag}"), next);
         }
-        if let Some(level) = self.feature_level_max.filter(|level| self.init && *level < LEVEL_ACCESS) {
-            let why = format!("--init needs feature level {LEVEL_ACCESS}, not {level}");
-            return bad("feature_level_max", why, "omit --feature-level-max");
-        }
         if self.token_file.is_some() && self.dev {
             return bad("token_file", "it cannot be used together with --dev", "use only one of them");
         }
@@ -244,9 +230,9 @@ impl Config {
             let why = format!("it must be 0 to {ceiling}, not {}", self.shard_replicas_max);
             return bad("shard_replicas_max", why, "add agents to hold more shards");
         }
-        if let Some(level) = self.feature_level_max.filter(|level| *level < LEVEL_FIRST_RELEASE) {
-            let why = format!("it must be at least {LEVEL_FIRST_RELEASE}, not {level}");
-            return bad("feature_level_max", why, "the first release already supports that level");
+        if let Some(max) = self.feature_level_max.filter(|max| *max < LEVEL_MIN) {
+            let next = "remove or raise it; this program cannot run beside versions before 0.1.5, or return to them";
+            return bad("feature_level_max", format!("it must be at least {LEVEL_MIN}, not {max}"), next);
         }
         Ok(())
     }

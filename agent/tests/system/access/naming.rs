@@ -116,17 +116,6 @@ fn revoking_an_unlisted_credential_asks_on_a_terminal_and_does_not_call_it_unkno
 }
 
 #[test]
-fn revocation_below_level_10_names_the_surviving_keys() {
-    let cluster = OwnCluster::with(1, &["--feature-level-max", "9"]);
-    let [first, second, laptop, _] = renewed_twice(&cluster);
-    let output = cluster.run_via("n1", &["revoke", "--id", &id_in(&first), "--format", "json"]);
-    let report = output.json();
-    let made = column(&report["made"], "id");
-    assert!(made.len() == 2 && [&second, &laptop].iter().all(|dir| made.contains(&id_in(dir).as_str())), "{report}");
-    assert!(output.err.contains("renewals_not_covered"), "{}", output.err);
-}
-
-#[test]
 fn revoking_an_earlier_key_of_an_agent_removes_it_unless_it_is_needed() {
     let mut cluster = OwnCluster::of(2);
     let [voter, learner] = ["n1", "n2"].map(|name| id_in(&cluster.identity_dir(name)));

@@ -42,6 +42,23 @@ fn path_settings_expand_tilde_strip_quotes_and_reject_shell_variables() {
     assert_eq!(fs::read_dir(&working_dir).unwrap().count(), 0);
 }
 
+#[test]
+fn feature_level_max_below_13_is_refused_before_any_write() {
+    let cluster = Cluster::new();
+    let (data, file) = (cluster.path("data"), cluster.path("q.toml"));
+    fs::write(&file, "feature_level_max = 12\n").unwrap();
+    let agent = |args: &[&str]| dev_agent(&cluster, "a", &[&["--data", data.to_str().unwrap()], args].concat());
+    let mut from_variable = agent(&[]);
+    from_variable.env("QUORATE_FEATURE_LEVEL_MAX", "12");
+    for mut agent in
+        [agent(&["--feature-level-max", "12"]), from_variable, agent(&["--config", file.to_str().unwrap()])]
+    {
+        let refused = CommandOutput::run(&mut agent);
+        assert!(refused.one_error(78).contains("at least 13, not 12"), "{}", refused.err);
+        assert!(!data.exists());
+    }
+}
+
 /// Log level names from syslog, Serf, Consul and Python are accepted. An unknown name is rejected, because it would
 /// silence the log.
 #[test]

@@ -3,12 +3,11 @@
 use super::admin::{TOPIC, create, delete, describe, look_up, partitions, retention, trim};
 use super::batch::Batch;
 use super::connection::Connection;
-use super::fixture::{OWN, append, cluster_of, connect, dev_agent, log_in, stored_values, token, wait_for_features};
+use super::fixture::{append, cluster_of, connect, dev_agent, log_in, stored_values, token};
 use super::requests::{EARLIEST, LATEST, Member, Partition, retry, values};
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::wait_until;
 use kafka_protocol::ResponseError::{
-    InvalidConfig, OffsetOutOfRange, OutOfOrderSequenceNumber, PolicyViolation, UnknownProducerId,
-    UnknownTopicOrPartition, UnsupportedVersion,
+    OffsetOutOfRange, OutOfOrderSequenceNumber, PolicyViolation, UnknownProducerId, UnknownTopicOrPartition,
 };
 
 const ORDERS: Partition = ("orders", 0);
@@ -149,30 +148,4 @@ fn delete_records_trims_a_shard_and_refuses_a_stream() {
     assert_eq!(firsts, [Err(OffsetOutOfRange), Err(OffsetOutOfRange), Ok(2), Ok(2)]);
     assert_eq!(read_all(&mut kafka), ["c"]);
     assert_eq!(trim(&mut kafka, ("stream", 0), -1), Err(PolicyViolation));
-}
-
-#[test]
-fn deletions_are_as_released_until_the_feature_level_rises() {
-    let mut cluster = Cluster::of_with(1, &["--kafka", "0", "--feature-level-max", "11"]);
-    let token = token(&cluster, "app", "admin");
-    let mut kafka = log_in(&cluster, "n1", &token);
-    for (name, count) in [("orders", 1), ("empty", 1), ("sharded", 2)] {
-        create(&mut kafka, name, count, &[]).unwrap();
-    }
-    kafka.produce(ORDERS, &Batch::of(&["value"])).unwrap();
-    assert_eq!(delete(&mut kafka, "orders"), Err(PolicyViolation));
-    assert_eq!(trim(&mut kafka, ("sharded", 0), 0), Err(UnsupportedVersion));
-    assert_eq!(create(&mut kafka, "new", 2, &[("message.timestamp.type", "CreateTime")]), Err(InvalidConfig));
-    assert_eq!((delete(&mut kafka, "sharded"), look_up(&mut kafka, "sharded")), (Ok(()), Ok(())));
-    assert_eq!(cluster.run_via("n1", &["kafka", "config", "--set", "topics=own"]).code, 10);
-
-    cluster.stop("n1");
-    cluster.restart("n1", &OWN);
-    wait_for_features(&cluster);
-    cluster.wait_log("n1", &["this one has topics=streams"]);
-    cluster.run_via("n1", &["kafka", "config", "--set", "topics=own"]).ok();
-    let mut kafka = log_in(&cluster, "n1", &token);
-    assert_eq!(kafka.topic_names(), ["empty", "orders"]);
-    assert_eq!(delete(&mut kafka, "orders"), Ok(()));
-    assert_unknown(&mut kafka, 0);
 }

@@ -1,9 +1,9 @@
 //! Tests that a setting is refused or reads back as it was set, and that those with an effect have it.
 
 use super::admin::{TOPIC, alter, create, delete, describe, replace_settings, trim};
-use super::batch::{Batch, Codec, Message};
+use super::batch::{Batch, Codec};
 use super::connection::{Connection, outcome};
-use super::fixture::{KAFKA, cluster_of, dev_agent, log_in, token, wait_for_features};
+use super::fixture::{cluster_of, dev_agent, log_in, token};
 use super::requests::{retry, text};
 use crate::harness::cluster::{Cluster, wait_until};
 use kafka_protocol::ResponseError::{InvalidConfig, MessageTooLarge, PolicyViolation};
@@ -163,28 +163,4 @@ fn compressed_batches_cause_a_notice_only_with_a_limit_on_bytes() {
         kafka.produce(("by-size", 1), &batch.clone().compressed(Codec::Gzip)).unwrap();
         (!cluster.run(&["status"]).out.contains("E0159")).then_some(())
     });
-}
-
-#[test]
-fn new_settings_and_long_headers_wait_for_the_feature_level() {
-    let mut cluster = Cluster::of_with(1, &["--kafka", "0", "--feature-level-max", "12"]);
-    let token = token(&cluster, "app", "admin");
-    let mut kafka = log_in(&cluster, "n1", &token);
-    create(&mut kafka, "table", 1, &[("cleanup.policy", "compact"), ("segment.ms", "5")]).unwrap();
-    let settings = [("max.message.bytes", "20000"), ("delete.retention.ms", "1"), ("retention.ms", "1000")];
-    let traced = Batch::new(&[Message::of("value").key("key").header("trace", "x".repeat(10_000))]);
-    for (key, value) in settings {
-        assert_eq!(alter(&mut kafka, "table", key, Some(value)), Err(InvalidConfig), "{key}");
-    }
-    assert_eq!(kafka.produce(("table", 0), &traced), Err(PolicyViolation));
-    assert_eq!(cluster.run_via("n1", &["topic", "alter", "table", "--min-lag", "1s"]).code, 10);
-
-    cluster.stop("n1");
-    cluster.restart("n1", &KAFKA);
-    wait_for_features(&cluster);
-    let mut kafka = log_in(&cluster, "n1", &token);
-    for (key, value) in settings {
-        assert_eq!(retry("the setting is changed", || alter(&mut kafka, "table", key, Some(value))), Ok(()), "{key}");
-    }
-    assert_eq!(retry("the batch is appended", || kafka.produce(("table", 0), &traced)), Ok(0));
 }

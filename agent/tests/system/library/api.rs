@@ -35,7 +35,7 @@ fn full_config(cluster: &Cluster) -> Config {
     let handler = format!("user:deploy=touch {}", cluster.path("handled").display());
     let port = "127.0.0.1:0".parse().ok();
     let (handler, service) = (vec![handler.parse().unwrap()], vec![service]);
-    Config { http: port, dns: port, feature_level_max: Some(3), handler, service, ..config(cluster) }
+    Config { http: port, dns: port, feature_level_max: Some(13), handler, service, ..config(cluster) }
 }
 
 #[cfg(unix)]
@@ -45,13 +45,21 @@ fn embedded_agent_applies_every_config_field() {
     let agent = Agent::from_config(&full_config(&cluster)).unwrap();
     assert!(agent.http().is_some() && agent.dns().is_some());
     let client = cluster.block_on(connect(&cluster, &agent, Duration::MAX));
-    assert_eq!(cluster.block_on(client.autopilot_state()).unwrap().supports, 3);
+    assert_eq!(cluster.block_on(client.autopilot_state()).unwrap().supports, 13);
     cluster.block_on(client.event("deploy", b"", false)).unwrap();
     wait_until("the handler has run", || cluster.path("handled").exists().then_some(()));
     wait_until("the service is healthy", || {
         let services = cluster.block_on(client.services(Some("web"))).unwrap();
         services.iter().any(|service| service.state == quorate::services::ServiceState::Healthy).then_some(())
     });
+}
+
+#[test]
+fn embedded_agent_refuses_a_feature_level_max_below_13_before_any_write() {
+    let cluster = Cluster::new();
+    let error = Agent::from_config(&Config { feature_level_max: Some(12), ..config(&cluster) }).unwrap_err();
+    assert!(error.to_string().contains("at least 13, not 12"), "{error}");
+    assert!(!cluster.data("n1").exists());
 }
 
 #[derive(Clone, Default)]

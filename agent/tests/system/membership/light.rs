@@ -2,13 +2,12 @@
 
 use crate::harness::cluster::{Cluster, wait_until, wait_within};
 use crate::harness::output::CommandOutput;
-use crate::harness::own::{OwnCluster, released_programs};
+use crate::harness::own::OwnCluster;
 use crate::membership::bootstrap_expect::list;
 use quorate::client::{JoinTokenOptions, Member};
 use quorate_certs::Identity;
 use serde_json::Value;
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
@@ -153,23 +152,4 @@ fn agent_with_a_log_refuses_to_be_light_until_it_has_left() {
     cluster.wait_member("n1", "the light agent", |members| count_light(members, "alive") == 1);
     let status = cluster.wait_status("n2", "that it is healthy", |status| status.healthy);
     assert_eq!((status.raft.as_str(), status.learners.len()), ("none", 0));
-}
-
-#[test]
-fn light_agent_waits_outside_a_cluster_below_its_feature_level() {
-    for released in released_programs().into_iter().map(Some).chain([None]) {
-        let mut cluster = Cluster::new();
-        let mut server = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
-        if let Some(program) = released {
-            let current = std::mem::replace(&mut server, Command::new(program));
-            server.args(current.get_args()).envs(current.get_envs().filter_map(|(key, value)| Some((key, value?))));
-        } else {
-            server.args(["--feature-level-max", "12"]);
-        }
-        cluster.spawn("n1", server).unwrap();
-        cluster.wait_group(1, 0);
-        cluster.start("web1", &["--light", "--join", &cluster.addr("n1").to_string()]);
-        cluster.wait_status("web1", "why it waits", |status| status.problems.concat().contains("feature level 13"));
-        assert_eq!(cluster.members("n1").unwrap().len(), 1);
-    }
 }

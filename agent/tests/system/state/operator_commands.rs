@@ -1,7 +1,7 @@
 //! Tests `quorate machine`, the commands for pins, and how `status`, `doctor` and the metrics report both.
 
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
-use crate::harness::machines::{Sum, add, diverge, info, open, total};
+use crate::harness::machines::{add, diverge, info, open, total};
 use crate::keys::reports::{metrics, value};
 use crate::support::doctor_report::{finding, json, wait_any_finding};
 use quorate::record::Record;
@@ -140,49 +140,6 @@ fn doctor_reports_a_pin_that_blocks_retention_unless_it_moves() {
         (was_blocked && report["leader"] == "n1" && finding(&report, "E0169").is_none()).then_some(())
     });
     assert_eq!(total(&cluster, &client, "ledger"), 6);
-}
-
-#[test]
-fn machines_are_refused_until_the_last_agent_is_upgraded() {
-    let mut cluster = Cluster::new();
-    cluster.start("n1", &["--bootstrap", "--feature-level-max", "6"]);
-    let seed = cluster.addr("n1").to_string();
-    for name in ["n2", "n3"] {
-        cluster.start(name, &["--join", &seed]);
-    }
-    cluster.wait_group(3, 0);
-    cluster.block_on(cluster.client("n2").append(&[Record::of("a")])).unwrap();
-    for (agent, leader, reason) in [
-        ("n1", "n1", "supports feature level 6, not 7"),
-        ("n2", "n1", "the leader n1 runs a version that does not support this"),
-        ("n2", "n2", "n1 supports only level 6"),
-    ] {
-        let client = cluster.pinned(agent);
-        wait_until(reason, || {
-            if cluster.leader() != leader {
-                cluster.run_via(agent, &["transfer", leader]);
-            }
-            let error = cluster.block_on(async { client.machine::<Sum>("ledger").await }).err().unwrap().to_string();
-            (error.contains(reason) && error.contains("upgrade all agents")).then_some(())
-        });
-        let run = |args: &[&str]| cluster.run_via(agent, args);
-        run(&["machine", "list"]).one_error(10);
-        assert_eq!(run(&["status", "--format", "json"]).json()["pins"], Value::Null);
-        assert_eq!(run(&["log", "keep", "--format", "json"]).json()["pins"], Value::Null);
-        assert_eq!(run(&["export", "-"]).ok().lines().count(), 1);
-    }
-
-    cluster.stop("n1");
-    cluster.restart("n1", &[]);
-    let client = cluster.client("n2");
-    let replica =
-        wait_until("the level rises", || cluster.block_on(async { client.machine::<Sum>("ledger").await }).ok());
-    add(&cluster, &replica, [7]);
-    assert_eq!(total(&cluster, &cluster.client("n1"), "ledger"), 7);
-
-    ["n2", "n3"].into_iter().for_each(|name| cluster.kill(name));
-    cluster.wait_status("n1", "no leader", |status| status.leader.is_none());
-    assert_eq!(cluster.run_via("n1", &["status", "--format", "json"]).json()["pins"], Value::Null);
 }
 
 /// Pins are commands of a replicated state machine, so this covers the whole path from a typed command to its result.

@@ -91,16 +91,3 @@ fn undecodable_command_of_an_earlier_release_is_skipped_with_a_warning() {
         assert_eq!(replay::<Tally>(&client, NAME).await.unwrap().difference, None);
     });
 }
-
-#[test]
-fn log_below_level_10_stores_no_stop() {
-    let mut cluster = Cluster::new();
-    cluster.start("n1", &["--bootstrap", "--feature-level-max", "9"]);
-    let client = cluster.pinned_with_timeout("n1", WAIT_TIMEOUT);
-    cluster.block_on(async {
-        let machine = open(&client).await;
-        client.append(&[submitted("garbage", 2)]).await.unwrap();
-        assert!(matches!(machine.stopped().await, StopReason::Undecodable { .. }));
-        assert_eq!(stopped_at(&client).await, None);
-    });
-}

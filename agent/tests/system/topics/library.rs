@@ -1,7 +1,7 @@
 //! Tests of the library's API for topics: routing, failover, the writer and the tail.
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
-use crate::topics::fixture::{cluster_of, wait_for_level};
+use crate::topics::fixture::cluster_of;
 use quorate::certs::{Identity, Role};
 use quorate::client::{
     Client, ClientError, Code, ConnectOptions, Expect, Item, ReadLevel, RecordFilter, RetentionRequest, Start,
@@ -526,21 +526,4 @@ fn tail_that_is_no_longer_polled_does_not_block_appends() {
         append_to_each_shard(&topic).await;
         take(&mut tail, 2).await;
     });
-}
-
-#[test]
-fn agent_below_the_level_of_topics_has_none_and_refuses_them() {
-    let mut cluster = Cluster::new();
-    let config = cluster.path("old.toml");
-    std::fs::write(&config, "feature_level_max = 7\n").unwrap();
-    cluster.start("n1", &["--bootstrap", "--config", config.to_str().unwrap()]);
-    let client = client_via(&cluster, "n1", WAIT_TIMEOUT);
-    assert_eq!(cluster.block_on(client.topics()), Ok(Vec::new()));
-    let error = cluster.block_on(client.create_topic("orders", TopicOptions::new(1))).unwrap_err();
-    assert!(code_of(&error) == Some(Code::Refused) && error.to_string().contains("too old"), "{error}");
-
-    cluster.stop("n1");
-    cluster.restart("n1", &[]);
-    wait_for_level(&cluster);
-    cluster.block_on(create(&client_via(&cluster, "n1", WAIT_TIMEOUT), "orders", 1));
 }

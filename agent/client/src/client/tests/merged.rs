@@ -77,8 +77,7 @@ async fn concurrent_appends_share_requests_that_count_each_of_them() {
 async fn refusal_fails_only_the_appends_that_caused_it() {
     let is_forbidden = |value: &String| value.ends_with("7.0");
     let refusal = || Reaction::Respond(failed(Code::NotAuthorised, Effect::NotApplied));
-    let (client, received) =
-        connect(move |values| values.iter().any(is_forbidden).then(refusal)).await;
+    let (client, received) = connect(move |values| values.iter().any(is_forbidden).then(refusal)).await;
     let results = append_all(&client).await;
     let Received { log, requests } = &*received.lock().unwrap();
     assert!(requests.iter().any(|appends| *appends > 1));
@@ -102,8 +101,7 @@ async fn appends_are_retried_after_a_temporary_failure() {
 async fn appends_that_may_have_been_applied_are_not_resent() {
     let unknown = [Code::Unknown, Code::NoQuorum, Code::NoSpace].map(|code| failed(code, Effect::Unknown));
     for response in unknown.into_iter().chain([acked(0, 10_000)]) {
-        let (client, received) =
-            connect(move |_| Some(Reaction::Respond(response.clone()))).await;
+        let (client, received) = connect(move |_| Some(Reaction::Respond(response.clone()))).await;
         for result in append_all(&client).await {
             assert_eq!(result.unwrap_err().effect(), Effect::Unknown);
         }

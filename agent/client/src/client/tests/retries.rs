@@ -34,13 +34,9 @@ fn writes() -> impl Iterator<Item = (&'static str, Call)> {
     .into_iter()
 }
 
-fn cluster() -> MockCluster {
-    MockCluster::new()
-}
-
 #[tokio::test]
 async fn refusal_of_a_retry_does_not_hide_an_attempt_that_may_have_been_applied() {
-    let (cluster, mut results) = (cluster(), tokio::task::JoinSet::new());
+    let (cluster, mut results) = (MockCluster::new(), tokio::task::JoinSet::new());
     for (name, write) in writes() {
         for code in [Code::NoQuorum, Code::NotAuthorised, Code::NoSpace] {
             let count = AtomicUsize::new(0);
@@ -70,7 +66,7 @@ async fn request_leaves_an_agent_that_has_no_leader() {
         client.access_list(),
         client.autopilot_state(),
     ];
-    let (cluster, mut results) = (cluster(), tokio::task::JoinSet::new());
+    let (cluster, mut results) = (MockCluster::new(), tokio::task::JoinSet::new());
     for (name, request) in writes().chain(reads) {
         for is_pinned in [false, true] {
             let leaderless = cluster.mock_agent("a", |_| Reaction::Respond(failed(Code::NoQuorum, Effect::NotApplied)));
@@ -90,7 +86,7 @@ async fn request_leaves_an_agent_that_has_no_leader() {
 
 #[tokio::test]
 async fn append_with_a_generated_key_is_never_reported_as_a_duplicate() {
-    let cluster = cluster();
+    let cluster = MockCluster::new();
     let duplicate = Appended { first: 5, last: 5, term: 1, time: 1, lamport: 1, deduped: true };
     let agent = cluster.mock_agent("a", move |_| Reaction::Respond(Response::Appended(duplicate)));
     let (client, records) = (cluster.client([&agent]), [Record::of("x")]);

@@ -1,4 +1,4 @@
-//! Refuses to start an agent as a light one if its data directory or its feature level rules that out.
+//! Refuses to start an agent as a light one if its data directory rules that out.
 
 use crate::config::ConfigError;
 use crate::server::access::signing_key;
@@ -6,7 +6,6 @@ use crate::server::data_dir::archive::LOG;
 use crate::server::data_dir::shard_folders;
 use crate::server::error::Error;
 use crate::server::extras::Extras;
-use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
 use quorate_raft::wal::{self, OsDisk};
 use std::path::Path;
 
@@ -14,10 +13,6 @@ use std::path::Path;
 pub(super) fn check(data: &Path, extras: &Extras) -> Result<(), Error> {
     if !extras.light {
         return Ok(());
-    }
-    if extras.feature_level_max.is_some_and(|max| max < LEVEL_LIGHT_AGENTS) {
-        let why = format!("it needs feature level {LEVEL_LIGHT_AGENTS}");
-        return Err(ConfigError::new("cannot run as a light agent", why, "omit --feature-level-max").into());
     }
     let Some(stored) = stored_data(data)? else { return Ok(()) };
     let next = "start it without --light and without a light token, run `quorate leave` on it, and then join again as a light agent";

@@ -12,7 +12,7 @@ fn agent_refuses_a_token_that_it_cannot_use_and_leaves_no_identity() {
         (&token[..70], &["--expect", "3"], "70 characters instead of 76"),
         (&light, &["--expect", "3"], "a light token cannot be used together with --expect"),
         (&token, &["--bootstrap"], "cannot be used together with --bootstrap"),
-        (&token, &["--expect", "3", "--feature-level-max", "12"], "it needs level 13"),
+        (&token, &["--expect", "3", "--feature-level-max", "12"], "it must be at least 13"),
     ] {
         fleet.write_tokens("given", &[text]);
         for check in [&[][..], &["--check"]] {

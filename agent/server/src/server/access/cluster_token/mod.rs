@@ -26,7 +26,6 @@ use crate::server::error::Error;
 use inquiry::Answers;
 use quorate_certs::{AgentName, ClusterToken, Identity, KeyHash, ProvisionalAuthority};
 use quorate_node::node::AccessFile;
-use quorate_protocol::levels::LEVEL_CLUSTER_TOKENS;
 use quorate_protocol::log;
 use std::path::Path;
 use std::time::Duration;
@@ -52,10 +51,6 @@ pub(super) fn check(config: &Config, token: &ClusterToken) -> Result<(), ConfigE
             "it founds no cluster",
             "omit --expect, or give this machine the servers' token",
         ));
-    }
-    if let Some(max) = config.feature_level_max.filter(|max| *max < LEVEL_CLUSTER_TOKENS) {
-        let what = format!("a cluster token cannot be used together with --feature-level-max {max}");
-        return Err(ConfigError::new(what, format!("it needs level {LEVEL_CLUSTER_TOKENS}"), "omit that setting"));
     }
     Ok(())
 }
