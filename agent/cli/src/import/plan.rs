@@ -6,7 +6,7 @@
 //! |---|---|
 //! | the base name | all records except durable events |
 //! | `import.HASH` of the base name and a stream | the records of that stream, for `--stream` |
-//! | `import.HASH` of the whole file | all records except durable events; used without an id below feature level 5 |
+//! | `import.HASH` of the whole file | all records except durable events; written only by imports without an id below feature level 5 |
 //! | `import.streams.HASH` of the base name | nothing: it marks that a run used `--stream` |
 //! | `import.tail.HASH` of the records after the first ones | nothing: it marks that a file with those records was imported |
 //! | `import.checked.HASH` of the base name | nothing: it marks an import that began under the check of Kafka's keys |
@@ -149,11 +149,7 @@ impl Planner<'_> {
         let names = [head_name(plain.head), head_name(verbatim.head), tail_name(plain), tail_name(verbatim)];
         let found = self.look_up(&names).await?;
         let [mut base, verbatim_base, tail, verbatim_tail] = names;
-        // Below feature level 5 (the cluster-wide format version), the log stores no hash of the imported records. The
-        // file can then only be identified by the hash of its entire contents.
-        let [is_known, is_verbatim_known, is_tail_known, is_verbatim_tail_known] = found[..] else {
-            return self.by_id(&whole_file_name).await;
-        };
+        let [is_known, is_verbatim_known, is_tail_known, is_verbatim_tail_known] = std::array::from_fn(|at| found[at]);
         if !is_known && !is_verbatim_known && (is_tail_known || is_verbatim_tail_known) && self.overlaps_full_import() {
             let what = format!("the file differs from one that was imported only in its first {HEAD_RECORDS} records");
             return Err(conflict(what));
@@ -173,8 +169,8 @@ impl Planner<'_> {
             }
         }
         // An earlier run may have stored this file's import progress under another producer name, so check two more.
-        // One is the hash of the whole file, which is used below feature level 5 (the cluster-wide format version). The
-        // other is the hash of the first record, which was used if the file had only that record at the time.
+        // One is the hash of the whole file, which imports used below feature level 5. The other is the hash of the
+        // first record, which was used if the file had only that record at the time.
         let mut others = vec![(name_of(&whole_file_name, self.selection), self.selection.clone())];
         if self.selection.0.is_some() {
             others.push((whole_file_name, Selection(None)));
@@ -270,11 +266,10 @@ impl Planner<'_> {
         Ok(Claim { prefixes: Prefixes::of(name, &producers), producers })
     }
 
-    /// Returns for each named producer whether any log has it. Returns an empty list if the cluster's feature level (its
-    /// format version) is below 5.
+    /// Returns for each named producer whether any log has it.
     async fn look_up(&self, names: &[String]) -> Result<Vec<bool>, CliError> {
         let found = self.destination.each(async |index, log| log.look_up_producers(names, self.tokens[index]).await);
-        let Some(by_log) = found.await?.into_iter().collect::<Option<Vec<_>>>() else { return Ok(Vec::new()) };
+        let by_log = found.await?;
         Ok((0..names.len()).map(|name| by_log.iter().any(|states| states[name].is_some())).collect())
     }
 }

@@ -56,13 +56,11 @@ impl StreamCache {
     /// Stores the result of a lookup of `names`.
     pub(super) fn store(&self, sent: Sent, names: &[&str], lookup: &Lookup) {
         let mut state = self.state();
-        let is_unchanged = lookup.has_level() && lookup.version == *self.version.borrow();
+        let is_unchanged = lookup.version == *self.version.borrow();
         match state.confirmed {
             Some(later) if later.at > sent.at && !is_unchanged => return,
             Some(later) if later.at > sent.at => {}
             _ if is_unchanged => state.confirmed = Some(sent),
-            // Without a version, a lookup says nothing about other names, so all expire with the oldest.
-            Some(earlier) if !lookup.has_level() && earlier.is_valid_at(sent) => {}
             _ => {
                 // The first lookup outdates no other, so it wakes no reader.
                 let is_first = state.confirmed.is_none();
@@ -95,8 +93,7 @@ mod tests {
         let at = |ms| Sent { at: start + Duration::from_millis(ms), last_shard: 0 };
         let stream =
             |version| Lookup { version, meanings: vec![Meaning::Stream(StreamView::default())], ..Lookup::default() };
-        for (first, second, is_confirmed) in [(Some(1), Some(1), true), (Some(1), Some(2), false), (None, None, false)]
-        {
+        for (first, second, is_confirmed) in [(Some(1), Some(1), true), (Some(1), Some(2), false)] {
             let cache = StreamCache::default();
             let is_valid = |now| cache.get("a", now).is_some();
             cache.store(at(0), &["a"], &stream(first));

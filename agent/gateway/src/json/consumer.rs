@@ -86,7 +86,7 @@ pub async fn describe(client: &Client, consumers: Vec<ConsumerInfo>) -> Vec<Cons
 }
 
 /// Returns the idle seconds of the consumers `names` in the main log or topic of `log`. The result is empty if a log does
-/// not answer in time, or lacks the feature level.
+/// not answer in time.
 pub async fn idle_seconds(log: &Client, names: BTreeSet<String>) -> BTreeMap<String, u64> {
     let times = timeout(log.timeout() / 2, Box::pin(log.consumer_idle_times(names))).await;
     times.into_iter().flatten().flatten().map(|(name, idle)| (name, idle.as_secs())).collect()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// Asks the connected agent about all topics. This needs no leader. The result is empty for an agent that is too old.
+/// Asks the connected agent about all topics. This needs no leader.
 pub async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
     let deadline = Instant::now() + timeout;
     let listed = timeout_at(deadline, client.list_topics(TopicFilter::All, false)).await;

@@ -1,6 +1,6 @@
 //! The status of the cluster or of a shard: the requests that gather it, and its JSON.
 //!
-//! A field that an older agent does not report is still present, as null or an empty value.
+//! A field that the agent does not report is still present, as null or an empty value.
 
 use super::pins::{self, Pin};
 use super::shard_health::{self, ShardCounts};
@@ -10,7 +10,6 @@ use quorate_protocol::diagnosis::reported::AGENT_NOTICES;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::diagnosis::{Cause, Finding};
 use quorate_protocol::kv::{STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
-use quorate_protocol::levels::{LEVEL_KEYS, LEVEL_PINS};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -53,8 +52,8 @@ impl Gathered {
         };
         let (held_by, keys, pins, mut shards, leader_tables) = tokio::join!(
             held_by(client, &status),
-            key_usage(client, &status, level),
-            all_pins(client, &status, level),
+            key_usage(client, &status),
+            all_pins(client, &status),
             all_shards,
             leader_tables,
         );
@@ -433,19 +432,17 @@ async fn held_by(client: &Client, status: &Status) -> Option<Vec<Holder>> {
     Some(retention.ok()?.ok()?.held_by)
 }
 
-/// Returns all pins. The result is `None` if the log does not support them, or if the leader does not respond quickly.
-async fn all_pins(client: &Client, status: &Status, level: Option<u64>) -> Option<Vec<Pin>> {
-    if status.leader.is_none() || level? < LEVEL_PINS.into() {
-        return None;
-    }
+/// Returns all pins. The result is `None` if the leader does not respond quickly.
+async fn all_pins(client: &Client, status: &Status) -> Option<Vec<Pin>> {
+    status.leader.as_ref()?;
     pins::read_within(client, LEADER_TIMEOUT).await
 }
 
 /// Returns the size of all stores, without needing a quorum. Returns `None` if keys and locks are not in use, or if the
 /// agent cannot serve them.
-async fn key_usage(client: &Client, status: &Status, level: Option<u64>) -> Option<Usage> {
+async fn key_usage(client: &Client, status: &Status) -> Option<Usage> {
     let has_source = status.leader.is_some() || status.applied_index > 0;
-    if level? < LEVEL_KEYS.into() || !has_source || status.draining.contains(&status.name) {
+    if !has_source || status.draining.contains(&status.name) {
         return None;
     }
     let timeout = if status.leader.is_some() { LEADER_TIMEOUT } else { LOCAL_TIMEOUT };
@@ -459,7 +456,7 @@ pub fn unconfirmed(status: &Status) -> u64 {
     status.queues.iter().find(|queue| queue.name == QueueLoad::UNCONFIRMED).map_or(0, |queue| queue.depth)
 }
 
-/// Returns the diagnostic code, such as E0130, of each problem in `status`. Agents of older releases report no codes.
+/// Returns the diagnostic code, such as E0130, of each problem in `status`. A problem may have none.
 pub fn codes(status: &Status) -> impl Iterator<Item = Option<&str>> {
     (0..status.problems.len()).map(|at| status.codes.get(at)?.as_deref())
 }

@@ -26,22 +26,16 @@ impl QueryProtocol for LookupProtocol {
     type Response = Lookup;
 }
 
-/// The response to a lookup. The default describes a cluster below [`LEVEL_KAFKA_TOPICS`].
+/// The response to a lookup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Lookup {
-    /// Changes whenever a name may have ceased to mean its stream. `None` below [`LEVEL_KAFKA_TOPICS`].
+    /// Changes whenever a name may have ceased to mean its stream. A leader of 0.1.5 sends `None` for a
+    /// moment after it has created its log.
     pub version: Option<u64>,
     /// The cluster's settings.
     pub settings: KafkaSettings,
     /// One item for each name.
     pub meanings: Vec<Meaning>,
-}
-
-impl Lookup {
-    /// Returns whether the cluster has reached [`LEVEL_KAFKA_TOPICS`].
-    pub fn has_level(&self) -> bool {
-        self.version.is_some()
-    }
 }
 
 /// What a name means to a Kafka client.
@@ -83,7 +77,7 @@ pub struct StreamView {
     pub batch_bytes_max: Option<u32>,
 }
 
-/// Lists the streams that Kafka clients have created from [`LEVEL_KAFKA_TOPICS`] on.
+/// Lists the streams that Kafka clients have created from feature level 12 on.
 #[derive(Debug)]
 pub struct CreatedStreamProtocol;
 

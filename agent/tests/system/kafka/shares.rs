@@ -6,7 +6,7 @@ use super::requests::{Member, join, retry};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::keys::reports::{metrics, value};
 use crate::support::doctor_report::{finding, json};
-use crate::topics::fixture::{create_topic, shard_client};
+use crate::topics::fixture::create_topic;
 use kafka_protocol::ResponseError::{
     CoordinatorLoadInProgress, CoordinatorNotAvailable, MemberIdRequired, PolicyViolation, UnknownServerError,
     UnknownTopicOrPartition,
@@ -84,8 +84,7 @@ fn has_key(cluster: &Cluster, group: &str) -> bool {
 #[test]
 fn group_whose_offset_does_not_fit_is_refused_before_it_reads_and_leaves_no_key() {
     let (cluster, native) = start();
-    let shard = shard_client(&cluster, "n1", create_topic(&cluster, SHARD.0, 1).shards[0].shard);
-    wait_until("the shard fences commits", || cluster.block_on(shard.is_fencing()).ok().filter(|it| *it));
+    create_topic(&cluster, SHARD.0, 1);
     let [red, blue] = &mut ["red/app", "blue/app"].map(|name| connect(&cluster, name));
     let native_shard = cluster.block_on(native.topic(SHARD.0)).unwrap().shards()[0].clone();
     for (partition, log) in [(ORDERS, &native), (SHARD, &native_shard)] {

@@ -6,21 +6,17 @@
 
 use super::matches_record_count;
 use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, Stopped};
-use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::{Client, ClientError, unexpected};
 use crate::mutex::lock;
 use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
-use quorate_protocol::api::{AppendOptions, Code, Failure, Idempotency, RequestKind, WriteEffect};
+use quorate_protocol::api::{AppendOptions, Idempotency, RequestKind, WriteEffect};
 use quorate_protocol::fields;
-use quorate_protocol::levels::LEVEL_PRODUCER_PROGRESS;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
-
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_PRODUCER_PROGRESS, what: "look up producers" };
 
 /// A producer that this client has opened, with the state that earlier runs of the command left in the log.
 #[derive(Debug)]
@@ -31,17 +27,14 @@ pub struct Resumed {
     /// The state that earlier runs of the command stored in the log. Those runs can no longer change the state, because
     /// opening the producer has fenced them.
     pub state: ProducerState,
-    /// Whether the cluster's feature level (its format version) is high enough to store the input position with each
-    /// append.
-    stores_progress: bool,
     /// The value that is combined with each hash in the log by XOR.
     salt: u128,
 }
 
 impl Resumed {
-    /// Returns whether the log stores input positions, and has one for the records that the producer has appended.
+    /// Returns whether the log has an input position for the records that the producer has appended.
     pub(in crate::client) fn has_position(&self) -> bool {
-        self.stores_progress && (self.state.appended == 0 || self.state.stored.is_some())
+        self.state.appended == 0 || self.state.stored.is_some()
     }
 
     /// Makes the stored hashes depend on `salt`, so that they match no input of a run with another salt.
@@ -91,8 +84,7 @@ impl ProgressQueue {
 }
 
 impl Client {
-    /// Returns the state of each named producer. Returns `None` if the cluster's feature level (its format version) is
-    /// too low to store how far a producer has read its input.
+    /// Returns the state of each named producer.
     ///
     /// The response is at least as recent as the log entry that issued the fencing token `min_token`.
     #[doc(hidden)]
@@ -100,21 +92,19 @@ impl Client {
         &self,
         names: &[String],
         min_token: u64,
-    ) -> Result<Option<Vec<Option<ProducerState>>>, ClientError> {
+    ) -> Result<Vec<Option<ProducerState>>, ClientError> {
         let mut states = Vec::with_capacity(names.len());
         for names in names.chunks(LOOKUP_NAMES_MAX) {
             let kind = |timeout_ms| {
                 let lookup = ProducerLookup { who: String::new(), names: names.to_vec(), min_token };
                 RequestKind::Producers { lookup, timeout_ms }
             };
-            match self.request(Retries::read(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), kind).await {
-                Ok(Response::Producers(found)) if found.len() == names.len() => states.extend(found),
-                Ok(_) => return Err(unexpected("lookup")),
-                Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => return Ok(None),
-                Err(error) => return Err(error),
+            match self.request(Retries::read(Instant::now() + self.timeout), kind).await? {
+                Response::Producers(found) if found.len() == names.len() => states.extend(found),
+                _ => return Err(unexpected("lookup")),
             }
         }
-        Ok(Some(states))
+        Ok(states)
     }
 
     /// Opens the producer `name`, which fences earlier runs of the command, and reads the state that those runs stored.
@@ -122,13 +112,12 @@ impl Client {
     pub async fn resume(&self, name: &str) -> Result<Resumed, ClientError> {
         let producer = self.producer(name).await?;
         let (name, token, appended) = (name.to_owned(), producer.token(), producer.appended());
-        let found = self.look_up_producers(std::slice::from_ref(&name), token).await?;
-        let stores_progress = found.is_some();
+        let mut found = self.look_up_producers(std::slice::from_ref(&name), token).await?;
         // Another run of the command may have taken over the producer and appended since this run opened it. The stored
         // input position then comes from that other run. Use it anyway to verify the input, because it is the most
         // recent position.
-        let stored = found.and_then(|mut all| all.pop()??.stored);
-        Ok(Resumed { name, token, state: ProducerState { appended, stored }, stores_progress, salt: 0 })
+        let stored = found.pop().flatten().and_then(|state| state.stored);
+        Ok(Resumed { name, token, state: ProducerState { appended, stored }, salt: 0 })
     }
 
     /// Returns a writer that continues after the records that earlier runs of the command appended.
@@ -140,7 +129,7 @@ impl Client {
     /// Like [`input_writer`](Self::input_writer), but buffers up to `bytes` of uncommitted batches.
     #[doc(hidden)]
     pub fn input_writer_within(&self, resumed: Resumed, bytes: usize) -> InputWriter {
-        let Resumed { name, token, state, stores_progress, salt } = resumed;
+        let Resumed { name, token, state, salt } = resumed;
         let queue = Arc::new(Mutex::new(ProgressQueue { appended: state.appended, ends: VecDeque::new() }));
         let (client, shared) = (self.clone(), queue.clone());
         let writer = self.writer_with(bytes, move |batch, records| {
@@ -166,7 +155,7 @@ impl Client {
                 client.locate_invalid_record(&batch, result).await
             }
         });
-        InputWriter { writer, queue: stores_progress.then_some(queue), is_sending: false }
+        InputWriter { writer, queue: Some(queue), is_sending: false }
     }
 }
 

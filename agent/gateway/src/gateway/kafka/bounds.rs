@@ -81,11 +81,11 @@ impl Partition {
     /// Returns the lowest offset that may be fetched, or `None` if that is the high watermark.
     async fn earliest(&self) -> Result<Option<u64>, ClientError> {
         let stream = match self.only_stream() {
-            Some(stream) if self.log.is_fencing().await? => stream,
+            Some(stream) => stream,
             None if self.log.is_compacted() => {
                 return Ok(Some(self.log.base_info(None, ReadLevel::Linear).await?.first));
             }
-            _ => return Ok(self.first_from(Start::First).await?.map(|item| item.offset)),
+            None => return Ok(self.first_from(Start::First).await?.map(|item| item.offset)),
         };
         let from = TailFrom { stream: Some(stream.into()), read: ReadLevel::Linear, ..TailFrom::default() };
         let (mut tail, mut hidden_end) = (self.log.tail_only(from, RecordFilter::with_placeholders()), None);
@@ -100,13 +100,10 @@ impl Partition {
         Ok(if hidden_end.is_some() { hidden_end } else { Some(self.log.deleted_end(stream).await?.max) })
     }
 
-    /// Returns where a reader at `position` continues after its tail has reported a trim up to `first`.
-    pub(super) async fn skip_trim(&self, position: u64, first: u64) -> Result<u64, Error> {
+    /// Returns where a reader at `position` continues after its tail has reported a trim.
+    pub(super) async fn skip_trim(&self, position: u64) -> Result<u64, Error> {
         self.stream.as_ref().ok_or(ErrorCode::OffsetOutOfRange)?;
-        let end = match self.log.is_fencing().await.map_err(Error::of_read)? {
-            true => self.deleted_end().await.map_err(Error::of_read)?,
-            false => DeletedEnd { min: 0, max: 0, log_first: first },
-        };
+        let end = self.deleted_end().await.map_err(Error::of_read)?;
         if (end.max..end.log_first).contains(&position) {
             return Ok(end.log_first);
         }
@@ -126,9 +123,8 @@ impl Partition {
     /// Returns whether the hidden record at `offset` precedes the earliest offset. It may follow visible records
     /// of the partition's other streams, which must stay readable. `oldest` caches where the search for those starts.
     pub(super) async fn begins_after(&self, offset: u64, oldest: &mut u64) -> Result<bool, ClientError> {
-        let is_fencing = self.log.is_fencing().await?;
-        if !is_fencing || self.only_stream().is_some() {
-            return Ok(is_fencing);
+        if self.only_stream().is_some() {
+            return Ok(true);
         }
         let visible = match self.first_from(Start::Offset(*oldest)).await {
             Err(error) if self.log.is_trim(&error) => self.first_from(Start::First).await,

@@ -25,8 +25,7 @@ impl IdCache {
         let missing = Vec::from_iter(names.filter(|name| !ids.assigned.contains_key(*name)).cloned());
         if !missing.is_empty() && due_at.is_none_or(|at| has_leader(members) && at <= Instant::now()) {
             let request = Box::pin(async {
-                ids.are_wide = !own.is_fencing().await?;
-                for names in missing.chunks(COMMAND_NAMES_MAX).filter(|_| !ids.are_wide) {
+                for names in missing.chunks(COMMAND_NAMES_MAX) {
                     let assigned = own.assign_broker_ids(names.to_vec()).await?;
                     ids.assigned.extend(names.iter().cloned().zip(assigned));
                 }

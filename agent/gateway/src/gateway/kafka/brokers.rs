@@ -6,7 +6,7 @@ use quorate_protocol::address::host_and_port;
 use quorate_protocol::api::brokers::preferred_id;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The tag in which an agent publishes the address of its Kafka port.
 pub const TAG: &str = "quorate.kafka";
@@ -16,14 +16,11 @@ const HOST_BYTES_MAX: usize = 253;
 #[derive(Clone, Default)]
 pub(super) struct Ids {
     pub(super) assigned: BTreeMap<String, i32>,
-    /// Whether the main log is below feature level 11, where an id is a 31-bit hash of the name.
-    pub(super) are_wide: bool,
 }
 
 impl Ids {
     fn of(&self, agent: &str) -> i32 {
-        let hash = if self.are_wide { (xxh3_64(agent.as_bytes()) >> 33) as i32 } else { preferred_id(agent) };
-        self.assigned.get(agent).copied().unwrap_or(hash)
+        self.assigned.get(agent).copied().unwrap_or_else(|| preferred_id(agent))
     }
 }
 

@@ -113,10 +113,6 @@ impl Error {
         Self::new(code, why)
     }
 
-    pub(crate) fn needs_upgrade(request: &str) -> Self {
-        Self::new(ErrorCode::UnsupportedVersion, format!("{request} needs feature level 12; upgrade all agents"))
-    }
-
     pub(crate) fn old_format() -> Self {
         let why =
             "the message formats 0 and 1 are not supported; set the client's protocol version to one from 1.0 to 2.3";

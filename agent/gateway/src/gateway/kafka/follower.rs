@@ -300,7 +300,7 @@ impl Task {
                 }
             };
             match error {
-                ClientError::Trimmed { first, .. } => position = Box::pin(partition.skip_trim(position, first)).await?,
+                ClientError::Trimmed { .. } => position = Box::pin(partition.skip_trim(position)).await?,
                 // Clients would retry the usual code without reporting it.
                 error if error.has_reason(Reason::TooManyReaders) => {
                     return Err(Error::new(ErrorCode::PolicyViolation, error));

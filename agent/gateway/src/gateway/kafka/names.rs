@@ -81,7 +81,7 @@ pub(super) async fn list_topics(
         };
         let lookups: Vec<_> = names.iter().map(look_up).collect();
         match try_join_all(lookups).await {
-            // The list of all is also available to a team, and from an agent that is too old to have topics.
+            // The list of all is also available to a team.
             Err(error) if !error.is_temporary() => {}
             found => return found.map(|found| found.concat()),
         }
@@ -134,18 +134,7 @@ async fn look_up_page(caller: &Caller, names: &[&str]) -> Result<Lookup, ClientE
     let sent = now(caller);
     let main = caller.client.with_timeout(READ_TIMEOUT);
     let query = names.iter().map(|name| (*name).to_owned()).collect();
-    let lookup = match caller.leaders.while_led(0, main.query_machine_in_bulk::<LookupProtocol>(&query)).await? {
-        // To an older leader, every name is a topic or a stream.
-        Err(error) if error.class() == Class::Code(Code::Refused) => {
-            let topics = confirmed_topics(caller, Some(names)).await?;
-            let meaning = |name: &&str| match topics.iter().any(|topic| topic.kafka_name() == *name) {
-                true => Meaning::Topic { incarnation: 0 },
-                false => Meaning::Stream(StreamView::default()),
-            };
-            Lookup { meanings: names.iter().map(meaning).collect(), ..Lookup::default() }
-        }
-        lookup => lookup?,
-    };
+    let lookup = caller.leaders.while_led(0, main.query_machine_in_bulk::<LookupProtocol>(&query)).await??;
     caller.streams.store(sent, names, &lookup);
     Ok(lookup)
 }

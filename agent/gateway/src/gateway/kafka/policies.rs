@@ -31,11 +31,7 @@ impl Applicable {
     /// Reads the policies of `log` and of its `stream`.
     pub(super) async fn read(log: &Client, stream: Option<&str>) -> Result<Self, ClientError> {
         let of_stream = match stream {
-            Some(stream) if log.is_fencing().await? => {
-                log.query_machine::<StreamPolicyProtocol>(&stream.into()).await?
-            }
-            // This misses the policy of a stream without records, but older leaders have nothing better.
-            Some(stream) => log.stream_info(stream).await?.unwrap_or_default().policy,
+            Some(stream) => log.query_machine::<StreamPolicyProtocol>(&stream.into()).await?,
             None => Policy::default(),
         };
         Ok(Self { of_log: log.keep(RetentionRequest::Show).await?.policy, of_stream })

@@ -30,8 +30,6 @@ pub(super) struct ProducerState {
     count: u64,
     /// The sequence number of its first record.
     base: u32,
-    /// Whether the log remembers the offsets of several batches, which it does from feature level 11.
-    remembers_batches: bool,
 }
 
 impl ProducerState {
@@ -43,7 +41,7 @@ impl ProducerState {
 
     /// Returns whether `batch` can be sent with [`append_next`], even while earlier ones are in flight.
     pub(super) fn can_pipeline(&self, partition: Identity, batch: &Batch) -> bool {
-        self.remembers_batches && self.count > 0 && self.is_continued_by(partition, batch)
+        self.count > 0 && self.is_continued_by(partition, batch)
     }
 
     /// Counts the records of the producer's next batch.
@@ -211,27 +209,25 @@ async fn open(
         token: opened.token,
         count: opened.appended,
         base,
-        remembers_batches: log.is_fencing().await?,
     }))
 }
 
 /// Returns the first sequence number of a producer that has records.
 async fn stored_base(log: &Client, epoch: ProducerEpoch<'_>, token: u64) -> Result<u32, ClientError> {
-    match log.look_up_producers(&[epoch.name()], token).await?.as_deref() {
-        Some([Some(found)]) if found.appended > 0 => Ok(found.stored.map_or(0, |stored| stored.progress.lines as u32)),
+    match log.look_up_producers(&[epoch.name()], token).await?.as_slice() {
+        [Some(found)] if found.appended > 0 => Ok(found.stored.map_or(0, |stored| stored.progress.lines as u32)),
         _ => Err(ClientError::TimedOut { why: "the leader has not applied the producer's first batch".into() }),
     }
 }
 
-/// Returns whether the log has records of a recent epoch before `current`, which was opened with `token`. Below feature
-/// level 11, epochs are unrelated.
+/// Returns whether the log has records of a recent epoch before `current`, which was opened with `token`.
 async fn follows_known_epoch(log: &Client, current: ProducerEpoch<'_>, token: u64) -> Result<bool, ClientError> {
-    if current.epoch <= 0 || !log.is_fencing().await? {
+    if current.epoch <= 0 {
         return Ok(false);
     }
     let older = (0..current.epoch).rev().take(LOOKUP_NAMES_MAX);
     let names: Vec<_> = older.map(|epoch| ProducerEpoch { epoch, ..current }.name()).collect();
-    let found = log.look_up_producers(&names, token).await?.unwrap_or_default();
+    let found = log.look_up_producers(&names, token).await?;
     Ok(found.iter().flatten().any(|producer| producer.appended > 0))
 }
 

@@ -2,7 +2,7 @@
 
 use super::names::{check_name, look_up, scoped};
 use crate::gateway::caller::Caller;
-use quorate_client::client::{Class, Client, ClientError, Code};
+use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::ReadLevel;
 use quorate_protocol::api::kafka_lookup::{CreatedStreamProtocol, Meaning, NAMES_MAX};
 use quorate_protocol::kafka_names::{STORE, created_key};
@@ -29,11 +29,7 @@ async fn created(client: &Client) -> Result<Vec<String>, ClientError> {
     let mut names = Vec::<String>::new();
     loop {
         let after = names.last().cloned().unwrap_or_default();
-        let page = match client.query_machine::<CreatedStreamProtocol>(&after).await {
-            // The feature level is too low.
-            Err(error) if error.class() == Class::Code(Code::Refused) => Vec::new(),
-            page => page?,
-        };
+        let page = client.query_machine::<CreatedStreamProtocol>(&after).await?;
         let is_last = page.len() < NAMES_MAX;
         names.extend(page);
         if is_last || names.len() >= STREAMS_MAX {
@@ -45,11 +41,7 @@ async fn created(client: &Client) -> Result<Vec<String>, ClientError> {
 /// Returns the streams that were created below feature level 12.
 async fn remembered(client: &Client) -> Result<Vec<String>, ClientError> {
     let (kv, prefix) = (client.kv(STORE).with_read_level(ReadLevel::Committed), created_key(""));
-    let page = match kv.list_builder(&prefix).limit(STREAMS_MAX as u32).keys_only().page().await {
-        // The feature level is too low for keys.
-        Err(error) if error.class() == Class::Code(Code::Refused) => return Ok(Vec::new()),
-        page => page?,
-    };
+    let page = kv.list_builder(&prefix).limit(STREAMS_MAX as u32).keys_only().page().await?;
     Ok(page.keys.iter().filter_map(|found| found.key.strip_prefix(&prefix)).map(str::to_owned).collect())
 }
 

@@ -68,7 +68,7 @@ impl Submission {
         }
         let mut partition = Partition::find(caller, name, *index).await?;
         // The client may have sent the batch through another broker, without a producer or with a new producer id.
-        if self.origin.is_stale && partition.log.is_fencing().await.unwrap_or(true) {
+        if self.origin.is_stale {
             let why = "this agent was paused for longer than the request's timeout; send the batch again";
             return Err(Error::new(ErrorCode::NotLeaderOrFollower, why));
         }

@@ -97,18 +97,14 @@ async fn plan(admin: &Client, topic: &TopicInfo, mut wanted: Wanted) -> Result<P
     let shards = logs_of(admin, Some(topic.clone())).map_err(change_failed)?;
     let statuses = try_join_all(shards.iter().map(|shard| shard.keep(RetentionRequest::Show))).await;
     let current = Vec::from_iter(statuses.map_err(change_failed)?.iter().map(|status| status.policy));
-    let are_stored = settings::are_stored(admin).await?;
     let mut change = TopicChange::default();
     if let Some(compaction) = topic.compaction {
-        if !are_stored {
-            wanted.cleanup.check_unchanged(compaction)?;
-        }
         change.compaction = wanted.cleanup.change();
-        follow_cleanup_policy(&mut wanted, compaction, &topic.kafka_config, &current, are_stored)?;
+        follow_cleanup_policy(&mut wanted, compaction, &topic.kafka_config, &current)?;
     }
     let policies = shards.into_iter().zip(current.into_iter().map(|policy| wanted.applied_to(policy))).collect();
     change.kafka_config = wanted.texts;
-    Ok(Plan { topic, policies, change: if are_stored { change } else { TopicChange::default() } })
+    Ok(Plan { topic, policies, change })
 }
 
 /// Completes a request for a compacted topic, whose limits are active only while its policy includes `delete`.
@@ -118,21 +114,13 @@ fn follow_cleanup_policy(
     compaction: Compaction,
     stored: &KafkaConfig,
     policies: &[Policy],
-    are_stored: bool,
 ) -> Result<(), Error> {
     let deletes_now = compaction.allows_deletion || policies.iter().any(|policy| !policy.is_off());
     // A native command may have set this limit.
     let active_ms = policies.iter().filter_map(|policy| policy.age_us).min().map(|age_us| age_us / 1000);
     match wanted.cleanup.deletes {
         None if deletes_now => {}
-        None => {
-            if let Some(age_ms) = wanted.age_ms.flatten().filter(|_| !are_stored) {
-                return Err(unsupported(RETENTION_MS, age_ms, "also set cleanup.policy=compact,delete"));
-            }
-            if are_stored {
-                wanted.cleanup.deletes = Some(false);
-            }
-        }
+        None => wanted.cleanup.deletes = Some(false),
         Some(true) if compaction.allows_deletion => {}
         Some(true) if active_ms.is_some() => wanted.age_ms = wanted.age_ms.or(Some(active_ms)),
         Some(true) => {
@@ -209,9 +197,6 @@ async fn alter_stream(admin: &Client, name: &String, wanted: Wanted, validate_on
         return Ok(());
     }
     admin.keep(RetentionRequest::Stream { stream: name.clone(), policy }).await.map_err(change_failed)?;
-    if settings::are_stored(admin).await? {
-        let change = TopicChange { kafka_config: wanted.texts, ..TopicChange::default() };
-        settings::store(admin, name, None, change).await.map_err(change_failed)?;
-    }
-    Ok(())
+    let change = TopicChange { kafka_config: wanted.texts, ..TopicChange::default() };
+    settings::store(admin, name, None, change).await.map_err(change_failed)
 }

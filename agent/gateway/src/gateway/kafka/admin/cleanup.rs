@@ -80,14 +80,4 @@ impl Cleanup {
         let why = "compaction is chosen when a topic is created; create another topic, and copy the records";
         Err(Error::new(ErrorCode::InvalidConfig, format!("{POLICY} cannot change that way: {why}")))
     }
-
-    /// Checks that the request needs no change of the `current` settings, which older agents could not store.
-    pub(super) fn check_unchanged(self, current: Compaction) -> Result<(), Error> {
-        let mut pairs = durations_of(current).into_iter().zip(self.durations);
-        let is_same = pairs.all(|(current, wanted)| wanted.is_none_or(|it| it.as_millis() == current.as_millis()));
-        if is_same && !(current.allows_deletion && self.deletes == Some(false)) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorCode::InvalidConfig, "changing the settings of compaction needs all agents to be upgraded"))
-    }
 }

@@ -1,6 +1,5 @@
 //! Serves CreateTopics, and creates the topics that Metadata asks for.
 
-use super::older_levels::{self, already_exists};
 use super::rights::Rights;
 use super::settings::{self, Initial, Wanted};
 use super::together::together;
@@ -12,7 +11,7 @@ use crate::gateway::kafka::names::{change_failed, look_up_for_change, lookup_fai
 use quorate_client::client::{Client, ClientError, Effect, new_long_nonce};
 use quorate_protocol::api::kafka_lookup::{LOOKUP_TTL, Lookup, Meaning};
 use quorate_protocol::api::stream_policy::StreamPolicyProtocol;
-use quorate_protocol::kafka_config::{ConfigChanges, MAX_MESSAGE_BYTES};
+use quorate_protocol::kafka_config::MAX_MESSAGE_BYTES;
 use quorate_protocol::kafka_names;
 use quorate_protocol::kafka_settings::KafkaSettings;
 use quorate_protocol::log;
@@ -76,19 +75,23 @@ async fn create_one(
 ) -> Result<u32, Error> {
     let name = &topic.name;
     let lookup = look_up_for_change(caller, admin, name).await?;
-    if !lookup.has_level() {
-        older_levels::check_free(caller, topic).await?;
-    } else if !lookup.meanings[0].is_free() && lookup.meanings[0] != Meaning::Deleting {
+    if !lookup.meanings[0].is_free() && lookup.meanings[0] != Meaning::Deleting {
         return Err(already_exists(topic, matches!(lookup.meanings[0], Meaning::Stream(_))));
     }
     let (mut creation, initial) = Box::pin(plan(admin, topic, &lookup)).await?;
     creation.validate_after = validate_after;
     let shards = creation.options.map_or(0, |options| options.shards);
-    let is_created = match lookup.has_level() {
-        true => Box::pin(submit(admin, creation, initial)).await?,
-        false => Box::pin(older_levels::create(admin, creation, initial)).await?,
-    };
+    let is_created = Box::pin(submit(admin, creation, initial)).await?;
     if is_created { Ok(shards) } else { Err(ErrorCode::TopicAlreadyExists.into()) }
+}
+
+/// Returns the error for the creation of a name that exists.
+fn already_exists(topic: &NewTopic, is_stream: bool) -> Error {
+    if is_stream && topic.partitions > 1 {
+        let why = format!("{} exists as a stream, which has one partition", topic.name);
+        return Error::new(ErrorCode::TopicAlreadyExists, why);
+    }
+    ErrorCode::TopicAlreadyExists.into()
 }
 
 /// Validates the request, and decides between a stream and shards. Also returns the settings to apply afterwards.
@@ -107,12 +110,11 @@ async fn plan(admin: &Client, topic: &NewTopic, lookup: &Lookup) -> Result<(Kafk
     let keeps_timestamps = wanted.keeps_timestamps.unwrap_or(lookup.settings.has_own_topics());
     let asks_for_shards =
         options.shards > 1 || options.compaction.is_some() || keeps_timestamps || lookup.settings.has_own_topics();
-    let has_shards = asks_for_shards || lookup.has_level() && has_other_policy(admin, name, policy).await?;
+    let has_shards = asks_for_shards || has_other_policy(admin, name, policy).await?;
     if !has_shards {
         wanted.check_for_stream(admin).await?;
     }
-    let texts = if settings::are_stored(admin).await? { wanted.texts } else { ConfigChanges::new() };
-    Ok((creation_of(name, has_shards.then_some(options), keeps_timestamps)?, Initial { policy, texts }))
+    Ok((creation_of(name, has_shards.then_some(options), keeps_timestamps)?, Initial { policy, texts: wanted.texts }))
 }
 
 /// Returns whether the deleted stream `name` has another policy than `wanted`. That policy also binds native readers, so

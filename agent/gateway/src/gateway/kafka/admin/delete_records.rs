@@ -8,7 +8,6 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::change_failed;
 use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitions};
 use quorate_client::client::Client;
-use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::retention::RetentionRequest;
 
 /// Deletes the records before each offset, and returns the partitions' first offsets.
@@ -23,9 +22,6 @@ pub(crate) async fn delete(rights: Rights<'_>, offsets: ByTopic<i64>, timeout_ms
 
 async fn trim(caller: &Caller, admin: &Client, name: String, index: i32, offset: i64) -> Result<u64, Error> {
     let Partition { log, .. } = Partition::find(caller, &name, index).await?;
-    if !log.has_level(LEVEL_KAFKA_TOPICS).await.map_err(Error::of_read)? {
-        return Err(Error::needs_upgrade("DeleteRecords"));
-    }
     if log.shard_number() == 0 {
         let why =
             format!("{name} is a stream, which shares the main log; delete the topic, or see `quorate stream keep`");

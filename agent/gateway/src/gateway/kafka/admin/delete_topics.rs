@@ -1,8 +1,8 @@
 //! Serves DeleteTopics. The records of a stream are part of the main log, so they vanish only for Kafka clients.
 
 use super::rights::Rights;
+use super::settings;
 use super::together::together;
-use super::{older_levels, settings};
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{change_failed, look_up_for_change};
@@ -23,7 +23,6 @@ pub(crate) async fn delete(rights: Rights<'_>, names: &[String], timeout_ms: i32
 async fn delete_one(caller: &Caller, admin: &Client, name: &str) -> Result<(), Error> {
     let lookup = look_up_for_change(caller, admin, name).await?;
     let incarnation = match lookup.meanings[0] {
-        _ if !lookup.has_level() => return Box::pin(older_levels::delete(caller, admin, name)).await,
         Meaning::Topic { incarnation } => incarnation,
         Meaning::Stream(view) if !view.is_implicit => {
             settings::reset_unused_stream(admin, name).await?;
@@ -40,7 +39,7 @@ async fn delete_one(caller: &Caller, admin: &Client, name: &str) -> Result<(), E
             caller.name
         );
     }
-    // The deletion overrides the key of an older release, so a failure leaves only an unused key.
+    // A stream that was created below feature level 12 has a key. The deletion overrides it, so a failure is harmless.
     let (store, key) = (admin.kv(STORE), created_key(name));
     if let Ok(Some(_)) = store.get(&key).await {
         let _ = store.delete(key).await;

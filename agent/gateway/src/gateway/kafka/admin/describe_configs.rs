@@ -168,10 +168,7 @@ async fn find_subject(port: &Port, caller: &Caller, Resource { kind, name, .. }:
         return Ok(Subject { topic: Some(topic), stream: Some(scoped(caller, STREAM_DEFAULT)), config });
     }
     let (main, stream) = (&port.coordinator.client, scoped(caller, name));
-    let config = match settings::are_stored(main).await? {
-        true => main.query_machine::<StreamConfigProtocol>(&stream).await.map_err(lookup_failed)?,
-        false => KafkaConfig::default(),
-    };
+    let config = main.query_machine::<StreamConfigProtocol>(&stream).await.map_err(lookup_failed)?;
     Ok(Subject { topic: None, stream: Some(stream), config })
 }
 

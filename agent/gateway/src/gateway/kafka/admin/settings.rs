@@ -1,5 +1,5 @@
 //! Maps Kafka's settings of a topic to retention policies and limits. Any other setting is refused, unless the cluster
-//! already behaves so. From feature level 13, the text of every accepted setting is stored too.
+//! already behaves so. The text of every accepted setting is stored too.
 
 use super::cleanup::{self, Cleanup};
 use crate::gateway::kafka::error::{Error, ErrorCode};
@@ -7,7 +7,6 @@ use crate::gateway::kafka::names::{change_failed, lookup_failed};
 use futures_util::future::try_join_all;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::kafka_config::{ConfigChanges, MAX_MESSAGE_BYTES, TEXT_BYTES_MAX};
-use quorate_protocol::levels::{LEVEL_COMPACTION, LEVEL_KAFKA_TOPICS, LEVEL_TOPIC_SETTINGS};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use quorate_protocol::retention::{Policy, RetentionRequest};
@@ -72,11 +71,6 @@ pub(super) struct Wanted {
     pub(super) texts: ConfigChanges,
 }
 
-/// Returns whether the cluster stores the text of settings, and can change those of compaction.
-pub(super) async fn are_stored(main: &Client) -> Result<bool, Error> {
-    main.has_level(LEVEL_TOPIC_SETTINGS).await.map_err(lookup_failed)
-}
-
 /// Converts the value of `retention.ms`. Programs write the largest number to mean forever.
 pub(super) fn age_us(age_ms: Option<u64>) -> Option<u64> {
     age_ms.and_then(|ms| ms.checked_mul(1000)).filter(|us| i64::try_from(*us).is_ok())
@@ -117,17 +111,11 @@ impl Wanted {
             _ if FIXED.iter().any(|(names, fixed)| names.topic == Some(key) && *fixed == value) => {}
             (RETENTION_MS, _) if value == UNLIMITED => self.age_ms = Some(None),
             (RETENTION_BYTES, _) if value == UNLIMITED => self.bytes = Some(None),
-            (RETENTION_MS | RETENTION_BYTES, _) if !admin.is_fencing().await? => {
-                return Ok(Some("until all agents are upgraded, `quorate log keep` sets the retention"));
-            }
             (RETENTION_MS, Some(ms)) => self.age_ms = Some(Some(ms)),
             (RETENTION_BYTES, Some(bytes)) => self.bytes = Some(Some(bytes)),
             (RETENTION_MS | RETENTION_BYTES, None) => return Ok(Some("give a number, or -1 for no limit")),
             (TIMESTAMP_TYPE, _) if value == "LogAppendTime" => self.keeps_timestamps = Some(false),
-            (TIMESTAMP_TYPE, _) if value == "CreateTime" => match admin.has_level(LEVEL_KAFKA_TOPICS).await? {
-                true => self.keeps_timestamps = Some(true),
-                false => return Ok(Some("upgrade all agents first")),
-            },
+            (TIMESTAMP_TYPE, _) if value == "CreateTime" => self.keeps_timestamps = Some(true),
             // Kafka's default, which promises readers no particular compression.
             ("compression.type", _) if value == "producer" => {}
             // These limit the delay of syncs and deletions, which wait for neither a count nor a segment.
@@ -136,14 +124,9 @@ impl Wanted {
             ("min.insync.replicas", Some(1 | 2)) => {}
             ("min.insync.replicas", Some(3)) if has_five_replicas && admin.status().await?.voters.len() > 3 => {}
             (MAX_MESSAGE_BYTES, Some(bytes)) => match bytes.checked_sub(admin.status().await?.record_bytes_max) {
-                Some(0 | BATCH_PREFIX_BYTES) => {}
-                None if admin.has_level(LEVEL_TOPIC_SETTINGS).await? => {}
-                None => return Ok(Some("a lower limit needs all agents to be upgraded")),
+                None | Some(0 | BATCH_PREFIX_BYTES) => {}
                 Some(_) => return Ok(Some("the agents' `record_bytes_max` is the highest limit")),
             },
-            (cleanup::POLICY, _) if value.contains("compact") && !admin.has_level(LEVEL_COMPACTION).await? => {
-                return Ok(Some("compaction needs all agents to be upgraded"));
-            }
             (cleanup::POLICY, _) => return Ok(self.cleanup.set_policy(value)),
             (_, Some(ms)) if cleanup::DURATIONS.contains(&key) => {
                 self.cleanup.set_duration(key, Some(Duration::from_millis(ms)))
@@ -224,7 +207,6 @@ pub(super) fn logs_of(main: &Client, topic: Option<TopicInfo>) -> Result<Vec<Cli
 #[derive(Clone, Default)]
 pub(super) struct Initial {
     pub(super) policy: Policy,
-    /// Empty unless the cluster stores them.
     pub(super) texts: ConfigChanges,
 }
 

@@ -49,15 +49,14 @@ fn brokers_are_the_alive_and_undrained_members_with_a_valid_tag() {
 }
 
 #[test]
-fn ids_below_level_11_are_those_of_released_agents() {
-    assert_eq!(Ids { are_wide: true, ..Ids::default() }.of(""), 0x2d06_8005 >> 1);
+fn unassigned_id_is_a_stable_hash_of_the_name() {
     assert_eq!(Ids::default().of(""), 0xd3_94c2);
 }
 
 #[test]
 fn replicas_are_as_many_as_the_voters_and_include_the_announced_leader() {
     let assigned = ["a", "b", "c", "gateway"].map(String::from).into_iter().zip(1..).collect();
-    let brokers = Brokers::among(&[], Ids { assigned, are_wide: false });
+    let brokers = Brokers::among(&[], Ids { assigned });
     let replicas = |leader| {
         let Replicas { all, in_sync, .. } = brokers.replicas(leader, [("a", false), ("b", true), ("c", true)]);
         (all, in_sync)

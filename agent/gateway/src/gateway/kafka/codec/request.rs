@@ -265,7 +265,7 @@ impl Request {
                 let topics = from.nullable_array(Decoder::string)?;
                 Self::Metadata(MetadataRequest {
                     topics: topics.filter(|topics| version > 0 || !topics.is_empty()),
-                    // A request that ends before these flags is served, as in earlier releases.
+                    // A request that ends before these flags is served too.
                     allows_creation: version < 4 || from.i8().is_ok_and(|flag| flag != 0),
                     wants_cluster_operations: version >= 8 && from.i8().is_ok_and(|flag| flag != 0),
                     wants_topic_operations: version >= 8 && from.i8().is_ok_and(|flag| flag != 0),

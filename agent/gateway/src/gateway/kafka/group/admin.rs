@@ -3,7 +3,7 @@
 use super::Group;
 use super::coordinator::Coordinator;
 use super::member::CONSUMER;
-use super::offsets::{failed, is_fencing, live_topics, while_led};
+use super::offsets::{failed, live_topics, while_led};
 use super::store::SEARCHES_MAX;
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::admin::{GroupDescription, GroupList};
@@ -53,9 +53,6 @@ pub(crate) async fn delete(coordinator: &Arc<Coordinator>, caller: &Caller, name
 
 async fn delete_one(coordinator: &Arc<Coordinator>, caller: &Caller, name: &str) -> Result<(), Error> {
     let group = Group::authorized(coordinator, caller, name)?.claimed().await?;
-    if !is_fencing(caller, &caller.client).await? {
-        return Err(Error::new(ErrorCode::UnsupportedVersion, "deleting a group needs feature level 11"));
-    }
     let token = coordinator.token(&group.name)?;
     let _deleting = group.with_members(|members, _| members.begin_delete())?;
     let mut offsets = Vec::new();

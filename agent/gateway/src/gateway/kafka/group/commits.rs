@@ -10,7 +10,6 @@ use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::look_up;
 use crate::gateway::kafka::partition::{map_partitions, serve_partitions};
 use quorate_protocol::consumers::CommitNote;
-use quorate_protocol::levels::{LEVEL_KAFKA_TOPICS, LEVEL_OFFSET_INDEX};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::BTreeMap;
@@ -70,7 +69,7 @@ impl Group<'_> {
         requests.into_iter().map(|request| Response::OffsetCommit(map_partitions(request, result))).collect()
     }
 
-    /// Older releases accept and discard any metadata, so only `topics=own` refuses a commit because of it.
+    /// Discards metadata that is too large. Only with `topics=own` is the commit refused instead.
     async fn discard_large_metadata(&self, requests: &mut [ByTopic<Committed>]) {
         if look_up(self.caller, &[]).await.is_ok_and(|lookup| lookup.settings.has_own_topics()) {
             return;
@@ -127,9 +126,6 @@ impl Group<'_> {
         &self,
         partitions: ByTopic<()>,
     ) -> Result<ByTopic<Result<(), Error>>, Error> {
-        if !offsets::has_level(self.caller, &self.caller.client, LEVEL_KAFKA_TOPICS).await? {
-            return Err(Error::needs_upgrade("OffsetDelete"));
-        }
         self.coordinator.confirm(&self.name).await?;
         let (subscribed, _deleting) = &self.with_members(|members, _| members.begin_offset_delete())?;
         let delete = |topic: String, index, ()| async move {
@@ -163,11 +159,9 @@ impl Group<'_> {
             match Group::authorized(coordinator, caller, group) {
                 // An agent that is drained may serve no reads.
                 Ok(_) if coordinator.is_leaving() => Err(ErrorCode::NotCoordinator.into()),
-                Ok(group) if offsets::is_fencing(caller, &caller.client).await? => {
-                    group.read_fenced_offsets(partitions.clone()).await
-                }
+                Ok(group) => group.read_fenced_offsets(partitions.clone()).await,
                 // A caller that cannot commit needs no fence. Its own client checks its right to read.
-                Ok(_) | Err(Error { code: ErrorCode::GroupAuthorizationFailed, .. }) => {
+                Err(Error { code: ErrorCode::GroupAuthorizationFailed, .. }) => {
                     Group::named(coordinator, caller, group)?.read_offsets(partitions.clone(), None).await
                 }
                 Err(error) => Err(error),
@@ -224,10 +218,7 @@ impl Group<'_> {
         let (caller, group, main) = (self.caller, self.name.as_str(), &self.coordinator.client);
         let search =
             async |index| offsets::committed(caller, group, offsets::candidate_shards(caller, index).await?).await;
-        let stored = match offsets::has_level(caller, main, LEVEL_OFFSET_INDEX).await? {
-            true => offsets::while_led(caller, main, store::read(main, group)).await?,
-            false => None,
-        };
+        let stored = offsets::while_led(caller, main, store::read(main, group)).await?;
         let Some(stored) = stored else { return search(None).await };
         if let Some(index) = &stored.offset_index {
             return search(Some(index)).await;

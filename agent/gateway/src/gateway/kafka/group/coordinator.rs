@@ -17,7 +17,7 @@ use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::gateway::quota::TOTAL_BYTES_MAX;
-use quorate_client::client::{Class, Client, ClientError, Code, Kv, Lock, Member, new_nonce};
+use quorate_client::client::{Client, ClientError, Kv, Lock, Member, new_nonce};
 use quorate_protocol::access::team_of;
 use quorate_protocol::api::group_admission::GroupAdmissionProtocol;
 use quorate_protocol::capacity::{Table, TableUsage};
@@ -173,11 +173,7 @@ impl Coordinator {
     async fn admit(&self, name: &str, caller: &str) -> Result<Charge, Error> {
         let mut refusal = None;
         if team_of(caller).is_some() {
-            refusal = match self.client.query_machine::<GroupAdmissionProtocol>(&name.into()).await {
-                // An older leader does not count groups.
-                Err(error) if error.class() == Class::Code(Code::Refused) => None,
-                result => result.map_err(unavailable)?,
-            };
+            refusal = self.client.query_machine::<GroupAdmissionProtocol>(&name.into()).await.map_err(unavailable)?;
         }
         let charge = |priority| self.group_shares.charge(caller, 1, self.backend.team_share_percent(), priority);
         if refusal.is_none()

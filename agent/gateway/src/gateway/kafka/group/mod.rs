@@ -38,7 +38,6 @@ use coordinator::Coordinator;
 use member::{Awaited, Memory};
 use membership::{ID_BYTES, Membership};
 use quorate_client::client::{ClientError, new_nonce};
-use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
 use shares::Priority;
 use std::sync::Arc;
@@ -149,7 +148,7 @@ impl<'a> Group<'a> {
         let awaited = async {
             let group = group?;
             if id.is_empty() {
-                id = group.new_member_id(&request.client_id).await?;
+                id = new_member_id(&request.client_id)?;
             }
             let is_member = group.with_members(|members, _| Ok(members.contains(&id)))?;
             let memory = group.reserve(bytes, if is_member { Priority::Existing } else { Priority::New })?;
@@ -159,15 +158,6 @@ impl<'a> Group<'a> {
         // After any other error, the client would join with an id that the group does not know.
         let has_id = result.as_ref().err().is_none_or(|error| error.code == ErrorCode::MemberIdRequired);
         Response::JoinGroup(if has_id { id } else { request.member }, result)
-    }
-
-    /// Assignors sort members by their ids, so programs can order them by their client ids.
-    async fn new_member_id(&self, client_id: &str) -> Result<String, Error> {
-        let nonce = new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?;
-        let id = format!("{nonce:0ID_BYTES$x}");
-        // A coordinator of an older release recognizes the members of its predecessor by the length of their ids.
-        let has_prefix = offsets::has_level(self.caller, &self.coordinator.client, LEVEL_KAFKA_TOPICS).await?;
-        Ok(if has_prefix { format!("{client_id}-{id}") } else { id })
     }
 
     pub(super) async fn sync(
@@ -190,6 +180,12 @@ impl<'a> Group<'a> {
     pub(super) fn leave(&self, member: &str) -> Result<(), Error> {
         self.with_members(|members, now| members.leave(now, &self.caller.name, member))
     }
+}
+
+/// Returns an id that begins with `client_id`. Assignors sort members by their ids, so programs can order them that way.
+fn new_member_id(client_id: &str) -> Result<String, Error> {
+    let nonce = new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?;
+    Ok(format!("{client_id}-{nonce:0ID_BYTES$x}"))
 }
 
 /// Waits for a response. There is none if this agent stops coordinating the group meanwhile.

@@ -2,8 +2,7 @@
 //! log.
 //!
 //! A commit has two steps. The first writes the coordinator's token to the log if necessary, and reads the epoch of the
-//! fence. The second is conditional on both. It is left out if the first shows that the commit changes nothing. Below
-//! feature level 11, it is an unconditional seek.
+//! fence. The second is conditional on both. It is left out if the first shows that the commit changes nothing.
 
 use super::coordinator::CommitOrder;
 use super::last_commits::{RunningCommit, StoredCommit};
@@ -13,12 +12,11 @@ use crate::gateway::kafka::codec::request::{ByTopic, Committed};
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::names::{READ_TIMEOUT, WRITE_TIMEOUT, check_name, confirmed_topics, scoped};
 use crate::gateway::kafka::partition::{Partition, map_partitions, serve_partitions};
-use quorate_client::client::{Class, Client, ClientError, Code, Start, new_nonce};
+use quorate_client::client::{Class, Client, ClientError, Code, Start};
 use quorate_protocol::api::group_offsets::CommitNoteProtocol;
-use quorate_protocol::api::{Commit, ConsumerRequest, TailFrom};
+use quorate_protocol::api::{ConsumerRequest, TailFrom};
 use quorate_protocol::codec;
 use quorate_protocol::consumers::FencedCommit;
-use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_KAFKA_TOPICS};
 use quorate_protocol::topics::{TopicInfo, TopicState::Deleting};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -70,14 +68,6 @@ pub(super) async fn while_led<T>(
     caller.leaders.while_led(log.shard_number(), work).await.map_err(failed)?.map_err(failed)
 }
 
-pub(super) async fn is_fencing(caller: &Caller, log: &Client) -> Result<bool, Error> {
-    has_level(caller, log, LEVEL_FENCING).await
-}
-
-pub(super) async fn has_level(caller: &Caller, log: &Client, level: u32) -> Result<bool, Error> {
-    while_led(caller, log, log.with_timeout(READ_TIMEOUT).has_level(level)).await
-}
-
 /// Returns each committed offset, or -1 if there certainly is none. With a coordinator's `token`, no earlier
 /// coordinator can change them afterwards, and the request fails if a log has no capacity for a missing offset.
 ///
@@ -121,21 +111,21 @@ async fn fetch_one(
     let name = consumer_name(group, &partition);
     let Partition { log, stream, .. } = partition;
     let consumer = match token {
-        Some(token) if is_fencing(caller, &log).await? => {
+        Some(token) => {
             let log = log.with_timeout(WRITE_TIMEOUT);
             let fenced = caller.leaders.while_led(log.shard_number(), log.fence_consumer(&name, stream, token)).await;
             fenced.map_err(failed)?.map_err(|error| write_failed(error, ErrorCode::PolicyViolation))?.consumer
         }
-        _ => {
+        None => {
             // A deposed leader would list its consumers too, but cannot pass a barrier.
             while_led(caller, &log, log.barrier()).await?;
             while_led(caller, &log, log.consumer_info(&name)).await?
         }
     };
-    let mut stored = consumer.map(|info| (info.position, None));
-    if stored.is_some() && has_level(caller, &log, LEVEL_KAFKA_TOPICS).await? {
-        stored = while_led(caller, &log, log.query_machine::<CommitNoteProtocol>(&name)).await?;
+    if consumer.is_none() {
+        return Ok(Committed::NONE);
     }
+    let stored = while_led(caller, &log, log.query_machine::<CommitNoteProtocol>(&name)).await?;
     Ok(stored.map_or(Committed::NONE, |(position, note)| Committed { offset: position.cast_signed(), note }))
 }
 
@@ -201,7 +191,6 @@ pub(super) async fn live_topics(caller: &Caller) -> Result<Vec<TopicInfo>, Error
 pub(super) struct Prepared {
     log: Client,
     commit: FencedCommit,
-    is_fenced: bool,
     running: RunningCommit,
     /// See [`StoredCommit::content`].
     content: u128,
@@ -212,20 +201,13 @@ pub(super) async fn prepare(
     caller: &Caller,
     group: &str,
     (topic, index): (&str, i32),
-    (Committed { offset, mut note }, running): (Committed, RunningCommit),
+    (Committed { offset, note }, running): (Committed, RunningCommit),
     CommitOrder { token, counter }: CommitOrder,
 ) -> Result<Option<Prepared>, Error> {
     let partition = find_partition(caller, topic, index).await?;
     let name = consumer_name(group, &partition);
     let log = partition.log.with_timeout(WRITE_TIMEOUT);
     let stream = partition.stream.clone();
-    let is_fenced = is_fencing(caller, &log).await?;
-    if offset < 0 && !is_fenced {
-        return Err(Error::new(ErrorCode::InvalidRequest, "a negative offset needs feature level 11"));
-    }
-    if note.is_some() && !has_level(caller, &log, LEVEL_KAFKA_TOPICS).await? {
-        note = None;
-    }
     // kafkajs resets a group by committing -1 or -2. Clients interpret them differently, so they are stored exactly.
     let position = offset.cast_unsigned();
     let content = xxh3_128(&codec::encode(&(log.shard_number(), &name, position, &note)));
@@ -239,12 +221,12 @@ pub(super) async fn prepare(
             return Ok(None);
         }
     }
-    let epoch = async { if is_fenced { Ok(fence().await?.epoch) } else { Ok(0) } };
-    let both = async { tokio::try_join!(epoch, next_sequence_number(&partition, position)) };
+    let both = async { tokio::try_join!(fence(), next_sequence_number(&partition, position)) };
     let both = caller.leaders.while_led(log.shard_number(), both).await.map_err(failed)?;
-    let (epoch, number) = both.map_err(|error| write_failed(error, COMMIT_REFUSED))?;
+    let (raised, number) = both.map_err(|error| write_failed(error, COMMIT_REFUSED))?;
+    let epoch = raised.epoch;
     let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new(), note };
-    Ok(Some(Prepared { log, commit, is_fenced, running, content }))
+    Ok(Some(Prepared { log, commit, running, content }))
 }
 
 impl Prepared {
@@ -253,51 +235,20 @@ impl Prepared {
     }
 
     pub(super) async fn store(self, caller: &Caller) -> Result<(), Error> {
-        let Self { log, commit, is_fenced, running, content } = self;
+        let Self { log, commit, running, content } = self;
         let epoch = commit.epoch;
-        let stored = if is_fenced {
-            // Only a fenced commit can be abandoned, because it cannot overwrite a later one.
-            let request = log.consumer_request(ConsumerRequest::FencedCommit(commit));
-            caller.leaders.while_led(log.shard_number(), request).await.map_err(failed)?.map(drop)
-        } else {
-            // In a task of its own, so that a client that disconnects does not leave a new consumer owned.
-            tokio::spawn(move_consumer(log, commit)).await.map_err(|_| ErrorCode::NotCoordinator)?
-        };
-        if is_fenced && stored.is_ok() {
+        // The request can be abandoned, because a fenced commit cannot overwrite a later one.
+        let request = log.consumer_request(ConsumerRequest::FencedCommit(commit));
+        let stored = caller.leaders.while_led(log.shard_number(), request).await.map_err(failed)?.map(drop);
+        if stored.is_ok() {
             running.stored(StoredCommit { content, epoch });
         }
         stored.map_err(|error| match error.class() {
             // After a retriable error, the client would repeat the commit and undo the seek that has refused it.
-            Class::Code(Code::NotFound) if is_fenced => Error::new(ErrorCode::RebalanceInProgress, error),
+            Class::Code(Code::NotFound) => Error::new(ErrorCode::RebalanceInProgress, error),
             _ => write_failed(error, COMMIT_REFUSED),
         })
     }
-}
-
-/// Moves a consumer to exactly the position of `commit`, and creates it if necessary.
-///
-/// `Client::seek_consumer` would round the position up to the stream's next record.
-async fn move_consumer(log: Client, commit: FencedCommit) -> Result<(), ClientError> {
-    let FencedCommit { name, stream, position, number, who, .. } = commit;
-    let seek = ConsumerRequest::Seek { name: name.clone(), position, number };
-    match log.consumer_request(seek.clone()).await {
-        Err(error) if error.is_not_found() => {}
-        result => return result.map(drop),
-    }
-    let begin = Some(position);
-    let claim = new_nonce()?;
-    let open = ConsumerRequest::Open { name, stream, begin, claim, takes_over: false, holds_back: false, number, who };
-    for opened in log.consumer_request(open).await? {
-        let commit = Commit {
-            consumer: opened.name,
-            token: opened.token,
-            position: opened.position,
-            number: opened.number.unwrap_or(0),
-        };
-        log.commit_consumer(commit, true).await?;
-    }
-    // Another request may have created the consumer first, at another position.
-    log.consumer_request(seek).await.map(drop)
 }
 
 /// Returns the sequence number of the stream's first record from `position` on, or 0 if that is unknown. The consumer's

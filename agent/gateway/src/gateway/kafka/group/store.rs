@@ -23,8 +23,6 @@ const VERSION: u32 = 1;
 const TTL: Duration = Duration::from_secs(24 * 3600);
 /// How long an empty group with offsets is stored, so that a monthly job starts without a grace period.
 const EMPTY_TTL: Duration = Duration::from_secs(70 * 24 * 3600);
-/// The interval between two checks of the feature level.
-const LEVEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the shards may take to report offsets. One that cannot answer must not delay the groups of the others.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of shards that are searched at a time.
@@ -45,7 +43,7 @@ pub(super) struct Snapshot {
     pub(super) leader: String,
     pub(super) is_rebalancing: bool,
     pub(super) members: Vec<StoredMember>,
-    /// All partitions with shards in which the group may have offsets, if they are known. Needs feature level 13.
+    /// All partitions with shards in which the group may have offsets, if they are known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) offset_index: Option<Partitions>,
 }
@@ -55,7 +53,7 @@ pub(super) struct StoredMember {
     pub(super) id: String,
     pub(super) owner: String,
     pub(super) instance: Option<String>,
-    /// The client's id and host. The released format has them as a pair.
+    /// The client's id and host. The stored format has them as a pair.
     #[serde(default)]
     pub(super) client: (String, String),
     pub(super) session_timeout_ms: i32,
@@ -105,22 +103,18 @@ impl GroupKey {
         let stored = match &found {
             Some(found) => decode(&found.value, &client.log_id().await?),
             // A group with offsets but without a key had a coordinator that stored no members.
-            None if client.is_fencing().await? && has_offsets(&client, lock.name()).await? => Stored::Unknown,
+            None if has_offsets(&client, lock.name()).await? => Stored::Unknown,
             None => Stored::Unused,
         };
         let due_at = Instant::now() + found.as_ref().and_then(|found| found.ttl).unwrap_or_default() / 2;
         Ok((Self { client, key, held: lock.held(), exists: found.is_some(), due_at }, stored))
     }
 
-    /// Saves the group if the feature level allows it. Returns `false` if the lock has ended.
+    /// Saves the group. Returns `false` if the lock has ended.
     ///
     /// # Errors
     /// After an error the caller must release the lock, because the write could still overtake a later one.
     pub(super) async fn save(&mut self, stored: Stored) -> Result<bool, ClientError> {
-        if !self.exists && !self.client.is_fencing().await? {
-            self.due_at = Instant::now() + LEVEL_INTERVAL;
-            return Ok(true);
-        }
         self.due_at = Instant::now() + TTL / 2;
         let mut group = match stored {
             Stored::Known(group) => group,

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The minimum interval between two reports of commits by clients that are not members.
 const COMMITS_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a failed report. All fail until the main log has the feature level.
+/// The delay after a failed report.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
