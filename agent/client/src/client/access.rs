@@ -1,7 +1,6 @@
 //! Reads and changes the access table: grants, revocations and tokens.
 
 use super::error::ClientError;
-use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
@@ -167,13 +166,7 @@ impl Client {
     pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
         let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
         let kind = |timeout_ms| RequestKind::Access { call: call.clone(), timeout_ms };
-        let what = match request {
-            AccessRequest::DnsNames(_) => "manage DNS names",
-            AccessRequest::AddClusterToken(_) => "add cluster tokens",
-            _ => "manage access",
-        };
-        let level = RequiredLevel { level: request.level(), what };
-        let retries = Retries::repeatable(request.is_query(), deadline).at_level(level);
+        let retries = Retries::repeatable(request.is_query(), deadline);
         match self.request(retries.expecting(Expectation::Delayed), kind).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("access")),
             _ => Err(unexpected("access")),

@@ -1,12 +1,10 @@
 //! Makes the connected agent join others, or reload its files.
 
 use super::error::ClientError;
-use super::level::RequiredLevel;
 use super::{Client, error_from_failure, unexpected};
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::api::control::{Contact, ControlRequest, ReloadReport};
 use quorate_protocol::codec::decode;
-use quorate_protocol::levels::LEVEL_CONTROL;
 use quorate_protocol::wire::rpc::Response;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
@@ -18,7 +16,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the agent may still connect.
     pub async fn join(&self, addresses: Vec<String>) -> Result<Vec<Contact>, ClientError> {
-        self.control(ControlRequest::Join(addresses), "join on request").await
+        self.control(ControlRequest::Join(addresses)).await
     }
 
     /// Makes the connected agent reload its configuration and its certificates, as on SIGHUP.
@@ -26,17 +24,12 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the agent may still reload them.
     pub async fn reload(&self) -> Result<ReloadReport, ClientError> {
-        self.control(ControlRequest::Reload, "reload without SIGHUP").await
+        self.control(ControlRequest::Reload).await
     }
 
-    async fn control<T: DeserializeOwned>(
-        &self,
-        request: ControlRequest,
-        what: &'static str,
-    ) -> Result<T, ClientError> {
+    async fn control<T: DeserializeOwned>(&self, request: ControlRequest) -> Result<T, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let kind = |level| {
-            RequiredLevel { level: LEVEL_CONTROL, what }.check(level)?;
+        let kind = |_| {
             let remaining = deadline.saturating_duration_since(Instant::now());
             Ok(RequestKind::Control { request, timeout_ms: remaining.as_millis().try_into().unwrap_or(u32::MAX) })
         };

@@ -4,7 +4,6 @@ use super::connection::Connection;
 use super::error::ClientError;
 use quorate_protocol::api::{Code, not_applied};
 use quorate_protocol::levels;
-use tokio::time::Instant;
 
 /// Returns the highest feature level (cluster-wide format version) that the connected agent supports.
 pub(super) fn level_of(connection: &Connection) -> u32 {
@@ -21,9 +20,6 @@ pub(super) struct RequiredLevel {
 }
 
 impl RequiredLevel {
-    /// No requirement. Used for requests that every agent supports.
-    pub(super) const NONE: Self = Self { level: 0, what: "" };
-
     /// Fails if an agent that supports `level` cannot handle the request.
     pub(super) fn check(self, level: u32) -> Result<(), ClientError> {
         let Self { level: needed, what } = self;
@@ -36,11 +32,4 @@ impl RequiredLevel {
         let hint = "upgrade all agents, and start them without `feature_level_max`";
         Err(ClientError::Failed(not_applied(Code::Refused, what, hint)))
     }
-}
-
-/// The feature level that a log is known to have reached. A level is never lowered.
-#[derive(Clone, Copy, Default)]
-pub(super) struct KnownLevel {
-    pub(super) level: u32,
-    pub(super) asked_at: Option<Instant>,
 }

@@ -1,7 +1,6 @@
 //! Sends commands and queries to a replicated state machine.
 
 use super::error::ClientError;
-use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
@@ -22,17 +21,16 @@ impl Client {
         command: &P::Command,
         retries: &mut Retries,
     ) -> Result<Result<P::Output, P::Error>, ClientError> {
-        self.submit_request::<P>(MachineRequest::command::<P>(command), P::LEVEL, retries).await
+        self.submit_request::<P>(MachineRequest::command::<P>(command), retries).await
     }
 
-    /// Like [`submit`](Self::submit), for a command that needs a later feature level than its protocol.
+    /// Like [`submit`](Self::submit), for a request that the caller has built.
     pub(super) async fn submit_request<P: CommandProtocol>(
         &self,
         request: MachineRequest,
-        level: u32,
         retries: &mut Retries,
     ) -> Result<Result<P::Output, P::Error>, ClientError> {
-        let body = self.call_machine(request, level, retries).await?;
+        let body = self.call_machine(request, retries).await?;
         P::decode_result(&body).map_err(|_| unexpected("command"))
     }
 
@@ -48,8 +46,8 @@ impl Client {
     #[doc(hidden)]
     pub async fn allowances(&self, kind: Resource, store: &str) -> Result<Vec<Allowance>, ClientError> {
         let of_team = match self.query_machine::<AllowanceProtocol>(&(kind, store.into())).await {
-            // An agent is too old, or the response too large. The writes themselves are still validated.
-            Err(ClientError::Failed(Failure { code: Code::Refused | Code::NotAuthorised | Code::Invalid, .. })) => None,
+            // The response is too large. The writes themselves are still validated.
+            Err(ClientError::Failed(Failure { code: Code::Invalid, .. })) => None,
             result => result?,
         };
         Ok(of_team.map_or_else(|| vec![Allowance { prefixes: vec![String::new()], free: i64::MAX }], Vec::from))
@@ -88,18 +86,12 @@ impl Client {
         query: &P::Query,
         retries: &mut Retries,
     ) -> Result<P::Response, ClientError> {
-        let body = self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, retries).await?;
+        let body = self.call_machine(MachineRequest::query::<P>(query), retries).await?;
         codec::decode(&body, "response").map_err(|_| unexpected("command"))
     }
 
-    /// Sends a command or query that needs the feature level `level`, and returns the encoded response.
-    async fn call_machine(
-        &self,
-        request: MachineRequest,
-        level: u32,
-        retries: &mut Retries,
-    ) -> Result<bytes::Bytes, ClientError> {
-        *retries = retries.at_level(RequiredLevel { level, what: "serve this request" });
+    /// Sends a command or query, and returns the encoded response.
+    async fn call_machine(&self, request: MachineRequest, retries: &mut Retries) -> Result<bytes::Bytes, ClientError> {
         let frame =
             |id, timeout_ms, _| Request::Ask(RequestKind::Machine { request: request.clone(), timeout_ms }).encode(id);
         match self.retry(retries, frame).await? {

@@ -35,7 +35,6 @@ mod listing;
 pub mod local;
 mod lock;
 mod log_binding;
-mod log_level;
 mod machine;
 mod nonce;
 pub(crate) mod pins;
@@ -216,7 +215,6 @@ struct Shared {
     /// Set within this process, where one client serves many callers.
     status: Option<Box<shared_status::SharedStatus>>,
     replicas: replicas::Replicas,
-    log_level: Mutex<level::KnownLevel>,
 }
 
 /// The state that the clients of the main log and of all shards share.
@@ -322,7 +320,6 @@ impl Client {
             status: main.status.as_ref().map(|_| Box::default()),
             shard: Some(Shard { main, route }),
             replicas: replicas::Replicas::default(),
-            log_level: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, ..*self })
     }
@@ -515,7 +512,6 @@ impl Shared {
             writes: WriteSession::new(nonce::new_nonce()?),
             status,
             replicas: replicas::Replicas::default(),
-            log_level: Mutex::default(),
         })
     }
 

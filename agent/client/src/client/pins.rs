@@ -7,7 +7,7 @@ use quorate_protocol::api::pins::{
     MACHINES_MAX, MachineInfo, PINS_MAX, PinCommand, PinError, PinInfo, PinProtocol, PinQuery, PinResponse,
     check_machine_name, check_pin_name,
 };
-use quorate_protocol::api::{Code, MachineRequest, not_applied};
+use quorate_protocol::api::{Code, not_applied};
 use quorate_protocol::limits::{Illegal, printable, shown};
 use tokio::time::Instant;
 
@@ -133,8 +133,7 @@ impl Client {
         command: &PinCommand,
     ) -> Result<Result<Option<MachineInfo>, PinError>, ClientError> {
         let mut retries = Retries::idempotent(Instant::now() + self.timeout).with_short_attempts();
-        let request = MachineRequest::command::<PinProtocol>(command);
-        let result = self.submit_request::<PinProtocol>(request, command.level(), &mut retries).await;
+        let result = self.submit::<PinProtocol>(command, &mut retries).await;
         result.map_err(|error| error.after(retries.effect))
     }
 }

@@ -6,10 +6,8 @@
 use super::connect::connect_any;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
-use super::level::level_of;
 use super::probe_budget::ProbeBudget;
 use crate::mutex::lock;
-use quorate_protocol::levels::LEVEL_SHARED_RELAYS;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,9 +18,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// The maximum number of streams in use on one connection. An agent allows 64, but makes closed streams available again
 /// only in batches.
 const STREAMS_MAX: usize = 48;
-/// The maximum number of independent readers on one connection to an agent below `LEVEL_SHARED_RELAYS`. If that agent
-/// relays them, an unread stream occupies up to a quarter of the window that they share.
-const READERS_MAX: usize = 3;
 /// The delay after which the next agent is tried while earlier attempts are still pending.
 const STAGGER: Duration = Duration::from_millis(200);
 /// The delay after which a connected agent gets another attempt while one is pending. An agent that relays may be
@@ -158,10 +153,8 @@ impl Link {
         let mut state = lock(&self.state);
         state.connections.retain(|pooled| pooled.connection.is_open());
         let fits = |pooled: &&mut Pooled| {
-            let may_block = lane == Lane::Readers && level_of(&pooled.connection) < LEVEL_SHARED_RELAYS;
-            let streams_max = if may_block { READERS_MAX } else { STREAMS_MAX };
             pooled.generation == dialler.generation
-                && (pooled.streams() == 0 || pooled.lane == lane && pooled.streams() < streams_max)
+                && (pooled.streams() == 0 || pooled.lane == lane && pooled.streams() < STREAMS_MAX)
         };
         let pooled = state.connections.iter_mut().filter(fits).min_by_key(|pooled| pooled.streams() == 0)?;
         (pooled.lane, pooled.used_at) = (lane, Instant::now());

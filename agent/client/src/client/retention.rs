@@ -1,7 +1,6 @@
 //! Client methods for retention.
 
 use super::error::ClientError;
-use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::{Client, unexpected};
 use quorate_protocol::api::{Effect, Failure, PARTIAL_TRIM, RequestKind, RetentionRequest, RetentionStatus};
@@ -21,9 +20,8 @@ impl Client {
     /// If the future is dropped, the request may still be carried out.
     pub async fn keep(&self, request: RetentionRequest) -> Result<RetentionStatus, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let needed = RequiredLevel { level: request.level(), what: "handle this retention request" };
         let kind = |timeout_ms| RequestKind::Keep { ask: request.clone(), timeout_ms };
-        let retries = Retries::repeatable(request == RetentionRequest::Show, deadline).at_level(needed);
+        let retries = Retries::repeatable(request == RetentionRequest::Show, deadline);
         match self.request(retries, kind).await {
             Ok(Response::Kept(status)) => Ok(status),
             Ok(_) => Err(unexpected("keep")),

@@ -3,7 +3,6 @@
 use super::Client;
 use super::attempts::{Attempts, agent_timeout_ms};
 use super::error::{ClientError, error_from_failure};
-use super::level::RequiredLevel;
 use super::session::{Attempt, CallError, Expectation, Session};
 use bytes::Bytes;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WriteEffect};
@@ -43,7 +42,6 @@ enum Kind {
 pub(super) struct Retries {
     kind: Kind,
     deadline: Instant,
-    level: RequiredLevel,
     expectation: Expectation,
     needs_leader: bool,
     ends_when_late: bool,
@@ -60,7 +58,6 @@ impl Retries {
         Self {
             kind,
             deadline,
-            level: RequiredLevel::NONE,
             expectation: Expectation::Prompt,
             needs_leader: true,
             ends_when_late: false,
@@ -88,11 +85,6 @@ impl Retries {
     /// Returns the rules for a read, or else for an idempotent write.
     pub(super) fn repeatable(is_read: bool, deadline: Instant) -> Self {
         Self::new(if is_read { Kind::Read } else { Kind::Idempotent }, deadline)
-    }
-
-    /// Makes the request fail without being sent if the agent does not support `level`.
-    pub(super) fn at_level(self, level: RequiredLevel) -> Self {
-        Self { level, ..self }
     }
 
     pub(super) fn expecting(self, expectation: Expectation) -> Self {
@@ -236,7 +228,6 @@ impl Client {
                     session => (session?, Instant::now(), None),
                 },
             };
-            retries.level.check(session.level())?;
             if let Some((_, error)) = best.take_if(|_| attempts.is_expired(now)) {
                 return Err(error);
             }

@@ -1,34 +1,16 @@
-//! Downloads an agent's state snapshot and the cluster's gossiped key-value facts, for a backup.
+//! Downloads an agent's state snapshot for a backup.
 
 use super::error::ClientError;
 use super::pool::Lane;
 use super::session::Session;
 use super::{Client, backoff, error_from_failure, unexpected};
 use quorate_protocol::api::RequestKind;
-use quorate_protocol::shared_facts::Fact;
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
-/// The handshake feature bit with which an agent announces support for facts (gossiped key-value pairs). An agent with
-/// this bit also serves state snapshots, even if it is limited to feature level 2 (an older cluster-wide format
-/// version).
-const HAS_FACTS: u64 = 4;
-
-fn has_state_and_facts(session: &Session) -> bool {
-    session.connection().welcome().features & HAS_FACTS != 0
-}
-
 impl Client {
-    /// Returns the cluster's gossiped key-value facts, or `None` if the agent is too old to support them.
-    #[doc(hidden)]
-    pub async fn saved_facts(&self) -> Result<Option<Vec<(String, Fact)>>, ClientError> {
-        let session = self.session(Instant::now() + self.timeout).await?;
-        if has_state_and_facts(&session) { self.shared_facts().await.map(Some) } else { Ok(None) }
-    }
-
     /// Returns a checkpoint (snapshot) of the replicated state. The checkpoint includes everything that was
-    /// acknowledged before the call. The result is empty if the agent is too old to serve checkpoints. Such an agent
-    /// never trims its log, so its log alone is enough for a backup.
+    /// acknowledged before the call.
     #[doc(hidden)]
     pub async fn saved_state(&self) -> Result<Vec<u8>, ClientError> {
         let deadline = Instant::now() + self.timeout;
@@ -48,9 +30,6 @@ impl Client {
 
 async fn download_state(session: &Session, deadline: Instant) -> Result<Vec<u8>, ClientError> {
     let mut state = Vec::new();
-    if !has_state_and_facts(session) {
-        return Ok(state);
-    }
     let lost = |why: String| ClientError::Unreachable { why };
     let (mut stream, _slot) = session.open_stream(Lane::Readers, deadline).await?;
     stream.send(Request::Ask(RequestKind::SavedState).encode(0)).await.map_err(|error| lost(error.to_string()))?;

@@ -3,17 +3,13 @@
 use super::attempts::agent_timeout_ms;
 use super::connection::FrameStream;
 use super::error::ClientError;
-use super::level::{RequiredLevel, level_of};
 use super::pool::{Dialler, Lane, Link, StreamSlot};
 use super::routes::Routes;
 use quorate_protocol::api::RequestKind;
-use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_protocol::topics::{Bind, TopicFilter, TopicRequest, TopicResponse};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
-
-pub(super) const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_TOPICS, what: "serve topics" };
 
 /// One shard at one agent.
 #[derive(Clone)]
@@ -77,7 +73,6 @@ async fn open(
     deadline: Instant,
 ) -> Result<(FrameStream, StreamSlot), ClientError> {
     let slot = link.slot(dialler, lane, deadline).await?;
-    REQUIRED_LEVEL.check(level_of(&slot))?;
     match timeout_at(deadline, slot.open()).await {
         Ok(Ok(stream)) => Ok((stream, slot)),
         Ok(Err(error)) => Err(ClientError::Unreachable { why: format!("{}: {error}", link.addr) }),

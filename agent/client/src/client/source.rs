@@ -8,7 +8,6 @@ use super::pool::Lane;
 use super::session::Session;
 use super::tail_connections::TailConnection;
 use quorate_protocol::api::{RecordFilter, TailFrom};
-use quorate_protocol::levels::{LEVEL_RECORD_TAILS, LEVEL_TAIL_PROGRESS};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +49,8 @@ pub(super) enum Received {
 }
 
 impl TailSource {
-    /// Requests a tail from the session's agent. With a filter, asks for individual records instead of entries if the
-    /// agent supports that. Every error that this returns for the main log is temporary.
+    /// Requests a tail from the session's agent. With a filter, asks for individual records instead of entries.
+    /// Every error that this returns for the main log is temporary.
     pub(super) async fn open(
         session: Arc<Session>,
         (dialler, lane): (&Connector, Lane),
@@ -72,9 +71,9 @@ impl TailSource {
         let (recv, mut send) = stream.split();
         let is_filtered = from.stream.is_some() || from.key.is_some();
         let request = match filter {
-            Some(filter) if session.level() >= LEVEL_RECORD_TAILS => Request::Records(from, Box::new(filter.clone())),
-            _ if is_filtered && session.level() >= LEVEL_TAIL_PROGRESS => Request::TailWithProgress(from),
-            _ => Request::Tail(from),
+            Some(filter) => Request::Records(from, Box::new(filter.clone())),
+            None if is_filtered => Request::TailWithProgress(from),
+            None => Request::Tail(from),
         };
         send.send(request.encode(0)).await.map_err(|error| ClientError::of_stream(&error))?;
         let send = matches!(send, SendHalf::Quic(_)).then(|| Box::new(send));

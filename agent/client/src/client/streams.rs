@@ -2,22 +2,18 @@
 
 use super::error::ClientError;
 use super::item::Item;
-use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::session::Session;
 use super::{Client, unexpected};
 use quorate_protocol::api::{ReadLevel, RequestKind, Start, StreamInfo, StreamsRequest, TailFrom};
 use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::kafka_names::of_team;
-use quorate_protocol::levels::LEVEL_STREAMS;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The feature level (cluster-wide format version) that agents need to list streams.
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STREAMS, what: "report on streams" };
 /// The timeout for fetching the number of records in the stream that a tail reads. It is short because the tail can
 /// continue without that number.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,15 +82,14 @@ impl Client {
     /// This method is cancel safe.
     pub async fn streams(&self, ask: &StreamsRequest) -> Result<Vec<StreamInfo>, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        // Send an explicit page size, because agents before version 0.1.1 treat a limit of zero as a limit of one.
-        let request = RequestKind::Streams(StreamsRequest { limit: ask.page_size(), ..ask.clone() });
+        let request = RequestKind::Streams(ask.clone());
         loop {
             let mut current = None;
             if self.reads_own_writes {
                 current = Some(self.session(deadline).await?);
                 self.readable(RequestKind::Barrier, deadline).await?;
             }
-            let retries = Retries::read(deadline).at_level(REQUIRED_LEVEL).local();
+            let retries = Retries::read(deadline).local();
             let Response::Streams(streams) = self.request(retries, |_| request.clone()).await? else {
                 return Err(unexpected("streams"));
             };

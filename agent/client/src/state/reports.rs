@@ -6,8 +6,6 @@ use quorate_protocol::api::pins::PinCommand;
 use quorate_protocol::api::{Divergence, MachineInfo};
 
 /// Reports `reason` if the replica's program has caused it. Returns `false` if the report must be repeated.
-///
-/// A log below feature level 10 refuses all reports but that of a divergence.
 pub(super) async fn stop(client: &Client, machine: &MachineInfo, reason: &StopReason) -> bool {
     let (name, id) = (machine.name.clone(), machine.id);
     let report = match *reason {

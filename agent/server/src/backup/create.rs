@@ -29,8 +29,6 @@ pub enum CreateEvent {
     /// The backup could not protect its records from deletion, because the disks are too full to store the retention
     /// hold that does so. The backup continues, and fails if its records are trimmed.
     NotHeld,
-    /// The agent's version is too old to support facts (gossiped key-value pairs). The backup continues without them.
-    FactsMissing,
     /// Copying starts. The estimate is the size of the agent's whole log.
     CopyStarted { estimated_bytes: u64 },
     /// Another `bytes` bytes of log entries were received.
@@ -165,12 +163,8 @@ async fn write<W: Write + Send + 'static>(
     }
     let end = covered.max(acknowledged);
     // Facts belong to the cluster, so only the backup of the main log has them.
-    let facts =
-        if origin.is_some() { Some(Vec::new()) } else { client.saved_facts().await.map_err(CreateError::Read)? };
-    if facts.is_none() {
-        on_event(CreateEvent::FactsMissing);
-    }
-    let facts = facts.map(|facts| if facts.is_empty() { Vec::new() } else { codec::encode(&facts) });
+    let facts = if origin.is_some() { Vec::new() } else { client.shared_facts().await.map_err(CreateError::Read)? };
+    let facts = if facts.is_empty() { Vec::new() } else { codec::encode(&facts) };
     let cluster: Option<ClusterId> = status.cluster.parse().ok();
     let header = Header {
         cluster: cluster.map(ClusterId::to_bytes).unwrap_or_default(),
@@ -180,7 +174,7 @@ async fn write<W: Write + Send + 'static>(
         record_bytes_max: status.record_bytes_max,
         time_us: now_us(),
         state_bytes: state.len() as u64,
-        facts_bytes: facts.as_ref().map(|facts| facts.len() as u64),
+        facts_bytes: Some(facts.len() as u64),
         has_keys,
         has_pins,
         origin,
@@ -202,7 +196,7 @@ async fn write<W: Write + Send + 'static>(
     on_event(CreateEvent::CopyEnded);
     let writer = join_blocking(writing).await?;
     copied?;
-    join_blocking(tokio::task::spawn_blocking(move || writer.end(&facts.unwrap_or_default()))).await
+    join_blocking(tokio::task::spawn_blocking(move || writer.end(&facts))).await
 }
 
 async fn join_blocking<T>(task: tokio::task::JoinHandle<io::Result<T>>) -> Result<T, CreateError> {
@@ -210,7 +204,7 @@ async fn join_blocking<T>(task: tokio::task::JoinHandle<io::Result<T>>) -> Resul
 }
 
 /// What a backup needs to know about its state snapshot.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct StateSummary {
     /// The offset after the last record that the snapshot covers.
     next: u64,
@@ -219,11 +213,8 @@ struct StateSummary {
     retention: RetentionState,
 }
 
-/// Checks that the snapshot `state` can be restored. `state` may be empty only if the log was never trimmed.
+/// Checks that the snapshot `state` can be restored.
 fn check_state(state: &[u8], log_id: [u8; 16], first: u64) -> Result<StateSummary, CreateError> {
-    if first == 0 && state.is_empty() {
-        return Ok(StateSummary::default());
-    }
     let saved = checkpoint::from_bytes(state).ok().filter(|saved| saved.log_id == log_id);
     let state = saved.map(|saved| saved.state).filter(|state| state.log.next_offset() >= first);
     let state = state.ok_or(CreateError::UnusableState)?;
@@ -279,14 +270,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_of_trimmed_log_requires_valid_matching_snapshot() {
+    fn backup_requires_valid_matching_snapshot() {
         let good = include_bytes!("../../../node/src/checkpoint/checkpoint-v1.ckpt");
         let (saved, _) = checkpoint::check(good).unwrap();
         let (log_id, next) = (saved.log_id, saved.state.log.next_offset());
         let mut damaged = good.to_vec();
         damaged[good.len() / 2] ^= 1;
-        assert!(check_state(good, log_id, next).is_ok() && check_state(&[], log_id, 0).is_ok());
-        assert!(check_state(&[], log_id, 1).is_err(), "there is none");
+        assert!(check_state(good, log_id, next).is_ok());
+        assert!(check_state(&[], log_id, 0).is_err(), "there is none");
         assert!(check_state(&damaged, log_id, 0).is_err(), "it is damaged");
         assert!(check_state(good, log_id.map(|byte| !byte), next).is_err(), "it is of another log");
         assert!(check_state(good, log_id, next + 1).is_err(), "it is older than the first record");

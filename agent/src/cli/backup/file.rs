@@ -134,10 +134,6 @@ fn show_progress(event: CreateEvent, bar: &LazyCell<ProgressBar>, ui: &Ui) {
             "not_held",
             "the disks are too full to store a hold; the backup fails if its records are trimmed meanwhile",
         ),
-        CreateEvent::FactsMissing => ui.warn(
-            "facts_missing",
-            "the agent is too old to have facts; if newer agents have some, back up through one of them",
-        ),
         CreateEvent::CopyStarted { estimated_bytes } => bar.set_length(estimated_bytes),
         CreateEvent::Copied { bytes } => bar.inc(bytes),
         CreateEvent::CopyEnded => bar.finish_and_clear(),

@@ -3,23 +3,18 @@
 
 use super::{encode, matches_record_count};
 use crate::client::error::ClientError;
-use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::session::Expectation;
 use crate::client::{Client, bounded, unexpected};
 use bytes::Bytes;
 use quorate_protocol::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure, Idempotency, WriteEffect};
 use quorate_protocol::fields;
-use quorate_protocol::levels::{LEVEL_DEDUP, LEVEL_KEYS, LEVEL_PINS};
 use quorate_protocol::limits::HEADERS_MAX;
 use quorate_protocol::record::{Record, outlines};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The feature level (cluster-wide format version) that agents need for append options: idempotency keys, producers and
-/// preconditions.
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_DEDUP, what: "use append options" };
 /// How long an append is retried under one idempotency key that the client generated. This is half of the ten minutes
 /// for which the log remembers such a key.
 const GENERATED_KEY_RETRY_WINDOW: Duration = Duration::from_secs(300);
@@ -210,14 +205,9 @@ impl Client {
             let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
             Request::OnTerms(append, Box::new(options.clone())).encode(id)
         };
-        let needed = match options.level() {
-            level @ LEVEL_KEYS => RequiredLevel { level, what: "check a lock" },
-            level @ LEVEL_PINS => RequiredLevel { level, what: "serve a state machine" },
-            _ => REQUIRED_LEVEL,
-        };
         let mut retries = match options.once {
-            Some(_) => Retries::idempotent(deadline).at_level(needed).expecting(Expectation::Repeatable),
-            None => Retries::once(deadline).at_level(needed),
+            Some(_) => Retries::idempotent(deadline).expecting(Expectation::Repeatable),
+            None => Retries::once(deadline),
         };
         retries.effect.raise(earlier);
         match self.retry(&mut retries, frame).await.map_err(|error| classify_error(error, options, retries.effect))? {

@@ -10,7 +10,6 @@ use crate::mutex::lock;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::api::{Append, AppendOptions, Appended};
 use quorate_protocol::append_options::is_resent_singly;
-use quorate_protocol::levels::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record::{self, Record};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::{Arc, Mutex, Weak};
@@ -61,10 +60,6 @@ impl Merger {
         records: &[Record],
         deadline: Instant,
     ) -> Result<Appended, Option<Box<Attempt>>> {
-        // Older agents would count a merged request as one append. A relaying agent may be newer than the holder.
-        if session.level() < LEVEL_MERGED_APPENDS || session.is_relayed() {
-            return Err(None);
-        }
         let (merged, before) = self.join_or_start(&session, records, deadline).ok_or(None)?;
         let result = merged.call.wait(deadline).await;
         let (total, appends) = {

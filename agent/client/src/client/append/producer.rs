@@ -3,7 +3,6 @@
 use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, WriterTask};
 use super::{encode, matches_record_count};
 use crate::client::error::ClientError;
-use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::{Client, new_nonce, unexpected};
 use crate::mutex::lock;
@@ -13,15 +12,11 @@ use quorate_protocol::api::{
     OpenProducerResponse, RequestKind, WriteEffect,
 };
 use quorate_protocol::fields;
-use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
-
-/// The feature level (cluster-wide format version) that agents need for producers.
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_DEDUP, what: "have producers" };
 
 /// A named writer that appends records exactly once and in order, however often they must be resent.
 ///
@@ -215,7 +210,7 @@ impl Client {
     pub async fn open_producer(&self, name: &str, claim: u64) -> Result<OpenProducerResponse, ClientError> {
         let request = OpenProducerRequest { who: String::new(), name: name.into(), claim };
         let kind = |timeout_ms| RequestKind::Open { opening: request.clone(), timeout_ms };
-        match self.request(Retries::idempotent(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), kind).await? {
+        match self.request(Retries::idempotent(Instant::now() + self.timeout), kind).await? {
             Response::Opened(opened) => Ok(opened),
             _ => Err(unexpected("producer")),
         }

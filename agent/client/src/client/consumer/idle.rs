@@ -21,9 +21,9 @@ const ITEM_BYTES: usize = 64;
 
 impl Client {
     /// Returns how long each of the consumers `names` has had no owner, no commit and no member of a Kafka group, in
-    /// any shard of this client's topic. Names that do not exist are left out. Needs feature level 12.
+    /// any shard of this client's topic. Names that do not exist are left out.
     ///
-    /// Only time during which the log had a leader counts, and none before the upgrade to that level or a restore.
+    /// Only time during which the log had a leader counts, and none before a restore or below feature level 12.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -52,15 +52,15 @@ impl Client {
     #[doc(hidden)]
     pub async fn group_offsets(&self, prefix: &str) -> Result<Vec<String>, ClientError> {
         let mut names = Vec::<String>::new();
-        // Below that feature level, no consumer is marked.
-        let mut has_more = self.is_fencing().await?;
-        while has_more {
+        loop {
             let query = (prefix.to_owned(), names.last().cloned().unwrap_or_default());
             let page = self.query_machine::<GroupOffsetProtocol>(&query).await?;
-            has_more = page.len() >= FULL_PAGE_NAMES_MIN;
+            let is_last = page.len() < FULL_PAGE_NAMES_MIN;
             names.extend(page);
+            if is_last {
+                return Ok(names);
+            }
         }
-        Ok(names)
     }
 
     /// Records that the Kafka group `group` is in use.

@@ -81,15 +81,13 @@ impl Client {
         }
     }
 
-    /// Returns one page of consumers, starting at the name `from`. Older agents ignore `limit`.
+    /// Returns one page of consumers, starting at the name `from`.
     async fn consumer_page(&self, from: String, limit: usize) -> Result<Vec<ConsumerInfo>, ClientError> {
-        if limit < CONSUMERS_PAGE_MAX {
-            match self.consumer_request(ConsumerRequest::ListUpTo { from: from.clone(), limit }).await {
-                Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => {}
-                page => return page,
-            }
-        }
-        self.consumer_request(ConsumerRequest::List { from }).await
+        let request = match limit {
+            ..CONSUMERS_PAGE_MAX => ConsumerRequest::ListUpTo { from, limit },
+            _ => ConsumerRequest::List { from },
+        };
+        self.consumer_request(request).await
     }
 
     /// Returns the state of the consumer `name`, or `None` if it does not exist.
@@ -153,7 +151,7 @@ impl Consume {
     }
 
     /// Sets how long this owner keeps the consumer without a renewal: 2 s to 1 h, and 10 s by default. A short lease
-    /// speeds up the failover from a killed program, and a long one outlasts pauses. Needs feature level 10.
+    /// speeds up the failover from a killed program, and a long one outlasts pauses.
     pub fn lease(self, lease: Duration) -> Self {
         // The log stores whole milliseconds.
         Self { lease: lease - Duration::from_nanos((lease.subsec_nanos() % 1_000_000).into()), ..self }

@@ -3,12 +3,10 @@
 //! All of these requests are idempotent, so they can always be retried.
 
 use crate::client::error::ClientError;
-use crate::client::level::RequiredLevel;
 use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, RequestKind};
 use quorate_protocol::consumers::{RaisedFence, SHORT_RENEWAL_TIMEOUT};
-use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_LEASES};
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
@@ -53,12 +51,6 @@ impl Client {
             Request::Ask(RequestKind::Consume { ask: request.clone(), timeout_ms: timeout_ms.max(timeout_ms_min) })
                 .encode(id)
         };
-        let what = match request.level() {
-            LEVEL_FENCING => "fence commits",
-            LEVEL_LEASES => "set the lease of a consumer",
-            _ => "have consumers",
-        };
-        *retries = retries.at_level(RequiredLevel { level: request.level(), what });
         match self.retry(retries, frame).await? {
             Response::Consumers(consumers) => Ok(consumers),
             _ => Err(unexpected("consumers")),

@@ -2,7 +2,6 @@
 
 use crate::client::error::ClientError;
 use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
-use crate::client::shard_stream::REQUIRED_LEVEL;
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{RequestKind, WorkerRequest};
 use quorate_protocol::codec;
@@ -15,7 +14,7 @@ impl Client {
     pub(super) async fn worker_request<T: DeserializeOwned>(&self, request: WorkerRequest) -> Result<T, ClientError> {
         let kind = |timeout_ms| RequestKind::Workers { request: request.clone(), timeout_ms };
         // The leader keeps the members of a group only in memory.
-        let retries = Retries::read(Instant::now() + ATTEMPT_TIMEOUT).at_level(REQUIRED_LEVEL);
+        let retries = Retries::read(Instant::now() + ATTEMPT_TIMEOUT);
         match self.request(retries.with_attempt_timeout(ATTEMPT_TIMEOUT), kind).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("workers")),
             _ => Err(unexpected("workers")),

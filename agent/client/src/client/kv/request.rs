@@ -2,7 +2,6 @@
 
 use super::once::Deduplicated;
 use crate::client::error::ClientError;
-use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::session::Expectation;
 use crate::client::{Client, backoff, unexpected};
@@ -12,14 +11,11 @@ use quorate_protocol::kv::VALUE_BYTES_MAX;
 use quorate_protocol::kv::request::{
     Action, Body, IdempotencyKey, KeysRequest, KeysResponse, Mutation, Outcome, Query, Write,
 };
-use quorate_protocol::levels::{LEVEL_KEYS, LEVEL_STRICT_IDS};
 use quorate_protocol::record::kv::RESULT_STREAM;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_KEYS, what: "serve keys" };
-const STRICT_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STRICT_IDS, what: "check idempotency keys" };
 /// The memory to reserve for a page of keys.
 const PAGE_BYTES: u32 = 1 << 20;
 /// A write that the log has refused as too old starts again only if this much time remains for its response.
@@ -44,8 +40,7 @@ impl Client {
         };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Read(level, query) };
         check(&request)?;
-        let mut retries =
-            Retries::read(deadline).with_short_attempts().expecting(Expectation::Repeatable).at_level(REQUIRED_LEVEL);
+        let mut retries = Retries::read(deadline).with_short_attempts().expecting(Expectation::Repeatable);
         loop {
             match self.send_keys(&mut retries, |_| request.clone()).await? {
                 // Leave room for the value to grow meanwhile.
@@ -65,8 +60,7 @@ impl Client {
         let (session, deadline) = (&self.shared.writes, Instant::now() + self.timeout);
         let returns_values = matches!(&mutation, Mutation::Txn(txn) if txn.returns_values);
         let is_read_only = matches!(&mutation, Mutation::Txn(txn) if txn.is_read_only());
-        let mut is_strict = id.is_some();
-        let id = id.map(|id| IdempotencyKey { client: String::new(), id, is_strict });
+        let id = id.map(|id| IdempotencyKey { client: String::new(), id, is_strict: true });
         let write = Write {
             session: session.id(),
             seq: 0,
@@ -78,10 +72,9 @@ impl Client {
             client: String::new(),
         };
         let response_bytes_max = if returns_values { session.response_bytes() } else { 2 << 10 };
-        let level = if is_strict { STRICT_LEVEL } else { REQUIRED_LEVEL };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Write(write) };
         check(&request)?;
-        let mut retries = Retries::repeatable(is_read_only, deadline).with_short_attempts().at_level(level);
+        let mut retries = Retries::repeatable(is_read_only, deadline).with_short_attempts();
         loop {
             let Some(sent_after) = session.recent_index() else {
                 // Boxed, so that the future of each write stays small.
@@ -118,11 +111,6 @@ impl Client {
                     }
                     Ok(Body::Forgotten) => break None,
                     Ok(_) => return Err(unexpected("write")),
-                    // An older agent cannot decode a strict id, but still deduplicates the write.
-                    Err(ClientError::Failed(_)) if is_strict && Box::pin(self.lacks_strict_ids(deadline)).await => {
-                        request.relax_id();
-                        (is_strict, retries) = (false, retries.at_level(REQUIRED_LEVEL));
-                    }
                     Err(error) => break Some(error),
                 }
             };
@@ -140,10 +128,6 @@ impl Client {
                 None => backoff::pause().await,
             }
         }
-    }
-
-    async fn lacks_strict_ids(&self, deadline: Instant) -> bool {
-        self.session(deadline).await.is_ok_and(|session| session.level() < STRICT_LEVEL.level)
     }
 
     /// Reads the outcome of an earlier write from its `result` record. The outcome has no results if that record is

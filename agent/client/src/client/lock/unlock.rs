@@ -6,7 +6,6 @@ use crate::client::error::ClientError;
 use crate::client::retries::Retries;
 use quorate_protocol::api::MachineRequest;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockError, LockName, LockProtocol};
-use quorate_protocol::levels::LEVEL_UNLOCK;
 use tokio::time::Instant;
 
 /// Returns whether this call has ended the lease, or may have done so in an attempt without a response.
@@ -16,7 +15,7 @@ pub(in crate::client) async fn unlock(client: &Client, lock: LockName, token: u6
     let mut request = MachineRequest::command::<LockProtocol>(&command);
     request.overrides_owner = true;
     let mut retries = Retries::idempotent(Instant::now() + client.timeout).with_short_attempts();
-    let result = client.submit_request::<LockProtocol>(request, LEVEL_UNLOCK, &mut retries).await;
+    let result = client.submit_request::<LockProtocol>(request, &mut retries).await;
     match result.map_err(|error| error.after(retries.effect))? {
         Ok(_) => Ok(true),
         Err(LockError::NotHeld) => Ok(retries.effect.is_possible()),

@@ -2,12 +2,11 @@
 
 use super::handle::Topic;
 use crate::client::error::ClientError;
-use crate::client::level::RequiredLevel;
 use crate::client::pool::{Link, first_success};
 use crate::client::retries::Retries;
 use crate::client::routes::{Route, Routes};
 use crate::client::session::Expectation;
-use crate::client::shard_stream::{REQUIRED_LEVEL, list};
+use crate::client::shard_stream::list;
 use crate::client::{Client, new_long_nonce, unexpected};
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
 use quorate_protocol::compaction::{CompactionChange, not_compacted};
@@ -51,19 +50,12 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Fails with [`Code::Conflict`] if the topic exists with other options, and with [`Code::Refused`] while an agent
-    /// is too old for topics.
+    /// Fails with [`Code::Conflict`] if the topic exists with other options.
     ///
     /// # Cancel safety
     /// If the future is dropped, the topic may still be created. It is safe to repeat the call.
     pub async fn create_topic(&self, name: &str, options: TopicOptions) -> Result<CreatedTopic, ClientError> {
         options.check(name).map_err(ClientError::Failed)?;
-        self.create_kafka_topic(name, options).await
-    }
-
-    /// Like [`create_topic`](Self::create_topic), but from feature level 11 on, `name` may be any Kafka name.
-    #[doc(hidden)]
-    pub async fn create_kafka_topic(&self, name: &str, options: TopicOptions) -> Result<CreatedTopic, ClientError> {
         let nonce = new_long_nonce()?;
         let mut response = self.change_topics(TopicRequest::Create { name: name.into(), options, nonce }).await?;
         let info = response.topics.pop().ok_or_else(|| unexpected("create topic"))?;
@@ -71,7 +63,7 @@ impl Client {
     }
 
     /// Changes the settings of a compacted topic, and returns the topic with the new ones. Its shards follow as soon as
-    /// their agents have learned of the change. Requires the role `admin`, and feature level 13.
+    /// their agents have learned of the change. Requires the role `admin`.
     ///
     /// ```no_run
     /// # mod quorate { pub use quorate_client::client; pub use quorate_protocol::compaction as topics; }
@@ -155,13 +147,10 @@ impl Client {
         Ok(self.list_topics(TopicFilter::All, false).await?.topics)
     }
 
-    /// Lists the topics that match `filter`. For all topics, the list is empty if the agent is too old to have any.
+    /// Lists the topics that match `filter`.
     #[doc(hidden)]
     pub async fn list_topics(&self, filter: TopicFilter, from_leader: bool) -> Result<TopicResponse, ClientError> {
         let (main, deadline) = (self.main_log(), Instant::now() + self.timeout);
-        if filter == TopicFilter::All && main.session(deadline).await?.level() < REQUIRED_LEVEL.level {
-            return Ok(TopicResponse::default());
-        }
         // An agent that waits for a leader is not unresponsive.
         let retries = Retries::read(deadline);
         let retries = if from_leader { retries.expecting(Expectation::Delayed) } else { retries.local() };
@@ -257,15 +246,7 @@ impl Client {
 
     async fn topic_request(&self, request: &TopicRequest, retries: Retries) -> Result<TopicResponse, ClientError> {
         let kind = |timeout_ms| RequestKind::Topics { request: request.clone(), timeout_ms };
-        let what = match request {
-            TopicRequest::Kafka(_) => "serve this request",
-            TopicRequest::Rebuild { .. } => "rebuild replicas",
-            TopicRequest::Alter { .. } => "change the settings of topics",
-            TopicRequest::Create { options, .. } if options.compaction.is_some() => "compact topics",
-            _ => REQUIRED_LEVEL.what,
-        };
-        let level = RequiredLevel { level: request.level(), what };
-        match self.request(retries.at_level(level), kind).await? {
+        match self.request(retries, kind).await? {
             Response::Topics(response) => Ok(response),
             _ => Err(unexpected("topics")),
         }
