@@ -150,7 +150,7 @@ impl<'a> Output<'a> {
 
     /// Writes `item` unless it is left out. `selection` is that of its log.
     fn write(&mut self, item: &Item, selection: &Selection) -> Result<(), CliError> {
-        // Released versions of `import` reject a whole file that has such a record.
+        // Clients cannot append to these streams, so an import would skip their records.
         if self.args.stream.is_none() && is_reserved_stream(&item.stored.record.stream) {
             self.omitted.get_or_insert((item.shard, 0)).1 += 1;
             return Ok(());
@@ -293,11 +293,8 @@ async fn has_reserved_streams(client: &Client) -> bool {
     if client.team().is_some() {
         return true;
     }
-    match client.streams(&StreamsRequest { prefix: "$".into(), limit: 1, ..StreamsRequest::default() }).await {
-        Ok(streams) => !streams.is_empty(),
-        // An agent that is too old to list streams has no keys.
-        Err(error) => error.is_temporary(),
-    }
+    let request = StreamsRequest { prefix: "$".into(), limit: 1, ..StreamsRequest::default() };
+    !client.streams(&request).await.is_ok_and(|streams| streams.is_empty())
 }
 
 fn write_error(error: io::Error) -> CliError {

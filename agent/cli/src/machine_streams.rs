@@ -1,6 +1,6 @@
 //! Recognises the streams of state machines, which `export` and `import` do not copy.
 
-use quorate_client::client::{Client, ClientError, Code};
+use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::pins::{COMMANDS, EVENTS, SNAPSHOTS};
 use std::collections::BTreeSet;
 
@@ -11,13 +11,9 @@ pub(crate) struct MachineStreams {
 }
 
 impl MachineStreams {
-    /// Lists the machines. A log whose feature level is too low has none.
+    /// Lists the machines.
     pub(crate) async fn read(client: &Client) -> Result<Self, ClientError> {
-        match client.machines().await {
-            Ok(machines) => Ok(Self { machines: machines.into_iter().map(|machine| machine.name).collect() }),
-            Err(ClientError::Failed(failure)) if failure.code == Code::Refused => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
+        Ok(Self { machines: client.machines().await?.into_iter().map(|machine| machine.name).collect() })
     }
 
     pub(crate) fn is_empty(&self) -> bool {

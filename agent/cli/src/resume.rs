@@ -10,8 +10,7 @@ use quorate_protocol::api::progress::{ProducerState, Progress};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Prefix {
     pub(crate) lines: u64,
-    /// The hash of the prefix, or `None` if the log stores only a line count. The log stores hashes from feature level
-    /// 5 (the cluster-wide format version) on.
+    /// The hash of the prefix, or `None` if the log stores only a line count, as it did below feature level 5.
     pub(crate) hash: Option<u128>,
     /// The offset of the prefix's first record, if the log stores it.
     pub(crate) first_offset: Option<u64>,

@@ -36,17 +36,13 @@ pub(super) async fn earlier_clock(client: &Client) -> Result<i64, ClientError> {
 }
 
 /// Returns the first timestamp of the records that may be younger than `age_us` at the time `now_us`. The leader decides,
-/// because timestamps can be inaccurate. Older releases do not, and teams may not ask, so then the timestamps count.
+/// because timestamps can be inaccurate. Teams may not ask, so for them the timestamps count.
 pub(super) async fn young_since(client: &Client, age_us: u64, now_us: i64) -> Result<i64, ClientError> {
-    let by_timestamps = now_us.saturating_sub_unsigned(age_us);
     if client.team().is_some() {
-        return Ok(by_timestamps);
+        return Ok(now_us.saturating_sub_unsigned(age_us));
     }
-    match client.query_machine::<AgeProtocol>(&AgeQuery { age_us, now_us }).await {
-        Ok(old_until) => Ok(old_until.saturating_add(1)),
-        Err(ClientError::Failed(failure)) if failure.code == Code::Refused => Ok(by_timestamps),
-        Err(error) => Err(error),
-    }
+    let old_until = client.query_machine::<AgeProtocol>(&AgeQuery { age_us, now_us }).await?;
+    Ok(old_until.saturating_add(1))
 }
 
 /// Returns the offset after the last record before `before`, or `log.first` if there is none. In a compacted shard that

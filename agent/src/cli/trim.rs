@@ -114,10 +114,9 @@ impl Plan {
     async fn execute(&self, ui: &Ui) -> Result<u64, CliError> {
         let trimmed = self.client.keep(RetentionRequest::Trim { before: self.before }).await;
         ui.record_write(trimmed.map(|log| log.first).map_err(|error| match error {
-            // A trim that stops at a pin has its own exit code. An older leader reports it as not applied.
+            // A trim that stops at a pin has its own exit code.
             ClientError::Failed(Failure { code: Code::Conflict, effect, what, hint }) => {
-                let is_partial = effect == Effect::Unknown || self.deletion.is_pinned() && !self.deletion.is_empty();
-                let outcome = if is_partial { Outcome::Unknown } else { Outcome::NotApplied };
+                let outcome = if effect == Effect::Unknown { Outcome::Unknown } else { Outcome::NotApplied };
                 CliError::new(Exit::Conflict, what, hint).outcome(outcome)
             }
             error => find::idempotent_error(error),

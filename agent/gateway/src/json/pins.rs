@@ -71,8 +71,7 @@ pub async fn read(client: &Client) -> Result<Vec<Pin>, ClientError> {
     Ok(merge(&machines, named))
 }
 
-/// Returns all pins, the lowest first. Returns `None` if the log does not support pins, or if no leader responds within
-/// `timeout`.
+/// Returns all pins, the lowest first. Returns `None` if no leader responds within `timeout`.
 pub async fn read_within(client: &Client, timeout: Duration) -> Option<Vec<Pin>> {
     tokio::time::timeout(timeout, read(client)).await.ok()?.ok()
 }

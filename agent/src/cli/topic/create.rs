@@ -88,7 +88,7 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
     })
 }
 
-/// Returns what `name` means to Kafka clients, unless the leader is too old or does not answer at once.
+/// Returns what `name` means to Kafka clients, unless the leader does not answer at once.
 async fn kafka_meaning(client: &Client, name: &str) -> Option<Meaning> {
     let client = client.with_timeout(LOOKUP_TTL.min(client.timeout() / 4));
     client.query_machine::<LookupProtocol>(&vec![name.into()]).await.ok()?.meanings.pop()

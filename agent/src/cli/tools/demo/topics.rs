@@ -114,19 +114,9 @@ async fn create_topic(cluster: &mut Cluster, narrator: &Timeline<'_>) -> Result<
     cluster.wait_for_voters(STEP_TIMEOUT).await?;
     let client = cluster.admin_client(STEP_TIMEOUT)?;
     narrator.wait("creating a topic");
-    let deadline = Instant::now() + STEP_TIMEOUT;
-    // Both requests are refused until the new cluster has raised its feature level.
-    while let Err(error) = async {
-        client.autopilot_config(vec![("stabilization".into(), STABILIZATION.into())]).await?;
-        client.create_topic(TOPIC, TopicOptions::new(SHARDS)).await
-    }
-    .await
-    {
-        if Instant::now() > deadline {
-            return Err(find::error(error, true));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let settings = vec![("stabilization".into(), STABILIZATION.into())];
+    client.autopilot_config(settings).await.map_err(|error| find::error(error, true))?;
+    client.create_topic(TOPIC, TopicOptions::new(SHARDS)).await.map_err(|error| find::error(error, true))?;
     let topic = wait_until_even(cluster, &client, |_, _| {}).await?;
     narrator.done(&format!("created the topic {TOPIC}: {SHARDS} shards, each a Raft log with 3 replicas"));
     narrator.figure(&grid::draw(&topic, &cluster.names()));
