@@ -120,9 +120,6 @@ struct HoldRequester {
     client: Client,
     name: String,
     from: u64,
-    /// Whether the cluster supports holds on deletion. A cluster without that support cannot delete records either, so
-    /// it needs no hold.
-    is_supported: bool,
     lacked_space: bool,
 }
 
@@ -130,7 +127,7 @@ impl HoldRequester {
     fn new(client: Client, range: Range) -> Self {
         let (Range::All { first: from } | Range::From(from)) = range;
         let name = format!("backup-{}-{}", std::process::id(), now_us());
-        Self { client, name, from, is_supported: true, lacked_space: false }
+        Self { client, name, from, lacked_space: false }
     }
 
     /// Acquires, renews and releases the hold. A request in flight is never cancelled. A cancelled request could still
@@ -144,13 +141,9 @@ impl HoldRequester {
         while timeout(RENEW_EVERY, stop.notified()).await.is_err() {
             // A failed renewal is not fatal. The hold does not expire while the cluster has no leader. If records are
             // deleted anyway, the backup detects the gap.
-            if self.is_supported {
-                let _ = self.request(LIFETIME).await;
-            }
+            let _ = self.request(LIFETIME).await;
         }
-        if self.is_supported {
-            let _ = self.client.keep(RetentionRequest::Release { name: self.name }).await;
-        }
+        let _ = self.client.keep(RetentionRequest::Release { name: self.name }).await;
     }
 
     async fn hold_all(&mut self) -> Result<(), CreateError> {
@@ -172,7 +165,7 @@ impl HoldRequester {
     /// shows whether the records still exist.
     async fn hold(&mut self) -> Result<(), CreateError> {
         self.request(FIRST_LIFETIME).await?;
-        if self.is_supported && !self.lacked_space { self.request(LIFETIME).await } else { Ok(()) }
+        if !self.lacked_space { self.request(LIFETIME).await } else { Ok(()) }
     }
 
     async fn request(&mut self, lifetime: Duration) -> Result<(), CreateError> {
@@ -182,7 +175,6 @@ impl HoldRequester {
                 return Err(CreateError::Trimmed { from: self.from, first: retention.first });
             }
             Ok(_) => {}
-            Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => self.is_supported = false,
             // Continue without protecting the records from deletion. Failing would be worse: full disks mean that
             // records are about to be trimmed to free space, so the backup matters most now.
             Err(ClientError::Failed(Failure { code: Code::NoSpace, .. })) => self.lacked_space = true,

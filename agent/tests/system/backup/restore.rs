@@ -86,6 +86,20 @@ fn aborted_backup_no_longer_blocks_deletion_of_old_records() {
 }
 
 #[test]
+fn backup_is_refused_if_the_log_has_no_capacity_for_its_hold() {
+    let cluster = Cluster::of(1);
+    let (client, file) = (cluster.client("n1"), cluster.path("backup"));
+    let hold = |n| {
+        let name = format!("other-{n}");
+        client.keep(quorate_protocol::api::RetentionRequest::Hold { name, from: 0, lasts_us: 600_000_000 })
+    };
+    let holds = (0..quorate_node::machine::retention::HOLDS_MAX).map(hold);
+    cluster.block_on(futures_util::future::try_join_all(holds)).unwrap();
+    let refused = cluster.run_via("n1", &["backup", path_str(&file)]);
+    assert!(refused.one_error(10).contains("which is the limit") && !file.exists(), "{}", refused.err);
+}
+
+#[test]
 fn backup_removes_temporary_file_on_sigterm() {
     let cluster = Cluster::of(2);
     let leader = cluster.leader();

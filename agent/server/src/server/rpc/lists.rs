@@ -230,19 +230,15 @@ impl Lister {
     }
 }
 
-/// Returns one unfiltered page of consumers, starting at the name `from`. An older leader ignores `limit`.
+/// Returns one unfiltered page of consumers, starting at the name `from`.
 pub(super) async fn consumers_from(
     context: &Context,
     from: String,
     limit: usize,
     timeout: std::time::Duration,
 ) -> Result<Vec<ConsumerInfo>, Failure> {
-    let call = |ask| context.call(RequestKind::Consume { ask, timeout_ms: 0 }, timeout, None);
-    let response = match call(ConsumerRequest::ListUpTo { from: from.clone(), limit }).await {
-        Err(Failure { code: Code::Refused, .. }) => call(ConsumerRequest::List { from }).await,
-        response => response,
-    };
-    match response? {
+    let request = RequestKind::Consume { ask: ConsumerRequest::ListUpTo { from, limit }, timeout_ms: 0 };
+    match context.call(request, timeout, None).await? {
         Response::Consumers(page) => Ok(page),
         _ => Err(unexpected_response()),
     }

@@ -119,7 +119,7 @@ fn client_name(request: &mut RequestKind) -> Option<&mut String> {
     }
 }
 
-/// Returns the field of a request that names the client only if it is a team's member. Older leaders cannot decode it.
+/// Returns the field of a request that names the client only if it is a team's member.
 fn member_name(request: &mut RequestKind) -> Option<&mut String> {
     match request {
         RequestKind::Workers { request: WorkerRequest::Heartbeat { client, .. }, .. } => Some(client),

@@ -61,8 +61,7 @@ impl Peers {
         Some(RemoteRequests { stream, _lease })
     }
 
-    /// Starts a streaming read of the log on the agent at `addr`, for the client connection `owner`. `request` builds the
-    /// request for that agent's feature level (format version).
+    /// Starts a streaming read of the log on the agent at `addr`, for the client connection `owner`.
     ///
     /// Returns `None` if the agent is unreachable, or if the id of its log is not `log_id`. A `shard` has its own id.
     pub(super) async fn open_tail(
@@ -72,7 +71,7 @@ impl Peers {
         log_id: Option<[u8; 16]>,
         shard: Option<Bind>,
         id: u64,
-        request: impl FnOnce(u32) -> Request,
+        request: Request,
     ) -> Option<RemoteTail> {
         // The client expects records from the log whose id this agent reported. The agent at `addr` may now serve a
         // different log that was restored from a backup, so compare the ids.
@@ -81,7 +80,7 @@ impl Peers {
             Some(bind) => self.bind(addr, owner, bind).await.ok()?,
         };
         let (recv, mut send) = stream.split();
-        send.send(request(lease.level()).encode(id)).await.ok()?;
+        send.send(request.encode(id)).await.ok()?;
         Some(RemoteTail { recv, _send: send, lease })
     }
 

@@ -8,8 +8,7 @@ use super::relay_pool::{Lease, too_many_relays};
 use super::shard_table::unavailable;
 use super::sink::{ResponseSink, finish_stream, refuse};
 use super::source::RequestSource;
-use quorate_protocol::api::{Code, Failure, RequestKind};
-use quorate_protocol::levels::LEVEL_STRICT_IDS;
+use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
@@ -50,7 +49,7 @@ pub(super) async fn serve(
         let mut responses = pin!(forward_responses(client, responses, &mut send, &lease, starts_with_tail, context));
         tokio::select! {
             () = &mut responses => None,
-            failure = forward_requests(client, recv, requests, &lease, tail_notifier, context) => {
+            failure = forward_requests(client, recv, requests, tail_notifier, context) => {
                 responses.await;
                 failure
             }
@@ -87,7 +86,6 @@ async fn forward_requests(
     client: &Caller,
     mut recv: impl RequestSource,
     mut holder: RpcSend,
-    lease: &Lease,
     starts_with_tail: oneshot::Sender<Quota>,
     context: &Context,
 ) -> Option<Failure> {
@@ -101,18 +99,13 @@ async fn forward_requests(
         };
         let Some(first) = first else { break };
         for request in std::iter::once(first).chain(std::iter::from_fn(|| recv.ready())).take(FRAMES_PER_FLUSH_MAX) {
-            let mut request = match request {
+            let request = match request {
                 Ok(request) => request,
                 Err(malformed) => {
                     failure = Some(malformed);
                     break;
                 }
             };
-            if let Request::Ask(RequestKind::Keys { request, .. }) = &mut request.body
-                && lease.level() < LEVEL_STRICT_IDS
-            {
-                request.relax_id();
-            }
             let is_tail =
                 matches!(request.body, Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..));
             if let Some(starts_with_tail) = starts_with_tail.take().filter(|_| is_tail) {

@@ -9,7 +9,6 @@
 use super::backlog::RELAYS_MAX;
 use super::shard_table::unavailable;
 use super::sink::Closed;
-use quorate_node::node::level;
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -79,11 +78,6 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Returns the highest feature level that the connected agent supports.
-    pub(super) fn level(&self) -> u32 {
-        self.link.get().into_iter().flatten().next().map_or(0, |it| level::supported(it.welcome().features))
-    }
-
     /// Awaits `sending`, which passes frames of the tail `upstream` to its client. If that takes so long that the tail
     /// may block others on its connection, stops `upstream`, and fails once the frames are sent.
     pub(super) async fn while_sending(

@@ -46,8 +46,7 @@ async fn next_matching(events: &mut Receiver, kinds: &[String]) -> Option<TimedE
         match events.recv().await {
             Ok(timed) => {
                 let event = &timed.event;
-                // Send changes of the gossiped key-value facts only on explicit request. Clients of version 0.1.0
-                // cannot decode those events and never request them.
+                // Send changes of the gossiped key-value facts only on explicit request.
                 let is_wanted =
                     if kinds.is_empty() { event.kind() != FACT } else { kinds.iter().any(|kind| kind == event.kind()) };
                 if is_wanted {

@@ -224,7 +224,7 @@ fn merge(own: &mut Status, leader: &Status) {
         return;
     }
     own.tolerates = own.tolerates.min(leader.tolerates);
-    // Older agents report no problem codes.
+    // The two lists must stay parallel.
     own.codes.resize(own.problems.len(), None);
     let (full, removed) = (Cause::DiskFull.code(), Cause::NodeRemoved.code());
     for (at, text) in leader.problems.iter().enumerate() {

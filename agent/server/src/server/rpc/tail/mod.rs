@@ -3,9 +3,9 @@
 //! Only records that the node has published as readable are sent. An agent without a log proxies the tail from a
 //! replica.
 //!
-//! Newer clients receive just the matching records, without those that a stream's retention policy hides. Older clients
-//! receive every entry that contains a match. Entries are sent whole, so they may include hidden records. A team receives
-//! only individual records that it may read.
+//! A tail of records receives just the matching ones, without those that a stream's retention policy hides. A tail of
+//! entries receives every entry that contains a match. Entries are sent whole, so they may include hidden records. A team
+//! receives only individual records that it may read.
 
 pub(in crate::server) mod catch_up;
 pub(super) mod errors;

@@ -40,12 +40,11 @@ pub(super) async fn proxy(
     // and receive no new entries.
     let leader = replicas.first().copied().filter(|_| tail.from.follow);
     for addr in replicas.iter().copied() {
-        let request = |level| tail.to_request(level);
         let shard = context.shard.as_ref().map(|shard| {
             let relayed_for = Some(Caller::own_identity(&context.name));
             Bind { shard: shard.key.number, log_id: shard.log_id, relayed_for }
         });
-        let opened = Box::pin(context.peers.open_tail(addr, connection, log_id, shard, id, request)).await;
+        let opened = Box::pin(context.peers.open_tail(addr, connection, log_id, shard, id, tail.to_request())).await;
         let Some(mut upstream) = opened else { continue };
         let mut has_forwarded = false;
         loop {

@@ -1,12 +1,11 @@
-//! The request for a tail, in the forms of all protocol versions.
+//! The request for a tail, in its three forms.
 
 use crate::server::access::rights::Rights;
 use quorate_protocol::api::{RecordFilter, TailFrom};
-use quorate_protocol::levels::{LEVEL_RECORD_TAILS, LEVEL_TAIL_PROGRESS};
 use quorate_protocol::wire::rpc::Request;
 use tokio::sync::watch;
 
-/// A client's tail request, normalized across protocol versions.
+/// A client's tail request, whichever frame has carried it.
 #[derive(Debug)]
 pub(in crate::server::rpc) struct TailRequest {
     pub(super) from: TailFrom,
@@ -35,13 +34,12 @@ impl TailRequest {
         self.from.hops > 0
     }
 
-    /// Builds the request to send to an agent whose feature level (format version) is `level`. Older agents send whole
-    /// entries, which every client accepts.
-    pub(super) fn to_request(&self, level: u32) -> Request {
+    /// Builds the request to send to another agent.
+    pub(super) fn to_request(&self) -> Request {
         match &self.only {
-            Some(only) if level >= LEVEL_RECORD_TAILS => Request::Records(self.from.clone(), only.clone()),
-            _ if self.accepts_progress && level >= LEVEL_TAIL_PROGRESS => Request::TailWithProgress(self.from.clone()),
-            _ => Request::Tail(self.from.clone()),
+            Some(only) => Request::Records(self.from.clone(), only.clone()),
+            None if self.accepts_progress => Request::TailWithProgress(self.from.clone()),
+            None => Request::Tail(self.from.clone()),
         }
     }
 }
