@@ -17,18 +17,16 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum number of shards in one topic.
 pub const TOPIC_SHARDS_MAX: u32 = 128;
-/// The maximum number of shards in a cluster below feature level 12. From that level on, it is 8,192.
-pub const CLUSTER_SHARDS_MAX: u32 = 512;
-/// The maximum number of deleted shards that still have a replica, below feature level 12. From that level on, it is
-/// 16,384. They pile up only while a holder is down.
-pub const TOMBSTONES_MAX: usize = 1_024;
+/// The maximum number of shards in a cluster.
+pub const CLUSTER_SHARDS_MAX: u32 = 8_192;
+/// The maximum number of deleted shards that still have a replica. They pile up only while a holder is down.
+pub const TOMBSTONES_MAX: usize = 16_384;
 /// The maximum number of agents that hold replicas of shards.
 pub const HOLDERS_MAX: usize = 64;
-/// The default for the number of replicas that one agent holds at most, below feature level 12. From that level on, it
-/// is 1,024.
-pub const SHARD_REPLICAS_MAX_DEFAULT: u32 = 64;
-/// The most replicas that one agent holds below feature level 12. From that level on, it is 4,096.
-pub const SHARD_REPLICAS_MAX_CEILING: u32 = 128;
+/// The default of the setting `shard_replicas_max`, which limits the replicas that one agent holds.
+pub const SHARD_REPLICAS_MAX_DEFAULT: u32 = 1_024;
+/// The highest value of the setting `shard_replicas_max`.
+pub const SHARD_REPLICAS_MAX_CEILING: u32 = 4_096;
 
 /// The limits on shards at one feature level.
 #[doc(hidden)]
@@ -43,14 +41,13 @@ pub struct ShardLimits {
 
 impl ShardLimits {
     /// The limits below [`LEVEL_MANY_SHARDS`]. Older agents truncate longer reports without notice.
-    pub const FEW: Self = Self {
+    pub const FEW: Self = Self { cluster_shards: 512, tombstones: 1_024, replicas_default: 64, replicas_ceiling: 128 };
+    pub const MANY: Self = Self {
         cluster_shards: CLUSTER_SHARDS_MAX,
         tombstones: TOMBSTONES_MAX,
         replicas_default: SHARD_REPLICAS_MAX_DEFAULT,
         replicas_ceiling: SHARD_REPLICAS_MAX_CEILING,
     };
-    pub const MANY: Self =
-        Self { cluster_shards: 8_192, tombstones: 16_384, replicas_default: 1_024, replicas_ceiling: 4_096 };
 
     #[must_use]
     pub fn at(level: u32) -> Self {

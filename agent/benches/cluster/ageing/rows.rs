@@ -22,7 +22,7 @@ use quorate_protocol::record::{Record, encode_batch};
 use quorate_protocol::retention::{DedupRetention, Policy, RetentionRequest};
 use quorate_protocol::services::{SERVICES_MAX, ServiceDefinition};
 use quorate_protocol::shared_facts::FACTS_BYTES_MAX;
-use quorate_protocol::topics::{SHARD_REPLICAS_MAX_DEFAULT, TopicOptions};
+use quorate_protocol::topics::TopicOptions;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_protocol::{codec, fields};
 use quorate_transport::Limits;
@@ -83,7 +83,8 @@ pub(super) const TABLES: [Table; 21] = [
     table("pins", PINS_MAX),
     Table { in_flight: 8, ..table("machines", MACHINES_MAX) },
     Table { in_flight: 32, rows_per_round: 4, ..table("holds", HOLDS_MAX) },
-    Table { in_flight: 4, rows_per_round: 1, ..table("topics", SHARD_REPLICAS_MAX_DEFAULT as usize) },
+    // Each topic adds a log, so this stays far below the limit.
+    Table { in_flight: 4, rows_per_round: 1, ..table("topics", 64) },
     Table { rows_per_request: 1000, in_flight: 1, ..table("broker-ids", 65_536) },
     Table { in_flight: 32, ..table("tokens", ROWS_MAX) },
     Table { in_flight: 32, ..table("revocations", REVOCATIONS_MAX) },
