@@ -1,34 +1,36 @@
 //! The inputs and outputs of the node: the interface that both the server and the simulator drive.
 
+mod note;
+mod peer;
+mod published;
+mod request;
+mod storage;
+
+pub use note::{Level, Topic};
+pub use peer::{Class, Offence, Peer};
+pub use published::Published;
+pub use request::{Reply, Request, RequestBody};
+pub use storage::{FetchFor, LogReset, RepairFailed};
+
 use super::access_io::{AccessInput, AccessOutput};
-use super::admission::Gate;
 use super::known::KnownPeer;
 use super::lineage_io::{LineageInput, LineageOutput};
-use super::message::{LeaderResponse, PeerMessage};
+use super::message::PeerMessage;
 use super::shard_io::{ShardInput, ShardOutput};
 use super::signing_io::{SigningInput, SigningKey};
 use crate::bootstrap::Record;
 use crate::checkpoint::{Checkpoint, RejectedCheckpoint, Written};
 use crate::compaction::{Job, JobResult};
-use crate::machine::hidden::Hidden;
-use crate::machine::retention::Base;
-use crate::machine::streams::StreamsQuery;
 use quorate_protocol::access::CredentialId;
-use quorate_protocol::api::progress::ProducerState;
-use quorate_protocol::api::{
-    Append, AppendOptions, Appended, ConsumerInfo, Failure, Member, OpenProducerResponse, Overview, RequestKind,
-    ResponseKind, Transferred,
-};
+use quorate_protocol::api::Failure;
 use quorate_protocol::events::{Event, Notification, QueryEvent};
-use quorate_protocol::listing::{Completeness, Listing};
-use quorate_protocol::retention::RetentionStatus;
+use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
-use quorate_protocol::topics::TopicResponse;
 use quorate_raft::wal::{Batch, DamagedRange, Entry, Erasable, Repaired, Start};
-use quorate_raft::{LogIndex, Mono, PersistTicket};
+use quorate_raft::{LogIndex, PersistTicket};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -329,62 +331,6 @@ pub enum Garbage {
     Bytes(Vec<u8>),
 }
 
-/// The purpose of a log read. Reads for other members are rate-limited, so that they do not slow down commits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FetchFor {
-    /// A read for this agent's own state machines.
-    Itself,
-    /// A read for a member that is far behind.
-    CatchUp,
-    /// A read for a member that is repairing its log.
-    Repair,
-}
-
-/// The reason why a repair failed. The log is unchanged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RepairFailed {
-    /// The supplied entries do not match the damaged range.
-    Unfit(String),
-    /// There is not enough disk space for a copy of the segment.
-    NoRoom(String),
-}
-
-/// A connected agent, as identified by its authenticated Hello.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
-    /// The peer's node id.
-    pub node: u64,
-    /// The member name from the peer's certificate.
-    pub name: String,
-    /// The peer's boot epoch: how often it was started on its data directory.
-    pub epoch: u64,
-    /// The peer's boot id.
-    pub boot: u64,
-    /// The id of the log that the peer belongs to.
-    pub log_id: Option<[u8; 16]>,
-    /// The address at which the peer can be reached.
-    pub addr: SocketAddr,
-    /// The address of this agent as the peer observes it. `None` if both see only a proxy between them.
-    pub observed: Option<SocketAddr>,
-    /// The peer's software version.
-    pub version: String,
-    /// Whether the peer is configured to bootstrap a log unless it finds an existing one.
-    pub founder: bool,
-    /// The highest feature level (cluster-wide format version) that the peer supports.
-    pub supports: u32,
-    /// Whether the peer was ever started with `--expect`. Such a peer understands the protocol by which several agents
-    /// bootstrap a log together.
-    pub expects: bool,
-    /// Whether the peer understands broadcast messages (events and queries).
-    pub hears_news: bool,
-}
-
-impl Peer {
-    pub(crate) fn start(&self) -> super::starts::Start {
-        (self.epoch, self.boot).into()
-    }
-}
-
 /// The cluster-wide unique id of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueryId {
@@ -394,113 +340,6 @@ pub struct QueryId {
     pub boot: u64,
     /// The sequence number of the query within that process.
     pub seq: u64,
-}
-
-/// A request from a client.
-#[derive(Clone, Debug)]
-pub struct Request {
-    /// The id that the matching `Output::Answer` carries.
-    pub id: u64,
-    /// A human-readable description of the client, such as `client ci (append)`.
-    pub who: Arc<str>,
-    /// The time at which the client stops waiting.
-    pub deadline: Mono,
-    /// The requested operation.
-    pub what: RequestBody,
-}
-
-/// The operation in a client request. The client's role has already been authorized.
-#[derive(Clone, Debug)]
-pub enum RequestBody {
-    /// Appends a batch of records.
-    Append(Append),
-    /// Appends a batch with options: an idempotency key or preconditions.
-    AppendOnTerms(Append, Box<AppendOptions>),
-    /// Any request other than an append.
-    Ask(RequestKind),
-}
-
-/// The successful response to a client request.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    /// The response to an append.
-    Appended(Appended),
-    /// The response to any kind of request that has no dedicated `Reply` variant.
-    Answer(ResponseKind),
-    /// The response to an event or a query.
-    Told(Notification),
-    /// The response to [`RequestKind::Overview`].
-    Overview(Box<Overview>),
-    /// The retention status, in response to [`RequestKind::Keep`].
-    Kept(RetentionStatus),
-    /// The opened producer, in response to [`RequestKind::Open`].
-    Opened(OpenProducerResponse),
-    /// The response to a producer lookup.
-    #[doc(hidden)]
-    Producers(Vec<Option<ProducerState>>),
-    /// The response to [`RequestKind::Consume`].
-    Consumers(Vec<ConsumerInfo>),
-    /// The response to [`RequestKind::Streams`].
-    Streams(Box<StreamsQuery>),
-    /// A snapshot of the replicated state, in response to [`RequestKind::SavedState`].
-    State(Box<Checkpoint>),
-    /// The encoded response of a state machine.
-    #[doc(hidden)]
-    Machine(Vec<u8>),
-    /// The response to a request about topics.
-    #[doc(hidden)]
-    Topics(TopicResponse),
-    /// The members, and whether their list is complete.
-    #[doc(hidden)]
-    Members(Listing<Member>),
-}
-
-impl From<LeaderResponse> for Reply {
-    fn from(answer: LeaderResponse) -> Self {
-        Self::Answer(match answer {
-            LeaderResponse::Kept(kept) => return Self::Kept(kept),
-            LeaderResponse::Opened(opened) => return Self::Opened(opened),
-            LeaderResponse::Producers(states) => return Self::Producers(states),
-            LeaderResponse::Consumers(consumers) => return Self::Consumers(consumers),
-            LeaderResponse::Machine(body) => return Self::Machine(body),
-            LeaderResponse::Topics(body) => {
-                return Self::Topics(quorate_protocol::codec::decode(&body, "topics").unwrap_or_default());
-            }
-            LeaderResponse::Removed => ResponseKind::Removed,
-            LeaderResponse::Readable { next } => ResponseKind::Readable { next },
-            LeaderResponse::Transferred { from, to, ms } => ResponseKind::Transferred(Transferred { from, to, ms }),
-            LeaderResponse::Forgotten { name, nodes } => ResponseKind::Forgotten { name, nodes },
-            LeaderResponse::Operated(operated) => ResponseKind::Operated(operated),
-            LeaderResponse::Autopilot(answer) => ResponseKind::Autopilot(answer),
-            LeaderResponse::Tags(tags) => ResponseKind::Tags(tags),
-        })
-    }
-}
-
-/// The kind of protocol violation that a peer committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Offence {
-    /// The peer claimed a node id other than the one that its connection authenticates.
-    Identity,
-    /// The peer sent bytes or a message that a correct peer never produces.
-    Malformed,
-}
-
-/// The traffic class of a message, which selects the connection that carries it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// Latency-sensitive traffic: heartbeats and new entries.
-    Peer,
-    /// Large messages that can tolerate delay: catch-up from disk and forwarded batches.
-    Bulk,
-}
-
-impl Class {
-    /// Returns the class for a message of this size that is sent to many agents. A small one cannot delay heartbeats, and
-    /// is not worth the handshake of a bulk connection.
-    pub(crate) fn for_size(bytes: usize) -> Self {
-        if bytes <= 16 << 10 { Self::Peer } else { Self::Bulk }
-    }
 }
 
 /// An action that the node asks the I/O layer to perform.
@@ -782,87 +621,6 @@ pub enum Output {
     /// An action that concerns the starts of data directories.
     #[doc(hidden)]
     Lineage(LineageOutput),
-}
-
-/// The position at which a log restarts after it is reset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogReset {
-    /// The id of the log.
-    pub log_id: [u8; 16],
-    /// The entry after which the new log starts.
-    pub start: Start,
-}
-
-/// The structured fields of a log message, for programs that parse the agent's output.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Topic {
-    /// The name of the member that the message is about.
-    pub member: Option<String>,
-    /// The name of the leader.
-    pub leader: Option<String>,
-    /// The Raft term.
-    pub term: Option<u64>,
-}
-
-/// The severity of a log message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// A normal but infrequent event.
-    Info,
-    /// A problem that is not urgent.
-    Warn,
-    /// A problem that needs immediate attention.
-    Error,
-}
-
-/// The node state that is shared with log readers and with the transport's admission check.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Published {
-    /// The first readable offset.
-    pub first: u64,
-    /// The end of the locally readable records (exclusive).
-    pub readable: u64,
-    /// The index of the entry that holds the last readable record.
-    pub readable_index: LogIndex,
-    /// The id of the log that this node belongs to. A node outside the Raft group uses the log id of the leader that it
-    /// follows.
-    pub log_id: Option<[u8; 16]>,
-    /// Whether this node serves reads from its own copy of the log.
-    pub has_log: bool,
-    /// Whether this node has caught up with a leader's commit index since it started. Until then, the locally readable
-    /// range is not known.
-    pub current: bool,
-    /// The addresses of the agents that replicate the log, leader first. Used by agents that have no local copy of the
-    /// log.
-    pub replicas: Arc<[SocketAddr]>,
-    /// The first and last index of each range of log entries that no member can read. Limited to the ranges that
-    /// `status` lists.
-    pub lost: Vec<(LogIndex, LogIndex)>,
-    /// The admission state for incoming connections.
-    pub gate: Gate,
-    /// Whether this node is shutting down and rejects new requests.
-    pub stopping: bool,
-    /// Whether this node is drained, so that its readers must move to another agent.
-    pub drained: bool,
-    /// The maximum size of a record value, in bytes. It is zero until the node's first tick.
-    pub record_bytes_max: usize,
-    /// The time in seconds at which the filter was computed, and the filter itself. The filter selects the records that
-    /// per-stream retention policies hide from readers.
-    pub hidden: Arc<(i64, Hidden)>,
-    /// Whether this agent is low on disk space: its free space has fallen to the minimum that it keeps in reserve.
-    pub is_short: bool,
-    /// The base of a compacted shard, which has the records before its boundary.
-    #[doc(hidden)]
-    pub base: Arc<Base>,
-}
-
-impl Published {
-    /// Returns whether a read from `offset` begins in the base of a compacted shard.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_in_base(&self, offset: u64) -> bool {
-        (self.first..self.base.boundary).contains(&offset)
-    }
 }
 
 impl From<Peer> for Input {
