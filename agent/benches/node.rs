@@ -17,6 +17,7 @@ use quorate::node::{
 use quorate::raft::wal::{Meta, Recovered};
 use quorate::raft::{BootId, Mono, NodeId, Now, Wall};
 use quorate::record::{Record, encode_batch};
+use quorate_node::node::{LogRef, StorageInput, StorageOutput};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +99,9 @@ impl SingleNode {
         loop {
             while let Some(output) = self.node.poll_output() {
                 match output {
-                    Output::Write { ticket, .. } => self.write_completions.push_back(Input::Written { ticket }),
+                    Output::Storage(_, StorageOutput::Write { ticket, .. }) => {
+                        self.write_completions.push_back(Input::Storage(LogRef::Main, StorageInput::Written { ticket }))
+                    }
                     Output::Answer { result, .. } => {
                         assert!(result.is_ok(), "{result:?}");
                         if let Ok(Reply::Opened(opened)) = result {
@@ -164,7 +167,7 @@ impl SingleNode {
     fn new_request(&mut self, what: RequestBody) -> Input {
         self.next += 1;
         let deadline = self.now.mono.after(Duration::from_secs(10));
-        Input::Request(Request { id: self.next, who: self.requester.clone(), deadline, what })
+        Input::Request(LogRef::Main, Request { id: self.next, who: self.requester.clone(), deadline, what })
     }
 
     /// Advances the clock by 100 µs, about the write latency of a fast disk.

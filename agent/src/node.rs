@@ -16,7 +16,7 @@ pub use quorate_node::node::{
     LOOK_FOR_DEFAULT, LeaderRequest, LeaderResponse, Level, LogReset, LogStart, MISSED_MAX, NAME_HOLD_DEFAULT, Node,
     Offence, Options, Output, Peer, PeerMessage, ProcessRun, Progress, Published, QueryId, REPLICAS_MAX_DEFAULT,
     RaftMessage, RepairFailed, RepairResponse, Reply, Request, RequestBody, StateHash, StateMessage, Topic, View,
-    never_sent, others_in,
+    others_in,
 };
 
 // The names of earlier releases.

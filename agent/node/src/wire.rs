@@ -24,7 +24,7 @@
 //! 40 BROADCAST        a MessagePack message about events and queries; only to agents whose Hello has its feature bit
 //! 41 STATE            u64 seed of the log id, then a snapshot transfer message as MessagePack with field names;
 //!                     requires feature level 3
-//! 42 SHARD            u64 seed of a shard's log id, then any frame except SHARD; only once topics are enabled
+//! 42 SHARD            u64 seed of a shard's log id, then a frame of the kinds 1 to 5, 9, 16 to 18 or 41
 //! 43 SHARDS           a message about the catalog or an agent's replicas, as MessagePack with field names; only once
 //!                     topics are enabled
 //! 44 ACCESS           a message about the access table, as MessagePack with field names; requires feature level 9
@@ -38,7 +38,8 @@
 
 use crate::bootstrap::Report;
 use crate::node::{
-    BroadcastMessage, ChainPoint, LeaderRequest, LeaderResponse, MISSED_MAX, PeerMessage, RaftMessage, RepairResponse,
+    BroadcastMessage, ChainPoint, LeaderRequest, LeaderResponse, LogMessage, LogRef, MISSED_MAX, PeerMessage,
+    RaftMessage, RepairResponse,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_protocol::api::{Append, Appended, Failure};
@@ -76,18 +77,45 @@ const STABILITY: u8 = 47;
 #[must_use]
 pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
     match message {
-        PeerMessage::Raft(raft) => encode_raft(raft),
-        PeerMessage::Forward { id, append } => {
+        PeerMessage::Log(LogRef::Main, message) => encode_log(message),
+        PeerMessage::Log(LogRef::Shard(seed), message) => {
+            let mut parts = encode_log(message);
+            parts.insert(0, [&[SHARD], &seed.to_le_bytes()[..]].concat().into());
+            parts
+        }
+        PeerMessage::View(view) => tagged(VIEW, view),
+        PeerMessage::Joined { log_id } => vec![[&[JOINED], log_id.as_slice()].concat().into()],
+        PeerMessage::Missed { seed, nodes } => {
+            let mut out = BytesMut::with_capacity(9 + 8 * nodes.len());
+            out.put_u8(MISSED);
+            out.put_u64_le(*seed);
+            nodes.iter().take(MISSED_MAX).for_each(|node| out.put_u64_le(*node));
+            vec![out.freeze()]
+        }
+        PeerMessage::News(news) => tagged(BROADCAST, news),
+        PeerMessage::Founding(report) => vec![[&[BOOTSTRAP], &report.encode()[..]].concat().into()],
+        PeerMessage::Access(message) => vec![[&[ACCESS], &encode_named(message)[..]].concat().into()],
+        PeerMessage::SigningKey(message) => vec![[&[SIGNING_KEY], &encode_named(message)[..]].concat().into()],
+        PeerMessage::Lineage(message) => vec![[&[LINEAGE], &encode_named(message)[..]].concat().into()],
+        PeerMessage::Stability(report) => vec![[&[STABILITY], &encode_named(report)[..]].concat().into()],
+        PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
+    }
+}
+
+fn encode_log(message: &LogMessage) -> Vec<Bytes> {
+    match message {
+        LogMessage::Raft(raft) => encode_raft(raft),
+        LogMessage::Forward { id, append } => {
             vec![forward_header(FORWARD, *id, append, 0).freeze(), append.batch.clone()]
         }
-        PeerMessage::ForwardOnTerms { id, append, terms: options } => {
+        LogMessage::ForwardOnTerms { id, append, terms: options } => {
             let options = encode_named(options);
             let mut out = forward_header(FORWARD_WITH_OPTIONS, *id, append, 4 + options.len());
             out.put_u32_le(options.len() as u32);
             out.put_slice(&options);
             vec![out.freeze(), append.batch.clone()]
         }
-        PeerMessage::Forwarded { id, result } => {
+        LogMessage::Forwarded { id, result } => {
             let mut out = BytesMut::with_capacity(64);
             out.put_u8(FORWARDED);
             out.put_u64_le(*id);
@@ -103,11 +131,9 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             }
             vec![out.freeze()]
         }
-        PeerMessage::Ask { id, timeout_ms, ask: request } => tagged(LEADER_REQUEST, &(id, timeout_ms, request)),
-        PeerMessage::Answered { id, result } => tagged(LEADER_RESPONSE, &(id, result)),
-        PeerMessage::View(view) => tagged(VIEW, view),
-        PeerMessage::Joined { log_id } => vec![[&[JOINED], log_id.as_slice()].concat().into()],
-        PeerMessage::RepairRequest { id, seed, first, last } => {
+        LogMessage::Ask { id, timeout_ms, ask: request } => tagged(LEADER_REQUEST, &(id, timeout_ms, request)),
+        LogMessage::Answered { id, result } => tagged(LEADER_RESPONSE, &(id, result)),
+        LogMessage::RepairRequest { id, seed, first, last } => {
             let mut out = BytesMut::with_capacity(33);
             out.put_u8(REPAIR);
             for field in [*id, *seed, first.0, last.0] {
@@ -115,14 +141,7 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             }
             vec![out.freeze()]
         }
-        PeerMessage::Missed { seed, nodes } => {
-            let mut out = BytesMut::with_capacity(9 + 8 * nodes.len());
-            out.put_u8(MISSED);
-            out.put_u64_le(*seed);
-            nodes.iter().take(MISSED_MAX).for_each(|node| out.put_u64_le(*node));
-            vec![out.freeze()]
-        }
-        PeerMessage::Chain { seed, mark } => {
+        LogMessage::Chain { seed, mark } => {
             let mut out = BytesMut::with_capacity(33);
             out.put_u8(CHAIN);
             for field in [*seed, mark.index.0, mark.term.0, mark.chain] {
@@ -130,22 +149,10 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             }
             vec![out.freeze()]
         }
-        PeerMessage::RepairReply { id, has } => encode_repair_reply(*id, has),
-        PeerMessage::News(news) => tagged(BROADCAST, news),
-        PeerMessage::State { seed, message } => {
+        LogMessage::RepairReply { id, has } => encode_repair_reply(*id, has),
+        LogMessage::State { seed, message } => {
             vec![[&[STATE], &seed.to_le_bytes()[..], &encode_named(message)].concat().into()]
         }
-        PeerMessage::Founding(report) => vec![[&[BOOTSTRAP], &report.encode()[..]].concat().into()],
-        PeerMessage::Shard { seed, message } => {
-            let mut parts = encode_peer(message);
-            parts.insert(0, [&[SHARD], &seed.to_le_bytes()[..]].concat().into());
-            parts
-        }
-        PeerMessage::Access(message) => vec![[&[ACCESS], &encode_named(message)[..]].concat().into()],
-        PeerMessage::SigningKey(message) => vec![[&[SIGNING_KEY], &encode_named(message)[..]].concat().into()],
-        PeerMessage::Lineage(message) => vec![[&[LINEAGE], &encode_named(message)[..]].concat().into()],
-        PeerMessage::Stability(report) => vec![[&[STABILITY], &encode_named(report)[..]].concat().into()],
-        PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
     }
 }
 
@@ -205,7 +212,38 @@ fn encode_raft(raft: &RaftMessage) -> Vec<Bytes> {
 pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
     let mut fields = FrameReader::new(frame, "peer frame");
     match fields.u8()? {
-        kind @ (FORWARD | FORWARD_WITH_OPTIONS) => {
+        VIEW => Ok(PeerMessage::View(decode(&fields.rest(), "view")?)),
+        JOINED => match <[u8; 16]>::try_from(&fields.rest()[..]) {
+            Ok(log_id) => Ok(PeerMessage::Joined { log_id }),
+            Err(_) => Err(Malformed("joined")),
+        },
+        MISSED => {
+            let seed = fields.u64()?;
+            let nodes = fields.rest();
+            if !nodes.len().is_multiple_of(8) || nodes.len() > 8 * MISSED_MAX {
+                return Err(Malformed("missed"));
+            }
+            let nodes = nodes.as_chunks::<8>().0.iter().map(|node| u64::from_le_bytes(*node)).collect();
+            Ok(PeerMessage::Missed { seed, nodes })
+        }
+        BROADCAST => Ok(PeerMessage::News(Box::new(decode::<BroadcastMessage>(&fields.rest(), "news")?.check()?))),
+        BOOTSTRAP => Ok(PeerMessage::Founding(Box::new(Report::decode(&fields.rest())?))),
+        SHARDS => Ok(PeerMessage::Shards(Box::new(decode(&fields.rest(), "message about shards")?))),
+        ACCESS => Ok(PeerMessage::Access(Box::new(decode(&fields.rest(), "message about access")?))),
+        SIGNING_KEY => Ok(PeerMessage::SigningKey(Box::new(decode(&fields.rest(), "message about the signing key")?))),
+        LINEAGE => Ok(PeerMessage::Lineage(decode(&fields.rest(), "message about a registration")?)),
+        STABILITY => Ok(PeerMessage::Stability(decode(&fields.rest(), "report of failures")?)),
+        SHARD => {
+            let (seed, kind) = (fields.u64()?, fields.u8()?);
+            Ok(PeerMessage::Log(LogRef::Shard(seed), decode_log(kind, fields)?))
+        }
+        kind => Ok(PeerMessage::Log(LogRef::Main, decode_log(kind, fields)?)),
+    }
+}
+
+fn decode_log(kind: u8, mut fields: FrameReader) -> Result<LogMessage, Malformed> {
+    match kind {
+        FORWARD | FORWARD_WITH_OPTIONS => {
             let id = fields.u64()?;
             let timeout_ms = fields.u32()?;
             let len = fields.u8()?.into();
@@ -213,8 +251,8 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
             let options = if kind == FORWARD_WITH_OPTIONS { Some(fields.append_options()?) } else { None };
             let append = Append { timeout_ms, hops: 1, on_behalf_of, batch: fields.rest() };
             Ok(match options {
-                Some(options) => PeerMessage::ForwardOnTerms { id, append, terms: options },
-                None => PeerMessage::Forward { id, append },
+                Some(options) => LogMessage::ForwardOnTerms { id, append, terms: options },
+                None => LogMessage::Forward { id, append },
             })
         }
         RAFT => {
@@ -223,7 +261,7 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
             let len = fields.u32()? as usize;
             let message = decode(&fields.bytes(len)?, "raft message")?;
             let entries = Entry::decode_many(fields.rest(), ENTRIES_MAX).map_err(|_| Malformed("entries"))?;
-            Ok(PeerMessage::Raft(Box::new(RaftMessage { seed, wall, message, entries })))
+            Ok(LogMessage::Raft(Box::new(RaftMessage { seed, wall, message, entries })))
         }
         FORWARDED => {
             let id = fields.u64()?;
@@ -236,21 +274,16 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
                 1 => Err(decode::<Failure>(&fields.rest(), "failure")?),
                 _ => return Err(Malformed("forward result")),
             };
-            Ok(PeerMessage::Forwarded { id, result })
+            Ok(LogMessage::Forwarded { id, result })
         }
         LEADER_REQUEST => {
             let (id, timeout_ms, request): (u64, u32, LeaderRequest) = decode(&fields.rest(), "question")?;
-            Ok(PeerMessage::Ask { id, timeout_ms, ask: request })
+            Ok(LogMessage::Ask { id, timeout_ms, ask: request })
         }
         LEADER_RESPONSE => {
             let (id, result): (u64, Result<LeaderResponse, Failure>) = decode(&fields.rest(), "answer")?;
-            Ok(PeerMessage::Answered { id, result })
+            Ok(LogMessage::Answered { id, result })
         }
-        VIEW => Ok(PeerMessage::View(decode(&fields.rest(), "view")?)),
-        JOINED => match <[u8; 16]>::try_from(&fields.rest()[..]) {
-            Ok(log_id) => Ok(PeerMessage::Joined { log_id }),
-            Err(_) => Err(Malformed("joined")),
-        },
         REPAIR => {
             let (id, seed) = (fields.u64()?, fields.u64()?);
             let (first, last) = (LogIndex(fields.u64()?), LogIndex(fields.u64()?));
@@ -258,48 +291,24 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
             if first == LogIndex::ZERO || last < first {
                 return Err(Malformed("repair"));
             }
-            Ok(PeerMessage::RepairRequest { id, seed, first, last })
+            Ok(LogMessage::RepairRequest { id, seed, first, last })
         }
         REPAIR_REPLY => decode_repair_reply(fields),
-        MISSED => {
-            let seed = fields.u64()?;
-            let nodes = fields.rest();
-            if !nodes.len().is_multiple_of(8) || nodes.len() > 8 * MISSED_MAX {
-                return Err(Malformed("missed"));
-            }
-            let nodes = nodes.as_chunks::<8>().0.iter().map(|node| u64::from_le_bytes(*node)).collect();
-            Ok(PeerMessage::Missed { seed, nodes })
-        }
         CHAIN => {
             let seed = fields.u64()?;
             let mark = ChainPoint { index: LogIndex(fields.u64()?), term: Term(fields.u64()?), chain: fields.u64()? };
             fields.end()?;
-            Ok(PeerMessage::Chain { seed, mark })
+            Ok(LogMessage::Chain { seed, mark })
         }
-        BROADCAST => Ok(PeerMessage::News(Box::new(decode::<BroadcastMessage>(&fields.rest(), "news")?.check()?))),
         STATE => {
             let seed = fields.u64()?;
-            Ok(PeerMessage::State { seed, message: Box::new(decode(&fields.rest(), "state")?) })
+            Ok(LogMessage::State { seed, message: Box::new(decode(&fields.rest(), "state")?) })
         }
-        BOOTSTRAP => Ok(PeerMessage::Founding(Box::new(Report::decode(&fields.rest())?))),
-        SHARD => {
-            let (seed, inner) = (fields.u64()?, fields.rest());
-            // Nesting would let a peer overflow the stack.
-            if inner.first() == Some(&SHARD) {
-                return Err(Malformed("shard frame"));
-            }
-            Ok(PeerMessage::Shard { seed, message: Box::new(decode_peer(inner)?) })
-        }
-        SHARDS => Ok(PeerMessage::Shards(Box::new(decode(&fields.rest(), "message about shards")?))),
-        ACCESS => Ok(PeerMessage::Access(Box::new(decode(&fields.rest(), "message about access")?))),
-        SIGNING_KEY => Ok(PeerMessage::SigningKey(Box::new(decode(&fields.rest(), "message about the signing key")?))),
-        LINEAGE => Ok(PeerMessage::Lineage(decode(&fields.rest(), "message about a registration")?)),
-        STABILITY => Ok(PeerMessage::Stability(decode(&fields.rest(), "report of failures")?)),
         _ => Err(Malformed("peer frame kind")),
     }
 }
 
-fn decode_repair_reply(mut fields: FrameReader) -> Result<PeerMessage, Malformed> {
+fn decode_repair_reply(mut fields: FrameReader) -> Result<LogMessage, Malformed> {
     let id = fields.u64()?;
     let has = match fields.u8()? {
         0 => {
@@ -307,7 +316,7 @@ fn decode_repair_reply(mut fields: FrameReader) -> Result<PeerMessage, Malformed
             if entries.is_empty() {
                 return Err(Malformed("no entries"));
             }
-            return Ok(PeerMessage::RepairReply { id, has: RepairResponse::Entries(entries) });
+            return Ok(LogMessage::RepairReply { id, has: RepairResponse::Entries(entries) });
         }
         1 => RepairResponse::Damaged,
         2 => RepairResponse::Absent,
@@ -316,7 +325,7 @@ fn decode_repair_reply(mut fields: FrameReader) -> Result<PeerMessage, Malformed
         _ => return Err(Malformed("spare")),
     };
     fields.end()?;
-    Ok(PeerMessage::RepairReply { id, has })
+    Ok(LogMessage::RepairReply { id, has })
 }
 
 #[cfg(test)]
@@ -332,37 +341,43 @@ mod tests {
         assert_eq!(decode_peer(frame).as_ref(), Ok(message));
     }
 
+    fn log_round_trip(message: LogMessage) {
+        round_trip(&PeerMessage::Log(LogRef::Main, message.clone()));
+        round_trip(&PeerMessage::Log(LogRef::Shard(7), message));
+    }
+
     #[test]
     fn peer_messages_round_trip() {
         let append = Append { timeout_ms: 7, hops: 1, on_behalf_of: "ci".into(), batch: Bytes::from_static(b"batch") };
         let options = AppendOptions::new(Some(Idempotency::Producer { name: "p".into(), token: 7, at: 9 }), Vec::new());
-        round_trip(&PeerMessage::ForwardOnTerms { id: 1, append: append.clone(), terms: Box::new(options) });
-        round_trip(&PeerMessage::Forward { id: 1, append });
+        log_round_trip(LogMessage::ForwardOnTerms { id: 1, append: append.clone(), terms: Box::new(options) });
+        log_round_trip(LogMessage::Forward { id: 1, append });
         round_trip(&PeerMessage::Stability(crate::node::StabilityReport {
             flaps: 3,
             observed_flaps: 1,
             is_stopping: true,
         }));
         let appended = Appended { first: 1, last: 2, term: 3, time: -4, lamport: 5, deduped: false };
-        round_trip(&PeerMessage::Forwarded { id: 2, result: Ok(appended) });
+        log_round_trip(LogMessage::Forwarded { id: 2, result: Ok(appended) });
         let failure = Failure { code: Code::Busy, effect: Effect::NotApplied, what: "w".into(), hint: "h".into() };
-        round_trip(&PeerMessage::Forwarded { id: 2, result: Err(failure) });
-        round_trip(&PeerMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: 4 } });
-        round_trip(&PeerMessage::Answered { id: 3, result: Ok(LeaderResponse::Readable { next: 8 }) });
+        log_round_trip(LogMessage::Forwarded { id: 2, result: Err(failure) });
+        log_round_trip(LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: 4 } });
+        log_round_trip(LogMessage::Answered { id: 3, result: Ok(LeaderResponse::Readable { next: 8 }) });
+        round_trip(&PeerMessage::Shards(Box::new(crate::node::ShardsMessage::Probe(9))));
         round_trip(&PeerMessage::Joined { log_id: [9; 16] });
         assert!(
             decode_peer(Bytes::from_static(&[JOINED; 16])).is_err()
                 && decode_peer(Bytes::from_static(&[JOINED; 18])).is_err()
         );
         let (first, last) = (LogIndex(4), LogIndex(9));
-        round_trip(&PeerMessage::RepairRequest { id: 4, seed: 5, first, last });
+        log_round_trip(LogMessage::RepairRequest { id: 4, seed: 5, first, last });
         for has in [
             RepairResponse::Damaged,
             RepairResponse::Absent,
             RepairResponse::Busy,
             RepairResponse::Entries(vec![entry(1), entry(2)]),
         ] {
-            round_trip(&PeerMessage::RepairReply { id: 6, has });
+            log_round_trip(LogMessage::RepairReply { id: 6, has });
         }
         for nodes in [vec![], vec![1, u64::MAX], vec![3; MISSED_MAX]] {
             round_trip(&PeerMessage::Missed { seed: 5, nodes });
@@ -370,22 +385,26 @@ mod tests {
         assert!(decode_peer(Bytes::from(vec![MISSED; 9 + 8 * (MISSED_MAX + 1)])).is_err());
         assert!(decode_peer(Bytes::from(vec![MISSED; 12])).is_err());
         let mark = ChainPoint { index: first, term: Term(2), chain: 77 };
-        round_trip(&PeerMessage::Chain { seed: 5, mark });
-        let backwards = PeerMessage::RepairRequest { id: 4, seed: 5, first: last, last: first };
-        let nothing = PeerMessage::RepairReply { id: 6, has: RepairResponse::Entries(Vec::new()) };
+        log_round_trip(LogMessage::Chain { seed: 5, mark });
+        let backwards = LogMessage::RepairRequest { id: 4, seed: 5, first: last, last: first };
+        let nothing = LogMessage::RepairReply { id: 6, has: RepairResponse::Entries(Vec::new()) };
         for bad in [backwards, nothing] {
-            assert!(decode_peer(Bytes::from(encode_peer(&bad).concat())).is_err(), "{bad:?}");
+            assert!(decode_peer(Bytes::from(encode_log(&bad).concat())).is_err(), "{bad:?}");
         }
         round_trip(&PeerMessage::View(View { voters: vec![1, 2], waiting: Some("why".into()), ..View::default() }));
     }
 
     #[test]
-    fn shard_frames_round_trip_and_do_not_nest() {
-        let wrap = |message| PeerMessage::Shard { seed: 7, message: Box::new(message) };
-        let reply = PeerMessage::RepairReply { id: 6, has: RepairResponse::Entries(vec![entry(1)]) };
-        round_trip(&wrap(reply.clone()));
-        round_trip(&PeerMessage::Shards(Box::new(crate::node::ShardsMessage::Probe(9))));
-        assert!(decode_peer(Bytes::from(encode_peer(&wrap(wrap(reply))).concat())).is_err());
+    fn shard_frame_contains_only_a_message_about_its_log() {
+        let decode_wrapped = |message: PeerMessage| {
+            let frame = [&[SHARD], &7_u64.to_le_bytes()[..], &encode_peer(&message).concat()].concat();
+            decode_peer(frame.into())
+        };
+        let reply = LogMessage::RepairReply { id: 6, has: RepairResponse::Entries(vec![entry(1)]) };
+        let of_shard = PeerMessage::Log(LogRef::Shard(7), reply.clone());
+        assert_eq!(decode_wrapped(PeerMessage::Log(LogRef::Main, reply)), Ok(of_shard.clone()));
+        assert!(decode_wrapped(of_shard).is_err());
+        assert!(decode_wrapped(PeerMessage::Joined { log_id: [9; 16] }).is_err());
     }
 
     fn entry(index: u64) -> Entry {

@@ -6,6 +6,7 @@ use crate::wire::{peer_messages, requests, responses};
 use bytes::Bytes;
 use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate::wire::rpc::{Request, Response};
+use quorate_node::node::{LogMessage, LogRef, PeerMessage};
 
 /// Returns named MessagePack fragments that are not the start of any valid message.
 fn bombs() -> Vec<(String, Vec<u8>)> {
@@ -83,7 +84,7 @@ fn trailing_byte_after_message_is_rejected() {
         let mut bytes = encode_peer(&message).concat();
         assert_eq!(decode_peer(bytes.clone().into()).as_ref(), Ok(&message));
         bytes.push(0);
-        if !matches!(message, quorate::node::PeerMessage::Forward { .. }) {
+        if !matches!(message, PeerMessage::Log(LogRef::Main, LogMessage::Forward { .. })) {
             assert!(decode_peer(bytes.into()).is_err(), "{message:?}");
         }
     }

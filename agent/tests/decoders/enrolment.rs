@@ -7,6 +7,7 @@ use quorate::node::{LeaderRequest, PeerMessage};
 use quorate::wire::enrol::{EnrolRequest, Enrolled, decode_request, decode_response, encode_request, encode_response};
 use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate_certs::{PrivateKey, PublicKey};
+use quorate_node::node::{LogMessage, LogRef};
 use serde_json::{from_value, json};
 
 #[test]
@@ -42,11 +43,14 @@ fn fuzzed_peer_frame_about_the_signing_key_round_trips_or_is_rejected() {
         json!("Discard"),
     ];
     let call = from_value(json!({"proof": id, "csr": [4, 5], "agent_name": "n1"})).unwrap();
-    let forwarded = PeerMessage::Ask { id: 1, timeout_ms: 5, ask: LeaderRequest::Enrol(call) };
+    let forwarded =
+        PeerMessage::Log(LogRef::Main, LogMessage::Ask { id: 1, timeout_ms: 5, ask: LeaderRequest::Enrol(call) });
     let messages = messages.into_iter().map(|it| PeerMessage::SigningKey(from_value(it).unwrap())).chain([forwarded]);
     feed(messages.map(|message| encode_peer(&message).concat()).collect(), SERDE_BASE_MEMORY, |bytes| {
-        if let Ok(message @ (PeerMessage::SigningKey(_) | PeerMessage::Ask { ask: LeaderRequest::Enrol(_), .. })) =
-            decode_peer(Bytes::copy_from_slice(bytes))
+        if let Ok(
+            message @ (PeerMessage::SigningKey(_)
+            | PeerMessage::Log(LogRef::Main, LogMessage::Ask { ask: LeaderRequest::Enrol(_), .. })),
+        ) = decode_peer(Bytes::copy_from_slice(bytes))
         {
             assert_eq!(decode_peer(encode_peer(&message).concat().into()), Ok(message));
         }

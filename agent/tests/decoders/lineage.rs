@@ -4,7 +4,7 @@ use crate::harness::{SERDE_BASE_MEMORY, feed};
 use bytes::Bytes;
 use quorate::node::{LeaderRequest, PeerMessage};
 use quorate::wire::peer::{decode_peer, encode_peer};
-use quorate_node::node::{Answer, Question};
+use quorate_node::node::{Answer, LogMessage, LogRef, Question};
 use quorate_protocol::codec::{decode, encode_named};
 use quorate_protocol::wire::enrol::{Applicant, EnrolRequest, decode_application, encode_application};
 use serde_json::{from_value, json};
@@ -24,7 +24,11 @@ fn fuzzed_frame_about_lineage_round_trips_or_is_rejected() {
         encode_named(&answer),
         encode_application(request, Some(Applicant { node: 1, is_namesake: true })).into(),
         encode_peer(&PeerMessage::Lineage(from_value(json!({"Registered": rank})).unwrap())).concat(),
-        encode_peer(&PeerMessage::Ask { id: 1, timeout_ms: 5, ask: LeaderRequest::Join(call, agent) }).concat(),
+        encode_peer(&PeerMessage::Log(
+            LogRef::Main,
+            LogMessage::Ask { id: 1, timeout_ms: 5, ask: LeaderRequest::Join(call, agent) },
+        ))
+        .concat(),
     ];
     feed(frames, SERDE_BASE_MEMORY, |bytes| {
         if let Ok(question) = decode::<Question>(bytes, "question") {
@@ -36,8 +40,10 @@ fn fuzzed_frame_about_lineage_round_trips_or_is_rejected() {
         if let Ok((request, applicant)) = decode_application(bytes) {
             assert_eq!(decode_application(&encode_application(request.clone(), applicant)), Ok((request, applicant)));
         }
-        if let Ok(message @ (PeerMessage::Lineage(_) | PeerMessage::Ask { ask: LeaderRequest::Join(..), .. })) =
-            decode_peer(Bytes::copy_from_slice(bytes))
+        if let Ok(
+            message @ (PeerMessage::Lineage(_)
+            | PeerMessage::Log(LogRef::Main, LogMessage::Ask { ask: LeaderRequest::Join(..), .. })),
+        ) = decode_peer(Bytes::copy_from_slice(bytes))
         {
             assert_eq!(decode_peer(encode_peer(&message).concat().into()), Ok(message));
         }

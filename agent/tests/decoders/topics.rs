@@ -8,6 +8,7 @@ use quorate::node::{LeaderRequest, PeerMessage};
 use quorate::topics::{TopicFilter, TopicOptions, TopicRequest, TopicResponse};
 use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate::wire::rpc::{Request, Response};
+use quorate_node::node::{LogMessage, LogRef};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -67,10 +68,13 @@ fn fuzzed_peer_frame_about_shards_round_trips_or_is_rejected() {
         json!({"Report": {"replicas_max": 64, "disk_slots": 9, "led": [led], "released": [8], "problems": [problem]}}),
     ];
     let general = general.map(|message| PeerMessage::Shards(from_json(message)));
-    let asks =
-        topic_requests().map(|request| PeerMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Topics(request) });
-    let wrapped =
-        peer_messages().into_iter().step_by(4).map(|message| PeerMessage::Shard { seed: 7, message: message.into() });
+    let asks = topic_requests().map(|request| {
+        PeerMessage::Log(LogRef::Main, LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Topics(request) })
+    });
+    let wrapped = peer_messages().into_iter().step_by(4).filter_map(|message| match message {
+        PeerMessage::Log(_, message) => Some(PeerMessage::Log(LogRef::Shard(7), message)),
+        _ => None,
+    });
     let examples = general.into_iter().chain(asks).chain(wrapped).map(|message| encode_peer(&message).concat());
     feed(examples.collect(), SERDE_BASE_MEMORY, |bytes| {
         if let Ok(message) = decode_peer(Bytes::copy_from_slice(bytes)) {

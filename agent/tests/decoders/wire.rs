@@ -12,8 +12,13 @@ use quorate::node::{
 use quorate::record::{self, Record};
 use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate::wire::rpc::{Request, Response};
+use quorate_node::node::{LogMessage, LogRef};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{Configuration, LogIndex, Message, NodeId, Term, Wall};
+
+fn main_log(message: LogMessage) -> PeerMessage {
+    PeerMessage::Log(LogRef::Main, message)
+}
 
 fn failure() -> Failure {
     Failure { code: Code::Busy, effect: Effect::NotApplied, what: "what".into(), hint: "hint".into() }
@@ -96,26 +101,27 @@ pub(crate) fn raft_messages() -> Vec<Message> {
 }
 
 pub(crate) fn peer_messages() -> Vec<PeerMessage> {
-    let raft =
-        |message| PeerMessage::Raft(Box::new(RaftMessage { seed: 7, wall: Wall(1), message, entries: entries() }));
+    let raft = |message| {
+        main_log(LogMessage::Raft(Box::new(RaftMessage { seed: 7, wall: Wall(1), message, entries: entries() })))
+    };
     let mut all: Vec<_> = raft_messages().into_iter().map(raft).collect();
     let append = Append { timeout_ms: 7, hops: 1, on_behalf_of: "ci".into(), batch: batch() };
-    all.push(PeerMessage::Forward { id: 1, append });
-    all.push(PeerMessage::Forwarded { id: 2, result: Ok(appended()) });
-    all.push(PeerMessage::Forwarded { id: 2, result: Err(failure()) });
-    all.push(PeerMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: 4 } });
-    all.push(PeerMessage::Answered { id: 3, result: Ok(LeaderResponse::Readable { next: 8 }) });
+    all.push(main_log(LogMessage::Forward { id: 1, append }));
+    all.push(main_log(LogMessage::Forwarded { id: 2, result: Ok(appended()) }));
+    all.push(main_log(LogMessage::Forwarded { id: 2, result: Err(failure()) }));
+    all.push(main_log(LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: 4 } }));
+    all.push(main_log(LogMessage::Answered { id: 3, result: Ok(LeaderResponse::Readable { next: 8 }) }));
     let operate = LeaderRequest::Operate { name: "a1".into(), node: Some(7), verb: Verb::Promote { allow_even: true } };
-    all.push(PeerMessage::Ask { id: 5, timeout_ms: 9, ask: operate });
-    all.push(PeerMessage::Ask { id: 6, timeout_ms: 0, ask: LeaderRequest::Drained });
-    all.push(PeerMessage::Answered { id: 5, result: Ok(LeaderResponse::Operated(operated())) });
+    all.push(main_log(LogMessage::Ask { id: 5, timeout_ms: 9, ask: operate }));
+    all.push(main_log(LogMessage::Ask { id: 6, timeout_ms: 0, ask: LeaderRequest::Drained }));
+    all.push(main_log(LogMessage::Answered { id: 5, result: Ok(LeaderResponse::Operated(operated())) }));
     let view = View { voters: vec![1, 2, 3], learners: vec![4], waiting: Some("why".into()), ..View::default() };
     all.push(PeerMessage::View(view));
-    all.push(PeerMessage::RepairRequest { id: 4, seed: 7, first: LogIndex(2), last: LogIndex(9) });
+    all.push(main_log(LogMessage::RepairRequest { id: 4, seed: 7, first: LogIndex(2), last: LogIndex(9) }));
     let repair_responses =
         [RepairResponse::Entries(entries()), RepairResponse::Damaged, RepairResponse::Absent, RepairResponse::Busy];
-    all.extend(repair_responses.map(|has| PeerMessage::RepairReply { id: 4, has }));
-    all.push(PeerMessage::Chain { seed: 7, mark: ChainPoint { index: LogIndex(4), term: Term(3), chain: 5 } });
+    all.extend(repair_responses.map(|has| main_log(LogMessage::RepairReply { id: 4, has })));
+    all.push(main_log(LogMessage::Chain { seed: 7, mark: ChainPoint { index: LogIndex(4), term: Term(3), chain: 5 } }));
     all
 }
 
@@ -205,8 +211,8 @@ fn fuzzed_producer_progress_message_round_trips_or_is_rejected() {
         Request::OnTerms(append, serde_json::from_str(&options).unwrap()).encode(9),
         Request::Ask(RequestKind::Producers { lookup: serde_json::from_str(lookup).unwrap(), timeout_ms: 5 }).encode(9),
         Response::Producers(serde_json::from_str(&states).unwrap()).encode(9),
-        encode_peer(&PeerMessage::Ask { id: 3, timeout_ms: 9, ask }),
-        encode_peer(&PeerMessage::Answered { id: 3, result: Ok(answer) }),
+        encode_peer(&main_log(LogMessage::Ask { id: 3, timeout_ms: 9, ask })),
+        encode_peer(&main_log(LogMessage::Answered { id: 3, result: Ok(answer) })),
     ];
     feed(frames.iter().map(|parts| parts.concat()).collect(), SERDE_BASE_MEMORY, |bytes| {
         let bytes = Bytes::copy_from_slice(bytes);

@@ -8,6 +8,7 @@ use quorate::node::level::{FEATURE_LEVEL, HEARS_NEWS, features};
 use quorate::node::{AccessMessage, PeerMessage};
 use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate_certs::{Identity, Subject, Validity};
+use quorate_node::node::{LogMessage, LogRef};
 use quorate_transport::{Endpoint, Event, Events, Limits, LocalNode, NodeKey, OpenGate, Options, Secrets};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
@@ -82,7 +83,7 @@ impl Peer {
                 self.seen.views.fetch_add(1, Relaxed);
                 self.mark_served();
             }
-            PeerMessage::Raft(_) => {
+            PeerMessage::Log(LogRef::Main, LogMessage::Raft(_)) => {
                 let now = Instant::now();
                 if let Some(previous) = self.heartbeat_at.replace(now) {
                     self.seen.heartbeat_gaps.lock().unwrap().push(now - previous);

@@ -4,7 +4,8 @@
 //! a majority. The leader therefore hands over to a voter that reaches all that it does, and more. Each such transfer
 //! reduces the set of voters that are cut off, so they cannot form a cycle.
 
-use crate::node::context::{Signal, Transfer};
+use super::context::ReplicaSignal;
+use crate::node::context::Transfer;
 use crate::node::group::{BROKEN_AFTER, Group};
 use crate::node::host::Host;
 use crate::node::replica::Replica;
@@ -82,7 +83,7 @@ impl LinkWatch {
         let cx = &mut replica.cx;
         if !successors.is_empty() && !cx.leading.is_transferring && cx.leading.transfer_turn.claim() {
             self.own = Downtime::default();
-            cx.signal(Signal::TransferToOneOf(successors, Transfer::BrokenLink));
+            cx.signal(ReplicaSignal::TransferToOneOf(successors, Transfer::BrokenLink));
         }
     }
 

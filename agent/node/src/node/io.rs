@@ -10,27 +10,24 @@ pub use note::{Level, Topic};
 pub use peer::{Class, Offence, Peer};
 pub use published::Published;
 pub use request::{Reply, Request, RequestBody};
-pub use storage::{FetchFor, LogReset, RepairFailed};
+pub use storage::{FetchFor, LogReset, RepairFailed, StorageInput, StorageOutput};
 
 use super::access_io::{AccessInput, AccessOutput};
 use super::known::KnownPeer;
 use super::lineage_io::{LineageInput, LineageOutput};
-use super::message::PeerMessage;
+use super::log_ref::LogRef;
+use super::message::{LeaderRequest, LogMessage, PeerMessage};
 use super::shard_io::{ShardInput, ShardOutput};
 use super::signing_io::{SigningInput, SigningKey};
 use crate::bootstrap::Record;
-use crate::checkpoint::{Checkpoint, RejectedCheckpoint, Written};
-use crate::compaction::{Job, JobResult};
 use quorate_protocol::access::CredentialId;
-use quorate_protocol::api::Failure;
+use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::events::{Event, Notification, QueryEvent};
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
-use quorate_raft::wal::{Batch, DamagedRange, Entry, Erasable, Repaired, Start};
-use quorate_raft::{LogIndex, PersistTicket};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -50,6 +47,13 @@ pub enum Input {
     FramesLost {
         /// The peer's node id.
         node: u64,
+    },
+    /// Entries of a shard did not fit into the queue of the bulk connection.
+    EntriesDropped {
+        /// The recipient's node id.
+        node: u64,
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
     },
     /// A message arrived from a peer.
     Peer {
@@ -137,81 +141,6 @@ pub enum Input {
         /// The id of the record update that was saved.
         change: u64,
     },
-    /// All log writes up to and including the one identified by `ticket` are durable.
-    Written {
-        /// The ticket of the newest durable write.
-        ticket: PersistTicket,
-    },
-    /// The Raft term and vote of all writes up to `ticket` are durable, although some log entries of those writes still
-    /// wait for disk space.
-    HardStateWritten {
-        /// The ticket of the newest write whose term and vote are durable.
-        ticket: PersistTicket,
-    },
-    /// The usage of the file system that holds the log. Reported at startup and on every change.
-    Space {
-        /// The number of bytes available to this agent.
-        free: u64,
-        /// The size of the file system in bytes.
-        total: u64,
-        /// Whether a write is currently blocked by lack of space.
-        waits: bool,
-    },
-    /// The write-ahead log rejected a write because it was inconsistent with the stored log. No later write was
-    /// performed either.
-    WriteRefused {
-        /// A description of the inconsistency.
-        why: String,
-    },
-    /// The log entries that an `Output::Fetch` read. There are fewer than requested if the size limit was reached, and
-    /// none if they are no longer available.
-    Fetched {
-        /// The token of the `Fetch`.
-        token: u64,
-        /// The entries that were read.
-        entries: Vec<Entry>,
-    },
-    /// The log contains unreadable entries. Reported again whenever the set of damaged ranges changes.
-    Damaged {
-        /// All known damaged ranges, in ascending order.
-        ranges: Vec<DamagedRange>,
-    },
-    /// The result of an `Output::Repair`. If the repair changed the damaged ranges, the `Damaged` input that reports
-    /// the change arrives before this result.
-    Repaired {
-        /// The id of the `Repair`.
-        id: u64,
-        /// The progress of the repair, or the reason why it failed.
-        result: Result<Repaired, RepairFailed>,
-    },
-    /// The result of an `Output::Checkpoint`.
-    Checkpointed {
-        /// The index of the checkpoint's last entry.
-        index: LogIndex,
-        /// The size and hash of the durable checkpoint, or the error. The node retries a failed save later.
-        result: Result<Written, String>,
-    },
-    /// The part of a checkpoint file that an `Output::ReadState` requested.
-    StateRead {
-        /// The token of the `ReadState`.
-        token: u64,
-        /// The length of the checkpoint file and the requested bytes, or `None` if the checkpoint is not available.
-        found: Option<(u64, Vec<u8>)>,
-    },
-    /// The result of decoding a received snapshot, as requested by `Output::CheckState`.
-    StateChecked {
-        /// The id of the `CheckState`.
-        id: u64,
-        /// The decoded snapshot and its state hash, or the decoding error.
-        result: Result<(Box<Checkpoint>, u128), String>,
-    },
-    /// Some checkpoint files were found to be corrupt and will no longer be used.
-    StatesDamaged {
-        /// The last entry index of each remaining checkpoint, in ascending order.
-        kept: Vec<LogIndex>,
-        /// The corrupt checkpoints, each with the reason.
-        damaged: Vec<RejectedCheckpoint>,
-    },
     /// A connection attempt that was requested by `Output::Dial` failed.
     DialFailed {
         /// The id of the node that was dialed.
@@ -271,19 +200,12 @@ pub enum Input {
         /// `Ok` if the facts are durable, or the error.
         result: Result<(), String>,
     },
-    /// A request from a client.
-    Request(Request),
+    /// A request from a client whose stream is bound to this log.
+    Request(LogRef, Request),
+    /// A result or a report from the storage of a log.
+    Storage(LogRef, StorageInput),
     /// Starts a graceful shutdown. The node transfers leadership, finishes pending requests and then emits `Stopped`.
     Stop,
-    /// A storage result or a client's request that concerns a shard instead of the main log, or `FramesLost` if the
-    /// shard's entries did not fit into the queue of the bulk connection.
-    #[doc(hidden)]
-    Shard {
-        /// The first eight bytes of the shard's log id.
-        seed: u64,
-        /// The input, as it would be for the main log.
-        input: Box<Input>,
-    },
     /// The result of an `Output::Shards`.
     #[doc(hidden)]
     Shards(ShardInput),
@@ -293,31 +215,33 @@ pub enum Input {
     /// An event that concerns the cluster's own authority.
     #[doc(hidden)]
     Signing(SigningInput),
-    /// The result of an `Output::Compact`.
-    #[doc(hidden)]
-    Compacted { token: u64, job: Box<Job>, result: JobResult },
-    /// The result of an `Output::FindErasable`.
-    #[doc(hidden)]
-    Erasable(Erasable),
-    /// The disk has restored the deleted file with this name, or has failed to restore one for this reason.
-    #[doc(hidden)]
-    FileRestored(Result<String, String>),
     /// The result of the questions in a handshake.
     #[doc(hidden)]
     Lineage(LineageInput),
 }
 
 impl Input {
-    /// Returns the input that reports that `message` could not be queued, if it carries entries of a shard on the bulk
-    /// connection. All shards share that queue, and each may have one large entry in it.
-    #[doc(hidden)]
-    pub fn for_dropped_entries(node: u64, class: Class, message: &PeerMessage) -> Option<Self> {
-        match (class, message) {
-            (Class::Bulk, PeerMessage::Shard { seed, message }) if matches!(**message, PeerMessage::Raft(_)) => {
-                Some(Self::Shard { seed: *seed, input: Box::new(Self::FramesLost { node }) })
+    /// Returns the input that reports that `message` could not be queued for `node`, if the node must know that.
+    ///
+    /// A forwarded write gets a refusal in the peer's place, so that its outcome is not unknown. Entries of a shard are
+    /// reported because all shards share the queue of the bulk connection, and each may have one large entry in it.
+    #[must_use]
+    pub fn for_unsent(node: u64, class: Class, message: &PeerMessage) -> Option<Self> {
+        let PeerMessage::Log(log, message) = message else { return None };
+        let never_sent = || not_applied(Code::NoQuorum, "the leader could not be reached", "retry");
+        let refusal = match (*log, message) {
+            (_, &(LogMessage::Forward { id, .. } | LogMessage::ForwardOnTerms { id, .. })) => {
+                LogMessage::Forwarded { id, result: Err(never_sent()) }
             }
-            _ => None,
-        }
+            (_, &LogMessage::Ask { id, ask: LeaderRequest::Keys(_), .. }) => {
+                LogMessage::Answered { id, result: Err(never_sent()) }
+            }
+            (LogRef::Shard(seed), LogMessage::Raft(_)) if class == Class::Bulk => {
+                return Some(Self::EntriesDropped { node, seed });
+            }
+            _ => return None,
+        };
+        Some(Self::Peer { node, message: PeerMessage::Log(*log, refusal) })
     }
 }
 
@@ -345,13 +269,8 @@ pub struct QueryId {
 /// An action that the node asks the I/O layer to perform.
 #[derive(Debug)]
 pub enum Output {
-    /// Write the batch to the log in order, make it durable, and respond with `Written`.
-    Write {
-        /// The ticket that identifies the write.
-        ticket: PersistTicket,
-        /// The changes to write.
-        batch: Batch,
-    },
+    /// An action on the storage of the main log or of an open shard.
+    Storage(LogRef, StorageOutput),
     /// Durably replace the record of this node's bootstrap vote, and respond with `PledgeKept`. Successive updates must
     /// be saved in the order in which they were emitted.
     Pledge {
@@ -437,73 +356,9 @@ pub enum Output {
         /// The kind of violation.
         offence: Offence,
     },
-    /// Read entries from the log, and respond with `Fetched`.
-    Fetch {
-        /// The token that identifies the read.
-        token: u64,
-        /// The first index to read.
-        from: LogIndex,
-        /// The last index to read (inclusive).
-        to: LogIndex,
-        /// Stop after this many bytes, but read at least one entry.
-        bytes_max: usize,
-        /// The purpose of the read, which decides whether it is rate-limited.
-        whom: FetchFor,
-    },
-    /// Write entries back into a damaged range of the log, and respond with `Repaired`.
-    Repair {
-        /// The id of the repair.
-        id: u64,
-        /// Contiguous entries, starting at the first missing one.
-        entries: Vec<Entry>,
-    },
-    /// Save a checkpoint, and respond with `Checkpointed`. All entries that the checkpoint covers are already durable
-    /// in the log. At most one save is in progress at a time.
-    Checkpoint(Box<Checkpoint>),
     /// Drop this value on another thread. Freeing a million keys on the event loop would delay heartbeats.
     #[doc(hidden)]
     Free(Garbage),
-    /// Trim the log so that it starts after the given entry, and delete the files that are no longer needed.
-    Begin(Start),
-    /// Mark the log on disk so that older releases refuse to open it. Those releases support only feature level 2 (a
-    /// cluster-wide format version). The mark must be set before any further write.
-    ForbidOlder,
-    /// Start a new segment with the next write, so that a trim can delete everything before it. This is only a hint.
-    #[doc(hidden)]
-    BeginSegment,
-    /// Start a segment at each configuration entry of the next write, so that a trim to a marker erases all records
-    /// before it.
-    #[doc(hidden)]
-    BeginSegmentsAtMarkers,
-    /// After the earlier writes, find the segments whose records all precede `first`, and respond with `Erasable`.
-    #[doc(hidden)]
-    FindErasable { first: u64 },
-    /// Read part of a checkpoint for a snapshot transfer to another member, and respond with `StateRead`.
-    ReadState {
-        /// The token that identifies the read.
-        token: u64,
-        /// The index of the checkpoint's last entry.
-        index: LogIndex,
-        /// The byte offset at which to start.
-        at: u64,
-        /// The maximum number of bytes to read.
-        bytes_max: usize,
-    },
-    /// Decode a snapshot received from another member, and respond with `StateChecked`.
-    CheckState {
-        /// The id of the snapshot transfer.
-        id: u64,
-        /// The complete encoded snapshot.
-        bytes: Vec<u8>,
-    },
-    /// Invalidate all checkpoints, because their state is wrong. No later startup may load them.
-    ForgetStates,
-    /// Record on disk whether a majority has confirmed the hash of this agent's replicated state. This must be done
-    /// before any later checkpoint is saved.
-    MarkState {
-        /// `false` for a snapshot copied from one member, whose hash no majority has confirmed.
-        is_confirmed: bool,
-    },
     /// Stop immediately, delete the log, and restart with an empty log at the given start position.
     BeginAnew(LogReset),
     /// The final response to a client request. Emitted exactly once per request.
@@ -545,8 +400,8 @@ pub enum Output {
     Advertise(SocketAddr),
     /// The names of the services that are not listed because their agents have stopped.
     StoppedServices(Arc<[String]>),
-    /// The node state that other tasks in this process read has changed. Carries the new state.
-    Published(Arc<Published>),
+    /// The state of a log that other tasks in this process read has changed.
+    Published(LogRef, Arc<Published>),
     /// This node has joined a log. Include the log id in every later Hello.
     JoinedLog {
         /// The id of the log.
@@ -585,17 +440,6 @@ pub enum Output {
         /// Structured fields that identify the subject of the message.
         topic: Topic,
     },
-    /// An action on the storage of an open shard: `Write`, `Fetch`, `Repair`, `Checkpoint`, `Begin`, `ForbidOlder`,
-    /// `BeginSegment`, `BeginSegmentsAtMarkers`, `FindErasable`, `ReadState`,
-    /// `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
-    /// The other outputs of a shard, such as `Send` and `Answer`, are not wrapped.
-    #[doc(hidden)]
-    Shard {
-        /// The first eight bytes of the shard's log id.
-        seed: u64,
-        /// The action, as it would be for the main log.
-        output: Box<Output>,
-    },
     /// An operation on the folder of a shard or on the catalog file.
     #[doc(hidden)]
     Shards(ShardOutput),
@@ -615,9 +459,6 @@ pub enum Output {
         /// The message, which contains a signing key.
         message: PeerMessage,
     },
-    /// Runs one step of `job` on a background thread, throttled like reads for a member that catches up.
-    #[doc(hidden)]
-    Compact { token: u64, job: Box<Job> },
     /// An action that concerns the starts of data directories.
     #[doc(hidden)]
     Lineage(LineageOutput),
@@ -626,5 +467,26 @@ pub enum Output {
 impl From<Peer> for Input {
     fn from(peer: Peer) -> Self {
         Self::PeerUp(peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::api::{Append, Effect};
+
+    #[test]
+    fn unsent_forward_of_a_shard_is_reported_to_that_shard() {
+        let log = LogRef::Shard(7);
+        let append = Append { timeout_ms: 1, hops: 1, on_behalf_of: "app".into(), batch: bytes::Bytes::new() };
+        let forward = PeerMessage::Log(log, LogMessage::Forward { id: 3, append });
+        let Some(Input::Peer { node: 2, message }) = Input::for_unsent(2, Class::Bulk, &forward) else {
+            panic!("the forward is not refused");
+        };
+        assert!(Input::for_unsent(2, Class::Bulk, &message).is_none(), "a response is not refused");
+        let PeerMessage::Log(of, LogMessage::Forwarded { id: 3, result: Err(failure) }) = message else {
+            panic!("{message:?}");
+        };
+        assert_eq!((of, failure.code, failure.effect), (log, Code::NoQuorum, Effect::NotApplied));
     }
 }

@@ -6,6 +6,7 @@
 use super::access_io::AccessMessage;
 use super::broadcast_message::BroadcastMessage;
 use super::lineage_io::LineageMessage;
+use super::log_ref::LogRef;
 use super::shard_message::ShardsMessage;
 use super::signing_io::{EnrolCall, JoiningAgent, KeyMessage};
 use super::state_message::StateMessage;
@@ -13,9 +14,8 @@ use crate::bootstrap::Report;
 use quorate_protocol::access::AccessCall;
 use quorate_protocol::api::progress::{ProducerLookup, ProducerState};
 use quorate_protocol::api::{
-    Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Failure,
+    Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, ConsumerInfo, ConsumerRequest, Failure,
     MachineRequest, OpenProducerRequest, OpenProducerResponse, Operated, TagsChange, TagsOf, Verb, WorkerRequest,
-    not_applied,
 };
 use quorate_protocol::kv::request::KeysRequest;
 use quorate_protocol::retention::{RetentionRequest, RetentionStatus};
@@ -30,6 +30,48 @@ pub const MISSED_MAX: usize = 64;
 /// A message between two agents that have completed the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
+    /// A message between the replicas of one log. An agent without that replica drops it.
+    Log(LogRef, LogMessage),
+    /// The leader's description of the Raft group (term, members and commit index), sent to agents outside the group.
+    View(View),
+    /// Announces that the sender has joined a log since it sent its Hello.
+    Joined {
+        /// The id of the log.
+        log_id: [u8; 16],
+    },
+    /// Reports the members that the sender considers down: failed in gossip and not connected. Members of the Raft
+    /// group send this to the leader periodically.
+    Missed {
+        /// The first eight bytes of the log id.
+        seed: u64,
+        /// The node ids of the unreachable members, at most [`MISSED_MAX`].
+        nodes: Vec<u64>,
+    },
+    /// A message of the protocol by which several agents bootstrap a log together. Sent only to agents that were
+    /// started with `--expect`.
+    Founding(Box<Report>),
+    /// A broadcast message, such as an event or a query. Sent only to agents whose Hello advertises support.
+    News(Box<BroadcastMessage>),
+    /// A message about the catalog or about an agent's replicas.
+    #[doc(hidden)]
+    Shards(Box<ShardsMessage>),
+    /// A message about the access table. Sent only to agents that support feature level 9.
+    #[doc(hidden)]
+    Access(Box<AccessMessage>),
+    /// A message about the signing key of the cluster's own authority. Requires feature level 9.
+    #[doc(hidden)]
+    SigningKey(Box<KeyMessage>),
+    /// A message about the registration of a start.
+    #[doc(hidden)]
+    Lineage(LineageMessage),
+    /// The sender's counts of failures. Sent only to agents that support feature level 13.
+    #[doc(hidden)]
+    Stability(StabilityReport),
+}
+
+/// A message between the replicas of one log, which is the main log or a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogMessage {
     /// A Raft message. A node that belongs to another log rejects it.
     Raft(Box<RaftMessage>),
     /// A client's append, forwarded to the leader. It is never forwarded a second time.
@@ -49,6 +91,13 @@ pub enum PeerMessage {
         /// The append options.
         terms: Box<AppendOptions>,
     },
+    /// The response to a `Forward`.
+    Forwarded {
+        /// The id from the request.
+        id: u64,
+        /// The outcome of the append.
+        result: Result<Appended, Failure>,
+    },
     /// A request to the leader.
     Ask {
         /// The request id, chosen by the sender.
@@ -58,26 +107,12 @@ pub enum PeerMessage {
         /// The request.
         ask: LeaderRequest,
     },
-    /// The response to a `Forward`.
-    Forwarded {
-        /// The id from the request.
-        id: u64,
-        /// The outcome of the append.
-        result: Result<Appended, Failure>,
-    },
     /// The response to an `Ask`.
     Answered {
         /// The id from the request.
         id: u64,
         /// The outcome of the request.
         result: Result<LeaderResponse, Failure>,
-    },
-    /// The leader's description of the Raft group (term, members and commit index), sent to agents outside the group.
-    View(View),
-    /// Announces that the sender has joined a log since it sent its Hello.
-    Joined {
-        /// The id of the log.
-        log_id: [u8; 16],
     },
     /// Requests copies of entries that the sender can no longer read from its own log.
     RepairRequest {
@@ -90,13 +125,12 @@ pub enum PeerMessage {
         /// The index of the last requested entry.
         last: LogIndex,
     },
-    /// Reports the members that the sender considers down: failed in gossip and not connected. Members of the Raft
-    /// group send this to the leader periodically.
-    Missed {
-        /// The first eight bytes of the log id.
-        seed: u64,
-        /// The node ids of the unreachable members, at most [`MISSED_MAX`].
-        nodes: Vec<u64>,
+    /// The response to a `RepairRequest`.
+    RepairReply {
+        /// The id from the request.
+        id: u64,
+        /// The requested entries, or the reason why they are unavailable.
+        has: RepairResponse,
     },
     /// Reports the chain hash of the sender's log at an applied entry. A chain hash is a running hash of that entry and
     /// all earlier ones. The recipient uses it to detect diverging logs.
@@ -106,11 +140,6 @@ pub enum PeerMessage {
         /// The entry's position and chain hash.
         mark: ChainPoint,
     },
-    /// A message of the protocol by which several agents bootstrap a log together. Sent only to agents that were
-    /// started with `--expect`.
-    Founding(Box<Report>),
-    /// A broadcast message, such as an event or a query. Sent only to agents whose Hello advertises support.
-    News(Box<BroadcastMessage>),
     /// A message about state hashes, snapshots or the points at which the log can be trimmed. Sent only to agents that
     /// support feature level 3 (a cluster-wide format version).
     State {
@@ -119,36 +148,6 @@ pub enum PeerMessage {
         /// The message body.
         message: Box<StateMessage>,
     },
-    /// The response to a `RepairRequest`.
-    RepairReply {
-        /// The id from the request.
-        id: u64,
-        /// The requested entries, or the reason why they are unavailable.
-        has: RepairResponse,
-    },
-    /// A message about the log of a shard. An agent without that replica drops it.
-    #[doc(hidden)]
-    Shard {
-        /// The first eight bytes of the shard's log id.
-        seed: u64,
-        /// The message, as it would be sent for the main log.
-        message: Box<PeerMessage>,
-    },
-    /// A message about the catalog or about an agent's replicas.
-    #[doc(hidden)]
-    Shards(Box<ShardsMessage>),
-    /// A message about the access table. Sent only to agents that support feature level 9.
-    #[doc(hidden)]
-    Access(Box<AccessMessage>),
-    /// A message about the signing key of the cluster's own authority. Requires feature level 9.
-    #[doc(hidden)]
-    SigningKey(Box<KeyMessage>),
-    /// A message about the registration of a start.
-    #[doc(hidden)]
-    Lineage(LineageMessage),
-    /// The sender's counts of failures. Sent only to agents that support feature level 13.
-    #[doc(hidden)]
-    Stability(StabilityReport),
 }
 
 /// What an agent reports to a peer about their failures, whenever that changes.
@@ -328,12 +327,6 @@ impl From<TopicResponse> for LeaderResponse {
     fn from(response: TopicResponse) -> Self {
         Self::Topics(quorate_protocol::codec::encode_named(&response))
     }
-}
-
-/// Returns the failure for a forwarded append that is known never to have left this agent.
-#[must_use]
-pub fn never_sent() -> Failure {
-    not_applied(Code::NoQuorum, "the leader could not be reached", "retry")
 }
 
 /// The leader's description of the Raft group and the log's progress, sent to agents outside the group.

@@ -47,6 +47,7 @@ mod light;
 mod lineage;
 mod lineage_io;
 mod links;
+mod log_ref;
 mod message;
 mod namesakes;
 mod operations;
@@ -81,6 +82,7 @@ pub use io::*;
 pub use known::KnownPeer;
 #[doc(hidden)]
 pub use lineage_io::{KnownStarts, LineageInput, LineageMessage, LineageOutput, Question, StoredLineage};
+pub use log_ref::LogRef;
 pub use message::*;
 pub use options::{
     Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
@@ -217,7 +219,7 @@ impl Node {
     }
 
     /// Marks the state restored from disk as unconfirmed: no majority has confirmed its hash yet. An earlier
-    /// [`Output::MarkState`] saved this condition. Must be called before the first input.
+    /// [`StorageOutput::MarkState`] saved this condition. Must be called before the first input.
     pub(crate) fn resume_unconfirmed_state(&mut self) {
         self.replica.resume_unconfirmed_state();
     }
@@ -236,6 +238,7 @@ impl Node {
             Input::PeerUp(peer) => self.peer_up(now, peer),
             Input::PeerDown { node } => self.peer_down(now, node),
             Input::FramesLost { node } => self.frames_lost(now, node),
+            Input::EntriesDropped { node, seed } => self.shards.entries_dropped(host, now, seed, node),
             Input::Peer { node, message } => self.peer_message(now, node, message),
             Input::Malformed { node, what } => {
                 let what = format!("rejected a frame: malformed {what}");
@@ -261,20 +264,8 @@ impl Node {
                 }
                 self.links.rejected_peers.record_rejection(host, cx, now, (node, name), addr, why);
             }
-            Input::Written { .. }
-            | Input::HardStateWritten { .. }
-            | Input::Space { .. }
-            | Input::WriteRefused { .. }
-            | Input::Fetched { .. }
-            | Input::Compacted { .. }
-            | Input::Erasable(_)
-            | Input::FileRestored(_)
-            | Input::Damaged { .. }
-            | Input::Repaired { .. }
-            | Input::Checkpointed { .. }
-            | Input::StateRead { .. }
-            | Input::StateChecked { .. }
-            | Input::StatesDamaged { .. } => self.replica.handle_storage(host, now, input),
+            Input::Storage(LogRef::Main, input) => self.replica.handle_storage(host, now, input),
+            Input::Storage(LogRef::Shard(seed), input) => self.shards.handle_storage(host, now, seed, input),
             Input::FactsSaved { id, result } => self.broadcast.on_facts_saved(cx, id, result),
             Input::QueryAnswered { id, answer } => self.broadcast.respond_to_query(host, cx, id, answer.into()),
             Input::QueryAnsweredInPart { id, output, error, is_truncated } => {
@@ -298,7 +289,8 @@ impl Node {
             }
             Input::Offered(offer) => self.broadcast.register_offer(host, cx, now, &offer),
             Input::Registered { sequence, changed } => self.broadcast.register(host, cx, now, sequence, changed),
-            Input::Request(request) => self.request(now, request),
+            Input::Request(LogRef::Main, request) => self.request(now, request),
+            Input::Request(LogRef::Shard(seed), request) => self.shard_request(now, seed, request),
             Input::DialFailed { node } => self.links.dial_failed(now, node),
             Input::TagsSaved { id, result } => self.operations.tags_saved(cx, id, result),
             Input::Stop => {
@@ -306,7 +298,6 @@ impl Node {
                 self.operations.stop(host, cx, now);
                 self.shards.stopping(host, now);
             }
-            Input::Shard { seed, input } => self.shard_input(now, seed, *input),
             Input::Signing(input) => self.signing_input(now, input),
             Input::Access(input) => self.access.handle_input(host, cx, now, input),
             Input::Shards(input) => self.shards.handle_input(host, cx, now, input),
@@ -485,7 +476,7 @@ impl Node {
         if let Some(published) =
             self.publisher.next(&self.host, &self.replica, Some(self.lineage.own()), now, is_tick_due)
         {
-            self.replica.cx.emit(self.publisher.publish(published));
+            self.publisher.publish(&mut self.replica.cx, published);
         }
         self.shards.pump(&self.host, &mut self.replica.cx, now);
     }
@@ -611,7 +602,7 @@ fn is_routine(cx: &context::Context, input: &Input) -> bool {
             | Input::Datagram { .. }
             | Input::Exchange { .. }
             | Input::ExchangeReply { .. }
-            | Input::Space { .. }
+            | Input::Storage(LogRef::Main, StorageInput::Space { .. })
             | Input::LocalAddress(_)
             | Input::RoundTrip { .. }
             | Input::Overload { .. }

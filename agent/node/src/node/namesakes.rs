@@ -3,11 +3,11 @@
 //! If the holder of a name responds to a challenge that was sent well after an applicant's first request, the applicant is
 //! a *namesake*. It does not get the name when the holder is merely silent.
 
-use super::context::{Applicant, Context, Finding, Signal};
+use super::context::{Applicant, Context, Finding, NodeSignal};
 use super::denied::Denied;
 use super::host::Host;
 use super::io::{Class, Output};
-use super::message::{LeaderRequest, PeerMessage};
+use super::message::{LeaderRequest, LogMessage};
 use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
 use quorate_raft::{Mono, Now, Wall, mutant};
 use std::net::SocketAddr;
@@ -93,9 +93,9 @@ fn challenge_holder(host: &Host, cx: &mut Context, now: Mono, holder: u64, earli
     if host.peers.is_up(holder) {
         // Every release responds to this request in every role, and it changes nothing.
         let timeout_ms = CHALLENGE_INTERVAL.as_millis() as u32;
-        cx.send(holder, Class::Peer, PeerMessage::Ask { id, timeout_ms, ask: LeaderRequest::Barrier });
+        cx.send_to_replica(holder, Class::Peer, LogMessage::Ask { id, timeout_ms, ask: LeaderRequest::Barrier });
     } else if host.members.is_alive(holder) {
-        cx.signal(Signal::Connect { node: holder });
+        cx.signal(NodeSignal::Connect { node: holder });
     }
     Finding::Open { since: now, challenge: Some(id) }
 }

@@ -3,7 +3,7 @@
 //! Member operations, requests about access and enrolments each have their own queue, so that a flood of one kind
 //! cannot block another. The queue's owner validates the requests in every tick.
 
-use super::context::{Context, Requester, Signal, Timer, Transfer};
+use super::context::{Context, ReplicaSignal, Requester, Timer, Transfer};
 use super::failures::not_leading;
 use super::message::LeaderResponse;
 use crate::machine::catalog_command::CatalogCommand;
@@ -58,7 +58,7 @@ impl<T> Pending<T> {
             Verdict::Delegated => self.is_proposed = true,
             Verdict::TransferFirst => {
                 self.has_transferred = true;
-                cx.signal(Signal::Transfer(Transfer::Operator));
+                cx.signal(ReplicaSignal::Transfer(Transfer::Operator));
             }
             Verdict::Wait(what) => self.waiting_for = what,
         }

@@ -1,10 +1,12 @@
 //! Dispatches peer messages, client requests and internal signals to the components of the node.
 
 use super::broadcast::ClientQuery;
-use super::context::{Requester, Signal};
+use super::context::{NodeSignal, ReplicaSignal, Requester, Signal};
 use super::failures::{not_applied, not_leading, unlisted_variant};
-use super::io::{Input, Output, Peer, Reply, Request};
-use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use super::io::{Output, Peer, Reply, Request};
+use super::log_ref::LogRef;
+use super::message::{LeaderRequest, LeaderResponse, LogMessage, PeerMessage};
+use super::replica::PeerRequest;
 use super::signing_io::SigningInput;
 use super::{Node, lineage, namesakes, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
@@ -31,57 +33,53 @@ impl Node {
                 self.links.drain(&mut self.host, &mut self.replica.cx, now);
             }
             let Some(signal) = self.replica.cx.effects.next_signal() else { return };
-            self.dispatch_signal(now, signal);
+            match signal {
+                Signal::Replica(signal) => self.replica_signal(now, signal),
+                Signal::Node(signal) => self.node_signal(now, signal),
+            }
         }
     }
 
-    fn dispatch_signal(&mut self, now: Now, signal: Signal) {
+    /// Passes a signal to the replica of the main log, and to the components that depend on that log.
+    fn replica_signal(&mut self, now: Now, signal: ReplicaSignal) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match signal {
-            Signal::Ended { ticket, outcome } => {
-                if !self.autopilot.on_outcome(cx, now, ticket, outcome) {
-                    self.replica.handle_outcome(host, now, ticket, outcome);
-                }
-            }
-            Signal::RoleChanged => {
+            ReplicaSignal::Ended { ticket, outcome } if self.autopilot.on_outcome(cx, now, ticket, outcome) => {}
+            ReplicaSignal::RoleChanged => {
                 if self.replica.handle_role_change(host, now).is_some_and(|change| !change.leads) {
                     self.operations.leadership_lost(host, &mut self.replica.cx);
                 }
             }
-            Signal::Applied { control } => {
+            ReplicaSignal::Applied { control } => {
                 host.gossip(now, quorate_membership::Input::Witness { lamport: cx.applied.lamport });
-                self.replica.handle_applied(host, now);
-                // Request an early tick only for control entries. The other entries are record batches, which change
-                // neither the member registry nor the Raft group.
+                self.replica.handle_applied(host, now, control);
                 if control {
                     self.broadcast.names_changed();
                     self.publisher.registry_changed();
-                    self.replica.cx.request_tick(now);
                 }
             }
-            Signal::ReadReady { .. }
-            | Signal::LeaderChanged
-            | Signal::Bootstrap
-            | Signal::BootstrapJointly(_)
-            | Signal::Transfer(_)
-            | Signal::TransferToOneOf(..)
-            | Signal::Checkpoint { .. } => self.replica.handle_signal(host, now, signal),
-            Signal::AccessConfirmation { ticket, is_confirmed } => {
+            signal => self.replica.handle_signal(host, now, signal),
+        }
+    }
+
+    fn node_signal(&mut self, now: Now, signal: NodeSignal) {
+        let (host, cx) = (&mut self.host, &mut self.replica.cx);
+        match signal {
+            NodeSignal::AccessConfirmation { ticket, is_confirmed } => {
                 self.access.on_confirmation(cx, now, ticket, is_confirmed);
             }
-            Signal::JoinedLog => self.formation.joined_log(),
-            Signal::RequestLeader { requester, deadline, request } => {
+            NodeSignal::JoinedLog => self.formation.joined_log(),
+            NodeSignal::RequestLeader { requester, deadline, request } => {
                 self.route_to_leader(now, requester, deadline, request)
             }
-            Signal::Answered { requester: Requester::KeyReads(id), result } => {
-                self.replica.handle_key_barrier(now, id, result)
+            NodeSignal::Answered { requester, result } => {
+                self.operations.handle_response(host, cx, now, requester, result)
             }
-            Signal::Answered { requester, result } => self.operations.handle_response(host, cx, now, requester, result),
-            Signal::Connect { node } => self.links.connect(host, cx, now, node),
-            Signal::Member(event) => self.broadcast.on_member_event(host, cx, *event),
-            Signal::SeedsWanted => self.formation.retry_seeds_soon(),
-            Signal::LeaveAnnounced => self.operations.leave_announced(cx),
-            Signal::Stopped => {
+            NodeSignal::Connect { node } => self.links.connect(host, cx, now, node),
+            NodeSignal::Member(event) => self.broadcast.on_member_event(host, cx, *event),
+            NodeSignal::SeedsWanted => self.formation.retry_seeds_soon(),
+            NodeSignal::LeaveAnnounced => self.operations.leave_announced(cx),
+            NodeSignal::Stopped => {
                 self.shards.checkpoint_all(host, cx, now);
                 cx.emit(Output::Stopped);
             }
@@ -131,27 +129,9 @@ impl Node {
     pub(super) fn peer_message(&mut self, now: Now, node: u64, message: PeerMessage) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match message {
-            // A leader may have added this agent to its group before the agent restarted as a light one.
-            PeerMessage::Raft(_) if host.is_light => {}
-            // An agent that has voted for a bootstrap proposal ignores Raft messages from any log until that proposal
-            // is decided.
-            PeerMessage::Raft(_) if self.formation.is_bound() && cx.log_id.is_none() => {}
-            PeerMessage::Answered { id, ref result } => {
-                if !self.operations.handle_tags_response(cx, node, id, result) && !namesakes::on_response(cx, node, id)
-                {
-                    self.replica.handle_message(host, now, node, message);
-                }
-            }
-            PeerMessage::Raft(_)
-            | PeerMessage::Forward { .. }
-            | PeerMessage::ForwardOnTerms { .. }
-            | PeerMessage::Forwarded { .. }
-            | PeerMessage::RepairRequest { .. }
-            | PeerMessage::RepairReply { .. }
-            | PeerMessage::Chain { .. }
-            | PeerMessage::State { .. } => self.replica.handle_message(host, now, node, message),
-            PeerMessage::Ask { id, timeout_ms, ask: request } => {
-                self.handle_peer_request(now, node, id, timeout_ms, request)
+            PeerMessage::Log(LogRef::Main, message) => self.main_log_message(now, node, message),
+            PeerMessage::Log(LogRef::Shard(seed), message) => {
+                self.shards.handle_log_message(host, now, node, seed, message)
             }
             PeerMessage::Lineage(message) => self.lineage.handle_message(cx, node, message),
             PeerMessage::Stability(report) => {
@@ -164,7 +144,6 @@ impl Node {
             PeerMessage::Missed { seed, nodes } => self.autopilot.on_unreachable_report(host, cx, node, seed, &nodes),
             PeerMessage::Founding(report) => self.formation.on_bootstrap_report(host, cx, now, node, report),
             PeerMessage::News(message) => self.broadcast.on_message(host, cx, now, node, *message),
-            PeerMessage::Shard { seed, message } => self.shards.handle_log_message(host, now, node, seed, *message),
             PeerMessage::Access(message) => {
                 self.access.handle_message(host, cx, now, node, *message);
                 self.host.access = self.access.table().cloned();
@@ -174,14 +153,27 @@ impl Node {
         }
     }
 
+    fn main_log_message(&mut self, now: Now, node: u64, message: LogMessage) {
+        let (host, cx) = (&self.host, &mut self.replica.cx);
+        match message {
+            // A leader may have added this agent to its group before the agent restarted as a light one.
+            LogMessage::Raft(_) if host.is_light => {}
+            // An agent that has voted for a bootstrap proposal ignores Raft messages from any log until that proposal
+            // is decided.
+            LogMessage::Raft(_) if self.formation.is_bound() && cx.log_id.is_none() => {}
+            LogMessage::Answered { id, ref result } if self.operations.handle_tags_response(cx, node, id, result) => {}
+            LogMessage::Answered { id, .. } if namesakes::on_response(cx, node, id) => {}
+            message => {
+                if let Some(request) = self.replica.handle_message(host, now, node, message) {
+                    self.peer_request(now, node, request);
+                }
+            }
+        }
+    }
+
     /// Handles a request from a peer, addressed either to the leader or to this agent specifically.
-    fn handle_peer_request(&mut self, now: Now, node: u64, id: u64, timeout_ms: u32, request: LeaderRequest) {
-        let Some((deadline, request)) =
-            self.replica.handle_peer_request(&self.host, now, (node, id, timeout_ms), request)
-        else {
-            return;
-        };
-        let (host, cx, requester) = (&mut self.host, &mut self.replica.cx, Requester::Agent { node, id });
+    fn peer_request(&mut self, now: Now, node: u64, PeerRequest { requester, deadline, request }: PeerRequest) {
+        let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match request {
             LeaderRequest::Remove { node: which } if which != node => {
                 let body = "an agent may only ask for its own removal";
@@ -224,17 +216,8 @@ impl Node {
         }
     }
 
-    /// Handles a storage result or a client's request for the shard `seed`.
-    pub(super) fn shard_input(&mut self, now: Now, seed: u64, input: Input) {
-        let request = match input {
-            Input::Request(request) => request,
-            // The I/O layer reports a forwarded append that it could not send as a response from the peer.
-            Input::Peer { node, message } => {
-                return self.shards.handle_log_message(&self.host, now, node, seed, message);
-            }
-            Input::FramesLost { node } => return self.shards.entries_dropped(&self.host, now, seed, node),
-            input => return self.shards.handle_storage(&self.host, now, seed, input),
-        };
+    /// Serves the request of a client whose stream is bound to the shard `seed`.
+    pub(super) fn shard_request(&mut self, now: Now, seed: u64, request: Request) {
         let (id, deadline) = (request.id, request.deadline);
         let ask = self.shards.request(&self.host, &mut self.replica.cx, now, seed, request);
         let Some((ask, replica)) = ask.zip(self.shards.replica(seed)) else { return };

@@ -124,7 +124,7 @@ pub enum ShardInput {
     SetAside(ShardKey, Result<(), String>),
     /// The size of an open shard on disk, in bytes. It may be reported at any time.
     Size(ShardKey, u64),
-    /// The space on the file system of all shards has changed. Each open log must first have reported `Input::Space`.
+    /// The space on the file system of all shards has changed. Each open log must first have reported `StorageInput::Space`.
     Space(Space),
 }
 

@@ -9,7 +9,7 @@ use super::logs::LogName;
 use super::plan::{MS, letter};
 use super::world::World;
 use crate::checkpoint::Checkpoint;
-use crate::node::Input;
+use crate::node::StorageInput;
 
 /// The minimum and maximum delay before a requested save starts, in microseconds.
 const SAVE_US: (u64, u64) = (MS, 30 * MS);
@@ -75,7 +75,11 @@ impl World {
                 self.checker.report_violation(Invariant::NoCrash, what);
             }
         }
-        self.feed_log(machine, log, Input::Checkpointed { index, result: result.map_err(|error| error.to_string()) });
+        self.feed_log(
+            machine,
+            log,
+            StorageInput::Checkpointed { index, result: result.map_err(|error| error.to_string()) },
+        );
     }
 
     /// Counts the checkpoints that were loaded or skipped when `log` was opened.

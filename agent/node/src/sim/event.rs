@@ -6,7 +6,7 @@ use super::action::Action;
 use super::client::OperationKind;
 use super::logs::LogName;
 use super::script::Call;
-use crate::node::{AccessCopy, Class, Input, ShardInput, ShardKey, SigningKey, StoredCatalog};
+use crate::node::{AccessCopy, Class, Input, ShardInput, ShardKey, SigningKey, StorageInput, StoredCatalog};
 use bytes::Bytes;
 use quorate_protocol::kv::locks::LockCommand;
 use quorate_protocol::kv::request::KeysRequest;
@@ -150,7 +150,7 @@ pub(super) enum LogEvent {
     /// The writer looks for the segments whose records all precede this offset.
     FindErasable(u64),
     /// Any other result of the log's storage.
-    Input(Input),
+    Input(StorageInput),
     /// One step of a round of compaction is read.
     Compact { token: u64, job: Box<crate::compaction::Job> },
 }

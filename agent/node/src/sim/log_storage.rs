@@ -4,63 +4,73 @@ use super::event::{LogEvent, ProcessEvent};
 use super::exit_reason::ExitReason;
 use super::invariant::Invariant;
 use super::logs::LogName;
-use super::plan::MS;
+use super::plan::{MS, letter};
 use super::replay::configuration;
 use super::world::World;
-use crate::node::{Input, Output, Published, RepairFailed};
+use crate::node::{Input, LogRef, Published, RepairFailed, StorageInput, StorageOutput};
 use quorate_raft::PersistTicket;
 use quorate_raft::wal::{self, Batch, Entry, Repaired, WriteBlocked};
+use std::fmt::Debug;
 use std::sync::Arc;
 
 /// The delay before the disk thread retries a write, as in the server.
 const RETRY_US: u64 = 200 * MS;
 
 impl World {
-    /// Executes an action on the storage of an open log, or records its published state.
-    pub(super) fn log_output(&mut self, machine: usize, log: LogName, output: Output) {
+    /// Returns the log to which the node has addressed `output`, and checks that it is open.
+    pub(super) fn open_log(&mut self, machine: usize, log: LogRef, output: &dyn Debug) -> Option<LogName> {
+        let LogRef::Shard(seed) = log else { return Some(LogName::Main) };
+        let log = self.machines[machine].shard_with_seed(seed);
+        let open = log.filter(|log| self.machines[machine].replica(*log).is_some());
+        if open.is_none() {
+            let what = format!("{} emits {output:?} for a shard that is not open", letter(machine));
+            self.checker.report_violation(Invariant::NoCrash, what);
+        }
+        open
+    }
+
+    /// Executes an action on the storage of an open log.
+    pub(super) fn storage_output(&mut self, machine: usize, log: LogName, output: StorageOutput) {
         let at = self.at;
         let Some(process) = &mut self.machines[machine].process else { return };
         match output {
-            Output::Write { ticket, batch } => self.enqueue_write(machine, log, ticket, batch),
-            Output::Fetch { token, from, to, bytes_max, .. } => {
+            StorageOutput::Write { ticket, batch } => self.enqueue_write(machine, log, ticket, batch),
+            StorageOutput::Fetch { token, from, to, bytes_max, .. } => {
                 // There is one reader thread, so reads complete in request order.
                 let done = process.reading_until.max(at) + self.streams.timing[machine].between(100, 5_000);
                 process.reading_until = done;
                 self.push_to_log(done, machine, log, LogEvent::Fetched { token, from, to, bytes_max });
             }
-            Output::Compact { token, job } => {
+            StorageOutput::Compact { token, job } => {
                 let done = at + self.streams.timing[machine].between(100, 5_000);
                 self.push_to_log(done, machine, log, LogEvent::Compact { token, job });
             }
-            Output::Repair { id, entries } => {
+            StorageOutput::Repair { id, entries } => {
                 let done = at + self.streams.timing[machine].between(200, 10_000);
                 self.push_to_log(done, machine, log, LogEvent::Repair { id, entries });
             }
-            Output::Checkpoint(checkpoint) => self.checkpoint(machine, log, checkpoint),
-            Output::Begin(start) => {
+            StorageOutput::Checkpoint(checkpoint) => self.checkpoint(machine, log, checkpoint),
+            StorageOutput::Begin(start) => {
                 let later = self.streams.timing[machine].between(100, 5_000);
                 self.push_to_log(at + later, machine, log, LogEvent::TrimLog(start));
             }
-            Output::ForbidOlder => self.forbid_older(machine, log),
-            Output::BeginSegment => {
+            StorageOutput::ForbidOlder => self.forbid_older(machine, log),
+            StorageOutput::BeginSegment => {
                 self.machines[machine].replica_mut(log).into_iter().for_each(|(_, open)| open.queue.begin_segment());
             }
-            Output::BeginSegmentsAtMarkers => {
+            StorageOutput::BeginSegmentsAtMarkers => {
                 let replica = self.machines[machine].replica_mut(log);
                 replica.into_iter().for_each(|(_, open)| open.queue.begin_segments_at_configurations());
             }
-            Output::FindErasable { first } => self.push_to_log(at + 100, machine, log, LogEvent::FindErasable(first)),
-            Output::ReadState { token, index, at, bytes_max } => {
+            StorageOutput::FindErasable { first } => {
+                self.push_to_log(at + 100, machine, log, LogEvent::FindErasable(first))
+            }
+            StorageOutput::ReadState { token, index, at, bytes_max } => {
                 self.read_state(machine, log, token, (index, at), bytes_max);
             }
-            Output::CheckState { id, bytes } => self.check_state(machine, log, id, &bytes),
-            Output::ForgetStates => self.discard_checkpoints(machine, log),
-            Output::MarkState { is_confirmed } => self.mark_state(machine, log, is_confirmed),
-            Output::Published(published) => self.published(machine, log, &published),
-            other => {
-                let what = format!("{} emits {other:?}, which concerns no storage", log.on(machine));
-                self.checker.report_violation(Invariant::NoCrash, what);
-            }
+            StorageOutput::CheckState { id, bytes } => self.check_state(machine, log, id, &bytes),
+            StorageOutput::ForgetStates => self.discard_checkpoints(machine, log),
+            StorageOutput::MarkState { is_confirmed } => self.mark_state(machine, log, is_confirmed),
         }
     }
 
@@ -87,32 +97,32 @@ impl World {
                 let entries = self.forge(machine, entries);
                 self.counters.count("fetches");
                 self.report_damage(machine, log);
-                self.feed_log(machine, log, Input::Fetched { token, entries });
+                self.feed_log(machine, log, StorageInput::Fetched { token, entries });
             }
             LogEvent::Repair { id, entries } => self.repair(machine, log, id, entries),
             LogEvent::InstallRepair { id, proven } => self.install_repair(machine, log, id, proven),
             LogEvent::Compact { token, mut job } => {
                 let result = job.step(&open.reader);
                 self.report_damage(machine, log);
-                self.feed_log(machine, log, Input::Compacted { token, job, result });
+                self.feed_log(machine, log, StorageInput::Compacted { token, job, result });
             }
             LogEvent::TrimLog(start) => self.trim_log(machine, log, start),
             LogEvent::FindErasable(first) if open.syncing.is_some() => {
                 self.push_to_log(self.at + 100, machine, log, LogEvent::FindErasable(first));
             }
             LogEvent::FindErasable(first) => match open.writer.find_erasable(first) {
-                Ok(found) => self.feed_log(machine, log, Input::Erasable(found)),
+                Ok(found) => self.feed_log(machine, log, StorageInput::Erasable(found)),
                 Err(error) => self.handle_fatal_error(machine, ExitReason::Log(error)),
             },
             LogEvent::Input(input) => self.feed_log(machine, log, input),
         }
     }
 
-    pub(super) fn feed_log(&mut self, machine: usize, log: LogName, input: Input) {
-        self.feed(machine, log.wrap(input));
+    pub(super) fn feed_log(&mut self, machine: usize, log: LogName, input: StorageInput) {
+        self.feed(machine, Input::Storage(log.log_ref(), input));
     }
 
-    fn published(&mut self, machine: usize, log: LogName, published: &Arc<Published>) {
+    pub(super) fn published(&mut self, machine: usize, log: LogName, published: &Arc<Published>) {
         let Some((_, open)) = self.machines[machine].replica_mut(log) else { return };
         let before = std::mem::replace(&mut open.published, Arc::clone(published));
         if let (LogName::Main, Some(process)) = (log, &mut self.machines[machine].process) {
@@ -182,7 +192,8 @@ impl World {
                 }
                 if let Some((ticket, _)) = group.ahead {
                     self.counters.count("votes overtook");
-                    self.inbox.push_back((machine, log.wrap(Input::HardStateWritten { ticket })));
+                    self.inbox
+                        .push_back((machine, Input::Storage(log.log_ref(), StorageInput::HardStateWritten { ticket })));
                 }
                 let is_unreadable = matches!(group.held, Some(WriteBlocked::Unreadable(_)));
                 let has_truncated = group.has_truncated();
@@ -223,7 +234,10 @@ impl World {
 
     pub(super) fn report_space_to(&mut self, machine: usize, log: LogName) {
         if let Some((space, waits)) = self.machines[machine].space_update(log, self.at) {
-            self.inbox.push_back((machine, log.wrap(Input::Space { free: space.free, total: space.total, waits })));
+            self.inbox.push_back((
+                machine,
+                Input::Storage(log.log_ref(), StorageInput::Space { free: space.free, total: space.total, waits }),
+            ));
         }
     }
 
@@ -231,7 +245,7 @@ impl World {
         match self.machines[machine].sync_group(log) {
             Ok(Some(ticket)) => {
                 self.log(format_args!("{} has synced {ticket}", log.on(machine)));
-                self.feed_log(machine, log, Input::Written { ticket });
+                self.feed_log(machine, log, StorageInput::Written { ticket });
                 self.write(machine, log);
             }
             Ok(None) => {}
@@ -247,7 +261,7 @@ impl World {
             open.damaged.clone_from(&ranges);
             self.log(format_args!("{} cannot read {} ranges of entries", log.on(machine), ranges.len()));
             self.counters.count("damage found");
-            self.feed_log(machine, log, Input::Damaged { ranges });
+            self.feed_log(machine, log, StorageInput::Damaged { ranges });
         }
     }
 
@@ -259,7 +273,7 @@ impl World {
         let Some((_, open)) = self.machines[machine].replica_mut(log) else { return };
         match open.repairer.give(&entries) {
             Ok(wal::RepairProgress::Wants(next)) => {
-                self.feed_log(machine, log, Input::Repaired { id, result: Ok(Repaired::Wants(next)) })
+                self.feed_log(machine, log, StorageInput::Repaired { id, result: Ok(Repaired::Wants(next)) })
             }
             Ok(wal::RepairProgress::Proven(proven)) => {
                 self.push_to_log(later, machine, log, LogEvent::InstallRepair { id, proven })
@@ -287,7 +301,7 @@ impl World {
             Ok(repaired) => {
                 self.counters.count("ranges repaired");
                 self.report_damage(machine, log);
-                self.feed_log(machine, log, Input::Repaired { id, result: Ok(repaired) });
+                self.feed_log(machine, log, StorageInput::Repaired { id, result: Ok(repaired) });
             }
             Err(error) => self.on_repair_error(machine, log, id, error),
         }
@@ -300,7 +314,7 @@ impl World {
             error => return self.handle_fatal_error(machine, ExitReason::Log(error)),
         };
         self.report_damage(machine, log);
-        self.feed_log(machine, log, Input::Repaired { id, result: Err(why) });
+        self.feed_log(machine, log, StorageInput::Repaired { id, result: Err(why) });
     }
 }
 

@@ -6,7 +6,7 @@ use super::folder::Folder;
 use super::plan::letter;
 use super::replay::ReplayState;
 use crate::checkpoint::{Checkpoint, Store};
-use crate::node::{Input, Published, ShardKey};
+use crate::node::{LogRef, Published, ShardKey};
 use quorate_raft::wal::sim::SimDisk;
 use quorate_raft::wal::{DamagedRange, Disk, Entry, Meta, Queue, Reader, Repairer, Space, Writer};
 use quorate_raft::{Configuration, HardState, PersistTicket, Term};
@@ -31,11 +31,11 @@ impl LogName {
         }
     }
 
-    /// Addresses `input` to this log.
-    pub(super) fn wrap(self, input: Input) -> Input {
+    /// Returns the node's address for this log.
+    pub(super) fn log_ref(self) -> LogRef {
         match self {
-            Self::Main => input,
-            Self::Shard(key) => Input::Shard { seed: key.seed, input: Box::new(input) },
+            Self::Main => LogRef::Main,
+            Self::Shard(key) => LogRef::Shard(key.seed),
         }
     }
 

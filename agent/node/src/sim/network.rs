@@ -4,7 +4,7 @@
 
 use super::plan::{Knobs, SECOND};
 use super::random::Random;
-use crate::node::{Class, Declarations, PeerMessage, Pulse, ShardsMessage};
+use crate::node::{Class, Declarations, LogMessage, LogRef, PeerMessage, Pulse, ShardsMessage};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -132,9 +132,8 @@ impl Network {
     /// Decides whether a test drops `message`, and returns the name of the counter if so.
     pub(super) fn drops(&mut self, message: &PeerMessage) -> Option<&'static str> {
         let counter = match message {
-            PeerMessage::Shard { message, .. } if self.loses_votes => {
-                return matches!(&**message, PeerMessage::Raft(raft) if raft.message.kind() == "vote")
-                    .then_some("votes lost");
+            PeerMessage::Log(LogRef::Shard(_), LogMessage::Raft(raft)) if self.loses_votes => {
+                return (raft.message.kind() == "vote").then_some("votes lost");
             }
             PeerMessage::Shards(message) => match **message {
                 ShardsMessage::Pulse(Pulse(_, _, Declarations::Changed(_), _)) => "pulses lost",

@@ -9,7 +9,9 @@ use super::logs::LogName;
 use super::machine::Machine;
 use super::plan::letter;
 use super::world::World;
-use crate::node::{Class, Declarations, Input, Output, PeerMessage, Pulse, RaftMessage, ShardsMessage, never_sent};
+use crate::node::{
+    Class, Declarations, Input, LogMessage, LogRef, Output, PeerMessage, Pulse, RaftMessage, ShardsMessage,
+};
 use crate::wire::{decode_peer, encode_peer};
 use bytes::Bytes;
 
@@ -19,22 +21,16 @@ impl World {
         let Some(process) = &mut self.machines[machine].process else { return };
         let run_id = process.run_id;
         match output {
-            Output::Write { .. }
-            | Output::Fetch { .. }
-            | Output::Compact { .. }
-            | Output::Repair { .. }
-            | Output::Checkpoint(_)
-            | Output::Begin(_)
-            | Output::ForbidOlder
-            | Output::BeginSegment
-            | Output::BeginSegmentsAtMarkers
-            | Output::FindErasable { .. }
-            | Output::ReadState { .. }
-            | Output::CheckState { .. }
-            | Output::ForgetStates
-            | Output::MarkState { .. }
-            | Output::Published(_) => self.log_output(machine, LogName::Main, output),
-            Output::Shard { seed, output } => self.shard_output(machine, seed, *output),
+            Output::Storage(log, output) => {
+                if let Some(log) = self.open_log(machine, log, &output) {
+                    self.storage_output(machine, log, output);
+                }
+            }
+            Output::Published(log, published) => {
+                if let Some(log) = self.open_log(machine, log, &published) {
+                    self.published(machine, log, &published);
+                }
+            }
             Output::Shards(output) => self.folder_output(machine, output),
             Output::Access(output) => self.access_output(machine, output),
             Output::SaveSigningKeys(keys) => self.save_later(machine, ProcessEvent::SaveSigningKeys(keys)),
@@ -180,7 +176,7 @@ impl World {
         }
         let Some((link, to)) = self.network.route(machine, run_id, node) else {
             self.counters.count("sends without a connection");
-            return self.inbox.extend(refusal_of(message).map(|message| (machine, Input::Peer { node, message })));
+            return self.inbox.extend(Input::for_unsent(node, class, message).map(|input| (machine, input)));
         };
         if let Some(counter) = self.network.drops(message) {
             return self.counters.count(counter);
@@ -188,8 +184,7 @@ impl World {
         let waiting = self.network.links.get(&link).map_or(0, |l| l.stalled[to].len() as u64);
         if waiting >= self.plan.knobs.queue_frames {
             self.counters.count("queue full");
-            self.inbox.extend(Input::for_dropped_entries(node, class, message).map(|input| (machine, input)));
-            return self.inbox.extend(refusal_of(message).map(|message| (machine, Input::Peer { node, message })));
+            return self.inbox.extend(Input::for_unsent(node, class, message).map(|input| (machine, input)));
         }
         let bytes = Bytes::from(encode_peer(message).concat());
         self.count_message(&bytes);
@@ -255,7 +250,9 @@ impl World {
         match decode_peer(bytes) {
             Ok(message) => {
                 let log = match &message {
-                    PeerMessage::Shard { seed, .. } => self.machines[from].shard_with_seed(*seed).unwrap_or_default(),
+                    PeerMessage::Log(LogRef::Shard(seed), _) => {
+                        self.machines[from].shard_with_seed(*seed).unwrap_or_default()
+                    }
                     _ => LogName::Main,
                 };
                 self.log(format_args!("{} <- {} {}", log.on(machine), letter(from), label(&message)));
@@ -398,21 +395,8 @@ impl World {
 /// Returns the Raft message in `message` and its log, unless `machine` has never had that log.
 fn raft_message<'a>(machine: &Machine, message: &'a PeerMessage) -> Option<(LogName, &'a RaftMessage)> {
     match message {
-        PeerMessage::Raft(raft) => Some((LogName::Main, raft)),
-        PeerMessage::Shard { seed, message } => {
-            Some((machine.shard_with_seed(*seed)?, raft_message(machine, message)?.1))
-        }
-        _ => None,
-    }
-}
-
-/// Returns the response that the server gives in the peer's place if it cannot send `message`.
-fn refusal_of(message: &PeerMessage) -> Option<PeerMessage> {
-    match message {
-        PeerMessage::Forward { id, .. } => Some(PeerMessage::Forwarded { id: *id, result: Err(never_sent()) }),
-        PeerMessage::Shard { seed, message } => {
-            Some(PeerMessage::Shard { seed: *seed, message: Box::new(refusal_of(message)?) })
-        }
+        PeerMessage::Log(LogRef::Main, LogMessage::Raft(raft)) => Some((LogName::Main, raft)),
+        PeerMessage::Log(LogRef::Shard(seed), LogMessage::Raft(raft)) => Some((machine.shard_with_seed(*seed)?, raft)),
         _ => None,
     }
 }
@@ -420,21 +404,22 @@ fn refusal_of(message: &PeerMessage) -> Option<PeerMessage> {
 /// Names the type of a message, for the trace.
 fn label(message: &PeerMessage) -> &'static str {
     match message {
-        PeerMessage::Raft(raft) => raft.message.kind(),
-        PeerMessage::Forward { .. } | PeerMessage::ForwardOnTerms { .. } => "forward",
-        PeerMessage::Forwarded { .. } => "forwarded",
-        PeerMessage::Ask { .. } => "ask",
-        PeerMessage::Answered { .. } => "answered",
+        PeerMessage::Log(_, message) => match message {
+            LogMessage::Raft(raft) => raft.message.kind(),
+            LogMessage::Forward { .. } | LogMessage::ForwardOnTerms { .. } => "forward",
+            LogMessage::Forwarded { .. } => "forwarded",
+            LogMessage::Ask { .. } => "ask",
+            LogMessage::Answered { .. } => "answered",
+            LogMessage::RepairRequest { .. } => "repair request",
+            LogMessage::Chain { .. } => "chain",
+            LogMessage::RepairReply { .. } => "repair reply",
+            LogMessage::State { .. } => "state",
+        },
         PeerMessage::View(_) => "view",
         PeerMessage::Joined { .. } => "joined",
-        PeerMessage::RepairRequest { .. } => "repair request",
         PeerMessage::Missed { .. } => "missed",
-        PeerMessage::Chain { .. } => "chain",
-        PeerMessage::RepairReply { .. } => "repair reply",
         PeerMessage::News(_) => "news",
         PeerMessage::Founding(_) => "founding",
-        PeerMessage::State { .. } => "state",
-        PeerMessage::Shard { message, .. } => label(message),
         PeerMessage::Shards(_) => "shards",
         PeerMessage::Access(_) => "access",
         PeerMessage::SigningKey(_) => "signing key",

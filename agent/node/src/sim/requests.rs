@@ -74,7 +74,8 @@ impl World {
         timeout_us: u64,
         what: RequestBody,
     ) -> Option<usize> {
-        let input = |id, deadline| Input::Request(Request { id, who: "client sim".into(), deadline, what });
+        let input =
+            |id, deadline| Input::Request(log.log_ref(), Request { id, who: "client sim".into(), deadline, what });
         self.send_input(machine, log, kind, timeout_us, input)
     }
 
@@ -109,7 +110,7 @@ impl World {
         self.operations.push(operation);
         self.log(format_args!("{} is asked: {kind:?}", log.on(machine)));
         let number = self.operations.len() - 1;
-        self.push_to(at, machine, run_id, ProcessEvent::Input(log.wrap(request(id, deadline))));
+        self.push_to(at, machine, run_id, ProcessEvent::Input(request(id, deadline)));
         Some(number)
     }
 

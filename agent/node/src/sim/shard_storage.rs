@@ -13,25 +13,13 @@ use super::plan::{MS, letter};
 use super::recovery::wal_options;
 use super::shard_files;
 use super::world::World;
-use crate::node::{Input, OpenedShard, Output, ShardInput, ShardKey, ShardOutput};
+use crate::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
 use quorate_raft::wal::{self, Batch, Meta, Start};
 
 /// The minimum and maximum delay before each step, in microseconds.
 const STEP_US: (u64, u64) = (200, 40 * MS);
 
 impl World {
-    /// Executes an action on the storage of an open shard.
-    pub(super) fn shard_output(&mut self, machine: usize, seed: u64, output: Output) {
-        let log = self.machines[machine].shard_with_seed(seed);
-        match log.filter(|log| self.machines[machine].replica(*log).is_some()) {
-            Some(log) => self.log_output(machine, log, output),
-            None => {
-                let what = format!("{} emits {output:?} for a shard that is not open", letter(machine));
-                self.checker.report_violation(Invariant::NoCrash, what);
-            }
-        }
-    }
-
     /// Checks that the node may start an operation, and schedules its first step.
     pub(super) fn folder_output(&mut self, machine: usize, output: ShardOutput) {
         let step = match output {

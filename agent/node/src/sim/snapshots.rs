@@ -11,7 +11,7 @@ use super::machine::Machine;
 use super::plan::{MS, letter};
 use super::world::World;
 use crate::checkpoint::{check, read_range};
-use crate::node::{Input, LogReset};
+use crate::node::{LogReset, StorageInput};
 use quorate_raft::LogIndex;
 use quorate_raft::wal::{self, Entry, Start};
 
@@ -100,13 +100,13 @@ impl World {
             false => found,
         };
         self.counters.count("pieces of states read");
-        self.feed_later(machine, log, Input::StateRead { token, found });
+        self.feed_later(machine, log, StorageInput::StateRead { token, found });
     }
 
     /// Validates a snapshot received from another member.
     pub(super) fn check_state(&mut self, machine: usize, log: LogName, id: u64, bytes: &[u8]) {
         self.counters.count("states taken from others");
-        self.feed_later(machine, log, Input::StateChecked { id, result: check(bytes) });
+        self.feed_later(machine, log, StorageInput::StateChecked { id, result: check(bytes) });
     }
 
     /// Archives the checkpoints that the node considers wrong, and reports an invariant violation. This must never
@@ -126,7 +126,7 @@ impl World {
         self.counters.add("states copied unconfirmed", u64::from(!is_confirmed));
     }
 
-    fn feed_later(&mut self, machine: usize, log: LogName, input: Input) {
+    fn feed_later(&mut self, machine: usize, log: LogName, input: StorageInput) {
         let later = self.streams.timing[machine].between(CHECKPOINT_THREAD_US.0, CHECKPOINT_THREAD_US.1);
         self.push_to_log(self.at + later, machine, log, LogEvent::Input(input));
     }

@@ -9,7 +9,7 @@ use super::disk::fatal::fatal;
 use super::handlers::DispatchHandle;
 use super::network::{self, SharedGate};
 use super::overload::Overload;
-use super::replica::{self, Replica};
+use super::replica::Replica;
 use super::round_trips::RoundTrips;
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
@@ -21,7 +21,7 @@ use bytes::Bytes;
 use quorate_certs::{ClusterId, KeyHash};
 use quorate_client::id_map::IdMap;
 use quorate_node::node::{
-    Input, Level, LineageOutput, LogReset, Node, Output, Peer, Reply, Request, RequestBody, SigningInput, Topic,
+    Input, Level, LineageOutput, LogRef, LogReset, Node, Output, Peer, Reply, Request, RequestBody, SigningInput, Topic,
 };
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
@@ -121,8 +121,8 @@ pub(super) struct Waiter {
     id: u64,
     /// The request's cost, which counts toward the client's backlog limit.
     cost: usize,
-    /// The seed of the shard that the request's stream is bound to.
-    shard: Option<u64>,
+    /// The log that the request's stream is bound to.
+    log: LogRef,
 }
 
 /// The node and the I/O handles that execute its outputs.
@@ -298,7 +298,7 @@ impl EventLoop {
 
     fn handle_disk_event(&mut self, event: StorageEvent) {
         let input = match event {
-            StorageEvent::Main(event) => replica::input(event),
+            StorageEvent::Main(event) => event.into_input().map(|input| Input::Storage(LogRef::Main, input)),
             StorageEvent::Shard(event) => self.shards.handle_event(event),
         };
         if let Some(input) = input {
@@ -313,10 +313,11 @@ impl EventLoop {
             }
             return;
         }
-        let (now, shard) = (self.clock.now(), shard.map(|shard| shard.key.seed));
+        let now = self.clock.now();
+        let log = shard.map_or(LogRef::Main, |shard| LogRef::Shard(shard.key.seed));
         for request in requests {
             if let RequestBody::Ask(RequestKind::Streams(ask)) = &request.operation
-                && let Some(addr) = self.main.upstream().filter(|_| shard.is_none())
+                && let Some(addr) = self.main.upstream().filter(|_| log == LogRef::Main)
             {
                 let (context, ask, replies, id, cost) =
                     (self.context.clone(), ask.clone(), replies.clone(), request.id, request.cost);
@@ -327,13 +328,12 @@ impl EventLoop {
             }
             self.next_request += 1;
             let id = self.next_request;
-            self.waiters.insert(id, Waiter { replies: replies.clone(), id: request.id, cost: request.cost, shard });
+            self.waiters.insert(id, Waiter { replies: replies.clone(), id: request.id, cost: request.cost, log });
             let deadline = now.mono.after(request.timeout);
-            let input = Input::Request(Request { id, who: client.clone(), deadline, what: request.operation });
-            match shard {
-                Some(seed) => self.node.handle(now, Input::Shard { seed, input: Box::new(input) }),
-                None => self.node.handle(now, input),
-            }
+            self.node.handle(
+                now,
+                Input::Request(log, Request { id, who: client.clone(), deadline, what: request.operation }),
+            );
         }
     }
 
@@ -427,7 +427,7 @@ impl EventLoop {
         let (replies, mut responses) = Replies::new(None);
         self.next_request += 1;
         let (id, deadline) = (self.next_request, self.clock.now().mono.after(enrolment::TIMEOUT));
-        self.waiters.insert(id, Waiter { replies, id, cost: 0, shard: None });
+        self.waiters.insert(id, Waiter { replies, id, cost: 0, log: LogRef::Main });
         self.input(Input::Signing(SigningInput::Enrol { id, deadline, call, agent }));
         tokio::spawn(async move {
             if let Some(last) = responses.recv().await {
@@ -455,25 +455,11 @@ impl EventLoop {
     }
 
     fn handle_output(&mut self, output: Output) {
-        network::count_written_records(&self.endpoint, &output);
         match output {
-            Output::Write { .. }
-            | Output::Fetch { .. }
-            | Output::Repair { .. }
-            | Output::Begin(_)
-            | Output::ForbidOlder
-            | Output::BeginSegment
-            | Output::BeginSegmentsAtMarkers
-            | Output::FindErasable { .. }
-            | Output::Checkpoint(_)
-            | Output::ReadState { .. }
-            | Output::CheckState { .. }
-            | Output::Compact { .. }
-            | Output::ForgetStates
-            | Output::MarkState { .. } => self.main.execute(output),
-            Output::Shard { seed, output } => {
-                if let Some(replica) = self.shards.replica(seed) {
-                    replica.execute(*output);
+            Output::Storage(log, output) => {
+                network::count_written_records(&self.endpoint, &output);
+                if let Some(replica) = self.replica(log) {
+                    replica.execute(output);
                 }
             }
             Output::SaveSigningKeys(keys) => self.access.save_signing_keys(keys, &self.main.disk, &self.inputs),
@@ -556,9 +542,13 @@ impl EventLoop {
                 self.advertised.send_replace(Some(addr));
             }
             Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
-            Output::Published(published) => {
-                self.gate.set(&published);
-                self.main.execute(Output::Published(published));
+            Output::Published(log, published) => {
+                if log == LogRef::Main {
+                    self.gate.set(&published);
+                }
+                if let Some(replica) = self.replica(log) {
+                    replica.publish(published);
+                }
             }
             Output::JoinedLog { log_id } => {
                 self.endpoint.set_log_id(log_id);
@@ -585,13 +575,13 @@ impl EventLoop {
     }
 
     fn respond(&mut self, request: u64, result: Result<Reply, Failure>) {
-        let Some(Waiter { replies, id, cost, shard }) = self.waiters.remove(request) else { return };
+        let Some(Waiter { replies, id, cost, log }) = self.waiters.remove(request) else { return };
         let response = match result {
             Ok(Reply::Answer(ResponseKind::Facts(report))) => {
                 return self.respond_diagnostics(report, (replies, id, cost));
             }
             Ok(Reply::Answer(ResponseKind::Status(status))) => {
-                return self.respond_status(status, shard, (replies, id, cost));
+                return self.respond_status(status, log, (replies, id, cost));
             }
             Ok(Reply::Streams(streams)) => {
                 let page =
@@ -616,7 +606,7 @@ impl EventLoop {
             }
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
             Ok(Reply::Overview(overview)) => {
-                return self.respond_overview(overview, shard, (replies, id, cost));
+                return self.respond_overview(overview, log, (replies, id, cost));
             }
             Ok(Reply::Appended(appended)) => Response::Appended(appended),
             Ok(Reply::Answer(ResponseKind::Members(mut members))) => {
@@ -659,13 +649,8 @@ impl EventLoop {
     /// Responds to an overview request, adding the I/O layer's data. Overviews are frequent and must be fast, so other
     /// agents are normally not queried. An agent that has no log fetches the log's offsets from a replica, and one that
     /// misses the reports of a running voter fetches the fault tolerance from the leader.
-    fn respond_overview(
-        &self,
-        mut overview: Box<Overview>,
-        shard: Option<u64>,
-        (replies, id, cost): (Replies, u64, usize),
-    ) {
-        self.fill_status(&mut overview.status, shard);
+    fn respond_overview(&self, mut overview: Box<Overview>, log: LogRef, (replies, id, cost): (Replies, u64, usize)) {
+        self.fill_status(&mut overview.status, log);
         self.main.leader_status.set_large(self.node.is_in_large_cluster());
         self.fill_rtts(&mut overview.members);
         overview.tables.extend(port_tables::measure(&self.context));
@@ -674,9 +659,9 @@ impl EventLoop {
         let Overview { status, members, .. } = &*overview;
         let is_unheard =
             |it: &Member| it.raft == "voter" && it.state == "alive" && it.id != status.node && it.rtt_ms.is_none();
-        let leader = self.other_leader(status, shard).filter(|_| members.iter().any(is_unheard));
-        let upstream = self.replica(shard).and_then(Replica::upstream);
-        let Some(replica) = self.replica(shard).filter(|_| upstream.or(leader).is_some()) else {
+        let leader = self.other_leader(status, log).filter(|_| members.iter().any(is_unheard));
+        let upstream = self.replica(log).and_then(Replica::upstream);
+        let Some(replica) = self.replica(log).filter(|_| upstream.or(leader).is_some()) else {
             return replies.send(id, cost, Response::Overview(overview));
         };
         let (rpc, leader_status) = (self.endpoint.rpc_client(), replica.leader_status.clone());
@@ -686,27 +671,30 @@ impl EventLoop {
         });
     }
 
-    /// Returns the main log, or the replica of the shard with this seed if it is open.
-    fn replica(&self, shard: Option<u64>) -> Option<&Replica> {
-        shard.map_or(Some(&self.main), |seed| self.shards.replica(seed))
+    /// Returns the replica of `log`, unless that is a shard that is not open.
+    fn replica(&self, log: LogRef) -> Option<&Replica> {
+        match log {
+            LogRef::Main => Some(&self.main),
+            LogRef::Shard(seed) => self.shards.replica(seed),
+        }
     }
 
     /// Returns the address of the leader, if that is another agent.
-    fn other_leader(&self, status: &Status, shard: Option<u64>) -> Option<SocketAddr> {
+    fn other_leader(&self, status: &Status, log: LogRef) -> Option<SocketAddr> {
         status.leader.as_ref().filter(|leader| **leader != status.name)?;
         // The leader is listed first among the replicas.
-        self.replica(shard)?.published.borrow().replicas.first().copied()
+        self.replica(log)?.published.borrow().replicas.first().copied()
     }
 
-    fn fill_status(&self, status: &mut Status, shard: Option<u64>) {
+    fn fill_status(&self, status: &mut Status, log: LogRef) {
         status.cluster = self.cluster.to_string();
-        if let Some(replica) = self.replica(shard) {
+        if let Some(replica) = self.replica(log) {
             status.bytes = replica.disk.bytes();
             status.disk.scrub = replica.disk.scrub_state();
         }
         facts::explain_read_only_disk(status, &self.data);
         // A shard's problems concern only its replica.
-        if shard.is_none() {
+        if log == LogRef::Main {
             self.diagnostics.fill_status(status, &self.data, self.node.access_table());
         }
     }
@@ -718,10 +706,10 @@ impl EventLoop {
     }
 
     /// Responds to a status request. Adds the I/O layer's data and, on a follower, the leader's view of the Raft group.
-    fn respond_status(&self, mut status: Box<Status>, shard: Option<u64>, (replies, id, cost): (Replies, u64, usize)) {
-        self.fill_status(&mut status, shard);
+    fn respond_status(&self, mut status: Box<Status>, log: LogRef, (replies, id, cost): (Replies, u64, usize)) {
+        self.fill_status(&mut status, log);
         self.main.leader_status.set_large(self.node.is_in_large_cluster());
-        let Some((replica, leader)) = self.replica(shard).zip(self.other_leader(&status, shard)) else {
+        let Some((replica, leader)) = self.replica(log).zip(self.other_leader(&status, log)) else {
             return replies.send(id, cost, Response::Answer(ResponseKind::Status(status)));
         };
         let (rpc, leader_status, upstream) =

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_certs::KeyHash;
 use quorate_client::resolver;
 use quorate_node::node::{
-    AddressInput, Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, Offence, Output, Peer,
-    PeerMessage, Published, Start, level,
+    AddressInput, Answer, Caller, Class, Denied, Gate as NodeGate, Input, LineageInput, LogMessage, LogRef, Offence,
+    Peer, PeerMessage, Published, Start, StorageOutput, level,
 };
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::access::CredentialId;
@@ -203,23 +203,20 @@ pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
     }
 }
 
-/// Returns whether `message` is a Raft append without entries, which may announce a commit.
+/// Returns whether `message` is a Raft append of the main log without entries, which may announce a commit.
 pub(super) fn is_heartbeat(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Raft(raft) if raft.entries.is_empty() && raft.message.commit().is_some())
+    let PeerMessage::Log(LogRef::Main, LogMessage::Raft(raft)) = message else { return false };
+    raft.entries.is_empty() && raft.message.commit().is_some()
 }
 
 /// Gives the endpoint the number of records that `output` writes, so that it can distinguish small appends from bulk.
-pub(super) fn count_written_records(endpoint: &Endpoint, output: &Output) {
-    if let Output::Shard { output, .. } = output {
-        count_written_records(endpoint, output);
-    } else if let Output::Write { batch, .. } = output {
+pub(super) fn count_written_records(endpoint: &Endpoint, output: &StorageOutput) {
+    if let StorageOutput::Write { batch, .. } = output {
         endpoint.count_records(batch.append.iter().map(|entry| u64::from(entry.header().count)).sum());
     }
 }
 
-/// Sends a message to a peer. If the message is a forwarded append and cannot even be queued, returns an input that
-/// reports the failure to the node. The node then knows that the append was never sent, instead of treating its outcome
-/// as unknown. Entries of a shard that do not fit into the queue are reported too.
+/// Sends a message to a peer. If it cannot even be queued, returns the input that the node needs about that, if any.
 pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerMessage) -> Option<Input> {
     let parts = encode_peer(message);
     let sent = match class {
@@ -228,30 +225,13 @@ pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerM
     };
     let error = sent.err()?;
     log::debug!("message to node {node:016x} dropped: {error}");
-    let refusal = never_sent_response(message).map(|message| Input::Peer { node, message });
-    refusal.or_else(|| Input::for_dropped_entries(node, class, message))
+    Input::for_unsent(node, class, message)
 }
 
 /// Sends a message only if the peer has proved `key`. The node repeats it if necessary.
 pub(super) fn send_secret(endpoint: &Endpoint, node: u64, key: CredentialId, message: &PeerMessage) {
     if let Err(error) = endpoint.send_to_key(node, KeyHash::from_bytes(key.0), &encode_peer(message)) {
         log::debug!("message to the key {key} of node {node:016x} dropped: {error}");
-    }
-}
-
-/// Returns the response which reports that `message` was never sent, if it is a forwarded write.
-fn never_sent_response(message: &PeerMessage) -> Option<PeerMessage> {
-    match message {
-        PeerMessage::Forward { id, .. } | PeerMessage::ForwardOnTerms { id, .. } => {
-            Some(PeerMessage::Forwarded { id: *id, result: Err(quorate_node::node::never_sent()) })
-        }
-        PeerMessage::Ask { id, ask: quorate_node::node::LeaderRequest::Keys(_), .. } => {
-            Some(PeerMessage::Answered { id: *id, result: Err(quorate_node::node::never_sent()) })
-        }
-        PeerMessage::Shard { seed, message } => {
-            Some(PeerMessage::Shard { seed: *seed, message: Box::new(never_sent_response(message)?) })
-        }
-        _ => None,
     }
 }
 
@@ -371,7 +351,6 @@ pub(super) fn resolve_advertised(advertise: Option<&str>) -> Result<Option<Socke
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::api::Append;
 
     /// No machine has an address in 192.0.2.0/24 (RFC 5737).
     #[test]
@@ -381,14 +360,5 @@ mod tests {
         for interface in if_addrs::get_if_addrs().unwrap().iter().filter(|it| it.ip().is_ipv4()) {
             assert!(!is_proxy(interface.ip(), interface.ip()));
         }
-    }
-
-    #[test]
-    fn unsent_forward_of_a_shard_is_reported_to_that_shard() {
-        let wrap = |message| PeerMessage::Shard { seed: 7, message: Box::new(message) };
-        let append = Append { timeout_ms: 1, hops: 1, on_behalf_of: "app".into(), batch: Bytes::new() };
-        let expected = PeerMessage::Forwarded { id: 3, result: Err(quorate_node::node::never_sent()) };
-        assert_eq!(never_sent_response(&wrap(PeerMessage::Forward { id: 3, append })), Some(wrap(expected.clone())));
-        assert_eq!(never_sent_response(&wrap(expected)), None);
     }
 }

@@ -11,11 +11,11 @@ use super::disk::writer::Ended;
 use super::disk::{Disk, LogFiles};
 use super::error::Error;
 use super::open_files::reserve_open_files;
-use super::replica::{self, Replica};
+use super::replica::Replica;
 use super::rpc::diagnostics::leader_status::LeaderStatusCache;
 use super::rpc::relay_pool::RelayPool;
 use super::rpc::shard_table::{self, LocalShard, Opening, ShardTable};
-use quorate_node::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
+use quorate_node::node::{Input, LogRef, OpenedShard, ShardInput, ShardKey, ShardOutput};
 use quorate_protocol::api::Failure;
 use quorate_protocol::topics::Bind;
 use quorate_raft::wal::Resources;
@@ -257,7 +257,7 @@ impl Shards {
             ShardEvent::Disk(opening, _) if opening.close_reason().is_some() => return None,
             ShardEvent::Disk(opening, DiskEvent::Size(bytes)) => ShardInput::Size(opening.key, bytes),
             ShardEvent::Disk(opening, event) => {
-                return Some(Input::Shard { seed: opening.key.seed, input: Box::new(replica::input(event)?) });
+                return Some(Input::Storage(LogRef::Shard(opening.key.seed), event.into_input()?));
             }
             ShardEvent::Opened(key, log_id, opened) => {
                 let (shard, files) = *opened;

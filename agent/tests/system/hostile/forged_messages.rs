@@ -7,6 +7,7 @@ use quorate::api::{Append, Appended};
 use quorate::node::{LeaderRequest, LeaderResponse, PeerMessage, RaftMessage, View};
 use quorate::record::Record;
 use quorate::wire::peer::encode_peer;
+use quorate_node::node::{LogMessage, LogRef};
 use quorate_raft::wal::{Entry, EntryFields, EntryKind};
 use quorate_raft::{LogIndex, Message, Term, Wall};
 use quorate_transport::Code;
@@ -20,12 +21,16 @@ const GROWTH_KIB_MAX: u64 = 24 << 10;
 /// Builds the frame that the malicious peer sends, given the target's node id and the term.
 type Frame = fn(&MaliciousPeer, u64, u64) -> Bytes;
 
+fn main_log(message: LogMessage) -> PeerMessage {
+    PeerMessage::Log(LogRef::Main, message)
+}
+
 fn frame(message: &PeerMessage) -> Bytes {
     encode_peer(message).concat().into()
 }
 
 fn raft(seed: u64, message: Message, entries: Vec<Entry>) -> PeerMessage {
-    PeerMessage::Raft(Box::new(RaftMessage { seed, wall: Wall(i64::MAX), message, entries }))
+    main_log(LogMessage::Raft(Box::new(RaftMessage { seed, wall: Wall(i64::MAX), message, entries })))
 }
 
 /// Builds a forged entry for one log. `seed` is the checksum seed derived from that log's id.
@@ -106,7 +111,7 @@ fn protocol_violation_closes_connection_and_is_logged_once() {
                 bytes.into()
             }),
             ("malformed answer", |_, _, _| {
-                let answered = PeerMessage::Answered { id: 1, result: Ok(LeaderResponse::Removed) };
+                let answered = main_log(LogMessage::Answered { id: 1, result: Ok(LeaderResponse::Removed) });
                 [&frame(&answered)[..], b"\x00"].concat().into()
             }),
             ("impossibly far ahead", |e, to, _| frame(&raft(e.seed(to), e.raft(to, 1 << 61, &json!("S")), vec![]))),
@@ -295,12 +300,12 @@ fn send_forged_node_messages(attacker: &MaliciousPeer, to: u64, before: &quorate
         batch: Bytes::from_static(b"\x01\0\0\0junk"),
     };
     for message in [
-        PeerMessage::Forwarded { id: 1, result: Ok(appended) },
-        PeerMessage::Answered { id: 1, result: Ok(LeaderResponse::Removed) },
-        PeerMessage::Answered { id: 2, result: Ok(LeaderResponse::Readable { next: u64::MAX }) },
-        PeerMessage::Ask { id: 3, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node: to } },
-        PeerMessage::Ask { id: 4, timeout_ms: u32::MAX, ask: LeaderRequest::Barrier },
-        PeerMessage::Forward { id: 5, append },
+        main_log(LogMessage::Forwarded { id: 1, result: Ok(appended) }),
+        main_log(LogMessage::Answered { id: 1, result: Ok(LeaderResponse::Removed) }),
+        main_log(LogMessage::Answered { id: 2, result: Ok(LeaderResponse::Readable { next: u64::MAX }) }),
+        main_log(LogMessage::Ask { id: 3, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node: to } }),
+        main_log(LogMessage::Ask { id: 4, timeout_ms: u32::MAX, ask: LeaderRequest::Barrier }),
+        main_log(LogMessage::Forward { id: 5, append }),
         PeerMessage::View(view),
     ] {
         let _ = attacker.endpoint.send(to, frame(&message));

@@ -20,7 +20,7 @@ mod step;
 
 pub(crate) use step::Step;
 
-use super::context::{Context, Signal, Transfer};
+use super::context::{Context, ReplicaSignal, Transfer};
 use super::group::Group;
 use super::io::Level;
 use crate::machine::registry::Command;
@@ -150,7 +150,7 @@ impl Autopilot {
             }
             Err(Some(newer)) if now.mono >= self.plan.transfer_at => {
                 self.plan.transfer_at = now.mono.after(TRANSFER_RETRY_INTERVAL);
-                cx.signal(Signal::TransferToOneOf(newer, Transfer::Upgrade));
+                cx.signal(ReplicaSignal::TransferToOneOf(newer, Transfer::Upgrade));
                 None
             }
             Err(_) => None,

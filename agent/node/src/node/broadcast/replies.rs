@@ -3,7 +3,7 @@
 use super::disseminator::send_message;
 use super::queries::Response;
 use crate::node::broadcast_message::BroadcastMessage;
-use crate::node::context::{Context, Signal, Timer};
+use crate::node::context::{Context, NodeSignal, Timer};
 use crate::node::host::Host;
 use crate::node::io::QueryId;
 use quorate_protocol::levels::LEVEL_PARTIAL_REPLIES;
@@ -59,7 +59,7 @@ impl Replies {
                 if pending.dial_at <= now {
                     let wait = RETRY_INTERVAL + host.random_delay(host.dial_spread() / 2, now.0);
                     pending.dial_at = if mutant!(ReplyDialledOnce) { pending.deadline } else { now.after(wait) };
-                    cx.signal(Signal::Connect { node: id.node });
+                    cx.signal(NodeSignal::Connect { node: id.node });
                 }
                 cx.timers.rearm(Timer::Queries, Some(pending.dial_at));
             }
@@ -75,6 +75,6 @@ fn send(host: &Host, cx: &mut Context, QueryId { node, boot, seq }: QueryId, res
         }
         response => BroadcastMessage::Reply { boot, seq, answer: response.into_answer() },
     };
-    cx.signal(Signal::Connect { node });
+    cx.signal(NodeSignal::Connect { node });
     send_message(cx, node, message);
 }

@@ -2,7 +2,8 @@
 
 use crate::bootstrap::Proposal;
 use crate::node::io::Output;
-use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use crate::node::log_ref::LogRef;
+use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage, PeerMessage};
 use quorate_protocol::api::Failure;
 use quorate_raft::{LogIndex, Mono, NodeId, Outcome};
 use std::collections::{BTreeSet, VecDeque};
@@ -66,12 +67,17 @@ pub(crate) enum Transfer {
 /// other.
 #[derive(Debug)]
 pub(crate) enum Signal {
+    Replica(ReplicaSignal),
+    Node(NodeSignal),
+}
+
+/// A signal for the components of a replica, which may be that of the main log or of a shard.
+#[derive(Debug)]
+pub(crate) enum ReplicaSignal {
     /// The Raft core has finished a proposal, configuration change, transfer or read.
     Ended { ticket: u64, outcome: Outcome },
     /// A linearizable read is confirmed. It can be answered once the entry `index` is applied.
     ReadReady { ticket: u64, index: LogIndex },
-    /// A confirmation of the leader that `access` requested has ended.
-    AccessConfirmation { ticket: u64, is_confirmed: bool },
     /// The term, leader or role has changed.
     RoleChanged,
     /// This agent is outside the Raft group and has learned of a new leader.
@@ -82,16 +88,27 @@ pub(crate) enum Signal {
     Bootstrap,
     /// Bootstrap a log together with the other members of this proposal.
     BootstrapJointly(Box<Proposal>),
+    /// Transfer leadership to the best candidate.
+    Transfer(Transfer),
+    /// Transfer leadership to one of the given voters.
+    TransferToOneOf(BTreeSet<NodeId>, Transfer),
+    /// Take a checkpoint soon. If `durable` is set, skip the checkpoint unless all applied entries are already durable.
+    Checkpoint { durable: bool },
+    /// The read barrier `id`, for which reads of keys wait, has ended.
+    KeyBarrier { id: u64, result: Result<LeaderResponse, Failure> },
+}
+
+/// A signal for the components that exist once for the whole agent, and work with the main log.
+#[derive(Debug)]
+pub(crate) enum NodeSignal {
+    /// A confirmation of the leader that `access` requested has ended.
+    AccessConfirmation { ticket: u64, is_confirmed: bool },
     /// This agent has joined a log, and so must not bootstrap one.
     JoinedLog,
     /// Send a request to the leader, which may be this agent.
     RequestLeader { requester: Requester, deadline: Mono, request: LeaderRequest },
     /// The response to a request that this agent made for itself or on behalf of an operator.
     Answered { requester: Requester, result: Result<LeaderResponse, Failure> },
-    /// Transfer leadership to the best candidate.
-    Transfer(Transfer),
-    /// Transfer leadership to one of the given voters.
-    TransferToOneOf(BTreeSet<NodeId>, Transfer),
     /// Dial a member, or keep its connection from being closed as idle.
     Connect { node: u64 },
     /// Gossip has reported a membership event.
@@ -100,10 +117,20 @@ pub(crate) enum Signal {
     SeedsWanted,
     /// Enough members have been notified that this agent is leaving.
     LeaveAnnounced,
-    /// Take a checkpoint soon. If `durable` is set, skip the checkpoint unless all applied entries are already durable.
-    Checkpoint { durable: bool },
     /// Graceful shutdown has finished, and the process can exit.
     Stopped,
+}
+
+impl From<ReplicaSignal> for Signal {
+    fn from(signal: ReplicaSignal) -> Self {
+        Self::Replica(signal)
+    }
+}
+
+impl From<NodeSignal> for Signal {
+    fn from(signal: NodeSignal) -> Self {
+        Self::Node(signal)
+    }
 }
 
 /// The queues of pending outputs and signals, and the counter for request tokens.
@@ -125,9 +152,11 @@ impl Effects {
         self.outputs.pop_front()
     }
 
-    /// Returns whether a Raft message of this log is about to be sent.
+    /// Returns whether a Raft message of the main log is about to be sent.
     pub(crate) fn has_raft_message(&self) -> bool {
-        self.outputs.iter().any(|output| matches!(output, Output::Send { message: PeerMessage::Raft(_), .. }))
+        self.outputs.iter().any(|output| {
+            matches!(output, Output::Send { message: PeerMessage::Log(LogRef::Main, LogMessage::Raft(_)), .. })
+        })
     }
 
     #[inline]

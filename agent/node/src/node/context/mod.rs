@@ -27,7 +27,7 @@ pub(crate) use clock_observations::ClockWatch;
 pub(crate) use clocks::{Clocks, format_skew, has_stepped, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
 pub(crate) use disk_usage::{DiskUsage, SnapshotSpace};
-pub(crate) use effects::{Effects, Requester, Signal, Transfer};
+pub(crate) use effects::{Effects, NodeSignal, ReplicaSignal, Requester, Signal, Transfer};
 pub(crate) use lease_clock::LeaseClock;
 pub(crate) use log_limiter::{LOG_REPEAT_INTERVAL, LogLimiter};
 pub(crate) use oldest_record::{OldestRecord, Search};
@@ -43,6 +43,7 @@ use crate::machine::settings::{AllSettings, Settings};
 use crate::node::boots::Boots;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
+use crate::node::log_ref::LogRef;
 use crate::node::message::View;
 use crate::node::replica::confirmations::Confirmations;
 use crate::node::replica::raft_handle::RaftHandle;
@@ -113,6 +114,11 @@ impl Context {
     /// Returns whether this agent has seen an existing log but has not joined one yet.
     pub(crate) fn awaits_log(&self, host: &Host) -> bool {
         host.has_seen_log && self.log_id.is_none()
+    }
+
+    /// Returns the address that the outputs and messages of this log carry.
+    pub(crate) fn log_ref(&self) -> LogRef {
+        self.shard.as_ref().map_or(LogRef::Main, |shard| LogRef::Shard(shard.seed))
     }
 
     /// Returns whether this log is a shard of a compacted topic.

@@ -1,11 +1,11 @@
 //! Helpers with which components emit outputs, send peer messages, respond to clients and log messages for operators.
 
 use super::Context;
-use super::effects::{Requester, Signal};
+use super::effects::{NodeSignal, ReplicaSignal, Requester, Signal};
 use super::log_limiter::LOG_REPEAT_INTERVAL;
 use crate::node::host::Host;
-use crate::node::io::{Class, Level, Offence, Output, Reply, Topic};
-use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use crate::node::io::{Class, Level, Offence, Output, Reply, StorageOutput, Topic};
+use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage, PeerMessage};
 use crate::node::replica::confirmations::Waiter;
 use quorate_protocol::api::{Failure, ResponseKind};
 use quorate_protocol::events::Event;
@@ -20,8 +20,13 @@ impl Context {
         self.effects.outputs.push_back(output);
     }
 
-    pub(crate) fn signal(&mut self, signal: Signal) {
-        self.effects.signals.push_back(signal);
+    /// Requests an action on the storage of this log.
+    pub(crate) fn emit_storage(&mut self, output: StorageOutput) {
+        self.emit(Output::Storage(self.log_ref(), output));
+    }
+
+    pub(crate) fn signal(&mut self, signal: impl Into<Signal>) {
+        self.effects.signals.push_back(signal.into());
     }
 
     /// Returns a new unique id for a Raft ticket, a request or a disk read.
@@ -41,6 +46,11 @@ impl Context {
         self.emit(Output::Send { node, class, message });
     }
 
+    /// Sends a message to the replica of this log on `node`.
+    pub(crate) fn send_to_replica(&mut self, node: u64, class: Class, message: LogMessage) {
+        self.send(node, class, PeerMessage::Log(self.log_ref(), message));
+    }
+
     /// Sends `node` the id of this agent's log, if this agent joined the log after startup. In that case the agent's
     /// handshake message (Hello) may have lacked the id. Without the id, the leader of another log would keep treating
     /// this agent as available to join.
@@ -53,7 +63,7 @@ impl Context {
     /// Sends a one-way notification to another agent.
     pub(crate) fn notify(&mut self, node: u64, what: LeaderRequest) {
         let id = self.token();
-        self.send(node, Class::Peer, PeerMessage::Ask { id, timeout_ms: 0, ask: what });
+        self.send_to_replica(node, Class::Peer, LogMessage::Ask { id, timeout_ms: 0, ask: what });
     }
 
     pub(crate) fn note(&mut self, level: Level, text: impl Into<String>) {
@@ -86,11 +96,14 @@ impl Context {
             Requester::Client(request) | Requester::Operator(request) => self.reply(request, result.map(Reply::from)),
             Requester::Agent { node, id } => {
                 let is_large = matches!(&result, Ok(LeaderResponse::Machine(body) | LeaderResponse::Topics(body)) if body.len() > PEER_RESPONSE_BYTES_MAX);
-                self.send(node, if is_large { Class::Bulk } else { Class::Peer }, PeerMessage::Answered { id, result });
+                self.send_to_replica(
+                    node,
+                    if is_large { Class::Bulk } else { Class::Peer },
+                    LogMessage::Answered { id, result },
+                );
             }
-            Requester::Leave | Requester::RetriedCommand(_) | Requester::KeyReads(_) => {
-                self.signal(Signal::Answered { requester, result })
-            }
+            Requester::KeyReads(id) => self.signal(ReplicaSignal::KeyBarrier { id, result }),
+            Requester::Leave | Requester::RetriedCommand(_) => self.signal(NodeSignal::Answered { requester, result }),
         }
     }
 

@@ -10,6 +10,8 @@ use quorate_protocol::topics::shard_index;
 #[derive(Clone, Debug)]
 pub(crate) struct ShardIdentity {
     pub(crate) number: u32,
+    /// The first eight bytes of the log id.
+    pub(crate) seed: u64,
     pub(crate) topic: String,
     pub(crate) first_shard: u32,
     pub(crate) shards: u32,
@@ -46,7 +48,7 @@ mod tests {
     use quorate_protocol::record::Record;
 
     fn shard(number: u32) -> ShardIdentity {
-        ShardIdentity { number, topic: "orders".into(), first_shard: 5, shards: 4, is_compacted: false }
+        ShardIdentity { number, seed: 1, topic: "orders".into(), first_shard: 5, shards: 4, is_compacted: false }
     }
 
     #[test]

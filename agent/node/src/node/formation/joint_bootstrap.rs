@@ -3,7 +3,7 @@
 
 use super::seeds::{PresentAgents, Seeds};
 use crate::bootstrap::{self, Bootstrapper, InitialMember, Input, Member, PeerView, Record, Report};
-use crate::node::context::{Context, Signal};
+use crate::node::context::{Context, ReplicaSignal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::light;
@@ -83,7 +83,7 @@ impl JointBootstrap {
                 }
                 bootstrap::Output::Tell { node, report } => cx.send(node, Class::Peer, PeerMessage::Founding(report)),
                 bootstrap::Output::Found(proposal) => {
-                    cx.signal(Signal::BootstrapJointly(Box::new(proposal)));
+                    cx.signal(ReplicaSignal::BootstrapJointly(Box::new(proposal)));
                     cx.request_tick(now);
                 }
             }

@@ -7,7 +7,7 @@
 mod joint_bootstrap;
 mod seeds;
 
-use super::context::{Context, Signal};
+use super::context::{Context, ReplicaSignal};
 use super::denied::Denied;
 use super::io::{Level, Output};
 use super::options::Boot;
@@ -210,7 +210,7 @@ impl Formation {
                 );
             } else if now.mono >= at && !yields && !is_resolving && !is_refused && !may_have_log {
                 self.bootstrap_at = None;
-                cx.signal(Signal::Bootstrap);
+                cx.signal(ReplicaSignal::Bootstrap);
             }
         }
         self.dial_seeds(host, cx, now);

@@ -1,7 +1,7 @@
 //! Connects the gossip core to the node: sends its packets over connections and dispatches its events.
 
 use super::pool::{ConnectionPool, OutgoingMessage};
-use crate::node::context::{Context, Signal};
+use crate::node::context::{Context, NodeSignal};
 use crate::node::host::Host;
 use crate::node::io::{Level, Offence, Output, Topic};
 use quorate_membership::{Event, Input, Output as GossipOutput, ProtocolViolation, is_pure_gossip};
@@ -108,10 +108,10 @@ fn execute(host: &mut Host, cx: &mut Context, pool: &mut ConnectionPool, now: No
                 cx.emit(Output::DialSeed { seed: addr.to_string() });
             }
         }
-        GossipOutput::SeedsWanted => cx.signal(Signal::SeedsWanted),
+        GossipOutput::SeedsWanted => cx.signal(NodeSignal::SeedsWanted),
         // Nothing to do: `Links` persists the peer addresses directly from the member table.
         GossipOutput::SaveMembers => {}
-        GossipOutput::LeaveDone => cx.signal(Signal::LeaveAnnounced),
+        GossipOutput::LeaveDone => cx.signal(NodeSignal::LeaveAnnounced),
         GossipOutput::Alarm { from, what, lie } => {
             let what = format!("its gossip was refused: {what}");
             match lie {
@@ -122,7 +122,7 @@ fn execute(host: &mut Host, cx: &mut Context, pool: &mut ConnectionPool, now: No
         }
         GossipOutput::Event(event) => {
             record_event(host, cx, now, &event);
-            cx.signal(Signal::Member(Box::new(event)));
+            cx.signal(NodeSignal::Member(Box::new(event)));
         }
     }
 }

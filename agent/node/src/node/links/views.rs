@@ -4,7 +4,7 @@
 //! Most agents of a large cluster are outside the group, so the leader sends a view promptly when it changes and only
 //! rarely otherwise.
 
-use crate::node::context::{Context, Signal};
+use crate::node::context::{Context, ReplicaSignal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
 use crate::node::message::{PeerMessage, View};
@@ -138,7 +138,7 @@ impl Views {
         cx.view_received_at = Some(now.mono);
         cx.view = Some(view);
         if has_changed {
-            cx.signal(Signal::LeaderChanged);
+            cx.signal(ReplicaSignal::LeaderChanged);
         }
     }
 

@@ -4,7 +4,7 @@
 //! change therefore delays a command but never changes its outcome.
 
 use super::pending::unfinished;
-use crate::node::context::{Context, Requester, Signal, Timer};
+use crate::node::context::{Context, NodeSignal, Requester, Timer};
 use crate::node::failures::{LEADER_TIMEOUT, REPEAT_HINT, not_applied, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::message::{LeaderRequest, LeaderResponse};
@@ -100,7 +100,7 @@ impl ForwardedCommands {
             command.answer_by = now.mono.after(left - MARGIN_MAX.min(left / 4));
             let ask =
                 LeaderRequest::Operate { name: command.name.clone(), node: command.node, verb: command.verb.clone() };
-            cx.signal(Signal::RequestLeader {
+            cx.signal(NodeSignal::RequestLeader {
                 requester: Requester::RetriedCommand(*request),
                 deadline: command.answer_by,
                 request: ask,

@@ -5,7 +5,7 @@
 //! configuration changes.
 
 use super::validators::leave::may_leave;
-use crate::node::context::{Context, Requester, Signal, Timer, Transfer};
+use crate::node::context::{Context, NodeSignal, ReplicaSignal, Requester, Timer, Transfer};
 use crate::node::failures::{departure_cancelled, not_applied};
 use crate::node::group::Group;
 use crate::node::host::Host;
@@ -169,7 +169,7 @@ impl Leaving {
                 cx.is_ready_leader() && may_leave && group.successor().is_some()
             };
             if can_transfer && !std::mem::replace(has_transferred, true) {
-                return cx.signal(Signal::Transfer(Transfer::Leaving));
+                return cx.signal(ReplicaSignal::Transfer(Transfer::Leaving));
             }
         } else if cx.reachable_leader(host).is_none() {
             return;
@@ -177,7 +177,7 @@ impl Leaving {
         (*is_in_flight, *tries, *next_attempt) = (true, *tries + 1, now.mono.after(RETRY_DELAY));
         let deadline = now.mono.after(ATTEMPT_TIMEOUT).min(*deadline);
         let request = LeaderRequest::Remove { node: host.me.get() };
-        cx.signal(Signal::RequestLeader { requester: Requester::Leave, deadline, request });
+        cx.signal(NodeSignal::RequestLeader { requester: Requester::Leave, deadline, request });
     }
 
     /// Handles the leader's response to the removal request.
@@ -236,7 +236,7 @@ impl Leaving {
         host.gossip(now, Gossip::Leave);
         // Take a checkpoint so that the removal survives a restart, because no leader will replicate to this agent
         // again.
-        cx.signal(Signal::Checkpoint { durable: false });
+        cx.signal(ReplicaSignal::Checkpoint { durable: false });
     }
 
     pub(super) fn is_removed(&self) -> bool {

@@ -8,7 +8,7 @@ use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output, Reply};
-use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage};
 use quorate_protocol::api::{Code, Effect, Failure, Member, TagsChange, TagsOf};
 use quorate_protocol::limits::{check_tags, printable};
 use quorate_raft::{Mono, Now};
@@ -128,7 +128,11 @@ impl OwnTags {
         for (id, forwarded) in self.forwarded.iter_mut().filter(|(_, forwarded)| forwarded.node == node) {
             let Some(change) = forwarded.unsent.take() else { continue };
             let timeout_ms = u32::try_from(forwarded.deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
-            cx.send(node, Class::Peer, PeerMessage::Ask { id: *id, timeout_ms, ask: LeaderRequest::Tags(change) });
+            cx.send_to_replica(
+                node,
+                Class::Peer,
+                LogMessage::Ask { id: *id, timeout_ms, ask: LeaderRequest::Tags(change) },
+            );
         }
     }
 

@@ -3,7 +3,7 @@
 //! A shutdown has a time limit: it lasts only as long as the agent needs to find out that no other voter can take over
 //! as leader.
 
-use crate::node::context::{Context, Signal, Timer, Transfer};
+use crate::node::context::{Context, NodeSignal, ReplicaSignal, Timer, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
@@ -47,7 +47,7 @@ impl Stopping {
             self.has_transferred = true;
             if Group::new(host, cx, now).successor().is_some() {
                 self.last_led_at = Some(now.mono);
-                cx.signal(Signal::Transfer(Transfer::Stopping));
+                cx.signal(ReplicaSignal::Transfer(Transfer::Stopping));
             } else if cx.raft.configuration().voters.len() > 1 {
                 cx.note(Level::Warn, "stopping as leader: no other voter can take over now");
             }
@@ -63,8 +63,8 @@ impl Stopping {
             }
             self.is_finished = true;
             // Take a checkpoint, so that the next startup has nothing to replay.
-            cx.signal(Signal::Checkpoint { durable: true });
-            cx.signal(Signal::Stopped);
+            cx.signal(ReplicaSignal::Checkpoint { durable: true });
+            cx.signal(NodeSignal::Stopped);
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{QUERY_BEFORE_RETRY, REPEAT_HINT, not_applied, not_leading, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage};
 use quorate_protocol::api::{Code, ConsumerRequest, Effect, Failure, ResponseKind, RetentionRequest};
 use quorate_raft::{LogIndex, Mono, Now, mutant};
 use std::collections::BTreeMap;
@@ -211,7 +211,7 @@ impl LeaderRequests {
         self.forwarded.insert(id, Forwarded { pending, leader, class: RequestClass::of(&request), abandon_at: None });
         // Values can be large, and must not delay heartbeats.
         let class = if matches!(request, LeaderRequest::Keys(_)) { Class::Bulk } else { Class::Peer };
-        cx.send(leader, class, PeerMessage::Ask { id, timeout_ms, ask: request });
+        cx.send_to_replica(leader, class, LogMessage::Ask { id, timeout_ms, ask: request });
     }
 
     pub(crate) fn handle_response(

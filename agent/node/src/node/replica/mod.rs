@@ -32,6 +32,8 @@ pub(super) mod tolerance;
 mod unreachable;
 mod verdict;
 
+pub(super) use requests::PeerRequest;
+
 use super::boots::Boots;
 use super::context::{
     Applied, ClockWatch, Clocks, Context, Counters, DiskUsage, Effects, LeaderState, LeaseClock, LogLimiter,

@@ -11,7 +11,7 @@ use crate::node::context::Requester;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::host::Host;
 use crate::node::io::{Reply, RequestBody};
-use crate::node::message::{LeaderRequest, LeaderResponse};
+use crate::node::message::LeaderRequest;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
 use quorate_protocol::kv::request::KeysRequest;
 use quorate_protocol::levels::{
@@ -19,6 +19,14 @@ use quorate_protocol::levels::{
 };
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
+
+/// A request from another agent that concerns the whole agent or cluster, and that a replica therefore does not serve.
+#[derive(Debug)]
+pub(crate) struct PeerRequest {
+    pub(crate) requester: Requester,
+    pub(crate) deadline: Mono,
+    pub(crate) request: LeaderRequest,
+}
 
 impl Replica {
     /// Serves a client's request, given with its id and deadline. Returns the request if it does not concern a log, or
@@ -93,14 +101,14 @@ impl Replica {
     }
 
     /// Serves a request from another agent, given with that agent's id, the request's id and its timeout in
-    /// milliseconds. Returns the request with its deadline if a replica does not serve it.
-    pub(crate) fn handle_peer_request(
+    /// milliseconds. Returns the request if a replica does not serve it.
+    pub(super) fn handle_peer_request(
         &mut self,
         host: &Host,
         now: Now,
         (node, id, timeout_ms): (u64, u64, u32),
         request: LeaderRequest,
-    ) -> Option<(Mono, LeaderRequest)> {
+    ) -> Option<PeerRequest> {
         let deadline = now.mono.after(Duration::from_millis(timeout_ms.into()).min(PEER_REQUEST_TIMEOUT_MAX));
         let requester = (Requester::Agent { node, id }, deadline);
         match request {
@@ -108,7 +116,10 @@ impl Replica {
             LeaderRequest::Keys(request) => self.request_keys(host, now, requester, request),
             // The leader is transferring leadership, and will still answer the appends that were forwarded to it.
             LeaderRequest::HandingOver => self.appends.transfer_announced(now, node),
-            request => return Some((deadline, self.serve_as_leader(host, now, requester, request)?)),
+            request => {
+                let request = self.serve_as_leader(host, now, requester, request)?;
+                return Some(PeerRequest { requester: requester.0, deadline, request });
+            }
         }
         None
     }
@@ -159,11 +170,6 @@ impl Replica {
             }
             self.forward(host, now, requester, LeaderRequest::Keys(request));
         }
-    }
-
-    /// Answers the reads of keys that waited for the read barrier `id`.
-    pub(crate) fn handle_key_barrier(&mut self, now: Now, id: u64, result: Result<LeaderResponse, Failure>) {
-        self.keys.barrier_ended(&mut self.cx, now, id, result);
     }
 
     /// Starts a linearizable read barrier.

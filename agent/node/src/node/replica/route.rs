@@ -1,106 +1,74 @@
 //! Routes the results of disk operations, peer messages and signals to the components of a replica.
-//!
-//! Each `match` lists the variants that `Node` does not pass here, so that a new variant is a compile error.
 
 use super::Replica;
 use super::confirmations::Waiter;
 use super::leadership::Leadership;
 use super::leadership::RoleChange;
-use crate::node::context::Signal;
-use crate::node::context::SnapshotSpace;
+use super::requests::PeerRequest;
+use crate::node::context::{NodeSignal, ReplicaSignal, SnapshotSpace};
 use crate::node::host::Host;
-use crate::node::io::Input;
-use crate::node::message::{PeerMessage, RaftMessage};
+use crate::node::io::StorageInput;
+use crate::node::message::{LogMessage, RaftMessage};
 use crate::node::state_message::StateMessage;
 use quorate_raft::wal::Space;
-use quorate_raft::{BootId, Input as RaftInput, LogIndex, NodeId, Now, Outcome};
+use quorate_raft::{BootId, Input, LogIndex, NodeId, Now, Outcome};
 
 impl Replica {
     /// Handles the result of a disk operation, as reported by the disk threads.
-    ///
-    /// # Panics
-    /// If `input` is not a storage result.
     #[inline]
-    pub(crate) fn handle_storage(&mut self, host: &Host, now: Now, input: Input) {
+    pub(crate) fn handle_storage(&mut self, host: &Host, now: Now, input: StorageInput) {
         let cx = &mut self.cx;
         match input {
-            Input::Written { ticket } => self.log.written(cx, now, ticket),
-            Input::HardStateWritten { ticket } => cx.raft.handle(now, RaftInput::HardStatePersisted { ticket }),
-            Input::Space { free, total, waits } => {
+            StorageInput::Written { ticket } => self.log.written(cx, now, ticket),
+            StorageInput::HardStateWritten { ticket } => cx.raft.handle(now, Input::HardStatePersisted { ticket }),
+            StorageInput::Space { free, total, waits } => {
                 self.leadership.on_space_report(host, cx, now, Space { free, total }, waits);
             }
-            Input::WriteRefused { why } => self.log.write_refused(cx, &why),
-            Input::Fetched { token, entries } => self.log.fetched(host, cx, now, token, entries),
-            Input::Compacted { token, job, result } => self.log.job_stepped(cx, now, token, job, result),
-            Input::Erasable(found) => self.log.erasable_found(cx, now, found),
-            Input::FileRestored(result) => self.log.lost_files.report(cx, now.mono, result),
-            Input::Damaged { ranges } => self.log.repair.update_damage(cx, now, ranges),
-            Input::Repaired { id, result } => self.log.repair_written(host, cx, now, id, result),
-            Input::Checkpointed { index, result } => self.log.checkpoint_saved(host, cx, now, index, result),
-            Input::StateRead { token, found } => self.log.snapshots.chunk_read(host, cx, token, found),
-            Input::StateChecked { id, result } => self.log.snapshot_decoded(host, cx, now, id, result),
-            Input::StatesDamaged { kept, damaged } => self.log.checkpoints.damaged(cx, kept, &damaged),
-            Input::Timeout
-            | Input::PeerUp(_)
-            | Input::PeerDown { .. }
-            | Input::FramesLost { .. }
-            | Input::Peer { .. }
-            | Input::Malformed { .. }
-            | Input::Datagram { .. }
-            | Input::Exchange { .. }
-            | Input::ExchangeReply { .. }
-            | Input::Resolved { .. }
-            | Input::ResolvedInPart { .. }
-            | Input::SeedAnswered { .. }
-            | Input::SeedFailed { .. }
-            | Input::TurnedAway { .. }
-            | Input::PledgeKept { .. }
-            | Input::DialFailed { .. }
-            | Input::TagsSaved { .. }
-            | Input::QueryAnswered { .. }
-            | Input::QueryAnsweredInPart { .. }
-            | Input::LocalAddress(_)
-            | Input::RoundTrip { .. }
-            | Input::Overload { .. }
-            | Input::Address(_)
-            | Input::Offered(_)
-            | Input::Registered { .. }
-            | Input::FactsSaved { .. }
-            | Input::Request(_)
-            | Input::Stop
-            | Input::Shard { .. }
-            | Input::Shards(_)
-            | Input::Access(_)
-            | Input::Lineage(_)
-            | Input::Signing(_) => unreachable!("the node passes only storage inputs"),
+            StorageInput::WriteRefused { why } => self.log.write_refused(cx, &why),
+            StorageInput::Fetched { token, entries } => self.log.fetched(host, cx, now, token, entries),
+            StorageInput::Compacted { token, job, result } => self.log.job_stepped(cx, now, token, job, result),
+            StorageInput::Erasable(found) => self.log.erasable_found(cx, now, found),
+            StorageInput::FileRestored(result) => self.log.lost_files.report(cx, now.mono, result),
+            StorageInput::Damaged { ranges } => self.log.repair.update_damage(cx, now, ranges),
+            StorageInput::Repaired { id, result } => self.log.repair_written(host, cx, now, id, result),
+            StorageInput::Checkpointed { index, result } => self.log.checkpoint_saved(host, cx, now, index, result),
+            StorageInput::StateRead { token, found } => self.log.snapshots.chunk_read(host, cx, token, found),
+            StorageInput::StateChecked { id, result } => self.log.snapshot_decoded(host, cx, now, id, result),
+            StorageInput::StatesDamaged { kept, damaged } => self.log.checkpoints.damaged(cx, kept, &damaged),
         }
     }
 
     // ---- peers ----
 
-    /// Handles a message from the agent `node` about this log.
-    ///
-    /// # Panics
-    /// If `message` does not concern the log, and so must be handled by `Node` instead.
+    /// Handles a message from the agent `node` about this log. Returns a request that a replica does not serve.
     #[inline]
-    pub(crate) fn handle_message(&mut self, host: &Host, now: Now, node: u64, message: PeerMessage) {
+    pub(crate) fn handle_message(
+        &mut self,
+        host: &Host,
+        now: Now,
+        node: u64,
+        message: LogMessage,
+    ) -> Option<PeerRequest> {
         let cx = &mut self.cx;
         match message {
-            PeerMessage::Raft(message) => self.handle_raft(host, now, node, *message),
-            PeerMessage::Forward { id, append } => {
+            LogMessage::Raft(message) => self.handle_raft(host, now, node, *message),
+            LogMessage::Forward { id, append } => {
                 self.appends.accept_forwarded(host, cx, now, (node, id), append, None);
             }
-            PeerMessage::ForwardOnTerms { id, append, terms: options } => {
+            LogMessage::ForwardOnTerms { id, append, terms: options } => {
                 self.appends.accept_forwarded(host, cx, now, (node, id), append, Some(options));
             }
-            PeerMessage::Forwarded { id, result } => self.appends.handle_response(cx, now, node, id, result),
-            PeerMessage::Answered { id, result } => self.leader_requests.handle_response(cx, node, id, result),
-            PeerMessage::RepairRequest { id, seed, first, last } => {
+            LogMessage::Forwarded { id, result } => self.appends.handle_response(cx, now, node, id, result),
+            LogMessage::Ask { id, timeout_ms, ask } => {
+                return self.handle_peer_request(host, now, (node, id, timeout_ms), ask);
+            }
+            LogMessage::Answered { id, result } => self.leader_requests.handle_response(cx, node, id, result),
+            LogMessage::RepairRequest { id, seed, first, last } => {
                 self.log.handle_repair_request(host, cx, now, (node, id, seed), (first, last));
             }
-            PeerMessage::RepairReply { id, has } => self.log.handle_repair_response(host, cx, now, node, id, has),
-            PeerMessage::Chain { seed, mark } => self.log.handle_chain_hash(host, cx, now, node, seed, mark),
-            PeerMessage::State { seed, message } => match *message {
+            LogMessage::RepairReply { id, has } => self.log.handle_repair_response(host, cx, now, node, id, has),
+            LogMessage::Chain { seed, mark } => self.log.handle_chain_hash(host, cx, now, node, seed, mark),
+            LogMessage::State { seed, message } => match *message {
                 StateMessage::Take { until, bytes } => {
                     self.leadership.on_use_reserve_request(cx, now, node, until, bytes)
                 }
@@ -112,19 +80,8 @@ impl Replica {
                 }
                 message => self.log.handle_state_message(host, cx, now, node, seed, message),
             },
-            PeerMessage::Ask { .. }
-            | PeerMessage::View(_)
-            | PeerMessage::Joined { .. }
-            | PeerMessage::Missed { .. }
-            | PeerMessage::Founding(_)
-            | PeerMessage::News(_)
-            | PeerMessage::Shard { .. }
-            | PeerMessage::Shards(_)
-            | PeerMessage::Access(_)
-            | PeerMessage::Lineage(_)
-            | PeerMessage::Stability(_)
-            | PeerMessage::SigningKey(_) => unreachable!("the node passes only messages about the log"),
         }
+        None
     }
 
     fn handle_raft(&mut self, host: &Host, now: Now, node: u64, message: RaftMessage) {
@@ -158,7 +115,7 @@ impl Replica {
     pub(crate) fn handle_peer_down(&mut self, host: &Host, now: Now, node: u64) {
         self.cx.clocks.forget(node);
         if let Some(peer) = NodeId::new(node) {
-            self.cx.raft.handle(now, RaftInput::PeerDown { peer });
+            self.cx.raft.handle(now, Input::PeerDown { peer });
         }
         self.log.peer_down(host, &self.cx, node);
         self.abandon_forwarded(host, now, node);
@@ -178,7 +135,7 @@ impl Replica {
     /// On the leader, sends `node` all entries again that it has not acknowledged.
     pub(crate) fn restart_replication(&mut self, host: &Host, now: Now, node: u64) {
         if let (Some(peer), Some(connected)) = (NodeId::new(node), host.peers.get(node)) {
-            self.cx.raft.handle(now, RaftInput::PeerUp { peer, boot: BootId(connected.boot) });
+            self.cx.raft.handle(now, Input::PeerUp { peer, boot: BootId(connected.boot) });
         }
     }
 
@@ -190,34 +147,23 @@ impl Replica {
 
     // ---- signals ----
 
-    /// Handles a signal that concerns only this replica.
-    ///
-    /// # Panics
-    /// If `signal` concerns a component outside the replica.
-    pub(crate) fn handle_signal(&mut self, host: &Host, now: Now, signal: Signal) {
+    #[inline]
+    pub(crate) fn handle_signal(&mut self, host: &Host, now: Now, signal: ReplicaSignal) {
         let cx = &mut self.cx;
         match signal {
-            Signal::ReadReady { ticket, index } => self.handle_read_ready(host, now, ticket, index),
-            Signal::LeaderChanged => self.handle_leader_change(host, now),
-            Signal::Bootstrap => self.log.bootstrap(host, cx, now),
-            Signal::BootstrapJointly(proposal) => self.log.bootstrap_jointly(host, cx, now, &proposal),
-            Signal::Transfer(reason) => self.leadership.transfer(host, cx, now, reason),
-            Signal::TransferToOneOf(successors, reason) => {
+            ReplicaSignal::Ended { ticket, outcome } => self.handle_outcome(host, now, ticket, outcome),
+            ReplicaSignal::Applied { control } => self.handle_applied(host, now, control),
+            ReplicaSignal::RoleChanged => drop(self.handle_role_change(host, now)),
+            ReplicaSignal::KeyBarrier { id, result } => self.keys.barrier_ended(cx, now, id, result),
+            ReplicaSignal::ReadReady { ticket, index } => self.handle_read_ready(host, now, ticket, index),
+            ReplicaSignal::LeaderChanged => self.handle_leader_change(host, now),
+            ReplicaSignal::Bootstrap => self.log.bootstrap(host, cx, now),
+            ReplicaSignal::BootstrapJointly(proposal) => self.log.bootstrap_jointly(host, cx, now, &proposal),
+            ReplicaSignal::Transfer(reason) => self.leadership.transfer(host, cx, now, reason),
+            ReplicaSignal::TransferToOneOf(successors, reason) => {
                 self.leadership.transfer_to_one_of(host, cx, now, &successors, reason);
             }
-            Signal::Checkpoint { durable } => self.log.checkpoints.save_soon(host, cx, now.mono, durable),
-            Signal::Ended { .. }
-            | Signal::AccessConfirmation { .. }
-            | Signal::RoleChanged
-            | Signal::Applied { .. }
-            | Signal::JoinedLog
-            | Signal::RequestLeader { .. }
-            | Signal::Answered { .. }
-            | Signal::Connect { .. }
-            | Signal::Member(_)
-            | Signal::SeedsWanted
-            | Signal::LeaveAnnounced
-            | Signal::Stopped => unreachable!("the node passes only signals for the replica"),
+            ReplicaSignal::Checkpoint { durable } => self.log.checkpoints.save_soon(host, cx, now.mono, durable),
         }
     }
 
@@ -244,14 +190,14 @@ impl Replica {
             Waiter::Append => self.appends.on_confirmation(cx, now, ticket, is_confirmed),
             Waiter::KeyWrites(_) => self.keys.writes.on_confirmation(cx, ticket, is_confirmed),
             Waiter::Command(id) => self.commands.on_confirmation(cx, now, (id, ticket), is_confirmed),
-            Waiter::Access => cx.signal(Signal::AccessConfirmation { ticket, is_confirmed }),
+            Waiter::Access => cx.signal(NodeSignal::AccessConfirmation { ticket, is_confirmed }),
         }
     }
 
     /// Passes the outcome of a Raft operation to the component that is waiting for `ticket`. The outcome is dropped if
     /// that request has already timed out.
     #[inline]
-    pub(crate) fn handle_outcome(&mut self, host: &Host, now: Now, ticket: u64, outcome: Outcome) {
+    fn handle_outcome(&mut self, host: &Host, now: Now, ticket: u64, outcome: Outcome) {
         let cx = &mut self.cx;
         if self.appends.handle_outcome(cx, now, ticket, outcome)
             || self.log.handle_marker_outcome(cx, now, ticket, outcome)
@@ -268,12 +214,17 @@ impl Replica {
 
     /// Completes the requests that were waiting for the entries just applied.
     #[inline]
-    pub(crate) fn handle_applied(&mut self, host: &Host, now: Now) {
+    pub(crate) fn handle_applied(&mut self, host: &Host, now: Now, control: bool) {
         self.end_applied_confirmations(now);
         self.leader_requests.complete_awaits(host, &mut self.cx);
         self.appends.applied(host, &mut self.cx, now);
         self.keys.writes.applied(&mut self.cx);
         self.commands.applied(&mut self.cx, now);
+        // Request an early tick only for control entries. The other entries are record batches, which change neither
+        // the member registry nor the Raft group.
+        if control {
+            self.cx.request_tick(now);
+        }
     }
 
     /// Handles a change of term, leader or role. Returns `None` if none of them differs from the last call.

@@ -7,7 +7,7 @@ use crate::node::context::Context;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::message::{MISSED_MAX, PeerMessage};
+use crate::node::message::{LogMessage, MISSED_MAX};
 use crate::node::state_message::StateMessage;
 use quorate_protocol::levels::LEVEL_UNREACHABLE_VOTERS;
 use quorate_raft::{Mono, NodeId, Now, mutant};
@@ -84,7 +84,7 @@ impl UnreachableVoters {
             // Only the reports of the main log concern agents outside the group.
             if !cx.is_of_another_log(host, peer.node) && (cx.shard.is_none() || cx.is_in_configuration(peer.node)) {
                 let message = Box::new(StateMessage::Unreachable { voters: voters.clone() });
-                cx.send(peer.node, Class::Peer, PeerMessage::State { seed, message });
+                cx.send_to_replica(peer.node, Class::Peer, LogMessage::State { seed, message });
             }
         }
         self.store(host.me.get(), Report { is_from_leader: cx.raft.is_leader(), voters, at: now.mono });

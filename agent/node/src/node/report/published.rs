@@ -114,9 +114,9 @@ impl Publisher {
         (has_moved || next != *self.last).then_some(next)
     }
 
-    pub(crate) fn publish(&mut self, next: Published) -> Output {
+    pub(crate) fn publish(&mut self, cx: &mut Context, next: Published) {
         self.last = Arc::new(next);
-        Output::Published(Arc::clone(&self.last))
+        cx.emit(Output::Published(cx.log_ref(), Arc::clone(&self.last)));
     }
 }
 

@@ -4,7 +4,7 @@
 use super::moves::{self, ProgressMeter, Step};
 use crate::machine::registry::Command;
 use crate::node::broken_links::LinkWatch;
-use crate::node::context::{Signal, Transfer};
+use crate::node::context::{ReplicaSignal, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
@@ -45,7 +45,7 @@ impl Duties {
         } else if cx.raft.is_leader() && host.lifecycle.is_stopping {
             if !self.has_transferred_to_stop && cx.leading.transfer_turn.claim() {
                 (self.has_transferred_to_stop, self.transferring_at) = (true, Some(now.mono));
-                cx.signal(Signal::Transfer(Transfer::Stopping));
+                cx.signal(ReplicaSignal::Transfer(Transfer::Stopping));
             }
         } else if cx.is_ready_leader() && self.proposed.is_none() {
             let (term, preferred) = (cx.raft.term(), cx.preferred_leader(host));
@@ -64,14 +64,14 @@ impl Duties {
                 let window = if mutant!(ReturnsDoNotBackOff) { base } else { group.settings(host).flap_window() };
                 if cx.leading.transfer_turn.claim() {
                     backoff.record_attempt(now.mono, base, window);
-                    cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
+                    cx.signal(ReplicaSignal::TransferToOneOf([preferred].into(), Transfer::Preferred));
                 }
             } else if now.mono >= self.moving_not_before
                 && let Some(successor) = moves::successor_of_moving_leader(&group)
                 && cx.leading.transfer_turn.claim()
             {
                 self.moving_not_before = now.mono.after(MOVING_INTERVAL);
-                cx.signal(Signal::TransferToOneOf([successor].into(), Transfer::Moving));
+                cx.signal(ReplicaSignal::TransferToOneOf([successor].into(), Transfer::Moving));
             }
         }
     }

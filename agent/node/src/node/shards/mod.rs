@@ -35,8 +35,8 @@ mod window;
 use super::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity, Timer, has_stepped};
 use super::failures::not_applied;
 use super::host::Host;
-use super::io::{Class, Input, Level, Output, Request};
-use super::message::PeerMessage;
+use super::io::{Class, Level, Output, Request, StorageInput};
+use super::message::LogMessage;
 use super::replica::Replica;
 use super::report;
 use super::shard_io::{CatalogFile, OpenedShard, Routes, ShardBoot, ShardInput, ShardKey, ShardOutput};
@@ -183,7 +183,7 @@ impl Shards {
     }
 
     /// Handles the result of a disk operation of the shard `seed`.
-    pub(super) fn handle_storage(&mut self, host: &Host, now: Now, seed: u64, input: Input) {
+    pub(super) fn handle_storage(&mut self, host: &Host, now: Now, seed: u64, input: StorageInput) {
         if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             shard.handle_storage(host, now, input);
         }
@@ -197,7 +197,7 @@ impl Shards {
     }
 
     /// Handles a message about the log `seed`. The sender's catalog may be newer or older, so an unknown log is no error.
-    pub(super) fn handle_log_message(&mut self, host: &Host, now: Now, node: u64, seed: u64, message: PeerMessage) {
+    pub(super) fn handle_log_message(&mut self, host: &Host, now: Now, node: u64, seed: u64, message: LogMessage) {
         if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             shard.message(host, now, node, message);
         }
@@ -306,6 +306,7 @@ impl Shards {
         let (first_shard, shards) = (topic.first_shard, topic.options.shards);
         let identity = ShardIdentity {
             number: key.number,
+            seed: key.seed,
             topic: name.to_owned(),
             first_shard,
             shards,

@@ -7,12 +7,12 @@ use super::pulses::Pulses;
 use super::rest::{Pace, Rest};
 use super::schedule::{Deadlines, NEVER};
 use crate::node::broken_links::LinkWatch;
-use crate::node::context::{Requester, ShardIdentity, SharedTurn, Signal};
+use crate::node::context::{ReplicaSignal, ShardIdentity, SharedTurn, Signal};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::io::{Input, Output, Request, RequestBody};
-use crate::node::message::PeerMessage;
+use crate::node::io::{Output, Request, RequestBody, StorageInput};
+use crate::node::message::LogMessage;
 use crate::node::replica::Replica;
 use crate::node::report::{LogProblems, Publisher, largest_lags};
 use crate::node::shard_io::{OpenedShard, ShardKey};
@@ -184,42 +184,18 @@ impl OpenShard {
         other
     }
 
-    /// Handles a message from the agent `node`. Messages that concern only the main log are ignored.
-    pub(super) fn message(&mut self, host: &Host, now: Now, node: u64, message: PeerMessage) {
+    /// Handles a message from the agent `node`.
+    pub(super) fn message(&mut self, host: &Host, now: Now, node: u64, message: LogMessage) {
         match &message {
-            PeerMessage::Raft(_) if self.replica.cx.raft.leader().is_none_or(|leader| leader.get() == node) => {
+            LogMessage::Raft(_) if self.replica.cx.raft.leader().is_none_or(|leader| leader.get() == node) => {
                 self.rest.heard_from_leader(now.mono);
             }
-            PeerMessage::State { message, .. } if !is_periodic(message) => self.rest.mark_active(now.mono),
-            PeerMessage::RepairRequest { .. } | PeerMessage::RepairReply { .. } => self.rest.mark_active(now.mono),
+            LogMessage::State { message, .. } if !is_periodic(message) => self.rest.mark_active(now.mono),
+            LogMessage::RepairRequest { .. } | LogMessage::RepairReply { .. } => self.rest.mark_active(now.mono),
             _ => {}
         }
-        match message {
-            PeerMessage::Ask { id, timeout_ms, ask } => {
-                if self.replica.handle_peer_request(host, now, (node, id, timeout_ms), ask).is_some() {
-                    self.replica.cx.respond(Requester::Agent { node, id }, Err(not_leading()));
-                }
-            }
-            PeerMessage::Raft(_)
-            | PeerMessage::Forward { .. }
-            | PeerMessage::ForwardOnTerms { .. }
-            | PeerMessage::Forwarded { .. }
-            | PeerMessage::Answered { .. }
-            | PeerMessage::RepairRequest { .. }
-            | PeerMessage::RepairReply { .. }
-            | PeerMessage::Chain { .. }
-            | PeerMessage::State { .. } => self.replica.handle_message(host, now, node, message),
-            PeerMessage::View(_)
-            | PeerMessage::Joined { .. }
-            | PeerMessage::Missed { .. }
-            | PeerMessage::Founding(_)
-            | PeerMessage::News(_)
-            | PeerMessage::Shard { .. }
-            | PeerMessage::Shards(_)
-            | PeerMessage::Access(_)
-            | PeerMessage::Lineage(_)
-            | PeerMessage::Stability(_)
-            | PeerMessage::SigningKey(_) => {}
+        if let Some(unserved) = self.replica.handle_message(host, now, node, message) {
+            self.replica.cx.respond(unserved.requester, Err(not_leading()));
         }
     }
 
@@ -229,7 +205,7 @@ impl OpenShard {
     }
 
     /// Handles the result of a disk operation.
-    pub(super) fn handle_storage(&mut self, host: &Host, now: Now, input: Input) {
+    pub(super) fn handle_storage(&mut self, host: &Host, now: Now, input: StorageInput) {
         self.rest.mark_active(now.mono);
         self.replica.handle_storage(host, now, input);
     }
@@ -237,7 +213,7 @@ impl OpenShard {
     /// Handles a change of the disk's space. Returns whether the replica has started or stopped accepting entries.
     pub(super) fn handle_space(&mut self, host: &Host, now: Now, Space { free, total }: Space) -> bool {
         let (was_low, waits) = (self.replica.cx.disk.is_low(), self.replica.cx.disk.is_write_blocked());
-        self.replica.handle_storage(host, now, Input::Space { free, total, waits });
+        self.replica.handle_storage(host, now, StorageInput::Space { free, total, waits });
         self.replica.cx.disk.is_low() != was_low
     }
 
@@ -286,7 +262,7 @@ impl OpenShard {
         self.process_pending(host, now);
         self.replica.checkpoint(host, now);
         if let Some(published) = self.publisher.next(host, &self.replica, None, now, is_tick_due) {
-            self.replica.cx.emit(self.publisher.publish(published));
+            self.publisher.publish(&mut self.replica.cx, published);
         }
         let has_work = !self.resend_at.is_empty() || self.is_moving() || !self.duties.is_idle(host, now.mono);
         self.rest.update(host, pulses, &mut self.replica, now, has_work);
@@ -366,19 +342,10 @@ impl OpenShard {
             replica.drain(host, now);
             match replica.cx.effects.next_signal() {
                 None => return,
-                Some(Signal::Ended { ticket, .. }) if self.duties.on_outcome(ticket) => {}
-                Some(Signal::Ended { ticket, outcome }) => replica.handle_outcome(host, now, ticket, outcome),
-                Some(Signal::RoleChanged) => drop(replica.handle_role_change(host, now)),
-                Some(Signal::Applied { control }) => {
-                    replica.handle_applied(host, now);
-                    if control {
-                        replica.cx.request_tick(now);
-                    }
-                }
-                Some(Signal::Answered { requester: Requester::KeyReads(id), result }) => {
-                    replica.handle_key_barrier(now, id, result);
-                }
-                Some(signal) => replica.handle_signal(host, now, signal),
+                Some(Signal::Replica(ReplicaSignal::Ended { ticket, .. })) if self.duties.on_outcome(ticket) => {}
+                Some(Signal::Replica(signal)) => replica.handle_signal(host, now, signal),
+                // A shard has none of the components that wait for these.
+                Some(Signal::Node(_)) => {}
             }
         }
     }

@@ -10,10 +10,10 @@ use super::pulses::Pulses;
 use super::rest::Pace;
 use super::schedule::{Queue, Schedule};
 use super::window::SharedWindow;
-use crate::node::context::{Context, Signal, Timer};
+use crate::node::context::{Context, ReplicaSignal, Timer};
 use crate::node::host::Host;
 use crate::node::io::{Class, LogReset, Output};
-use crate::node::message::PeerMessage;
+use crate::node::message::{LogMessage, PeerMessage};
 use crate::node::replica::rest::EntryBytes;
 use crate::node::shard_io::ShardKey;
 use crate::node::shard_message::{Pulse, ShardsMessage};
@@ -339,7 +339,7 @@ impl Replicas {
     /// Starts a checkpoint of each replica, so that the next startup has nothing to replay.
     pub(super) fn checkpoint_all(&mut self, host: &Host, main: &mut Context, now: Now) {
         for Open { shard, .. } in self.open.values_mut() {
-            shard.replica.handle_signal(host, now, Signal::Checkpoint { durable: true });
+            shard.replica.handle_signal(host, now, ReplicaSignal::Checkpoint { durable: true });
             pass_outputs(host, main, &mut self.windows, shard, now);
         }
     }
@@ -355,25 +355,25 @@ fn pass_outputs(
 ) -> Option<LogReset> {
     let (seed, mut reset) = (shard.key.seed, None);
     while let Some(output) = shard.next_output() {
-        match output {
-            Output::BeginAnew(position) => reset = Some(position),
-            Output::Answer { .. } | Output::Note { .. } | Output::CutOff { .. } | Output::Free(_) => main.emit(output),
-            // The old log must not be written or acknowledged after the decision to replace it.
-            _ if reset.is_some() => {}
-            Output::Send { node, class, message } => {
-                if let PeerMessage::Raft(raft) = &message
-                    && host.peers.is_up(node)
-                {
-                    let (window, entries) = (windows.entry(node).or_default(), raft.entries.iter());
-                    let bytes: u64 = entries.map(|entry| entry.bytes().len() as u64).sum();
-                    if bytes > 0 {
-                        window.sent(now.mono, seed, bytes);
-                    }
-                }
-                main.send(node, class, PeerMessage::Shard { seed, message: Box::new(message) });
+        match &output {
+            Output::BeginAnew(position) => {
+                reset = Some(*position);
+                continue;
             }
-            output => main.emit(Output::Shard { seed, output: Box::new(output) }),
+            // The old log must not be written or acknowledged after the decision to replace it.
+            Output::Storage(..) | Output::Published(..) | Output::Send { .. } if reset.is_some() => continue,
+            Output::Send { node, message: PeerMessage::Log(_, LogMessage::Raft(raft)), .. }
+                if host.peers.is_up(*node) =>
+            {
+                let window = windows.entry(*node).or_default();
+                let bytes: u64 = raft.entries.iter().map(|entry| entry.bytes().len() as u64).sum();
+                if bytes > 0 {
+                    window.sent(now.mono, seed, bytes);
+                }
+            }
+            _ => {}
         }
+        main.emit(output);
     }
     reset
 }

@@ -1,8 +1,9 @@
 //! Tests of consumers: a consumer's owner pauses, the leader fails, disks fill up, or ten thousand consumers run at
 //! once.
 
-use crate::node::Reply;
+use crate::node::{Reply, StorageInput};
 use crate::sim::client::OperationKind;
+use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::program::{Name, Owned, Step};
 use crate::sim::programs::ownership_from;
@@ -92,7 +93,7 @@ fn consumer_leases_do_not_expire_without_leader() {
 fn consumer_leases_do_not_expire_while_leader_cannot_apply_entries() {
     let mut w = World::formed(1);
     let consumer = w.acquire(0, NAME);
-    w.feed(0, crate::node::Input::WriteRefused { why: "a story".into() });
+    w.feed_log(0, LogName::Main, StorageInput::WriteRefused { why: "a story".into() });
     let lease_clock = |w: &World| w.machines[0].process.as_ref().unwrap().node.lease_clock_us();
     let before = lease_clock(&w);
     w.run_to(w.at + 60 * SECOND);

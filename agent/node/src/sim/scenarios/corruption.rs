@@ -1,7 +1,7 @@
 //! Bit rot: corrupt entries are detected, repaired from peers, and not used in the meantime.
 
 use super::plan;
-use crate::node::{ChainPoint, Input, PeerMessage};
+use crate::node::{ChainPoint, Input, LogMessage, LogRef, PeerMessage};
 use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
@@ -177,7 +177,7 @@ fn node_stops_only_if_voter_majority_reports_diverged_log() {
     let report_divergence = |w: &mut World, from: usize| {
         let mark = ChainPoint { index, term: header.term, chain: header.chain ^ 1 };
         let node = w.machines[from].node.get();
-        w.feed(victim, Input::Peer { node, message: PeerMessage::Chain { seed, mark } });
+        w.feed(victim, Input::Peer { node, message: PeerMessage::Log(LogRef::Main, LogMessage::Chain { seed, mark }) });
     };
     let problem = |w: &mut World| w.status(victim).unwrap().problems.join("\n");
     // A report from the follower is ignored at first, because only the leader can start a log comparison.

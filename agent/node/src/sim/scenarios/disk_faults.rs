@@ -2,7 +2,7 @@
 //! space, and commits do not wait for the slowest disk.
 
 use super::plan;
-use crate::node::Input;
+use crate::node::{Input, LogRef, StorageInput};
 use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
@@ -365,7 +365,10 @@ fn repeated_disk_space_reports_cause_no_election() {
     let term = w.status(0).expect("it is up").term;
     for _ in 0..50 {
         for agent in 0..3 {
-            w.inbox.push_back((agent, Input::Space { free: u64::MAX, total: u64::MAX, waits: false }));
+            w.inbox.push_back((
+                agent,
+                Input::Storage(LogRef::Main, StorageInput::Space { free: u64::MAX, total: u64::MAX, waits: false }),
+            ));
         }
         w.run_to(w.at + 10 * MS);
     }

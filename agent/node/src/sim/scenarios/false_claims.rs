@@ -1,7 +1,7 @@
 //! One authenticated member sends false claims. The others do not act on a single member's claim.
 
 use crate::machine::retention::TrimPoint;
-use crate::node::{Input, LeaderRequest, LogStart, PeerMessage, StateMessage, View};
+use crate::node::{Input, LeaderRequest, LogMessage, LogRef, LogStart, PeerMessage, StateMessage, View};
 use crate::sim::plan::{MS, SECOND};
 use crate::sim::world::World;
 use quorate_raft::{LogIndex, Position, Term, Wall};
@@ -35,7 +35,10 @@ fn learner_posing_as_leader_cannot_remove_members() {
                 w.feed(machine, Input::Peer { node: learner, message: PeerMessage::View(view) });
             }
             let node = w.machines[machine].node.get();
-            let request = PeerMessage::Ask { id: round, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node } };
+            let request = PeerMessage::Log(
+                LogRef::Main,
+                LogMessage::Ask { id: round, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node } },
+            );
             w.feed(machine, Input::Peer { node: learner, message: request });
         }
         w.run_to(w.at + 50 * MS);

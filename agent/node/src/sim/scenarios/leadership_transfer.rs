@@ -1,8 +1,9 @@
 //! Leadership transfers, which must not disrupt concurrent appends.
 
 use super::plan;
-use crate::node::{Input, Reply};
+use crate::node::{Input, Reply, StorageInput};
 use crate::sim::client::{OperationKind, OperationOutcome};
+use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Code, Effect, ResponseKind, Transferred};
@@ -353,7 +354,7 @@ fn leader_tries_different_successor_after_failed_transfer() {
         // The voter reports damage that no repair can fix. It requests a repair every second at first, then backs off.
         let (file, what) = ("1.wal".to_owned(), "as it were".to_owned());
         let range = DamagedRange { file, at: 0, what, first: LogIndex(2), last: LogIndex(2) };
-        w.feed(unable, Input::Damaged { ranges: vec![range] });
+        w.feed_log(unable, LogName::Main, StorageInput::Damaged { ranges: vec![range] });
         w.run_to(w.at + 26 * SECOND);
         assert_eq!(w.leader(), Some(faulty));
         w.act(&Action::Clock { agent: faulty, by_us: 31 * SECOND as i64 });

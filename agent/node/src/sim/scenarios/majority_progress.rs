@@ -2,7 +2,8 @@
 //! never return.
 
 use crate::checkpoint::{Written, seed};
-use crate::node::{Input, PeerMessage, StateHash, StateMessage};
+use crate::node::{Input, LogMessage, LogRef, PeerMessage, StateHash, StateMessage, StorageInput};
+use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_raft::LogIndex;
@@ -24,7 +25,8 @@ impl World {
 
     pub(super) fn send_state_message(&mut self, from: usize, to: usize, message: StateMessage) {
         let log_id = self.machines[to].process.as_ref().and_then(|process| process.log_id).unwrap();
-        let message = PeerMessage::State { seed: seed(&log_id), message: Box::new(message) };
+        let message =
+            PeerMessage::Log(LogRef::Main, LogMessage::State { seed: seed(&log_id), message: Box::new(message) });
         self.feed(to, Input::Peer { node: self.machines[from].node.get(), message });
     }
 
@@ -97,7 +99,11 @@ fn unconfirmed_snapshot_does_not_count_in_state_hash_majority() {
         assert!(w.is_state_unconfirmed(behind));
         // The member with the copied snapshot and the third voter report the same wrong state hash. If both counted,
         // they would form a majority against the leader's state and make the leader stop.
-        w.feed(behind, Input::Checkpointed { index, result: Ok(Written { bytes: 1, state: 7 }) });
+        w.feed_log(
+            behind,
+            LogName::Main,
+            StorageInput::Checkpointed { index, result: Ok(Written { bytes: 1, state: 7 }) },
+        );
         w.send_state_message(down, leader, StateMessage::Saved { index, hash: StateHash::from(7) });
         w.run_to(w.at + 3 * SECOND);
         w.assert_no_violation();

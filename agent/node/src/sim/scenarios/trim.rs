@@ -1,7 +1,8 @@
 //! Trimming deletes old records, including the log entries from which the state machine built its state. A member that
 //! lacks entries or a snapshot gets them from its peers.
 
-use crate::node::{Input, PeerMessage, StateMessage};
+use crate::node::{Input, LogMessage, LogRef, PeerMessage, StateMessage, StorageInput};
+use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 
@@ -84,7 +85,10 @@ fn member_without_snapshot_reduces_reported_fault_tolerance() {
     // snapshot" report to the leader again. The leader keeps that report until the member's next checkpoint.
     let (from, log_id) =
         (w.machines[stateless].node.get(), w.machines[stateless].process.as_ref().unwrap().log_id.unwrap());
-    let lacks = PeerMessage::State { seed: crate::checkpoint::seed(&log_id), message: Box::new(StateMessage::Lacks) };
+    let lacks = PeerMessage::Log(
+        LogRef::Main,
+        LogMessage::State { seed: crate::checkpoint::seed(&log_id), message: Box::new(StateMessage::Lacks) },
+    );
     w.feed(leader, Input::Peer { node: from, message: lacks });
     assert_eq!(w.status(leader).unwrap().tolerates, 0);
     w.wait_for("all is well again", 60 * SECOND, |w| w.status(leader).is_some_and(|status| status.tolerates == 1));
@@ -196,7 +200,7 @@ fn corrupt_checkpoint_found_by_scrubber_is_replaced() {
     assert!(w.machines[1].disk.flip_bit(&oldest, 200, 3));
     let (intact, damaged) = w.machines[1].process.as_ref().unwrap().main.store.scrub().unwrap();
     assert_eq!((intact.len(), damaged.len()), (1, 1));
-    w.feed(1, Input::StatesDamaged { kept: intact, damaged });
+    w.feed_log(1, LogName::Main, StorageInput::StatesDamaged { kept: intact, damaged });
     assert!(w.status(1).unwrap().problems.iter().any(|problem| problem.contains(&oldest)));
     w.fill(0, 3);
     w.wait_for("there are two again", CHECKPOINT_WITHIN_US, |w| checkpoints(w).len() == 2);

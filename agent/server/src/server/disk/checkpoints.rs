@@ -6,7 +6,7 @@
 use super::open_log::OpenLog;
 use super::pace::RateLimiter;
 use quorate_node::checkpoint::{Checkpoint, RejectedCheckpoint, Store, check, read_range};
-use quorate_node::node::Input;
+use quorate_node::node::StorageInput;
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::File;
@@ -81,7 +81,7 @@ pub(super) fn serve(jobs: &mpsc::Receiver<CheckpointJob>, pace: &RateLimiter, sc
                     continue;
                 };
                 let sent_bytes = match &event {
-                    Input::StateRead { found: Some((_, bytes)), .. } => bytes.len() as u64,
+                    StorageInput::StateRead { found: Some((_, bytes)), .. } => bytes.len() as u64,
                     _ => 0,
                 };
                 checkpoints.log.done.input(event);
@@ -126,7 +126,7 @@ impl Checkpoints {
         let damaged: Vec<_> = expected.iter().filter(|index| !kept.contains(index)).map(missing).collect();
         expected.clone_from(&kept);
         if !damaged.is_empty() {
-            self.log.done.input(Input::StatesDamaged { kept, damaged });
+            self.log.done.input(StorageInput::StatesDamaged { kept, damaged });
         }
     }
 
@@ -144,7 +144,7 @@ impl Checkpoints {
     }
 
     /// Executes a command, and returns its result if the node expects one.
-    fn execute(&self, command: CheckpointCommand) -> Option<Input> {
+    fn execute(&self, command: CheckpointCommand) -> Option<StorageInput> {
         let store = self.store.as_ref().map_err(Clone::clone);
         match command {
             CheckpointCommand::Save(checkpoint) => {
@@ -154,7 +154,7 @@ impl Checkpoints {
                 if let Ok(written) = result {
                     log::debug!("wrote the checkpoint of entry {}, {} bytes", checkpoint.index(), written.bytes);
                 }
-                Some(Input::Checkpointed { index: checkpoint.index(), result })
+                Some(StorageInput::Checkpointed { index: checkpoint.index(), result })
             }
             CheckpointCommand::Read { token, index, at, bytes_max } => {
                 let open_transfers = &mut self.activity().open_transfers;
@@ -164,9 +164,9 @@ impl Checkpoints {
                 // A thousand shards may each have a transfer, so the last chunk closes the file.
                 let has_more = chunk.as_ref().is_some_and(|(len, bytes)| at + (bytes.len() as u64) < *len);
                 open_transfers.extend(file.filter(|_| has_more).map(|file| (index, (file, Instant::now()))));
-                Some(Input::StateRead { token, found: chunk })
+                Some(StorageInput::StateRead { token, found: chunk })
             }
-            CheckpointCommand::Validate { id, bytes } => Some(Input::StateChecked { id, result: check(&bytes) }),
+            CheckpointCommand::Validate { id, bytes } => Some(StorageInput::StateChecked { id, result: check(&bytes) }),
             CheckpointCommand::SetConfirmed { is_confirmed } => {
                 if let Err(error) =
                     store.and_then(|store| store.set_confirmed(is_confirmed).map_err(|error| error.to_string()))
@@ -192,10 +192,10 @@ fn list(store: &Result<Store, String>) -> Vec<LogIndex> {
 }
 
 /// Scrubs the stored checkpoints, and returns a report if any are corrupt.
-fn scrub(store: &Store) -> Option<Input> {
+fn scrub(store: &Store) -> Option<StorageInput> {
     match store.scrub() {
         Ok((_, damaged)) if damaged.is_empty() => None,
-        Ok((intact, damaged)) => Some(Input::StatesDamaged { kept: intact, damaged }),
+        Ok((intact, damaged)) => Some(StorageInput::StatesDamaged { kept: intact, damaged }),
         Err(error) => {
             log::warn!("cannot read the checkpoints to look for damage: {error}");
             None

@@ -1,6 +1,6 @@
 //! Notifications from the disk threads to the event loop.
 
-use quorate_node::node::Input;
+use quorate_node::node::StorageInput;
 use quorate_raft::PersistTicket;
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +13,18 @@ pub(in crate::server) enum DiskEvent {
     /// The size of a shard's log on disk, in bytes.
     Size(u64),
     /// Any other result. It is boxed, so that the event of every write stays small.
-    Other(Box<Input>),
+    Other(Box<StorageInput>),
+}
+
+impl DiskEvent {
+    /// Converts the event to the input of its log. Returns `None` for a shard's size, which is not one.
+    pub(in crate::server) fn into_input(self) -> Option<StorageInput> {
+        match self {
+            Self::Written(ticket) => Some(StorageInput::Written { ticket }),
+            Self::Other(input) => Some(*input),
+            Self::Size(_) => None,
+        }
+    }
 }
 
 /// Delivers the events of one open log to the event loop. They are discarded once the event loop has exited.
@@ -29,7 +40,7 @@ impl Completions {
         (self.0)(event);
     }
 
-    pub(super) fn input(&self, input: Input) {
+    pub(super) fn input(&self, input: StorageInput) {
         self.send(DiskEvent::Other(Box::new(input)));
     }
 }

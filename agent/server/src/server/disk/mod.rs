@@ -33,7 +33,7 @@ use open_log::OpenLog;
 use pool::{Registration, WriterPool};
 use quorate_node::checkpoint::Store;
 use quorate_node::compaction::Job;
-use quorate_node::node::{FetchFor, Input, RepairFailed};
+use quorate_node::node::{FetchFor, RepairFailed, StorageInput};
 use quorate_protocol::api::ScrubState;
 use quorate_raft::wal::{Entry, Error, Reader, RepairProgress, Repaired, Repairer, Start, Writer};
 use readers::Fetch;
@@ -160,7 +160,7 @@ impl Disk {
                 // If the writer thread has stopped, it has already reported the reason.
                 ended.recv().unwrap_or_else(|_| Err(RepairFailed::NoRoom("the log accepts no more writes".into())))
             };
-            let report = |result| log.done.input(Input::Repaired { id, result });
+            let report = |result| log.done.input(StorageInput::Repaired { id, result });
             log.with_files(|| match segment_repair::prepare(&mut repairer, &entries, end_segment) {
                 Ok(RepairProgress::Proven(verified)) => {
                     writer.send(WriterCommand::InstallRepair { id, verified });

@@ -2,7 +2,7 @@
 
 use super::completion::Completions;
 use super::index::StreamIndex;
-use quorate_node::node::Input;
+use quorate_node::node::StorageInput;
 use quorate_protocol::api::ScrubState;
 use quorate_raft::wal::{DamagedRange, Reader};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,7 +74,7 @@ impl OpenLog {
         let ranges = self.reader.damaged();
         if *reported != ranges {
             reported.clone_from(&ranges);
-            self.done.input(Input::Damaged { ranges });
+            self.done.input(StorageInput::Damaged { ranges });
         }
     }
 }

@@ -6,7 +6,7 @@
 use super::open_log::OpenLog;
 use super::pace::{Protects, RateLimiter, RateLimits, Throttle};
 use quorate_node::compaction::{Job, JobResult};
-use quorate_node::node::{FetchFor, Input};
+use quorate_node::node::{FetchFor, StorageInput};
 use quorate_protocol::log;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::Error;
@@ -83,7 +83,7 @@ pub(super) fn fetch(log: &OpenLog, Fetch { token, from, to, bytes_max, whom }: F
     let bytes = entries.iter().map(|entry| entry.bytes().len() as u64).sum();
     // The node must learn of any corruption first, so that it does not mistake a corrupt entry for a nonexistent one.
     log.report_damage();
-    log.done.input(Input::Fetched { token, entries });
+    log.done.input(StorageInput::Fetched { token, entries });
     pace.throttle(whom, bytes);
 }
 
@@ -95,6 +95,6 @@ pub(super) fn compact(log: &OpenLog, token: u64, mut job: Box<Job>, pace: &PeerR
         JobResult::Scanned { .. } | JobResult::Failed(_) => 0,
     };
     log.report_damage();
-    log.done.input(Input::Compacted { token, job, result });
+    log.done.input(StorageInput::Compacted { token, job, result });
     pace.throttle(FetchFor::CatchUp, bytes);
 }

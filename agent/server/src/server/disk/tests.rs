@@ -27,12 +27,12 @@ fn entry(last: Option<&EntryHeader>, term: u64) -> Entry {
 
 fn wait_for_event(
     done: &mut async_mpsc::UnboundedReceiver<DiskEvent>,
-    mut predicate: impl FnMut(&Input) -> bool,
-) -> Input {
+    mut predicate: impl FnMut(&StorageInput) -> bool,
+) -> StorageInput {
     loop {
         let event = done.blocking_recv().expect("the threads live");
-        let event = crate::server::replica::input(event).unwrap();
-        assert!(!matches!(event, Input::Space { waits: true, .. }), "the disk is not out of space");
+        let event = event.into_input().unwrap();
+        assert!(!matches!(event, StorageInput::Space { waits: true, .. }), "the disk is not out of space");
         if predicate(&event) {
             return event;
         }
@@ -75,12 +75,14 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     threads.push(writer);
     let batch = Batch { truncate_from: Some(LogIndex(3)), ..Batch::default() };
     disk.write(WriteJob { ticket: PersistTicket(1), batch });
-    let damaged = wait_for_event(&mut done, |done| matches!(done, Input::Damaged { .. }));
+    let damaged = wait_for_event(&mut done, |done| matches!(done, StorageInput::Damaged { .. }));
     let is_second = |ranges: &[DamagedRange]| ranges.iter().all(|r| (r.first, r.last) == (LogIndex(2), LogIndex(2)));
-    assert!(matches!(damaged, Input::Damaged { ranges } if is_second(&ranges)));
+    assert!(matches!(damaged, StorageInput::Damaged { ranges } if is_second(&ranges)));
     disk.repair(5, vec![entries[1].clone()]);
-    wait_for_event(&mut done, |done| matches!(done, Input::Repaired { id: 5, result: Ok(Repaired::Whole { .. }) }));
-    wait_for_event(&mut done, |done| matches!(done, Input::Written { ticket: PersistTicket(1) }));
+    wait_for_event(&mut done, |done| {
+        matches!(done, StorageInput::Repaired { id: 5, result: Ok(Repaired::Whole { .. }) })
+    });
+    wait_for_event(&mut done, |done| matches!(done, StorageInput::Written { ticket: PersistTicket(1) }));
     drop(disk);
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
     let opened = wal::open(os, wal::Options::default()).expect("it opens");
@@ -119,7 +121,7 @@ fn more_busy_logs_than_threads_all_make_progress_in_order() {
         let log = Arc::new(Mutex::new((None::<Disk>, None::<Entry>)));
         let (shared, has_progressed) = (Arc::clone(&log), has_progressed.clone());
         let completions = Completions::new(move |event| {
-            if let Some(Input::Written { ticket }) = crate::server::replica::input(event)
+            if let Some(StorageInput::Written { ticket }) = event.into_input()
                 && let (Some(disk), last) = &mut *shared.lock().unwrap()
             {
                 assert_eq!(Some(ticket.0), last.as_ref().map(|entry| entry.header().index.0));

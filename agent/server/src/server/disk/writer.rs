@@ -8,7 +8,7 @@ use super::workers::{JobQueue, Pace, Workers};
 use super::{segment_removal, segment_repair};
 use crate::server::data_dir::keys::HeldNodeKey;
 use quorate_node::machine::internal_command::is_carry;
-use quorate_node::node::{Input, RepairFailed};
+use quorate_node::node::{RepairFailed, StorageInput};
 use quorate_protocol::log;
 use quorate_raft::wal::{Batch, Error, Options, Proven, Queue, Start, WriteBlocked, Writer};
 use quorate_raft::{HardState, PersistTicket};
@@ -238,7 +238,7 @@ impl LogWriter {
             received = if count < GROUP_MAX { self.commands.try_recv().ok() } else { None };
         }
         if let Err(why) = self.flush() {
-            self.log.done.input(Input::WriteRefused { why });
+            self.log.done.input(StorageInput::WriteRefused { why });
             return Next::Stop;
         }
         self.idle_at = Some(Instant::now() + self.idle_delay());
@@ -330,7 +330,7 @@ impl LogWriter {
     /// Reports that the Raft term and vote of the blocked writes are durable, although their entries are still waiting.
     fn report_hard_state(&mut self, ahead: Option<(PersistTicket, HardState)>) {
         if let Some((ticket, _)) = ahead {
-            self.log.done.input(Input::HardStateWritten { ticket });
+            self.log.done.input(StorageInput::HardStateWritten { ticket });
             // The agent sets aside disk space so that it can vote on a full disk, and writing this vote may have
             // released that space. Allocate the space again before the blocked writes consume it.
             self.space.maintain_reserve();
@@ -355,7 +355,7 @@ impl LogWriter {
             WriterCommand::BeginSegment => self.queue.begin_segment(),
             WriterCommand::BeginSegmentsAtMarkers => self.queue.begin_segments_at_configurations(),
             WriterCommand::FindErasable { first } => match self.writer.find_erasable(first) {
-                Ok(found) => self.log.done.input(Input::Erasable(found)),
+                Ok(found) => self.log.done.input(StorageInput::Erasable(found)),
                 Err(error) => fatal("close a segment of the log", &error),
             },
             WriterCommand::RestoreFiles => self.restore_files(),
@@ -366,7 +366,7 @@ impl LogWriter {
             WriterCommand::InstallRepair { id, verified } => {
                 let result = self.writer.put_in_place(verified).map_err(|error| segment_repair::repair_failure(&error));
                 self.log.report_damage();
-                self.log.done.input(Input::Repaired { id, result });
+                self.log.done.input(StorageInput::Repaired { id, result });
             }
             WriterCommand::AdvanceStart(start) => match self.writer.begin(start) {
                 Ok(files) => {
@@ -400,14 +400,16 @@ impl LogWriter {
     /// Restores the files that were deleted while they were open. A failure is retried after the next check of the files.
     fn restore_files(&mut self) {
         for restored in self.node_key.iter().flat_map(HeldNodeKey::restore) {
-            self.log.done.input(Input::FileRestored(restored.map(str::to_owned).map_err(|error| error.to_string())));
+            self.log
+                .done
+                .input(StorageInput::FileRestored(restored.map(str::to_owned).map_err(|error| error.to_string())));
         }
         loop {
             match self.writer.restore_file() {
-                Ok(Some(name)) => self.log.done.input(Input::FileRestored(Ok(name))),
+                Ok(Some(name)) => self.log.done.input(StorageInput::FileRestored(Ok(name))),
                 Ok(None) => return,
                 Err(error) if error.is_retriable() => {
-                    return self.log.done.input(Input::FileRestored(Err(error.to_string())));
+                    return self.log.done.input(StorageInput::FileRestored(Err(error.to_string())));
                 }
                 Err(error) => fatal("restore a deleted file of the log", &error),
             }
@@ -432,7 +434,7 @@ impl LogWriter {
         let (space, has_changed) = self.space.check(is_urgent);
         // The monitor of the shards reports a change itself, once for all of them.
         if is_urgent || has_changed && self.shard.is_none() {
-            self.log.done.input(Input::Space { free: space.free, total: space.total, waits });
+            self.log.done.input(StorageInput::Space { free: space.free, total: space.total, waits });
         }
         if self.shard.is_some() {
             let share = space.total / SEGMENTS_PER_REPLICA / self.pace.replicas.load(Ordering::Relaxed).max(1);

@@ -5,7 +5,7 @@ use super::keyring::{Keyring, send};
 use super::recipient::Recipient;
 use crate::machine::access::{AccessChange, AccessCommand, Authority};
 use crate::node::access::verdict::change;
-use crate::node::context::{Context, KeyCopies, LOG_REPEAT_INTERVAL, Signal, Transfer};
+use crate::node::context::{Context, KeyCopies, LOG_REPEAT_INTERVAL, ReplicaSignal, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
@@ -131,7 +131,7 @@ impl Holders {
     fn on_missing_key(&self, host: &Host, cx: &mut Context, now: Now, open: &Authority) {
         let successors: BTreeSet<_> = cx.leading.signing_key.stored.iter().copied().filter_map(NodeId::new).collect();
         if !successors.is_empty() {
-            cx.signal(Signal::TransferToOneOf(successors, Transfer::SigningKey));
+            cx.signal(ReplicaSignal::TransferToOneOf(successors, Transfer::SigningKey));
         } else if self.is_lost(&Group::new(host, cx, now), open)
             && cx.notes.is_due(now.mono, 0, LOST, LOG_REPEAT_INTERVAL)
         {

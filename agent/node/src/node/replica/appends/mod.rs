@@ -21,7 +21,7 @@ use crate::node::context::{Context, Timer};
 use crate::node::failures::{LEADER_TIMEOUT, not_applied};
 use crate::node::host::Host;
 use crate::node::io::{Class, Output, Reply};
-use crate::node::message::{LeaderRequest, PeerMessage};
+use crate::node::message::{LeaderRequest, LogMessage};
 use batcher::{Batch, Batcher};
 use bytes::{Bytes, BytesMut};
 use pending::{Origin, Part, Pending, PendingOptions, check_options};
@@ -262,14 +262,14 @@ impl Appends {
         let append = Append { timeout_ms, hops: 1, ..pending.append.clone() };
         let (abandon_at, appends) = (pending.deadline, pending.origin.appends());
         let message = match &pending.options {
-            Some(on) => PeerMessage::ForwardOnTerms { id, append, terms: Box::new(on.options.clone()) },
+            Some(on) => LogMessage::ForwardOnTerms { id, append, terms: Box::new(on.options.clone()) },
             None if appends > 1 && host.supports(leader) >= Some(LEVEL_MERGED_APPENDS) => {
-                PeerMessage::ForwardOnTerms { id, append, terms: Box::new(AppendOptions::merging(appends)) }
+                LogMessage::ForwardOnTerms { id, append, terms: Box::new(AppendOptions::merging(appends)) }
             }
-            None => PeerMessage::Forward { id, append },
+            None => LogMessage::Forward { id, append },
         };
         self.forwarded.insert(id, Forwarded { pending, to: leader, abandon_at });
-        cx.send(leader, Class::Bulk, message);
+        cx.send_to_replica(leader, Class::Bulk, message);
     }
 
     // Proposing batches.
@@ -765,7 +765,7 @@ fn respond(cx: &mut Context, origin: Origin, result: Result<Appended, Failure>) 
             cx.counts.append(&result, appends);
             cx.emit(Output::Answer { request, result: result.map(Reply::Appended) });
         }
-        Origin::Agent { node, id, .. } => cx.send(node, Class::Bulk, PeerMessage::Forwarded { id, result }),
+        Origin::Agent { node, id, .. } => cx.send_to_replica(node, Class::Bulk, LogMessage::Forwarded { id, result }),
     }
 }
 

@@ -6,7 +6,7 @@
 use crate::node::context::{Context, SnapshotSpace};
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::message::PeerMessage;
+use crate::node::message::LogMessage;
 use crate::node::state_message::StateMessage;
 use quorate_raft::{LogIndex, Mono, Now};
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl SpaceReporter {
             cx.leading.snapshot_space.insert(leader.get(), SnapshotSpace { after, bytes, received_at: now.mono });
         } else {
             let message = Box::new(StateMessage::SnapshotSpace { after, bytes });
-            cx.send(leader.get(), Class::Peer, PeerMessage::State { seed, message });
+            cx.send_to_replica(leader.get(), Class::Peer, LogMessage::State { seed, message });
         }
     }
 }

@@ -11,7 +11,7 @@
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::message::PeerMessage;
+use crate::node::message::LogMessage;
 use crate::node::state_message::StateMessage;
 use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::{LogIndex, Mono, Now};
@@ -81,7 +81,7 @@ fn ask_full_voters(host: &Host, cx: &mut Context, now: Now, entries: Range<LogIn
         let is_full = peer.full || cx.leading.using_reserve.contains_key(node);
         if is_full && entries.contains(&peer.matched) && host.supports(node.get()) >= Some(LEVEL_CHECKPOINT_MARKERS) {
             let message = Box::new(StateMessage::Take { until, bytes: cx.raft.bytes_after(peer.matched) });
-            cx.send(node.get(), Class::Peer, PeerMessage::State { seed, message });
+            cx.send_to_replica(node.get(), Class::Peer, LogMessage::State { seed, message });
             cx.leading.using_reserve.insert(*node, now.mono.after(STILL_FULL_FOR));
         }
     }

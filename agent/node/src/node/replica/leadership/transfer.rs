@@ -9,7 +9,7 @@ use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
-use crate::node::message::{LeaderResponse, PeerMessage};
+use crate::node::message::{LeaderResponse, LogMessage};
 use crate::node::replica::appends::notify_forwarders;
 use crate::node::state_message::StateMessage;
 use quorate_protocol::api::{Code, Effect, Failure};
@@ -116,7 +116,7 @@ impl Transfers {
         // A preferred leader that has just returned may not have had a report of the lease clock yet.
         if let Some(seed) = cx.log_seed().filter(|_| cx.shard.is_some() && cx.is_ready_leader()) {
             let message = Box::new(StateMessage::Running { us: cx.lease_clock.us() });
-            cx.send(successor.get(), Class::Peer, PeerMessage::State { seed, message });
+            cx.send_to_replica(successor.get(), Class::Peer, LogMessage::State { seed, message });
         }
         cx.leading.is_transferring = true;
         notify_forwarders(host, cx);

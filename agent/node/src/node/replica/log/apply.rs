@@ -5,9 +5,9 @@
 //! from the leader and stops applying.
 
 use super::tail_cache::TailCache;
-use crate::node::context::{Context, Signal};
+use crate::node::context::{Context, ReplicaSignal};
 use crate::node::host::Host;
-use crate::node::io::{FetchFor, Level, Output};
+use crate::node::io::{FetchFor, Level, StorageOutput};
 use quorate_protocol::record::kv_codec::is_kv_batch;
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
 use quorate_raft::{LogIndex, Mono, Now, mutant};
@@ -104,7 +104,7 @@ impl Apply {
         self.read_ahead(cx, tail);
         if cx.applied.index != before {
             tail.trim(cx.raft.durable().min(cx.applied.index));
-            cx.signal(Signal::Applied { control });
+            cx.signal(ReplicaSignal::Applied { control });
         }
     }
 
@@ -128,7 +128,7 @@ impl Apply {
         let token = cx.token();
         self.fetching = Some(token);
         let to = cx.raft.committed();
-        cx.emit(Output::Fetch { token, from, to, bytes_max: FETCH_BYTES, whom: FetchFor::Itself });
+        cx.emit_storage(StorageOutput::Fetch { token, from, to, bytes_max: FETCH_BYTES, whom: FetchFor::Itself });
     }
 
     /// Prefetches the next chunk of the log while the current one is applied. At most two chunks are in memory.

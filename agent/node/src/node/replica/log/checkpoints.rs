@@ -16,7 +16,7 @@ use crate::machine::retention::TrimPoint;
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
-use crate::node::io::{Garbage, Level, Output};
+use crate::node::io::{Garbage, Level, Output, StorageOutput};
 use crate::node::options::{Options, configuration_of};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
@@ -263,7 +263,7 @@ impl Checkpoints {
         if let Some(checkpoint) = self.pending.take_if(|c| c.index() <= durable || mutant!(CheckpointAheadOfDisk)) {
             (self.is_saving, self.save_started_at) = (true, now);
             self.saving_key_bytes = checkpoint.state.keys.bytes();
-            cx.emit(Output::Checkpoint(checkpoint));
+            cx.emit_storage(StorageOutput::Checkpoint(checkpoint));
         }
     }
 

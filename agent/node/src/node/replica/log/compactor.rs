@@ -10,7 +10,7 @@ use crate::machine::round_step::{Carry, RoundStep, Size};
 use crate::node::context::Context;
 use crate::node::group::{Fit, Group};
 use crate::node::host::Host;
-use crate::node::io::{Level, Output};
+use crate::node::io::{Level, StorageOutput};
 use bytes::Bytes;
 use quorate_protocol::compaction::Compaction;
 use quorate_protocol::levels::LEVEL_POSTPONED_ROUNDS;
@@ -239,7 +239,7 @@ impl Running {
     fn read_ahead(&mut self, cx: &mut Context) {
         let is_needed = !self.is_skipped && self.entries.len() < READ_AHEAD_ENTRIES;
         if let Some(job) = self.job.take_if(|job| is_needed && !job.has_ended()) {
-            cx.emit(Output::Compact { token: self.token, job });
+            cx.emit_storage(StorageOutput::Compact { token: self.token, job });
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::machine::internal_command::{DeletionReport, decode_carry};
 use crate::machine::log::LogMachine;
 use crate::machine::retention::Base;
 use crate::node::context::Context;
-use crate::node::io::{FetchFor, Output};
+use crate::node::io::{FetchFor, StorageOutput};
 use quorate_protocol::record::outlines;
 use quorate_protocol::wire::found::visit_found;
 use quorate_raft::wal::Entry;
@@ -89,7 +89,7 @@ impl DeletionScan {
         let (from, to) = (next.max(start.next()), cx.applied.index.min(cx.raft.durable()));
         if self.read.is_none() && !self.unread.is_empty() && from <= to {
             let token = *self.read.insert(cx.token());
-            cx.emit(Output::Fetch { token, from, to, bytes_max: READ_BYTES, whom: FetchFor::CatchUp });
+            cx.emit_storage(StorageOutput::Fetch { token, from, to, bytes_max: READ_BYTES, whom: FetchFor::CatchUp });
         }
     }
 

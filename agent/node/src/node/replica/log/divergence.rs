@@ -12,7 +12,7 @@
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
-use crate::node::message::{ChainPoint, PeerMessage};
+use crate::node::message::{ChainPoint, LogMessage};
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Term};
 use std::collections::{BTreeMap, VecDeque};
@@ -85,7 +85,7 @@ impl DivergenceCheck {
         if let Some(seed) = cx.log_seed() {
             for node in cx.raft.configuration().members() {
                 if node != host.me && host.peers.is_up(node.get()) {
-                    cx.send(node.get(), Class::Peer, PeerMessage::Chain { seed, mark });
+                    cx.send_to_replica(node.get(), Class::Peer, LogMessage::Chain { seed, mark });
                 }
             }
         }

@@ -6,7 +6,7 @@
 //! `trim_requests`.
 
 use crate::node::context::Context;
-use crate::node::io::Output;
+use crate::node::io::StorageOutput;
 use quorate_raft::wal::Erasable;
 use quorate_raft::{LogIndex, Mono};
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Erasure {
     pub(super) fn tick(&mut self, cx: &mut Context, now: Mono, first: u64, last_trimmed: LogIndex) -> Option<LogIndex> {
         if self.searched_until < first && !self.is_searching && now >= self.search_at {
             (self.is_searching, self.search_at) = (true, now.after(SEARCH_INTERVAL));
-            cx.emit(Output::FindErasable { first });
+            cx.emit_storage(StorageOutput::FindErasable { first });
         }
         self.last.take_if(|last| *last <= last_trimmed);
         let last = self.last.filter(|_| now >= self.request_at)?;

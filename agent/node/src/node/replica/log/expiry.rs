@@ -6,7 +6,7 @@
 
 use crate::machine::retention::{AGE_CUTOFF_SPEED_MAX, TrimPoint};
 use crate::node::context::Context;
-use crate::node::io::{FetchFor, Output};
+use crate::node::io::{FetchFor, StorageOutput};
 use quorate_raft::wal::{Entry, EntryHeader};
 use quorate_raft::{LogIndex, Mono, Now, Wall};
 use std::collections::VecDeque;
@@ -181,7 +181,7 @@ impl AgeSearch {
     fn read(&mut self, cx: &mut Context, index: LogIndex, range: Option<SearchRange>) {
         let token = cx.token();
         self.probe = Some(Probe { token, index, range });
-        cx.emit(Output::Fetch { token, from: index, to: index, bytes_max: 1, whom: FetchFor::Itself });
+        cx.emit_storage(StorageOutput::Fetch { token, from: index, to: index, bytes_max: 1, whom: FetchFor::Itself });
     }
 }
 
@@ -251,7 +251,7 @@ impl SizeScan {
             self.read = Some(token);
             // Rate-limit this read like a read for a lagging member. The scan can be arbitrarily large if it covers the
             // entries before the first checkpoint marker.
-            cx.emit(Output::Fetch { token, from, to, bytes_max: SCAN_BYTES, whom: FetchFor::CatchUp });
+            cx.emit_storage(StorageOutput::Fetch { token, from, to, bytes_max: SCAN_BYTES, whom: FetchFor::CatchUp });
         }
     }
 

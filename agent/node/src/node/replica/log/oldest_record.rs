@@ -6,7 +6,7 @@
 use crate::machine::internal_command::decode_carry;
 use crate::machine::retention::Base;
 use crate::node::context::{Context, Search};
-use crate::node::io::{FetchFor, Output};
+use crate::node::io::{FetchFor, StorageOutput};
 use quorate_protocol::wire::found::visit_found;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, Now, mutant};
@@ -46,7 +46,7 @@ pub(super) fn search(cx: &mut Context) {
 fn read(cx: &mut Context, from: LogIndex) {
     let (token, (to, _)) = (cx.token(), cx.leading.oldest_record.key);
     cx.leading.oldest_record.state = Search::Reading(token);
-    cx.emit(Output::Fetch { token, from, to, bytes_max: READ_BYTES, whom: FetchFor::CatchUp });
+    cx.emit_storage(StorageOutput::Fetch { token, from, to, bytes_max: READ_BYTES, whom: FetchFor::CatchUp });
 }
 
 /// Handles the result of a read, and returns whether that read was started here.

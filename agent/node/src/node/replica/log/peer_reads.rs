@@ -1,7 +1,7 @@
 //! The Raft messages that wait for their entries to be read from disk, because a peer is behind the cache.
 
 use crate::node::context::Context;
-use crate::node::io::{FetchFor, Output};
+use crate::node::io::{FetchFor, StorageOutput};
 use quorate_raft::{LogIndex, Message, NodeId, PipelineLimits};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -54,7 +54,13 @@ impl PeerReads {
             queue.reads += 1;
             let token = cx.token();
             self.fetching.insert(token, (to, Some(message)));
-            cx.emit(Output::Fetch { token, from, to: last, bytes_max: FETCH_BYTES, whom: FetchFor::CatchUp });
+            cx.emit_storage(StorageOutput::Fetch {
+                token,
+                from,
+                to: last,
+                bytes_max: FETCH_BYTES,
+                whom: FetchFor::CatchUp,
+            });
         }
     }
 

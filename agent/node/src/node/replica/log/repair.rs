@@ -11,8 +11,8 @@
 
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::{Class, Level, Offence, Output, RepairFailed};
-use crate::node::message::{PeerMessage, RepairResponse};
+use crate::node::io::{Class, Level, Offence, RepairFailed, StorageOutput};
+use crate::node::message::{LogMessage, RepairResponse};
 use crate::node::options::configuration_of;
 use quorate_primitives::Backoff;
 use quorate_protocol::api::DamagedEntries;
@@ -345,8 +345,8 @@ impl Repair {
             return;
         }
         current.requested_at = Some(now.mono);
-        let request = PeerMessage::RepairRequest { id: current.id, seed, first: current.next, last: current.last };
-        cx.send(current.source, Class::Bulk, request);
+        let request = LogMessage::RepairRequest { id: current.id, seed, first: current.next, last: current.last };
+        cx.send_to_replica(current.source, Class::Bulk, request);
     }
 
     /// Switches to another source if the member with the outstanding request has disconnected.
@@ -410,7 +410,7 @@ impl Repair {
             );
         }
         current.writing += 1;
-        cx.emit(Output::Repair { id, entries });
+        cx.emit_storage(StorageOutput::Repair { id, entries });
         self.request_next_chunk(cx, now);
     }
 

@@ -5,8 +5,8 @@
 use super::repair::Repair;
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::{Class, FetchFor, Output};
-use crate::node::message::{PeerMessage, RepairResponse};
+use crate::node::io::{Class, FetchFor, StorageOutput};
+use crate::node::message::{LogMessage, RepairResponse};
 use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, NodeId, Now};
@@ -71,10 +71,10 @@ impl RepairServer {
         self.reads.retain(|_, read| read.node != node || read.id.is_some());
         let of_node = self.reads.values().filter(|read| read.node == node).count();
         if of_node >= READS_PER_NODE_MAX || self.reads.len() >= READS_MAX {
-            return cx.send(node, Class::Bulk, PeerMessage::RepairReply { id, has: RepairResponse::Busy });
+            return cx.send_to_replica(node, Class::Bulk, LogMessage::RepairReply { id, has: RepairResponse::Busy });
         }
         if first > cx.raft.durable() {
-            return cx.send(node, Class::Bulk, PeerMessage::RepairReply { id, has: RepairResponse::Absent });
+            return cx.send_to_replica(node, Class::Bulk, LogMessage::RepairReply { id, has: RepairResponse::Absent });
         }
         self.read(cx, Read { node, id: Some(id), first, last });
     }
@@ -83,13 +83,19 @@ impl RepairServer {
         let token = cx.token();
         let (first, last) = (read.first, read.last.min(cx.raft.durable()));
         self.reads.insert(token, Read { last, ..read });
-        cx.emit(Output::Fetch { token, from: first, to: last, bytes_max: CHUNK_BYTES, whom: FetchFor::Repair });
+        cx.emit_storage(StorageOutput::Fetch {
+            token,
+            from: first,
+            to: last,
+            bytes_max: CHUNK_BYTES,
+            whom: FetchFor::Repair,
+        });
     }
 
     /// Sends a chunk and prefetches the next one.
     fn send_chunk(&mut self, cx: &mut Context, node: u64, id: u64, last: LogIndex, entries: Vec<Entry>) {
         let next = entries.last().map(|entry| entry.header().index.next());
-        cx.send(node, Class::Bulk, PeerMessage::RepairReply { id, has: RepairResponse::Entries(entries) });
+        cx.send_to_replica(node, Class::Bulk, LogMessage::RepairReply { id, has: RepairResponse::Entries(entries) });
         if let Some(first) = next.filter(|next| *next <= last.min(cx.raft.durable()))
             && self.reads.len() + self.prefetched.len() < READS_MAX
             && cx.leading.damaged.contains_key(&node)
@@ -123,7 +129,7 @@ impl RepairServer {
                 } else {
                     RepairResponse::Absent
                 };
-                cx.send(node, Class::Bulk, PeerMessage::RepairReply { id, has });
+                cx.send_to_replica(node, Class::Bulk, LogMessage::RepairReply { id, has });
             }
             // A failed prefetch is reported only when the member requests that chunk.
             (None, false) => {}

@@ -11,10 +11,10 @@ use crate::checkpoint::seed;
 use crate::machine::bootstrap::Bootstrap;
 use crate::machine::checkpoint_marker::{CheckpointMarker, is_marker as is_milestone};
 use crate::machine::registry::{Command, Registration};
-use crate::node::context::{Context, Signal};
+use crate::node::context::{Context, NodeSignal, ReplicaSignal};
 use crate::node::host::Host;
-use crate::node::io::{Class, Level, Offence, Output};
-use crate::node::message::{PeerMessage, RaftMessage};
+use crate::node::io::{Class, Level, Offence, Output, StorageOutput};
+use crate::node::message::{LogMessage, RaftMessage};
 use crate::node::options::configuration_of;
 use bytes::Bytes;
 use quorate_protocol::codec;
@@ -145,7 +145,7 @@ impl Replication {
     fn adopt_log_id(&mut self, host: &Host, cx: &mut Context, log_id: [u8; 16]) {
         cx.log_id = Some(log_id);
         self.is_log_id_unwritten = true;
-        cx.signal(Signal::JoinedLog);
+        cx.signal(NodeSignal::JoinedLog);
         cx.emit(Output::JoinedLog { log_id });
         let up: Vec<u64> = host.peers.up().map(|peer| peer.node).collect();
         up.into_iter().for_each(|node| cx.announce_log_id(node));
@@ -182,7 +182,7 @@ impl Replication {
         cx.note(Level::Info, format!("bootstrapped log {} together: {}", hex::encode(log_id), names.join(", ")));
     }
 
-    /// Proposes one entry, and returns its header if it was appended immediately. `Signal::Ended` reports the outcome.
+    /// Proposes one entry, and returns its header if it was appended immediately. `ReplicaSignal::Ended` reports the outcome.
     pub(crate) fn propose(
         &mut self,
         host: &Host,
@@ -235,9 +235,11 @@ impl Replication {
                 // Nothing to do. An entry's record offsets are assigned when the entry is built, which happened for the
                 // core's earlier `Persist` output.
                 RaftOutput::Accepted { .. } | RaftOutput::Committed { .. } => {}
-                RaftOutput::Done { ticket, outcome } => cx.signal(Signal::Ended { ticket: ticket.0, outcome }),
-                RaftOutput::ReadReady { ticket, index } => cx.signal(Signal::ReadReady { ticket: ticket.0, index }),
-                RaftOutput::RoleChanged => cx.signal(Signal::RoleChanged),
+                RaftOutput::Done { ticket, outcome } => cx.signal(ReplicaSignal::Ended { ticket: ticket.0, outcome }),
+                RaftOutput::ReadReady { ticket, index } => {
+                    cx.signal(ReplicaSignal::ReadReady { ticket: ticket.0, index })
+                }
+                RaftOutput::RoleChanged => cx.signal(ReplicaSignal::RoleChanged),
                 RaftOutput::ConfigurationChanged => cx.request_tick(now),
                 RaftOutput::Alarm { from, what, proof: true } => {
                     cx.cut_off(host, now, from.get(), Offence::Malformed, &format!("refused a Raft message: {what}"));
@@ -280,17 +282,17 @@ impl Replication {
         });
         if !self.has_forbidden_older && append.iter().any(needs_level_3) {
             self.has_forbidden_older = true;
-            cx.emit(Output::ForbidOlder);
+            cx.emit_storage(StorageOutput::ForbidOlder);
         }
         // Any marker of a compacted shard can become the boundary of a round, which must erase everything before it.
         if cx.is_compacted() && append.iter().any(|entry| marker_of(entry).is_some()) {
-            cx.emit(Output::BeginSegmentsAtMarkers);
+            cx.emit_storage(StorageOutput::BeginSegmentsAtMarkers);
         } else if append.iter().any(|entry| needs_new_segment(cx, entry)) {
-            cx.emit(Output::BeginSegment);
+            cx.emit_storage(StorageOutput::BeginSegment);
         }
         self.writes.begin(now.mono, persist.ticket, !append.is_empty(), truncate_from.is_some());
         let batch = Batch { hard_state, log_id, suspect, truncate_from, append };
-        cx.emit(Output::Write { ticket: persist.ticket, batch });
+        cx.emit_storage(StorageOutput::Write { ticket: persist.ticket, batch });
     }
 
     /// Logs the offsets of the records that the incoming entries replace from the index `from` on. If a voter was
@@ -419,7 +421,7 @@ impl Replication {
     fn send_with(&self, cx: &mut Context, now: Now, to: NodeId, class: Class, message: Message, entries: Vec<Entry>) {
         let Some(seed) = cx.log_seed().or(self.provisional_seed) else { return };
         let raft = RaftMessage { seed, wall: now.wall, message, entries };
-        cx.send(to.get(), class, PeerMessage::Raft(Box::new(raft)));
+        cx.send_to_replica(to.get(), class, LogMessage::Raft(Box::new(raft)));
     }
 
     /// Sends the Raft message that waited for this disk read. If `token` belongs to another component's read, returns

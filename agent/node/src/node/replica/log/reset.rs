@@ -18,7 +18,7 @@ use crate::machine::retention::TrimPoint;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, LogReset, Output};
-use crate::node::message::PeerMessage;
+use crate::node::message::LogMessage;
 use crate::node::state_message::{LogStart, StateMessage};
 use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_TRIM_POINTS};
 use quorate_raft::wal::Start;
@@ -105,7 +105,11 @@ impl LogResets {
             if host.supports(node.get()) >= Some(LEVEL_CHECKPOINT_MARKERS) {
                 // Use the announced log id, because this agent may not have a log yet.
                 let message = Box::new(StateMessage::Confirm { place: log_start.place });
-                cx.send(node.get(), Class::Peer, PeerMessage::State { seed: seed(&log_start.log_id), message });
+                cx.send_to_replica(
+                    node.get(),
+                    Class::Peer,
+                    LogMessage::State { seed: seed(&log_start.log_id), message },
+                );
             }
         }
     }

@@ -10,8 +10,8 @@ use super::state_hashes::{Report, Reports, StateHashes};
 use crate::checkpoint::{Checkpoint, FILE_BYTES_MAX};
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::{Class, Garbage, Level, Output};
-use crate::node::message::PeerMessage;
+use crate::node::io::{Class, Garbage, Level, Output, StorageOutput};
+use crate::node::message::LogMessage;
 use crate::node::state_message::{SNAPSHOT_CHUNK_BYTES_MAX, StateHash, StateMessage};
 use quorate_primitives::Backoff;
 use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_UNCONFIRMED_SNAPSHOTS};
@@ -80,7 +80,7 @@ struct SnapshotDownload {
 pub(super) fn send_state_message(host: &Host, cx: &mut Context, node: u64, class: Class, message: StateMessage) {
     let understands = host.peers.get(node).is_some_and(|peer| peer.supports >= LEVEL_CHECKPOINT_MARKERS);
     if let Some(seed) = cx.log_seed().filter(|_| understands) {
-        cx.send(node, class, PeerMessage::State { seed, message: Box::new(message) });
+        cx.send_to_replica(node, class, LogMessage::State { seed, message: Box::new(message) });
     }
 }
 
@@ -278,7 +278,7 @@ impl Snapshots {
         let voters = cx.raft.configuration().voters.clone();
         if self.is_unconfirmed && !cx.applied.lacks_state && reports.confirms(own, host.me, &voters) {
             self.is_unconfirmed = false;
-            cx.emit(Output::MarkState { is_confirmed: true });
+            cx.emit_storage(StorageOutput::MarkState { is_confirmed: true });
             cx.note(Level::Info, "the other voters have confirmed the state that this agent copied");
             return cx
                 .raft
@@ -302,7 +302,7 @@ impl Snapshots {
         );
         cx.note(Level::Error, text.clone());
         cx.applied.halted = Some(text);
-        cx.emit(Output::ForgetStates);
+        cx.emit_storage(StorageOutput::ForgetStates);
     }
 
     // Messages from other members.
@@ -330,7 +330,7 @@ impl Snapshots {
         let token = cx.token();
         self.uploads.retain(|_, (to, _)| *to != node);
         self.uploads.insert(token, (node, id));
-        cx.emit(Output::ReadState { token, index, at, bytes_max: SNAPSHOT_CHUNK_BYTES_MAX });
+        cx.emit_storage(StorageOutput::ReadState { token, index, at, bytes_max: SNAPSHOT_CHUNK_BYTES_MAX });
     }
 
     /// Sends a snapshot chunk that was read from disk to the member that requested it.
@@ -370,7 +370,7 @@ impl Snapshots {
             return send_state_message(host, cx, node, Class::Peer, StateMessage::Ask { id, index, at });
         }
         let bytes = std::mem::take(&mut download.bytes);
-        cx.emit(Output::CheckState { id, bytes });
+        cx.emit_storage(StorageOutput::CheckState { id, bytes });
     }
 
     /// Handles a decoded snapshot. Returns it if it has the expected index, log id and hash.
@@ -406,7 +406,7 @@ impl Snapshots {
                 let caveat = if is_confirmed { "" } else { "; it is compared with the other voters' when they answer" };
                 cx.note(Level::Info, format!("took the state after entry {index} from {name}{caveat}"));
                 self.is_unconfirmed = !is_confirmed;
-                cx.emit(Output::MarkState { is_confirmed });
+                cx.emit_storage(StorageOutput::MarkState { is_confirmed });
                 self.download = None;
                 Some(checkpoint)
             }

@@ -6,7 +6,7 @@
 
 use crate::machine::internal_command::SegmentEnd;
 use crate::node::context::Context;
-use crate::node::io::{FetchFor, Output};
+use crate::node::io::{FetchFor, StorageOutput};
 use quorate_protocol::levels::LEVEL_TRIM_POINTS;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, Mono};
@@ -48,7 +48,7 @@ impl TrimRequests {
             self.read_not_before = now.after(TRIM_POINT_INTERVAL);
             let token = *self.read.insert(cx.token());
             let (from, to) = (last, last.next());
-            cx.emit(Output::Fetch { token, from, to, bytes_max: usize::MAX, whom: FetchFor::Itself });
+            cx.emit_storage(StorageOutput::Fetch { token, from, to, bytes_max: usize::MAX, whom: FetchFor::Itself });
         }
     }
 

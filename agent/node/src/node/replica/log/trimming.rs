@@ -8,7 +8,7 @@ use super::holders::{holders, is_overridden};
 use crate::machine::retention::{RetentionState, TrimPoint};
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::{Level, Output};
+use crate::node::io::{Level, StorageOutput};
 use quorate_protocol::retention::HolderKind;
 use quorate_raft::wal::Start;
 use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, mutant};
@@ -168,7 +168,7 @@ impl Trimming {
         self.start = start;
         self.waiting.retain(|(later, _)| later.position.index > last_trimmed);
         cx.raft.handle(now, Input::Begin { after: last_trimmed });
-        cx.emit(Output::Begin(start));
+        cx.emit_storage(StorageOutput::Begin(start));
     }
 
     fn remember(&mut self, retention: &RetentionState) {
