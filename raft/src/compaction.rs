@@ -7,7 +7,7 @@ use crate::role::RoleState;
 use crate::{LogIndex, NodeId, Raft};
 
 impl Raft {
-    /// Discards all entries up to and including `after`. Handles [`Input::Begin`](crate::Input::Begin).
+    /// Discards all entries up to and including `after`. Handles [`Input::Compact`](crate::Input::Compact).
     pub(crate) fn compact(&mut self, after: LogIndex) {
         if after <= self.log.start().index || after > self.committed.min(self.frontier.last()) {
             return;

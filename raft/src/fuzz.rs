@@ -165,7 +165,7 @@ impl Fuzzer {
         let input = match self.below(20) {
             0..=9 => self.message(),
             10 => match self.below(5) {
-                0 => Input::Room(self.below(2) == 0),
+                0 => Input::HasDiskSpace(self.below(2) == 0),
                 1 if self.below(2) == 0 => Input::Irreparable(self.below(2) == 0),
                 1 => Input::StepDown,
                 2 | 3 if self.below(4) == 0 => {
@@ -187,8 +187,8 @@ impl Fuzzer {
             11..=13 => self.request(),
             14 => Input::PeerUp { peer: node(2), boot: BootId(2) },
             15 => Input::PeerDown { peer: node(2 + self.below(2)) },
-            16 if self.below(8) == 0 => Input::FoundTogether { voters: (1..4).map(node).collect() },
-            16 => Input::Found,
+            16 if self.below(8) == 0 => Input::BootstrapJointly { voters: (1..4).map(node).collect() },
+            16 => Input::Bootstrap,
             17 | 18 => match self.writes.pop_front() {
                 Some(ticket) => Input::Persisted { ticket },
                 None => Input::Timeout,

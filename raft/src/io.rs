@@ -109,11 +109,11 @@ pub enum Input {
         entries: Vec<EntryShape>,
     },
     /// Bootstraps a new log with this node as the only voter. Valid only once, on an empty log.
-    Found,
+    Bootstrap,
     /// Bootstraps a new log with several voters. Each of `voters`, including this node, writes the same first entry in
     /// term 1. This input is valid only once, on an empty log. A majority of `voters` must first have agreed to
     /// bootstrap together. The agent's `bootstrap` protocol obtains that agreement.
-    FoundTogether {
+    BootstrapJointly {
         /// The voters of the initial configuration.
         voters: alloc::collections::BTreeSet<NodeId>,
     },
@@ -184,7 +184,7 @@ pub enum Input {
     /// Reports whether the disk has free space. While the disk is full, the node accepts only no-op and configuration
     /// entries, which the group needs to operate. Every append response reports the full disk to the leader, which then
     /// limits what it sends. Heartbeats, votes and reads continue.
-    Room(bool),
+    HasDiskSpace(bool),
     /// Makes this node step down if it is the leader. Used when its disk hangs and no successor is available for a
     /// leadership transfer (§3.10).
     StepDown,
@@ -221,7 +221,7 @@ pub enum Input {
     /// Compacts the log: the caller is about to delete all entries up to and including `after`. Ignored unless that
     /// entry is committed, locally durable and still in the log. A peer that needs compacted entries is listed by
     /// [`Raft::behind`](crate::Raft::behind), and receives only heartbeats until it has caught up by other means.
-    Begin {
+    Compact {
         /// The last entry to discard.
         after: LogIndex,
     },

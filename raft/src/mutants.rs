@@ -128,7 +128,7 @@ mutants! {
     /// those entries.
     BlindCutWithoutBar,
     /// A leader refers to its unreadable entries in appends, although their terms are only guesses made at startup.
-    UnreadableTold,
+    UnreadableReported,
     /// A log repair accepts replacement entries that are well-formed, but do not form one hash chain with the next
     /// intact entry.
     RepairUnchained,
@@ -204,7 +204,7 @@ mutants! {
     /// The index that locates a stream's records in the log is trusted although it does not match the log.
     IndexBelieved,
     /// A stream restarts at sequence number 1 after all its records were trimmed.
-    StreamNumbersBeginAnew,
+    StreamNumbersRestart,
 
     // Deliberate bugs in log trimming and snapshots.
     /// Entries are trimmed before a checkpoint (a saved copy of the state machine) that covers them is written.
@@ -420,7 +420,7 @@ mutants! {
 
     // Deliberate bugs in events and other gossiped data.
     /// Duplicate events are delivered again.
-    EventToldTwice,
+    EventDeliveredTwice,
     /// An event is delivered without waiting for an earlier one.
     EventsOvertake,
     /// An agent delivers events that were sent before it started.
@@ -578,16 +578,16 @@ mutants! {
 
     // Deliberate bugs in the bootstrap protocol (`agent/node/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.
-    PledgeUnsynced,
+    BootstrapVoteUnsynced,
     /// A node votes for two different proposals to bootstrap the cluster.
-    PledgeTwice,
+    BootstrapVoteTwice,
     /// A proposal to bootstrap the cluster is accepted with the signatures of only a majority. It needs the signatures
     /// of all initial members.
     CertificateOfMajority,
     /// A node withdraws its bootstrap vote after a timeout, regardless of the other nodes' state.
     ReleasedWithoutProof,
     /// During bootstrap, a node's Paxos-style promise for a ballot omits the vote that the node cast earlier.
-    VoteNotTold,
+    VoteNotReported,
     /// During bootstrap, an unresponsive node is assumed to have an empty disk.
     SilenceIsEmpty,
     /// In a large cluster, gossip goes to random members instead of the neighbours.

@@ -445,7 +445,7 @@ mod tests {
         let cases = [
             ("has all, has answered", healthy.clone(), 100),
             ("lacks an entry", Progress { matched: LogIndex(6), ..healthy.clone() }, 50),
-            ("has no room", Progress { disk_full: true, ..healthy.clone() }, 50),
+            ("has no disk space", Progress { disk_full: true, ..healthy.clone() }, 50),
             ("is probed", Progress { mode: ProgressState::Probe { sent: true }, ..healthy.clone() }, 50),
             (
                 "has stalled of late",

@@ -117,8 +117,8 @@ impl Raft {
         match input {
             Input::Timeout => self.on_timeout(),
             Input::Message { from, message, entries } => self.on_message(from, &message, entries),
-            Input::Found => self.bootstrap(),
-            Input::FoundTogether { voters } => self.bootstrap_with_voters(voters),
+            Input::Bootstrap => self.bootstrap(),
+            Input::BootstrapJointly { voters } => self.bootstrap_with_voters(voters),
             Input::Propose { ticket, bytes, term } => self.propose(ticket, bytes, term),
             Input::Read { ticket } => self.read(ticket),
             Input::Change { ticket, expected, voters, learners } => {
@@ -132,13 +132,13 @@ impl Raft {
             Input::Reluctant(reluctant) => self.set_reluctant(reluctant),
             Input::Damaged(ranges) => self.set_damaged(ranges),
             Input::Irreparable(irreparable) => self.irreparable = irreparable,
-            Input::Room(has_disk_space) => self.set_disk_space(has_disk_space),
+            Input::HasDiskSpace(has_disk_space) => self.set_disk_space(has_disk_space),
             Input::StepDown => self.step_down(),
             Input::HardStatePersisted { ticket } => self.on_hard_state_persisted(ticket),
             Input::Outvoted { index } => self.halt(Halt::Outvoted { index }),
             Input::Learned { index, configuration } => self.on_configuration_repaired(index, configuration),
             Input::Reread { runs, last } => self.on_terms_repaired(&runs, last),
-            Input::Begin { after } => self.compact(after),
+            Input::Compact { after } => self.compact(after),
             Input::PeerUp { peer, boot } => self.on_peer_up(peer, boot),
             Input::PeerDown { peer } => self.on_peer_down(peer),
         }
@@ -580,18 +580,18 @@ impl Raft {
             | Input::Transfer { ticket, .. } => self.reject(ticket, Reject::Halted),
             Input::Timeout
             | Input::Message { .. }
-            | Input::Found
-            | Input::FoundTogether { .. }
+            | Input::Bootstrap
+            | Input::BootstrapJointly { .. }
             | Input::Carried { .. }
             | Input::Reluctant(_)
             | Input::Damaged(_)
             | Input::Irreparable(_)
-            | Input::Room(_)
+            | Input::HasDiskSpace(_)
             | Input::StepDown
             | Input::HardStatePersisted { .. }
             | Input::Learned { .. }
             | Input::Reread { .. }
-            | Input::Begin { .. }
+            | Input::Compact { .. }
             | Input::Outvoted { .. }
             | Input::Persisted { .. }
             | Input::PeerUp { .. }

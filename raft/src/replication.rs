@@ -156,7 +156,7 @@ impl SendPlanner<'_> {
             return;
         }
         let is_unknown = unreadable_range_start(self.unreadable, self.log.last().index, progress.next.prev()).is_some();
-        if is_unknown && !mutant!(UnreadableTold) {
+        if is_unknown && !mutant!(UnreadableReported) {
             // The entry before the peer's next index is unreadable and its term is uncertain, so send only heartbeats
             // that refer to the log start.
             if heartbeat_due {

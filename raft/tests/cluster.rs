@@ -162,7 +162,7 @@ impl Cluster {
     }
 
     pub(crate) fn bootstrap(&mut self, id: NodeId) {
-        self.input(id, Input::Found);
+        self.input(id, Input::Bootstrap);
     }
 
     // ---- event loop ----

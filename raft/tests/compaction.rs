@@ -222,11 +222,11 @@ fn compaction_does_not_interrupt_replication() {
     // Request compaction five times. The requested points are: beyond the end of the log, at the log start, before the
     // log start, inside the log, and before the new log start. `first` is the expected log start after each request.
     for (after, first) in [(last.0 + 1, 10), (10, 10), (9, 10), (13, 13), (12, 13)] {
-        pair.leader.handle(clock, Input::Begin { after: LogIndex(after) });
+        pair.leader.handle(clock, Input::Compact { after: LogIndex(after) });
         let knows = [first - 1, first].map(|index| pair.leader.term_at(LogIndex(index)).is_some());
         assert_eq!(knows, [false, true], "after {after}");
     }
-    pair.peer.handle(clock, Input::Begin { after: LogIndex(14) });
+    pair.peer.handle(clock, Input::Compact { after: LogIndex(14) });
     pair.leader.handle(clock, Input::Propose { ticket: Ticket(1), bytes: 1, term: None });
     pair.run(200);
     assert_eq!((pair.peer.last(), pair.leader.behind().count()), (pair.leader.last(), 0));
@@ -242,7 +242,7 @@ fn peer_needing_compacted_entries_is_listed_until_log_reset() {
     for after in [12, 13] {
         pair.run(300);
         assert_eq!((behind(&pair), pair.peer.last()), (vec![node(2)], Position::ZERO));
-        pair.leader.handle(pair.clock(), Input::Begin { after: LogIndex(after) });
+        pair.leader.handle(pair.clock(), Input::Compact { after: LogIndex(after) });
     }
     let mut after_reset = saved(vec![], 13, 13);
     (after_reset.start.index, after_reset.runs) = (LogIndex(13), vec![]);

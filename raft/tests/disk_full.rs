@@ -12,7 +12,7 @@ fn follower_with_full_disk_accepts_no_entries_but_confirms_reads() {
     let leader = c.elect();
     c.settle();
     let (full, other) = (c.others(leader)[0], c.others(leader)[1]);
-    c.input(full, Input::Room(false));
+    c.input(full, Input::HasDiskSpace(false));
     c.until("the leader knows", |c| c.raft(leader).status().peers[&full].full);
     let (last, term) = (c.raft(full).last(), c.term(leader));
     let sent = c.sent("append");
@@ -33,7 +33,7 @@ fn follower_with_full_disk_accepts_no_entries_but_confirms_reads() {
     c.until("the read is confirmed", |c| c.outcome(read).is_some());
     assert!(matches!(c.outcome(read), Some(Outcome::Committed { .. })));
     c.restart(other);
-    c.input(full, Input::Room(true));
+    c.input(full, Input::HasDiskSpace(true));
     let end = c.raft(leader).last();
     c.until("it has all", |c| c.raft(full).last() == end);
     assert!(!c.raft(leader).status().peers[&full].full);
@@ -49,7 +49,7 @@ fn elections_and_reads_work_when_all_disks_are_full() {
         let leader = c.elect();
         c.settle();
         for id in [1, 2, 3] {
-            c.input(node(id), Input::Room(false));
+            c.input(node(id), Input::HasDiskSpace(false));
         }
         c.run(200 * MS);
         let stuck = c.propose(leader);
@@ -63,7 +63,7 @@ fn elections_and_reads_work_when_all_disks_are_full() {
         assert!(matches!(c.outcome(read), Some(Outcome::Committed { .. })));
         c.restart(leader);
         for id in [1, 2, 3] {
-            c.input(node(id), Input::Room(true));
+            c.input(node(id), Input::HasDiskSpace(true));
         }
         let ticket = c.propose(new);
         c.until("committed", |c| c.is_committed(ticket));

@@ -144,7 +144,7 @@ fn random_action(c: &mut Cluster, loses_tails: bool, coverage: &mut Coverage) {
         }
         31..=32 => {
             let has_disk_space = c.random.chance(500);
-            c.input(any, Input::Room(has_disk_space));
+            c.input(any, Input::HasDiskSpace(has_disk_space));
         }
         33 if c.random.chance(300) => c.input(any, Input::StepDown),
         33 => c.persist_hard_states_only(any),
@@ -275,7 +275,7 @@ fn converge(c: &mut Cluster, coverage: &mut Coverage) {
     for id in all {
         c.machine(id).fsync = Some(MS);
         c.set_disk_stalled(id, false);
-        c.input(id, Input::Room(true));
+        c.input(id, Input::HasDiskSpace(true));
         if c.machines[&id].raft.is_none() {
             c.restart(id);
         }

@@ -117,7 +117,7 @@ pub(crate) async fn incoming(
         if verified.hello.boot_id == inner.local.boot_id {
             return Err(Code::Myself.into());
         }
-        inner.gate.turned_away(&verified.hello, socket::canonical(conn.remote_address()), &stale_instance());
+        inner.gate.on_refusal(&verified.hello, socket::canonical(conn.remote_address()), &stale_instance());
         return Err(stale_instance());
     }
     let mut answer = None;
@@ -166,7 +166,7 @@ async fn admit(
         refused => refused,
     };
     if let Err(why) = &verdict {
-        inner.gate.turned_away(&verified.hello, remote, why);
+        inner.gate.on_refusal(&verified.hello, remote, why);
     }
     verdict
 }

@@ -114,7 +114,7 @@ pub trait Gate: Send + Sync {
 
     /// Called when an authenticated peer is refused, either by this policy or because another running process has the
     /// same node id. Must not block.
-    fn turned_away(&self, _peer: &PeerHello, _from: SocketAddr, _why: &Refused) {}
+    fn on_refusal(&self, _peer: &PeerHello, _from: SocketAddr, _why: &Refused) {}
 
     /// Returns the policy that replaces [`admit`](Self::admit) for the peers that have one too.
     #[doc(hidden)]

@@ -86,7 +86,7 @@ fn with_valid_checksum(bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn fuzzed_bootstrap_file_round_trips_or_is_rejected() {
     let (records, _) = examples();
-    assert!(records.iter().any(|r| r.pledge.as_ref().is_some_and(|p| p.lives)), "some are decided");
+    assert!(records.iter().any(|r| r.bootstrap_vote.as_ref().is_some_and(|p| p.lives)), "some are decided");
     let files: Vec<Vec<u8>> = records.iter().map(|record| record.encode(7)).collect();
     for (file, record) in files.iter().zip(&records) {
         assert_eq!(Record::decode(file), Ok((7, record.clone())));

@@ -25,7 +25,7 @@ pub struct Group {
 #[derive(Debug)]
 pub enum WriteBlocked {
     /// The disk is full. Nothing was written, and the write can be retried.
-    Room(Error),
+    NoSpace(Error),
     /// The write depends on a preceding entry that is unreadable. Nothing was written. The write can be retried once
     /// that entry is repaired.
     Unreadable(Error),
@@ -40,7 +40,7 @@ impl WriteBlocked {
         match error {
             Error::Corrupt { entries: Some(_), .. } => Self::Unreadable(error),
             Error::Refused(_) | Error::RefusedEntry { .. } => Self::Refused(error),
-            error if error.is_retriable() => Self::Room(error),
+            error if error.is_retriable() => Self::NoSpace(error),
             error => Self::Failed(error),
         }
     }
@@ -48,7 +48,7 @@ impl WriteBlocked {
     /// Whether a retry of the write can succeed.
     #[must_use]
     pub fn may_pass(&self) -> bool {
-        matches!(self, Self::Room(_) | Self::Unreadable(_))
+        matches!(self, Self::NoSpace(_) | Self::Unreadable(_))
     }
 }
 

@@ -152,7 +152,7 @@ impl Meta {
     /// unless `start` has a higher term. The `suspect` position, up to which acknowledged entries may have been lost,
     /// is always kept.
     #[must_use]
-    pub fn begun_anew(&self, log_id: [u8; 16], start: Start) -> Self {
+    pub fn after_reset(&self, log_id: [u8; 16], start: Start) -> Self {
         let current = self.hard_state;
         let vote_holds = !crate::mutant!(VoteLostAtNewBeginning) && current.term >= start.position.term;
         let hard_state =

@@ -76,7 +76,7 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         let request = RequestKind::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce };
         match self.request(Retries::once(deadline).local(), |_| request.clone()).await? {
-            Response::Told(Notification::Sent { ltime }) => Ok(ltime),
+            Response::Notification(Notification::Sent { ltime }) => Ok(ltime),
             _ => Err(unexpected("event")),
         }
     }
@@ -181,7 +181,7 @@ impl Client {
         let retries = Retries::repeatable(change.is_none(), deadline).local();
         let request = RequestKind::SharedFacts { change };
         match self.request(retries, |_| request.clone()).await? {
-            Response::Told(Notification::Facts(facts)) => Ok(facts),
+            Response::Notification(Notification::Facts(facts)) => Ok(facts),
             _ => Err(unexpected("facts")),
         }
     }
@@ -400,7 +400,7 @@ pub(super) async fn next(recv: &mut RecvHalf, deadline: Option<Instant>) -> Resu
     let frame = received.map_err(|error| lost(error.to_string()))?;
     let frame = frame.ok_or_else(|| lost("the agent closed the stream".into()))?;
     match Response::decode(frame) {
-        Ok((_, Response::Told(notification))) => Ok(notification),
+        Ok((_, Response::Notification(notification))) => Ok(notification),
         Ok((_, Response::Failed(failure))) => Err(error_from_failure(failure)),
         Ok(_) => Err(unexpected("event")),
         Err(error) => Err(ClientError::Protocol { why: error.to_string() }),
@@ -438,7 +438,7 @@ async fn follow(
             () = events.closed() => return,
         };
         let event = match notification {
-            Ok(Notification::Happened { event, .. }) if selection.selects(&event) => event,
+            Ok(Notification::Event { event, .. }) if selection.selects(&event) => event,
             Ok(_) => continue,
             Err(error) if !error.is_temporary() => return drop(events.send(Err(error)).await),
             Err(_) => match client.subscribe_to_events(&selection.kinds(), Instant::now() + client.timeout).await {

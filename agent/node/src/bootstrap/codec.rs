@@ -122,9 +122,9 @@ fn vote(rest: &mut Cursor<'_>) -> Read<Option<Verdict>> {
 fn put_statements(out: &mut Vec<u8>, proposal: &Proposal, statements: &StatementSet) {
     for member in proposal.founders() {
         let signed = statements.of(member.node).cloned().unwrap_or_default();
-        let bits = [signed.pledged.is_some(), signed.promised.is_some(), signed.voted.is_some()];
+        let bits = [signed.bootstrap_vote.is_some(), signed.promised.is_some(), signed.voted.is_some()];
         out.push(bits.iter().zip([1, 2, 4]).map(|(is, bit)| if *is { bit } else { 0 }).sum());
-        if let Some(signature) = signed.pledged {
+        if let Some(signature) = signed.bootstrap_vote {
             out.extend_from_slice(&signature);
         }
         if let Some((ballot, voted, signature)) = signed.promised {
@@ -148,7 +148,7 @@ fn statements(rest: &mut Cursor<'_>, proposal: &Proposal) -> Read<StatementSet> 
             return rest.malformed();
         }
         if bits & 1 != 0 {
-            statements.insert(member.node, Statement::Pledged, rest.take()?);
+            statements.insert(member.node, Statement::BootstrapVote, rest.take()?);
         }
         if bits & 2 != 0 {
             let ballot = Ballot(rest.u64()?);
@@ -176,8 +176,8 @@ impl Record {
         let mut body = Vec::with_capacity(1024);
         body.extend_from_slice(&node.to_le_bytes());
         body.extend_from_slice(&self.floor.to_le_bytes());
-        body.push(self.pledge.as_ref().map_or(0, |p| 1 + u8::from(p.lives) + u8::from(p.lives && p.founded)));
-        if let Some(vote) = &self.pledge {
+        body.push(self.bootstrap_vote.as_ref().map_or(0, |p| 1 + u8::from(p.lives) + u8::from(p.lives && p.founded)));
+        if let Some(vote) = &self.bootstrap_vote {
             put_content(&mut body, vote.proposal.content());
             put_statements(&mut body, &vote.proposal, &vote.words);
         }
@@ -223,7 +223,7 @@ impl Record {
         match stage {
             0 => {
                 rest.expect_end()?;
-                return Ok((node, Self { floor, pledge: None }));
+                return Ok((node, Self { floor, bootstrap_vote: None }));
             }
             1..=3 => {}
             _ => return rest.malformed(),
@@ -235,7 +235,12 @@ impl Record {
             node,
             Self {
                 floor,
-                pledge: Some(BootstrapVote { proposal, words: statements, lives: stage >= 2, founded: stage == 3 }),
+                bootstrap_vote: Some(BootstrapVote {
+                    proposal,
+                    words: statements,
+                    lives: stage >= 2,
+                    founded: stage == 3,
+                }),
             },
         ))
     }
@@ -250,12 +255,12 @@ impl Report {
         out.push(self.expect);
         out.extend_from_slice(&self.record_bytes_max.to_le_bytes());
         out.extend_from_slice(&self.floor.to_le_bytes());
-        let bits = [self.log.is_some(), self.pledge.is_some(), self.never.is_some()];
+        let bits = [self.log.is_some(), self.bootstrap_vote.is_some(), self.never.is_some()];
         out.push(bits.iter().zip([1, 2, 4]).map(|(is, bit)| if *is { bit } else { 0 }).sum());
         if let Some(log) = self.log {
             out.extend_from_slice(&log);
         }
-        if let Some((proposal, statements)) = &self.pledge {
+        if let Some((proposal, statements)) = &self.bootstrap_vote {
             put_content(&mut out, proposal.content());
             put_statements(&mut out, proposal, statements);
         }
@@ -287,6 +292,6 @@ impl Report {
         };
         let rejection = if bits & 4 != 0 { Some((rest.take()?, rest.take::<64>()? as Signature)) } else { None };
         rest.expect_end()?;
-        Ok(Self { key, expect, record_bytes_max, floor, log, pledge: vote, never: rejection })
+        Ok(Self { key, expect, record_bytes_max, floor, log, bootstrap_vote: vote, never: rejection })
     }
 }

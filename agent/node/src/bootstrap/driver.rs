@@ -99,7 +99,7 @@ pub enum Output {
     },
     /// The proposal is committed. Write the log's first entry, and respond with [`Input::Joined`] once that entry is
     /// durable.
-    Found(Proposal),
+    CreateLog(Proposal),
 }
 
 /// The state machine that runs the bootstrap protocol for one agent.
@@ -152,14 +152,14 @@ impl Bootstrapper {
     /// other log until the proposal is decided.
     #[must_use]
     pub fn is_bound(&self) -> bool {
-        self.member.record().pledge.is_some() && self.member.log().is_none()
+        self.member.record().bootstrap_vote.is_some() && self.member.log().is_none()
     }
 
     /// Returns whether the connected agent `node` has reported that it signed a proposal to create a log, and that it
     /// has no log yet.
     #[must_use]
     pub fn is_bound_peer(&self, node: u64) -> bool {
-        self.reports.get(&node).is_some_and(|peer| peer.report.pledge.is_some() && peer.report.log.is_none())
+        self.reports.get(&node).is_some_and(|peer| peer.report.bootstrap_vote.is_some() && peer.report.log.is_none())
     }
 
     /// Returns the id of the log that this node belongs to.
@@ -171,7 +171,7 @@ impl Bootstrapper {
     /// Returns the proposal for which this agent has cast its bootstrap vote, if any.
     #[must_use]
     pub fn proposal(&self) -> Option<&Proposal> {
-        self.member.record().pledge.as_ref().map(|vote| &vote.proposal)
+        self.member.record().bootstrap_vote.as_ref().map(|vote| &vote.proposal)
     }
 
     /// Handles an input.
@@ -218,7 +218,7 @@ impl Bootstrapper {
         // Store the report first. The check of whether this node may sign the reported proposal depends on the state of
         // all peers, including the sender.
         self.reports.insert(from, PeerReport { name, report: report.clone() });
-        let proposal_id = report.pledge.as_ref().map(|(proposal, _)| proposal.id());
+        let proposal_id = report.bootstrap_vote.as_ref().map(|(proposal, _)| proposal.id());
         let may_sign = proposal_id.is_some_and(|id| self.preconditions().may_found(Some(&id)));
         let response = self.member.hear(from, &report, may_sign);
         // Decide whether to reply. While this node has no log, it sends periodic reports anyway, so it replies only to
@@ -248,7 +248,7 @@ impl Bootstrapper {
         }
         if let Some(proposal) = self.member.founds().filter(|_| !self.creation_requested).cloned() {
             self.creation_requested = true;
-            self.outputs.push_back(Output::Found(proposal));
+            self.outputs.push_back(Output::CreateLog(proposal));
         }
         self.tick_reports(now);
     }

@@ -53,7 +53,7 @@ impl Member {
         let mut member =
             Self { keys, me, cluster, expect, record_bytes_max, record, log, changed: 0, submitted: 0, durable: 0 };
         // If the proposal's log exists, the proposal must have been committed.
-        if let Some(vote) = &mut member.record.pledge
+        if let Some(vote) = &mut member.record.bootstrap_vote
             && log == Some(vote.proposal.id())
             && !(vote.lives && vote.founded)
         {
@@ -93,12 +93,12 @@ impl Member {
     /// undecided.
     #[must_use]
     pub fn open(&self) -> Option<&BootstrapVote> {
-        self.record.pledge.as_ref().filter(|vote| !vote.lives)
+        self.record.bootstrap_vote.as_ref().filter(|vote| !vote.lives)
     }
     /// Returns whether this agent's own state allows it to sign a proposal to create a log.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        let has_voted = self.record.pledge.is_some() && !mutant!(PledgeTwice);
+        let has_voted = self.record.bootstrap_vote.is_some() && !mutant!(BootstrapVoteTwice);
         self.expect > 0 && self.log.is_none() && !has_voted
     }
     /// Returns the number of changes to the persistent state since the process started.
@@ -127,7 +127,7 @@ impl Member {
     /// Returns whether all changes are durable, so that they may be reported to peers.
     #[must_use]
     pub fn is_durable(&self) -> bool {
-        self.durable == self.changed || mutant!(PledgeUnsynced)
+        self.durable == self.changed || mutant!(BootstrapVoteUnsynced)
     }
 
     /// Returns the report to send to peers, or `None` while a change is not yet durable.
@@ -139,7 +139,7 @@ impl Member {
             record_bytes_max: self.record_bytes_max,
             floor: self.record.floor,
             log: self.log,
-            pledge: self.record.pledge.as_ref().map(|p| (p.proposal.clone(), p.words.clone())),
+            bootstrap_vote: self.record.bootstrap_vote.as_ref().map(|p| (p.proposal.clone(), p.words.clone())),
             never: None,
         })
     }
@@ -148,7 +148,7 @@ impl Member {
     /// durable, unless the log already exists.
     #[must_use]
     pub fn founds(&self) -> Option<&Proposal> {
-        let vote = self.record.pledge.as_ref().filter(|vote| vote.lives && !vote.founded)?;
+        let vote = self.record.bootstrap_vote.as_ref().filter(|vote| vote.lives && !vote.founded)?;
         (self.log.is_none() && self.is_durable()).then_some(&vote.proposal)
     }
 
@@ -158,7 +158,7 @@ impl Member {
     /// log while it was not bound by a signed proposal.
     pub fn joined(&mut self, log: [u8; 16]) {
         self.log = Some(log);
-        if let Some(vote) = self.record.pledge.as_mut().filter(|p| p.proposal.id() == log && !p.founded) {
+        if let Some(vote) = self.record.bootstrap_vote.as_mut().filter(|p| p.proposal.id() == log && !p.founded) {
             (vote.lives, vote.founded) = (true, true);
             self.changed += 1;
         }
@@ -178,7 +178,7 @@ impl Member {
     /// the reported proposal.
     pub fn hear(&mut self, from: u64, report: &Report, may_sign: bool) -> ReportResponse {
         let mut response = ReportResponse::default();
-        if let Some((proposal, statements)) = &report.pledge {
+        if let Some((proposal, statements)) = &report.bootstrap_vote {
             response = self.handle_proposal(proposal, statements, may_sign);
         }
         if let Some((id, signature)) = &report.never {
@@ -189,13 +189,13 @@ impl Member {
 
     fn handle_proposal(&mut self, proposal: &Proposal, statements: &StatementSet, may_sign: bool) -> ReportResponse {
         let id = proposal.id();
-        if let Some(own_vote) = self.record.pledge.as_mut().filter(|own_vote| own_vote.proposal == *proposal) {
+        if let Some(own_vote) = self.record.bootstrap_vote.as_mut().filter(|own_vote| own_vote.proposal == *proposal) {
             if own_vote.words.merge(&*self.keys, proposal, statements, self.me.node) {
                 self.changed += 1;
                 self.advance();
             }
-            let lacks = self.record.pledge.as_ref().is_some_and(|own_vote| statements.lacks(&own_vote.words));
-            return ReportResponse { never: None, lacks: lacks || self.record.pledge.is_none() };
+            let lacks = self.record.bootstrap_vote.as_ref().is_some_and(|own_vote| statements.lacks(&own_vote.words));
+            return ReportResponse { never: None, lacks: lacks || self.record.bootstrap_vote.is_none() };
         }
         let includes_me = proposal.founder(self.me.node).is_some_and(|member| member.key == self.me.key);
         let is_valid = includes_me && proposal.cluster() == self.cluster && proposal.is_proven(&*self.keys);
@@ -260,7 +260,7 @@ impl Member {
 
     fn sign_statement(&mut self, statement: Statement) {
         let me = self.me.node;
-        if let Some(vote) = &mut self.record.pledge {
+        if let Some(vote) = &mut self.record.bootstrap_vote {
             let signature = self.keys.sign(&signed_bytes(&vote.proposal.id(), me, &statement));
             vote.words.insert(me, statement, signature);
             self.changed += 1;
@@ -270,18 +270,18 @@ impl Member {
     fn vote(&mut self, proposal: Proposal, statements: &StatementSet) {
         let mut vote = BootstrapVote { proposal, words: StatementSet::default(), lives: false, founded: false };
         vote.words.merge(&*self.keys, &vote.proposal, statements, self.me.node);
-        self.record.pledge = Some(vote);
-        self.sign_statement(Statement::Pledged);
+        self.record.bootstrap_vote = Some(vote);
+        self.sign_statement(Statement::BootstrapVote);
         self.advance();
     }
 
     fn promise(&mut self, ballot: Ballot) {
-        let voted = self.record.pledge.as_ref().and_then(|p| p.words.vote_of(self.me.node));
-        self.sign_statement(Statement::Promised { ballot, voted: voted.filter(|_| !mutant!(VoteNotTold)) });
+        let voted = self.record.bootstrap_vote.as_ref().and_then(|p| p.words.vote_of(self.me.node));
+        self.sign_statement(Statement::Promised { ballot, voted: voted.filter(|_| !mutant!(VoteNotReported)) });
     }
 
     fn release(&mut self) {
-        if let Some(vote) = self.record.pledge.take() {
+        if let Some(vote) = self.record.bootstrap_vote.take() {
             self.record.floor = self.record.floor.max(vote.proposal.round());
             self.changed += 1;
         }
@@ -292,17 +292,17 @@ impl Member {
     /// A member keeps voting even after it knows the decision. Other members may not know the decision yet, and they
     /// may be unable to learn it from earlier votes, because only each member's latest vote is stored.
     fn advance(&mut self) {
-        while let Some(vote) = &self.record.pledge {
+        while let Some(vote) = &self.record.bootstrap_vote {
             let (proposal, statements, me) = (&vote.proposal, &vote.words, self.me.node);
             let quorum = proposal.quorum();
             let certified =
-                vote.is_certified() || mutant!(CertificateOfMajority) && statements.pledged().count() >= quorum;
+                vote.is_certified() || mutant!(CertificateOfMajority) && statements.signers().count() >= quorum;
             match statements.decided(quorum).filter(|_| !vote.lives) {
                 Some(Verdict::Dead) => return self.release(),
                 // Creating the log requires the certificate, which consists of all initial members' signatures on the
                 // proposal. Any member that voted to commit includes these signatures in its reports.
                 Some(Verdict::Lives) if certified => {
-                    if let Some(vote) = &mut self.record.pledge {
+                    if let Some(vote) = &mut self.record.bootstrap_vote {
                         vote.lives = true;
                         self.changed += 1;
                     }

@@ -1,7 +1,7 @@
 //! The bootstrap protocol: agents started with `--expect N` agree to create exactly one log.
 //!
 //! This is a pure state machine. It uses no clock, socket, file, entropy or logging, and is independent of Raft. It
-//! ends either with the output `Found` (create the log) or by letting the agent join an existing log.
+//! ends either with the output `CreateLog` or by letting the agent join an existing log.
 //!
 //! # The protocol
 //! 1. **Discover.** A fresh agent that sees a peer with a log joins that log. It does not bootstrap while enough join
@@ -38,14 +38,11 @@
 //! voted. The others wait and report this, and the operator must wipe them. No data is lost, because no log was
 //! written.
 //!
-//! # Released names
-//! Public fields, variants and methods keep the names with which they were released.
-//!
+//! # Names in the code
 //! | name | meaning |
 //! |---|---|
-//! | `pledge`, `Pledged` | bootstrap vote |
 //! | `founder` | initial member; in [`PeerView`], an agent that bootstraps alone |
-//! | `Found`, `founds`, `founded`, `may_found` | create the log |
+//! | `founds`, `founded`, `may_found` | create the log |
 //! | `FOUNDING` | ballot 0 |
 //! | `Lives`, `lives` | commit |
 //! | `Dead`, `call_off` | abort |

@@ -13,7 +13,7 @@ pub struct Record {
     /// The round floor: this node signs no proposal of this or an earlier round.
     pub floor: u64,
     /// This node's bootstrap vote, if any: its signed commitment to one proposal for a new log.
-    pub pledge: Option<BootstrapVote>,
+    pub bootstrap_vote: Option<BootstrapVote>,
 }
 
 /// This node's signed commitment to one proposal for a new log. It also holds the votes and promises about that
@@ -36,7 +36,7 @@ impl BootstrapVote {
     /// Returns whether the certificate is complete, meaning that all initial members have signed the proposal.
     #[must_use]
     pub fn is_certified(&self) -> bool {
-        self.words.pledged().count() == self.proposal.founders().len()
+        self.words.signers().count() == self.proposal.founders().len()
     }
 }
 

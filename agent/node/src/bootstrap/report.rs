@@ -22,7 +22,7 @@ pub struct Report {
     pub log: Option<[u8; 16]>,
     /// The proposal that the sender has signed, with all signed votes and promises about it that are known to the
     /// sender.
-    pub pledge: Option<(Proposal, StatementSet)>,
+    pub bootstrap_vote: Option<(Proposal, StatementSet)>,
     /// The sender's signed rejection of a proposal.
     pub never: Option<(ProposalId, Signature)>,
 }

@@ -46,7 +46,7 @@ pub type Vote = (Ballot, Verdict);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Statement {
     /// Bootstrap vote: the signer bootstraps this log and no other, unless the proposal is aborted.
-    Pledged,
+    BootstrapVote,
     /// Paxos promise: the signer takes no part in earlier ballots, and reports its latest vote.
     Promised {
         /// The promised ballot.
@@ -68,7 +68,7 @@ pub enum Statement {
 /// Appends the encoding of a statement that is used for signing.
 pub(super) fn put_statement(out: &mut Vec<u8>, statement: &Statement) {
     match statement {
-        Statement::Pledged => out.push(1),
+        Statement::BootstrapVote => out.push(1),
         Statement::Promised { ballot, voted } => {
             out.push(2);
             out.extend_from_slice(&ballot.0.to_le_bytes());

@@ -24,7 +24,7 @@ pub(super) fn signed_bytes(id: &ProposalId, by: u64, statement: &Statement) -> V
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberStatements {
     /// The signature of the member's bootstrap vote.
-    pub pledged: Option<Signature>,
+    pub bootstrap_vote: Option<Signature>,
     /// The member's latest Paxos promise.
     pub promised: Option<(Ballot, Option<Vote>, Signature)>,
     /// The member's latest Paxos vote.
@@ -34,7 +34,7 @@ pub struct MemberStatements {
 impl MemberStatements {
     /// Iterates over the member's votes and promise, each with its signature.
     pub fn words(&self) -> impl Iterator<Item = (Statement, Signature)> {
-        let bootstrap_vote = self.pledged.map(|s| (Statement::Pledged, s));
+        let bootstrap_vote = self.bootstrap_vote.map(|s| (Statement::BootstrapVote, s));
         let promised = self.promised.map(|(ballot, voted, s)| (Statement::Promised { ballot, voted }, s));
         let voted = self.voted.map(|(ballot, verdict, s)| (Statement::Voted { ballot, verdict }, s));
         [bootstrap_vote, promised, voted].into_iter().flatten()
@@ -42,7 +42,7 @@ impl MemberStatements {
 
     fn is_new(&self, statement: &Statement) -> bool {
         match statement {
-            Statement::Pledged => self.pledged.is_none(),
+            Statement::BootstrapVote => self.bootstrap_vote.is_none(),
             Statement::Promised { ballot, .. } => self.promised.is_none_or(|(known, ..)| known < *ballot),
             Statement::Voted { ballot, .. } => self.voted.is_none_or(|(known, ..)| known < *ballot),
             Statement::Never => false,
@@ -51,7 +51,7 @@ impl MemberStatements {
 
     fn store(&mut self, statement: Statement, signature: Signature) {
         match statement {
-            Statement::Pledged => self.pledged = Some(signature),
+            Statement::BootstrapVote => self.bootstrap_vote = Some(signature),
             Statement::Promised { ballot, voted } => self.promised = Some((ballot, voted, signature)),
             Statement::Voted { ballot, verdict } => self.voted = Some((ballot, verdict, signature)),
             Statement::Never => {}
@@ -105,8 +105,8 @@ impl StatementSet {
     }
 
     /// Iterates over the initial members that have cast their bootstrap vote.
-    pub fn pledged(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().filter(|(_, signed)| signed.pledged.is_some()).map(|(by, _)| *by)
+    pub fn signers(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(|(_, signed)| signed.bootstrap_vote.is_some()).map(|(by, _)| *by)
     }
 
     /// Returns the highest ballot that `node` has promised or voted in. That node takes no part in lower ballots.

@@ -24,7 +24,7 @@ impl Bootstrapper {
         if let Some(open) = self.member.open() {
             return self.pending_vote_status(open);
         }
-        if let Some(vote) = &self.member.record().pledge {
+        if let Some(vote) = &self.member.record().bootstrap_vote {
             let log = hex::encode(vote.proposal.id());
             let waits = if vote.founded {
                 format!(
@@ -67,7 +67,7 @@ impl Bootstrapper {
         let names: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
         let missing: Vec<String> = members
             .iter()
-            .filter(|member| !open.words.pledged().any(|node| node == member.node))
+            .filter(|member| !open.words.signers().any(|node| node == member.node))
             .map(|member| member.name.clone())
             .collect();
         let me = self.member.me().node;

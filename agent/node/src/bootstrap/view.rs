@@ -106,7 +106,7 @@ impl BootstrapPreconditions<'_> {
         if report.record_bytes_max != self.member.record_bytes_max() {
             return Some(Blocker::RecordSizeMismatch(name, report.record_bytes_max));
         }
-        let (proposal, _) = report.pledge.as_ref().filter(|(p, _)| Some(&p.id()) != toward)?;
+        let (proposal, _) = report.bootstrap_vote.as_ref().filter(|(p, _)| Some(&p.id()) != toward)?;
         let others = proposal.founders().iter().map(|member| member.name.clone()).filter(|n| *n != name).collect();
         Some(Blocker::OtherProposal(name, others))
     }
@@ -118,7 +118,7 @@ impl BootstrapPreconditions<'_> {
         let others = self.scene.peers.keys().filter_map(|node| {
             let PeerReport { name, report } = self.reports.get(node)?;
             let same_expect = usize::from(report.expect) == self.member.expect();
-            let is_fresh = same_expect && report.log.is_none() && report.pledge.is_none();
+            let is_fresh = same_expect && report.log.is_none() && report.bootstrap_vote.is_none();
             is_fresh.then(|| (InitialMember { node: *node, key: report.key, name: name.clone() }, report.floor))
         });
         let mut all: Vec<(InitialMember, u64)> = others.chain([me]).collect();

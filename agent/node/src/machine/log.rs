@@ -183,7 +183,7 @@ impl Machine for LogMachine {
             let batch = entry.bytes().get(ENTRY_HEADER_BYTES..).unwrap_or_default();
             self.append(header.base_offset, header.count, batch, time).map_err(|e| e.to_string())?;
         }
-        if mutant!(StreamNumbersBeginAnew) && header.kind == EntryKind::Configuration {
+        if mutant!(StreamNumbersRestart) && header.kind == EntryKind::Configuration {
             let first = CheckpointMarker::of(&entry.payload()).ok().flatten().and_then(|marker| marker.first);
             if first == Some(self.next) {
                 self.streams = CowMap::default();

@@ -126,7 +126,7 @@ pub enum Input {
         refusal: Option<String>,
     },
     /// This agent rejected a peer that had authenticated with a cluster certificate and a node key.
-    TurnedAway {
+    PeerRejected {
         /// The rejected peer's node id.
         node: u64,
         /// The member name from the peer's certificate.
@@ -136,8 +136,8 @@ pub enum Input {
         /// The reason for the rejection, as generated locally.
         why: String,
     },
-    /// The record of this node's bootstrap vote is now durable. An `Output::Pledge` requested the save.
-    PledgeKept {
+    /// The record of this node's bootstrap vote is now durable. An `Output::SaveBootstrapVote` requested the save.
+    BootstrapVoteSaved {
         /// The id of the record update that was saved.
         change: u64,
     },
@@ -271,9 +271,9 @@ pub struct QueryId {
 pub enum Output {
     /// An action on the storage of the main log or of an open shard.
     Storage(LogRef, StorageOutput),
-    /// Durably replace the record of this node's bootstrap vote, and respond with `PledgeKept`. Successive updates must
+    /// Durably replace the record of this node's bootstrap vote, and respond with `BootstrapVoteSaved`. Successive updates must
     /// be saved in the order in which they were emitted.
-    Pledge {
+    SaveBootstrapVote {
         /// The id of this record update.
         change: u64,
         /// The complete new record.
@@ -360,7 +360,7 @@ pub enum Output {
     #[doc(hidden)]
     Free(Garbage),
     /// Stop immediately, delete the log, and restart with an empty log at the given start position.
-    BeginAnew(LogReset),
+    ResetLog(LogReset),
     /// The final response to a client request. Emitted exactly once per request.
     Answer {
         /// The id of the request.
@@ -369,14 +369,14 @@ pub enum Output {
         result: Result<Reply, Failure>,
     },
     /// An intermediate response to a streaming request. More responses follow.
-    Told {
+    Notification {
         /// The id of the request.
         request: u64,
         /// The notification for the client.
-        told: Notification,
+        notification: Notification,
     },
     /// An event for this agent's handlers and watching clients.
-    Happened(Event),
+    Event(Event),
     /// Run this agent's handlers for a member's query, and respond with `QueryAnswered`.
     Asked {
         /// The id of the query.

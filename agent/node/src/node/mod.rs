@@ -256,9 +256,9 @@ impl Node {
                 self.formation.resolved(host, cx, now, &name, Ok(addrs));
                 self.formation.set_missing_targets(&name, missing);
             }
-            Input::PledgeKept { change } => self.formation.on_bootstrap_vote_saved(now, change),
+            Input::BootstrapVoteSaved { change } => self.formation.on_bootstrap_vote_saved(now, change),
             Input::Lineage(input) => self.lineage.handle_input(host, cx, now, input),
-            Input::TurnedAway { node, name, addr, why } => {
+            Input::PeerRejected { node, name, addr, why } => {
                 if matches!(Denied::word_of(&why), Some("name_held" | "name_kept")) {
                     namesakes::on_refusal(cx, now.mono, node, &name, &why);
                 }
@@ -444,7 +444,7 @@ impl Node {
 
     /// Returns the bootstrap proposal that this node has voted for, if any.
     #[must_use]
-    pub fn pledged(&self) -> Option<&Proposal> {
+    pub fn voted_proposal(&self) -> Option<&Proposal> {
         self.formation.voted_proposal()
     }
 

@@ -174,8 +174,12 @@ impl Boot {
     pub(super) fn is_interrupted_joint_bootstrap(&self) -> bool {
         let empty = self.recovered.last.is_none() && self.recovered.start.index == LogIndex::ZERO;
         let lost = self.recovered.suspect.is_some() || !self.recovered.damaged.is_empty();
-        let decided =
-            self.record.pledge.as_ref().filter(|vote| vote.lives && !vote.founded).map(|vote| vote.proposal.id());
+        let decided = self
+            .record
+            .bootstrap_vote
+            .as_ref()
+            .filter(|vote| vote.lives && !vote.founded)
+            .map(|vote| vote.proposal.id());
         let begun = HardState { term: Term(1), vote: None };
         empty && !lost && self.meta.log_id.is_some() && self.meta.log_id == decided && self.meta.hard_state == begun
     }

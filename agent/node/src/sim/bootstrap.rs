@@ -32,9 +32,9 @@ pub struct BootstrapOutcome {
     /// The time at which the cluster converged, in microseconds.
     pub agreed_at_us: u64,
     /// Whether a disk was lost while it held a bootstrap vote and no log existed yet.
-    pub lost_a_pledge: bool,
+    pub lost_a_vote: bool,
     /// Whether the agent that lost power had cast a bootstrap vote while no log existed yet.
-    pub cut_a_pledge: bool,
+    pub cut_a_vote: bool,
     /// Whether any bootstrap vote was withdrawn.
     pub called_off: bool,
     /// A description of the failure, if the run failed.
@@ -59,8 +59,8 @@ pub fn run_bootstrap(seed: u64) -> BootstrapOutcome {
         histories: 0,
         founded_at_us: 0,
         agreed_at_us: 0,
-        lost_a_pledge: false,
-        cut_a_pledge: false,
+        lost_a_vote: false,
+        cut_a_vote: false,
         called_off: false,
         wrong: None,
         trace: Vec::new(),
@@ -75,10 +75,10 @@ pub fn run_bootstrap(seed: u64) -> BootstrapOutcome {
         }
         let has_pending_vote = w.has_bootstrap_vote(machine) && w.log_ids.is_empty();
         if is_crash {
-            report.cut_a_pledge = has_pending_vote;
+            report.cut_a_vote = has_pending_vote;
             w.power_off(machine, down_us[0]);
         } else {
-            report.lost_a_pledge = has_pending_vote;
+            report.lost_a_vote = has_pending_vote;
             w.lose_disk(machine);
             w.start_at(machine, w.at + down_us[1]);
         }
@@ -94,7 +94,7 @@ pub fn run_bootstrap(seed: u64) -> BootstrapOutcome {
     });
     report.agreed_at_us = w.at;
     report.histories = w.log_ids.len();
-    report.called_off = w.counters.get("pledges called off") > 0;
+    report.called_off = w.counters.get("bootstrap votes released") > 0;
     report.wrong = match (w.checker.violation(), converged) {
         (Some(violation), _) => Some(format!("{violation:?}")),
         (None, false) => {
@@ -141,7 +141,7 @@ fn plan(seed: u64, random: &mut Random) -> Plan {
 impl World {
     /// Whether the process on `machine` has cast a bootstrap vote.
     pub(super) fn has_bootstrap_vote(&self, machine: usize) -> bool {
-        self.machines[machine].process.as_ref().is_some_and(|p| p.node.pledged().is_some())
+        self.machines[machine].process.as_ref().is_some_and(|p| p.node.voted_proposal().is_some())
     }
 
     /// Formats the voters and problems that each agent reports in its status.

@@ -20,8 +20,8 @@ impl World {
     /// Schedules the write of a node's bootstrap record, which holds its bootstrap vote.
     pub(super) fn queue_bootstrap_vote(&mut self, machine: usize, change: u64, record: &Record) {
         let (delay_us, at) = (self.streams.timing[machine].between(WRITE_DELAY_US.0, WRITE_DELAY_US.1), self.at);
-        if record.pledge.is_none() && record.floor > 0 {
-            self.counters.count("pledges called off");
+        if record.bootstrap_vote.is_none() && record.floor > 0 {
+            self.counters.count("bootstrap votes released");
         }
         let bytes = record.encode(self.machines[machine].node.get());
         let Some(process) = &mut self.machines[machine].process else { return };
@@ -37,9 +37,9 @@ impl World {
         let Some(process) = &self.machines[machine].process else { return };
         match replace_file(&*process.files, NAME, &bytes) {
             Ok(()) => {
-                self.counters.count("pledges kept");
+                self.counters.count("bootstrap votes saved");
                 self.log(format_args!("{} persisted change {change} of its bootstrap record", letter(machine)));
-                self.feed(machine, Input::PledgeKept { change });
+                self.feed(machine, Input::BootstrapVoteSaved { change });
                 if self.clients_run
                     && self.has_bootstrap_vote(machine)
                     && let Some(down_us) = self.wipes_after_vote.remove(&machine)
@@ -50,7 +50,7 @@ impl World {
             Err(_) if self.pending_power_loss.contains_key(&machine) => {
                 let down_us = self.pending_power_loss.remove(&machine).unwrap_or_default();
                 self.log(format_args!("{} loses power while writing a bootstrap vote", letter(machine)));
-                self.counters.count("torn in a pledge");
+                self.counters.count("torn in a bootstrap vote");
                 self.power_off(machine, down_us);
             }
             // A vote is sent only after it has been written, so the process can safely exit when the write fails. The

@@ -227,7 +227,7 @@ impl World {
         self.run_until(QUERY_US + 100 * MS, |w| w.operations[number].outcome.is_some());
         let all = self.machines.iter().filter(|m| m.is_participant()).count();
         let end = &self.operations[number].outcome;
-        matches!(end, Some(OperationOutcome::Answered(Ok(Reply::Told(Notification::Asked(end))))) if end.answered as usize == all)
+        matches!(end, Some(OperationOutcome::Answered(Ok(Reply::Notification(Notification::Asked(end))))) if end.answered as usize == all)
     }
 
     /// Describes an undelivered event, if there is one. An event is undelivered if a running process should have

@@ -66,7 +66,7 @@ impl World {
                 continue;
             }
             let record = bootstrap_file::load(&*LogName::Main.folder(&m.disk), m.node.get()).ok();
-            let vote = record.and_then(|record| Some(record.pledge?.proposal.id()));
+            let vote = record.and_then(|record| Some(record.bootstrap_vote?.proposal.id()));
             let holders = self.machines.iter().filter(|other| !other.identity.lacks_token);
             let logs: Vec<_> = holders.filter_map(Machine::log_id).collect();
             if !logs.is_empty() && vote.is_none_or(|own| !logs.contains(&own)) {

@@ -80,7 +80,7 @@ pub const FAULTS: [&[&str]; 9] = [
     &[
         "clones refused",
         "copies refused",
-        "crashed with a pledge",
+        "crashed with a bootstrap vote",
         "demote",
         "departed",
         "drain",
@@ -93,7 +93,7 @@ pub const FAULTS: [&[&str]; 9] = [
         "renumber",
         "strangers refused",
         "two formers",
-        "wiped with a pledge",
+        "wiped with a bootstrap vote",
     ],
     // Retention, snapshot transfers and outages.
     &[
@@ -103,7 +103,7 @@ pub const FAULTS: [&[&str]; 9] = [
         "outages after the storm",
         "outages for good",
         "logs begun later",
-        "logs begun anew",
+        "logs reset",
         "segments removed",
         "states taken from others",
     ],

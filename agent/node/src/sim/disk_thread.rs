@@ -33,7 +33,7 @@ impl Machine {
             open.earlier_hard_state = None;
             stored.durable.hard_state = hard_state;
         }
-        open.waits_for_space = matches!(group.held, Some(WriteBlocked::Room(_)));
+        open.waits_for_space = matches!(group.held, Some(WriteBlocked::NoSpace(_)));
         open.syncing = group.newest();
         match group.held {
             Some(WriteBlocked::Refused(error) | WriteBlocked::Failed(error)) => {

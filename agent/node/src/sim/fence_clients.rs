@@ -18,7 +18,7 @@ use quorate_protocol::limits::STREAM_DEFAULT;
 
 /// The faults after which a leader may be unable to read deleted entries, and so overestimates a stream's loss.
 const ENTRY_LOSSES: [&str; 7] =
-    ["logs begun anew", "full-disk", "fail-read", "rot", "lose-write", "misdirect-write", "stale-tail"];
+    ["logs reset", "full-disk", "fail-read", "rot", "lose-write", "misdirect-write", "stale-tail"];
 
 fn last<T>(count: usize, all: &[T]) -> &[T] {
     &all[all.len().saturating_sub(count)..]

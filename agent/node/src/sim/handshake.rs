@@ -57,7 +57,7 @@ impl World {
             Some("name_held" | "name_kept") => {
                 let name = caller.name.clone();
                 let input =
-                    Input::TurnedAway { node: caller.node.get(), name, addr: caller.addr, why: why.to_string() };
+                    Input::PeerRejected { node: caller.node.get(), name, addr: caller.addr, why: why.to_string() };
                 self.feed_soon(at, input);
             }
             _ => {}

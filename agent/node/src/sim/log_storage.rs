@@ -50,7 +50,7 @@ impl World {
                 self.push_to_log(done, machine, log, LogEvent::Repair { id, entries });
             }
             StorageOutput::Checkpoint(checkpoint) => self.checkpoint(machine, log, checkpoint),
-            StorageOutput::Begin(start) => {
+            StorageOutput::Trim(start) => {
                 let later = self.streams.timing[machine].between(100, 5_000);
                 self.push_to_log(at + later, machine, log, LogEvent::TrimLog(start));
             }
@@ -199,10 +199,10 @@ impl World {
                 let has_truncated = group.has_truncated();
                 match group.held {
                     // A scheduled power loss hit while the write was waiting for disk space.
-                    Some(WriteBlocked::Room(error)) if self.pending_power_loss.contains_key(&machine) => {
+                    Some(WriteBlocked::NoSpace(error)) if self.pending_power_loss.contains_key(&machine) => {
                         return self.handle_fatal_error(machine, ExitReason::Log(error));
                     }
-                    Some(WriteBlocked::Room(_)) => {
+                    Some(WriteBlocked::NoSpace(_)) => {
                         self.counters.count("disk full");
                         self.retry_write(machine, log);
                     }
@@ -309,7 +309,7 @@ impl World {
 
     fn on_repair_error(&mut self, machine: usize, log: LogName, id: u64, error: wal::Error) {
         let why = match error {
-            error if error.is_retriable() => RepairFailed::NoRoom(error.to_string()),
+            error if error.is_retriable() => RepairFailed::NoSpace(error.to_string()),
             error if error.is_of_repair() => RepairFailed::Unfit(error.to_string()),
             error => return self.handle_fatal_error(machine, ExitReason::Log(error)),
         };

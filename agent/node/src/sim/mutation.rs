@@ -76,7 +76,7 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::BlindCutWithoutBar => {
             Harness::Stories("damage::node_votes_as_if_it_still_had_truncated_corrupt_entries")
         }
-        Mutant::UnreadableTold => {
+        Mutant::UnreadableReported => {
             Harness::Stories("damage::leader_is_elected_when_majority_cannot_read_committed_entries")
         }
         Mutant::DamagedLeads => Harness::Stories("damage::node_with_corrupt_log_votes_but_does_not_lead"),
@@ -92,11 +92,11 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::MiddleCut => Harness::Stories("damage::recovery_reports_location_of_every_flipped_bit"),
         Mutant::ChecksumIgnored => Harness::Stories("damage::recovery_reports_location_of_every_flipped_bit"),
         Mutant::ChecksumUnseeded => Harness::Stories("decode::frame_is_rejected_in_other_segment_or_at_other_offset"),
-        Mutant::PledgeUnsynced
-        | Mutant::PledgeTwice
+        Mutant::BootstrapVoteUnsynced
+        | Mutant::BootstrapVoteTwice
         | Mutant::CertificateOfMajority
         | Mutant::ReleasedWithoutProof
-        | Mutant::VoteNotTold
+        | Mutant::VoteNotReported
         | Mutant::SilenceIsEmpty => Harness::Explored,
         // Generated runs miss this bug, because the autopilot never requests a membership change before the leader has
         // committed an entry of its own term.
@@ -172,7 +172,7 @@ pub fn harness(mutant: Mutant) -> Harness {
         }
         Mutant::FilesBeforeStart => Harness::Stories("trim::crash_at_any_step_of_trim_leaves_log_intact"),
         Mutant::IndexBelieved => Harness::Tales("search::tests::stale_index_of_replaced_entries_is_rebuilt"),
-        Mutant::StreamNumbersBeginAnew => {
+        Mutant::StreamNumbersRestart => {
             Harness::Processes("streams::streams_are_listed_and_sequence_numbers_continue_after_trim")
         }
         Mutant::ConsumerSkipsGap => {

@@ -34,7 +34,7 @@ impl World {
             Output::Shards(output) => self.folder_output(machine, output),
             Output::Access(output) => self.access_output(machine, output),
             Output::SaveSigningKeys(keys) => self.save_later(machine, ProcessEvent::SaveSigningKeys(keys)),
-            Output::Pledge { change, record } => self.queue_bootstrap_vote(machine, change, &record),
+            Output::SaveBootstrapVote { change, record } => self.queue_bootstrap_vote(machine, change, &record),
             Output::Send { node, class, message } => self.send(machine, run_id, node, class, &message),
             Output::SendSecret { node, key, message } => {
                 let route = self.network.route(machine, run_id, node);
@@ -79,10 +79,10 @@ impl World {
                 self.checker.report_violation(Invariant::NoFalseOffence, text);
             }
             Output::Free(_) => self.counters.count("states passed on to be freed"),
-            Output::BeginAnew(anew) => self.reset_log(machine, &anew),
+            Output::ResetLog(reset) => self.reset_log(machine, &reset),
             Output::Answer { request, result } => self.on_response(machine, request, OpEnd::Answered(result)),
-            Output::Told { .. } => {}
-            Output::Happened(event) => self.on_event_delivered(machine, run_id, &event),
+            Output::Notification { .. } => {}
+            Output::Event(event) => self.on_event_delivered(machine, run_id, &event),
             Output::Asked { id, query } => {
                 self.on_query_received(machine, run_id, id);
                 self.feed(machine, Input::QueryAnswered { id, answer: Some(query.payload) });

@@ -172,7 +172,7 @@ impl StoredLog {
         (log_id, start): ([u8; 16], Start),
         archive: Vec<Entry>,
     ) -> Result<(), wal::Error> {
-        self.pending_reset = Some(wal::peek(folder)?.begun_anew(log_id, start));
+        self.pending_reset = Some(wal::peek(folder)?.after_reset(log_id, start));
         self.durable.log = archive.iter().map(|entry| (entry.header().term, entry.header().chain)).collect();
         self.configurations =
             archive.iter().filter_map(|entry| Some((entry.header().index.0, configuration(entry)?))).collect();

@@ -218,7 +218,7 @@ impl World {
             Ok(Reply::Appended(a)) => checker.acked(first, count, a.first, a.last, acked_before),
             Ok(
                 Reply::Answer(_)
-                | Reply::Told(_)
+                | Reply::Notification(_)
                 | Reply::Overview(_)
                 | Reply::Members(_)
                 | Reply::Kept(_)

@@ -138,7 +138,7 @@ impl World {
             letter(machine),
             reset.start.position.index
         ));
-        self.count_fault("logs begun anew", machine);
+        self.count_fault("logs reset", machine);
         self.machines[machine].disk.kill();
         self.end_process(machine);
         let Some(archive) = self.entries_up_to(machine, LogName::Main, reset.start) else { return };

@@ -122,7 +122,7 @@ pub enum RequestKind {
         level: String,
     },
     /// Subscribes to events on a dedicated stream. The agent sends
-    /// [`Notification::Watching`](crate::events::Notification), then a `Notification::Happened` for each new event.
+    /// [`Notification::Watching`](crate::events::Notification), then a `Notification::Event` for each new event.
     Watch {
         /// The event kinds to receive, as named by [`Event::kind`](crate::events::Event::kind). Empty means all kinds.
         kinds: Vec<String>,

@@ -239,7 +239,8 @@ pub enum Notification {
     /// The subscription is active: everything from this point on is delivered.
     Watching,
     /// An event that the agent observed or received.
-    Happened {
+    #[serde(rename = "Happened")]
+    Event {
         /// The time of the event by the agent's clock, in microseconds since the Unix epoch.
         time: i64,
         /// The event that the agent observed or received.

@@ -111,7 +111,7 @@ pub enum Response {
     },
     /// A notification for the client (frame kind 70). It responds to an event, a query, a subscription, or a request
     /// for facts (gossiped key-value pairs).
-    Told(Notification),
+    Notification(Notification),
     /// The agent's status and metrics (frame kind 71).
     Overview(Box<Overview>),
     /// The retention status (frame kind 72).
@@ -294,7 +294,7 @@ impl Response {
                 vec![out.freeze(), entries.clone()]
             }
             Self::End { next } => with_body(END, id, &next.to_le_bytes()),
-            Self::Told(notification) => with_body(NOTIFICATION, id, &encode(notification)),
+            Self::Notification(notification) => with_body(NOTIFICATION, id, &encode(notification)),
             Self::Overview(overview) => with_body(OVERVIEW, id, &encode(overview)),
             Self::Kept(status) => with_body(RETENTION, id, &encode_named(status)),
             Self::State { len, bytes } => {
@@ -339,7 +339,7 @@ impl Response {
                 fields.end()?;
                 Self::End { next }
             }
-            NOTIFICATION => Self::Told(decode(&fields.rest(), "answer")?),
+            NOTIFICATION => Self::Notification(decode(&fields.rest(), "answer")?),
             OVERVIEW => Self::Overview(decode(&fields.rest(), "answer")?),
             RETENTION => Self::Kept(decode(&fields.rest(), "answer")?),
             STATE => Self::State { len: fields.u64()?, bytes: fields.rest() },

@@ -470,7 +470,7 @@ impl EventLoop {
                 self.access.execute(output, &self.main.disk, &self.inputs);
             }
             Output::Shards(output) => self.shards.execute(output),
-            Output::Pledge { change, record } => self.save_bootstrap_record(change, &record),
+            Output::SaveBootstrapVote { change, record } => self.save_bootstrap_record(change, &record),
             Output::Send { node, class, message } => {
                 if let Some(input) = network::send(&self.endpoint, node, class, &message) {
                     let _ = self.inputs.send(input);
@@ -507,16 +507,16 @@ impl EventLoop {
             Output::Release { node } => self.endpoint.disconnect(node, &quorate_transport::Code::Ok.into()),
             Output::CutOff { node, offence } => self.endpoint.disconnect(node, &network::close_reason(offence)),
             Output::Free(garbage) => drop(tokio::task::spawn_blocking(move || drop(garbage))),
-            Output::BeginAnew(reset) => self.exit = Some(LoopExit::ResetLog(reset)),
+            Output::ResetLog(reset) => self.exit = Some(LoopExit::ResetLog(reset)),
             Output::Answer { request, result } => self.respond(request, result),
-            Output::Told { request, told: notification } => {
+            Output::Notification { request, notification } => {
                 if let Some(Waiter { replies, id, .. }) = self.waiters.get_mut(request)
-                    && let Err(failure) = replies.send_part(*id, Response::Told(notification))
+                    && let Err(failure) = replies.send_part(*id, Response::Notification(notification))
                 {
                     self.respond(request, Err(failure));
                 }
             }
-            Output::Happened(event) => {
+            Output::Event(event) => {
                 self.publish_event(event.clone());
                 self.handlers.handle_event(event);
             }
@@ -592,7 +592,7 @@ impl EventLoop {
                 let encode = move || replies.send(id, cost, super::rpc::saved_state::encoded(*state));
                 return drop(tokio::task::spawn_blocking(encode));
             }
-            Ok(Reply::Told(notification)) => Response::Told(notification),
+            Ok(Reply::Notification(notification)) => Response::Notification(notification),
             Ok(Reply::Kept(retention)) => Response::Kept(retention),
             Ok(Reply::Opened(opened)) => Response::Opened(opened),
             Ok(Reply::Producers(states)) => Response::Producers(states),
@@ -731,7 +731,7 @@ impl EventLoop {
     fn save_bootstrap_record(&self, change: u64, record: &quorate_node::bootstrap::Record) {
         let (path, bytes, inputs) = (self.data.clone(), record.encode(self.endpoint.node()), self.inputs.clone());
         self.main.disk.run_in_order(move || match files::write(&path, FORMATION, &bytes) {
-            Ok(()) => drop(inputs.send(Input::PledgeKept { change })),
+            Ok(()) => drop(inputs.send(Input::BootstrapVoteSaved { change })),
             Err(error) => fatal("store its bootstrap vote", &error),
         });
     }

@@ -70,10 +70,10 @@ impl Gate for SharedGate {
         Some(self)
     }
 
-    fn turned_away(&self, peer: &PeerHello, from: SocketAddr, why: &Refused) {
+    fn on_refusal(&self, peer: &PeerHello, from: SocketAddr, why: &Refused) {
         if is_reported_by_node(why.code) && self.may_report() {
             let (name, why) = (peer.name.to_string(), why.text.clone());
-            let _ = self.inputs.send(Input::TurnedAway { node: peer.node, name, addr: from, why });
+            let _ = self.inputs.send(Input::PeerRejected { node: peer.node, name, addr: from, why });
         }
     }
 }

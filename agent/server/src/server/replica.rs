@@ -52,7 +52,7 @@ impl Replica {
             }
             StorageOutput::Compact { token, job } => self.disk.compact(token, job),
             StorageOutput::Repair { id, entries } => self.disk.repair(id, entries),
-            StorageOutput::Begin(start) => self.disk.advance_start(start),
+            StorageOutput::Trim(start) => self.disk.advance_start(start),
             StorageOutput::ForbidOlder => self.disk.forbid_older_versions(),
             StorageOutput::BeginSegment => self.disk.begin_segment(),
             StorageOutput::BeginSegmentsAtMarkers => self.disk.begin_segments_at_markers(),

@@ -282,6 +282,6 @@ fn log_reset_forgets_the_segments_but_keeps_the_promises() {
     for (term, hard_state) in [(4, old.hard_state), (5, old.hard_state), (6, later)] {
         let start = Start { position: position(term), chain: 8, next_offset: 20 };
         let expected = Meta { log_id: Some(LOG_ID), hard_state, start, tail: None, ..old };
-        assert_eq!(old.begun_anew(LOG_ID, start), expected, "a start in term {term}");
+        assert_eq!(old.after_reset(LOG_ID, start), expected, "a start in term {term}");
     }
 }

@@ -49,7 +49,7 @@ struct ViewModel {
 #[derive(Clone, Debug)]
 enum Step {
     Push(u64),
-    Begin { back: usize },
+    Trim { back: usize },
     Hole { pick: prop::sample::Index, entries: u64 },
     Close(prop::sample::Index),
 }
@@ -57,7 +57,7 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (1..40_u64).prop_map(|eights| Step::Push(eights * 8)),
-        1 => (0..6_usize).prop_map(|back| Step::Begin { back }),
+        1 => (0..6_usize).prop_map(|back| Step::Trim { back }),
         3 => (any::<prop::sample::Index>(), 1..5_u64).prop_map(|(pick, entries)| Step::Hole { pick, entries }),
         2 => any::<prop::sample::Index>().prop_map(Step::Close),
     ]
@@ -109,7 +109,7 @@ impl ViewModel {
         let mut model =
             Self { view: view(), segments: Vec::new(), log: Vec::new(), written: Vec::new(), damaged: BTreeSet::new() };
         assert_eq!((model.view.first(), model.view.next(), model.view.active), (START + 1, START + 1, None));
-        model.apply(Step::Begin { back: 0 });
+        model.apply(Step::Trim { back: 0 });
         model
     }
 
@@ -130,7 +130,7 @@ impl ViewModel {
                 self.log.push(stored);
                 self.written.push(stored);
             }
-            Step::Begin { back } => {
+            Step::Trim { back } => {
                 self.log.truncate(self.log.len().saturating_sub(back));
                 let base = self.next();
                 self.damaged.retain(|index| *index < base);

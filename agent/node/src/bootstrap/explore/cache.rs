@@ -142,7 +142,7 @@ impl TransitionCache {
             }
             let machine = self.machines.get(*id);
             let (member, record) = (&machine.member, machine.member.record());
-            let signed_proposal = record.pledge.as_ref().map(|p| p.proposal.id());
+            let signed_proposal = record.bootstrap_vote.as_ref().map(|p| p.proposal.id());
             let visible =
                 self.visible_states.intern((member.me().clone(), record.floor, signed_proposal, member.log()), || ());
             self.visible_state_of.insert(*id, visible);
@@ -260,7 +260,7 @@ impl TransitionCache {
             return Some(*id);
         }
         let sender = self.machines.get(machine);
-        let vote = sender.member.record().pledge.as_ref()?;
+        let vote = sender.member.record().bootstrap_vote.as_ref()?;
         let mut updated = sent
             .map_or_else(|| SentStatements::new(vote.proposal.clone()), |id| (*self.statement_sets.get(id)).clone());
         updated.add(&vote.words);
@@ -311,5 +311,5 @@ fn report(
     vote: Option<(super::super::Proposal, super::super::StatementSet)>,
     rejection: Option<(ProposalId, Signature)>,
 ) -> Report {
-    Report { key: [0; 32], expect: 0, record_bytes_max: 0, floor: 0, log: None, pledge: vote, never: rejection }
+    Report { key: [0; 32], expect: 0, record_bytes_max: 0, floor: 0, log: None, bootstrap_vote: vote, never: rejection }
 }

@@ -86,7 +86,7 @@ impl FullState {
             member.joined(proposal.id());
             save(&mut member);
         }
-        if let Some(report) = member.report().filter(|r| r.pledge.is_some()) {
+        if let Some(report) = member.report().filter(|r| r.bootstrap_vote.is_some()) {
             self.send(member.me().node, report);
         }
         self.put(at, member, true);
@@ -151,7 +151,7 @@ impl FullState {
         visibility: Visibility,
         emit: &mut impl FnMut(Step, Self),
     ) {
-        let proposal_id = sent.report.pledge.as_ref().map(|(p, _)| p.id());
+        let proposal_id = sent.report.bootstrap_vote.as_ref().map(|(p, _)| p.id());
         let to_sign = proposal_id.filter(|_| member.is_free());
         let may_sign = to_sign.is_some_and(|id| may_bootstrap(&self.machines, at, &id, visibility));
         let mut changed = member.clone();
@@ -160,7 +160,7 @@ impl FullState {
         if let Some(rejection) = response.never.filter(|_| changed.changes() == member.changes()) {
             let mut next = self.clone();
             if let Some(report) = member.report() {
-                next.send(member.me().node, Report { pledge: None, never: Some(rejection), ..report });
+                next.send(member.me().node, Report { bootstrap_vote: None, never: Some(rejection), ..report });
             }
             emit(step, next);
         }

@@ -57,7 +57,7 @@ impl FaultFreeRun {
         let mut member = self.machines[at].member.clone();
         let (view, reports) = peer_view(&self.machines, at, 0);
         for (from, peer) in &reports {
-            let proposal_id = peer.report.pledge.as_ref().map(|(p, _)| p.id());
+            let proposal_id = peer.report.bootstrap_vote.as_ref().map(|(p, _)| p.id());
             let preconditions = BootstrapPreconditions { member: &member, scene: &view, reports: &reports };
             let may_sign = proposal_id.is_some_and(|id| preconditions.may_found(Some(&id)));
             let response = member.hear(*from, &peer.report, may_sign);
@@ -65,7 +65,11 @@ impl FaultFreeRun {
             let sender = self.machines.iter().position(|m| m.node() == *from);
             if let (Some(rejection), Some(sender), Some(report)) = (response.never, sender, member.report()) {
                 let mut sender_member = self.machines[sender].member.clone();
-                sender_member.hear(member.me().node, &Report { never: Some(rejection), pledge: None, ..report }, false);
+                sender_member.hear(
+                    member.me().node,
+                    &Report { never: Some(rejection), bootstrap_vote: None, ..report },
+                    false,
+                );
                 self.persist(sender, sender_member);
             }
         }

@@ -176,7 +176,7 @@ pub(super) fn joinable_logs(machines: &[Arc<Machine>]) -> BTreeSet<[u8; 16]> {
 
 /// Returns whether the member is free to join an existing log.
 pub(super) fn may_join(member: &Member) -> bool {
-    member.log().is_none() && member.record().pledge.is_none()
+    member.log().is_none() && member.record().bootstrap_vote.is_none()
 }
 
 /// Returns a description of the safety invariant that these logs violate, if any.
@@ -200,7 +200,7 @@ pub(super) fn is_blocked(machines: &[Arc<Machine>]) -> bool {
 /// Describes a member for a counterexample trace.
 pub(super) fn describe(member: &Member) -> String {
     let (node, record) = (member.me().node, member.record());
-    match (&record.pledge, member.log()) {
+    match (&record.bootstrap_vote, member.log()) {
         (_, Some(log)) => format!("{node} belongs to log {}", hex::encode(&log[..2])),
         (Some(p), None) => {
             let initial_members: Vec<u64> = p.proposal.founders().iter().map(|member| member.node).collect();

@@ -162,7 +162,7 @@ impl ReducedState {
     /// promises that it holds.
     fn send_statements(&mut self, cache: &mut TransitionCache, sender: Id) {
         let sender_machine = cache.machines.get(sender);
-        let Some(vote) = &sender_machine.member.record().pledge else { return };
+        let Some(vote) = &sender_machine.member.record().bootstrap_vote else { return };
         let about = |cache: &TransitionCache, id: Id| -> ProposalId { cache.statement_sets.get(id).proposal.id() };
         match self.sent.binary_search_by_key(&vote.proposal.id(), |id| about(cache, *id)) {
             Ok(index) => {
@@ -176,7 +176,8 @@ impl ReducedState {
     /// Records a new log if the machine created one in this step.
     fn record_new_log(&mut self, cache: &mut TransitionCache, before: Id, after: Id) {
         let (before, after) = (cache.machines.get(before), cache.machines.get(after));
-        let Some(vote) = after.member.record().pledge.as_ref().filter(|p| p.founded && before.member.log().is_none())
+        let Some(vote) =
+            after.member.record().bootstrap_vote.as_ref().filter(|p| p.founded && before.member.log().is_none())
         else {
             return;
         };
@@ -197,7 +198,12 @@ impl ReducedState {
         }
         for machine in &mut self.machines {
             let initial_member = cache.machines.get(*machine);
-            let vote = initial_member.member.record().pledge.as_ref().filter(|_| initial_member.member.log().is_some());
+            let vote = initial_member
+                .member
+                .record()
+                .bootstrap_vote
+                .as_ref()
+                .filter(|_| initial_member.member.log().is_some());
             let Some(vote) = vote else { continue };
             if !self.sent.iter().any(|statements| cache.statement_sets.get(*statements).proposal == vote.proposal) {
                 *machine = cache.without_statements(*machine);

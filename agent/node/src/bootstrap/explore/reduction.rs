@@ -31,7 +31,7 @@ fn minimal_statements(vote: &BootstrapVote, me: u64, with_proof: bool) -> Statem
         }
         let is_owner = ballot_owner == Some(initial_member.node);
         let retained = MemberStatements {
-            pledged: signed.pledged.filter(|_| voted_to_commit || keep_proof),
+            bootstrap_vote: signed.bootstrap_vote.filter(|_| voted_to_commit || keep_proof),
             promised: signed.promised.filter(|(ballot, ..)| is_owner && *ballot == current),
             voted: signed.voted.filter(|_| keep_proof),
         };
@@ -47,13 +47,13 @@ fn minimal_statements(vote: &BootstrapVote, me: u64, with_proof: bool) -> Statem
 pub(super) fn reduce(member: &Member, with_proof: bool) -> Machine {
     let (me, record) = (member.me(), member.record());
     let vote = record
-        .pledge
+        .bootstrap_vote
         .as_ref()
         .map(|vote| BootstrapVote { words: minimal_statements(vote, me.node, with_proof), ..vote.clone() });
     // For a member with a log, reset the round floor (the highest round that the member refuses to sign). The old value
     // is irrelevant: before such a member rejects a proposal, it always raises the floor to that proposal's round.
     let floor = if member.log().is_some() { 0 } else { record.floor };
-    let record = Record { floor, pledge: vote };
+    let record = Record { floor, bootstrap_vote: vote };
     Machine::new(member_of(me.name.clone(), me.node, member.expect(), record, member.log()), true)
 }
 
@@ -61,8 +61,9 @@ pub(super) fn reduce(member: &Member, with_proof: bool) -> Machine {
 /// and promises.
 pub(super) fn without_statements(member: &Member) -> Machine {
     let (me, record) = (member.me(), member.record());
-    let vote = record.pledge.as_ref().map(|vote| BootstrapVote { words: StatementSet::default(), ..vote.clone() });
-    let record = Record { pledge: vote, ..record.clone() };
+    let vote =
+        record.bootstrap_vote.as_ref().map(|vote| BootstrapVote { words: StatementSet::default(), ..vote.clone() });
+    let record = Record { bootstrap_vote: vote, ..record.clone() };
     Machine::new(member_of(me.name.clone(), me.node, member.expect(), record, member.log()), true)
 }
 
@@ -72,7 +73,7 @@ pub(super) fn can_affect(member: &Member, sent: &SentStatements) -> bool {
     if proposal.founder(member.me().node).is_none() || member.log().is_some() {
         return false;
     }
-    match &member.record().pledge {
+    match &member.record().bootstrap_vote {
         Some(vote) if vote.proposal == *proposal => true,
         _ => member.record().floor < proposal.round(),
     }

@@ -37,7 +37,7 @@ impl StatementHistory {
         for bootstrap_vote in bootstrap_vote.into_iter().take(1 + usize::from(self.bootstrap_vote.is_some())) {
             for promised in &promised {
                 all.extend(voted.iter().map(|voted| MemberStatements {
-                    pledged: bootstrap_vote,
+                    bootstrap_vote,
                     promised: *promised,
                     voted: *voted,
                 }));
@@ -57,7 +57,7 @@ impl SentStatements {
         for initial_member in self.proposal.founders() {
             let Some(by_member) = statements.of(initial_member.node) else { continue };
             let history = self.by_member.entry(initial_member.node).or_default();
-            history.bootstrap_vote = history.bootstrap_vote.or(by_member.pledged);
+            history.bootstrap_vote = history.bootstrap_vote.or(by_member.bootstrap_vote);
             history.promised.extend(by_member.promised);
             history.voted.extend(by_member.voted);
         }

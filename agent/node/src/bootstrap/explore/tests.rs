@@ -30,7 +30,7 @@ fn fault_free(machines: usize, visibility: Visibility) -> Bounds {
 fn outcome(machines: &[Arc<Machine>], logs: &Logs) -> String {
     let machine = |machine: &Arc<Machine>| {
         let (node, record) = (machine.node(), machine.member.record());
-        let bound = record.pledge.as_ref().map(|p| (p.proposal.id(), p.lives, p.words.of(node)));
+        let bound = record.bootstrap_vote.as_ref().map(|p| (p.proposal.id(), p.lives, p.words.of(node)));
         match machine.member.log() {
             Some(log) => format!("{node} {log:?}"),
             None => format!("{node} {} {bound:?}", record.floor),
@@ -141,8 +141,8 @@ fn assert_caught(mutant: Mutant, bounds: &Bounds) {
 #[test]
 fn model_checker_catches_injected_bugs() {
     let blind = fault_free(3, Visibility::Blind);
-    assert_caught(Mutant::PledgeTwice, &Bounds { rounds: 2, ..blind });
-    assert_caught(Mutant::PledgeUnsynced, &Bounds { rounds: 1, crashes: 2, wipes: 1, ..blind });
+    assert_caught(Mutant::BootstrapVoteTwice, &Bounds { rounds: 2, ..blind });
+    assert_caught(Mutant::BootstrapVoteUnsynced, &Bounds { rounds: 1, crashes: 2, wipes: 1, ..blind });
     assert_caught(Mutant::CertificateOfMajority, &Bounds { rounds: 1, wipes: 1, ..blind });
     assert_caught(Mutant::ReleasedWithoutProof, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });
 }
@@ -151,6 +151,6 @@ fn model_checker_catches_injected_bugs() {
 #[ignore = "searches a million states; `.ci/release-check` runs it"]
 fn model_checker_catches_injected_bugs_with_long_traces() {
     let (visible, blind) = (fault_free(5, Visibility::True), fault_free(3, Visibility::Blind));
-    assert_caught(Mutant::VoteNotTold, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });
+    assert_caught(Mutant::VoteNotReported, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });
     assert_caught(Mutant::SilenceIsEmpty, &Bounds { rounds: 1, wipes: 1, probe_every: 0, ..visible });
 }

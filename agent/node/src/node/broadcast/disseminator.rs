@@ -347,7 +347,7 @@ impl Disseminator {
         first: u64,
     ) -> Option<BroadcastItem> {
         self.witness(&item);
-        if !self.origins.insert(&item, first, self.uptime(now)) && !mutant!(EventToldTwice) {
+        if !self.origins.insert(&item, first, self.uptime(now)) && !mutant!(EventDeliveredTwice) {
             return None;
         }
         let known_name = || cx.known_name(host, item.node).filter(|name| name.len() <= NAME_BYTES_MAX);

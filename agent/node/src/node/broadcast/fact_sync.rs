@@ -99,7 +99,7 @@ impl FactSync {
     ) {
         let Some((key, value)) = change else {
             let all = self.facts.iter().map(|(key, fact)| (key.to_owned(), fact.clone())).collect();
-            return cx.emit(Output::Answer { request, result: Ok(Reply::Told(Notification::Facts(all))) });
+            return cx.emit(Output::Answer { request, result: Ok(Reply::Notification(Notification::Facts(all))) });
         };
         if let Err(failure) = self.may_write(&key, value.as_deref()) {
             return cx.answer(request, Err(failure));
@@ -263,7 +263,7 @@ impl FactSync {
         }
         for (request, key) in waiting {
             let result = match &result {
-                Ok(()) => Ok(Reply::Told(Notification::Facts(
+                Ok(()) => Ok(Reply::Notification(Notification::Facts(
                     self.facts.get(&key).map(|fact| (key, fact.clone())).into_iter().collect(),
                 ))),
                 Err(why) => {

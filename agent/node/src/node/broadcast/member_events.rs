@@ -125,7 +125,7 @@ impl MemberEvents {
         if let Some(previous) = previous.clone().filter(|_| !mutant!(OldAddressStaysListed)) {
             let moved = Member { name: previous.name.clone(), addr: previous.addr, ..member.clone() };
             // The metrics do not count this as a failure.
-            cx.emit(Output::Happened(member_event(MemberChange::Failed, moved)));
+            cx.emit(Output::Event(member_event(MemberChange::Failed, moved)));
             self.restore_keys(host, cx, &previous);
         }
         if self.must_wait(host, &member) {

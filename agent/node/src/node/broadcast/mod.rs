@@ -161,7 +161,7 @@ impl Broadcaster {
         let item = self.disseminator.send(host, now, name, payload, BroadcastKind::Event { coalesce });
         let notification = Notification::Sent { ltime: item.ltime };
         self.deliver_locally(host, cx, now, [item]);
-        cx.emit(Output::Answer { request, result: Ok(Reply::Told(notification)) });
+        cx.emit(Output::Answer { request, result: Ok(Reply::Notification(notification)) });
     }
 
     /// Handles a client's request to send a query to the members.

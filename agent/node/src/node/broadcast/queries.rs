@@ -130,7 +130,7 @@ impl Queries {
             Some(_) => open.answered += 1,
         }
         if let Some(notification) = notification {
-            cx.emit(Output::Told { request: open.request, told: notification });
+            cx.emit(Output::Notification { request: open.request, notification });
         }
         if open.silent.is_empty() {
             self.end(host, cx, seq);
@@ -152,7 +152,7 @@ impl Queries {
         silent.sort();
         unhandled.sort();
         let notification = Notification::Asked(fields::QueryEnd { answered, silent, unhandled }.build());
-        cx.emit(Output::Answer { request, result: Ok(Reply::Told(notification)) });
+        cx.emit(Output::Answer { request, result: Ok(Reply::Notification(notification)) });
     }
 }
 

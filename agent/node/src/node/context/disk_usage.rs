@@ -269,8 +269,8 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn watermarks(total: u64, reserve: u64) -> (u64, u64) {
-        let room = DiskUsage { space: Some(Space { free: 0, total }), ..DiskUsage::default() };
-        (room.low(reserve), room.high(reserve))
+        let usage = DiskUsage { space: Some(Space { free: 0, total }), ..DiskUsage::default() };
+        (usage.low(reserve), usage.high(reserve))
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl Context {
     /// Emits an event to handlers and watching clients.
     pub(crate) fn emit_event(&mut self, event: Event) {
         self.counts.count_event(&event);
-        self.emit(Output::Happened(event));
+        self.emit(Output::Event(event));
     }
 
     /// Responds to a local client's request with a `ResponseKind`, wrapped in `Reply::Answer`.

@@ -79,10 +79,10 @@ impl JointBootstrap {
             match output {
                 bootstrap::Output::Save { change, record } => {
                     self.log_vote(cx, &record);
-                    cx.emit(Output::Pledge { change, record: Box::new(record) });
+                    cx.emit(Output::SaveBootstrapVote { change, record: Box::new(record) });
                 }
                 bootstrap::Output::Tell { node, report } => cx.send(node, Class::Peer, PeerMessage::Founding(report)),
-                bootstrap::Output::Found(proposal) => {
+                bootstrap::Output::CreateLog(proposal) => {
                     cx.signal(ReplicaSignal::BootstrapJointly(Box::new(proposal)));
                     cx.request_tick(now);
                 }
@@ -92,9 +92,9 @@ impl JointBootstrap {
 
     /// Logs each new bootstrap vote once, and also its cancellation.
     fn log_vote(&mut self, cx: &mut Context, record: &Record) {
-        let id = record.pledge.as_ref().map(|vote| vote.proposal.id());
+        let id = record.bootstrap_vote.as_ref().map(|vote| vote.proposal.id());
         let before = std::mem::replace(&mut self.last_logged, id);
-        match &record.pledge {
+        match &record.bootstrap_vote {
             Some(vote) if before != id => {
                 let names: Vec<&str> = vote.proposal.founders().iter().map(|member| member.name.as_str()).collect();
                 let id = hex::encode(vote.proposal.id());

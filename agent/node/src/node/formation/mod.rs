@@ -64,7 +64,7 @@ impl Formation {
         let seeds = Seeds::new(&formation.seeds, known, now);
         let is_interrupted = boot.is_interrupted_bootstrap();
         let has_met_log = host.has_seen_log && !mutant!(MetLogForgotten);
-        let belongs = boot.record.pledge.is_some() || boot.meta.log_id.is_some() || has_met_log;
+        let belongs = boot.record.bootstrap_vote.is_some() || boot.meta.log_id.is_some() || has_met_log;
         let bootstrap_at = if is_interrupted {
             // The agent had already decided to bootstrap before it crashed.
             Some(now)

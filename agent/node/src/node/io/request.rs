@@ -47,7 +47,7 @@ pub enum Reply {
     /// The response to any kind of request that has no dedicated `Reply` variant.
     Answer(ResponseKind),
     /// The response to an event or a query.
-    Told(Notification),
+    Notification(Notification),
     /// The response to [`RequestKind::Overview`].
     Overview(Box<Overview>),
     /// The retention status, in response to [`RequestKind::Keep`].

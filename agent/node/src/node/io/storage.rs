@@ -132,7 +132,7 @@ pub enum StorageOutput {
     /// in the log. At most one save is in progress at a time.
     Checkpoint(Box<Checkpoint>),
     /// Trim the log so that it starts after the given entry, and delete the files that are no longer needed.
-    Begin(Start),
+    Trim(Start),
     /// Mark the log on disk so that older releases refuse to open it. Those releases support only feature level 2 (a
     /// cluster-wide format version). The mark must be set before any further write.
     ForbidOlder,
@@ -198,7 +198,7 @@ pub enum RepairFailed {
     /// The supplied entries do not match the damaged range.
     Unfit(String),
     /// There is not enough disk space for a copy of the segment.
-    NoRoom(String),
+    NoSpace(String),
 }
 
 /// The position at which a log restarts after it is reset.

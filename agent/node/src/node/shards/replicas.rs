@@ -356,7 +356,7 @@ fn pass_outputs(
     let (seed, mut reset) = (shard.key.seed, None);
     while let Some(output) = shard.next_output() {
         match &output {
-            Output::BeginAnew(position) => {
+            Output::ResetLog(position) => {
                 reset = Some(*position);
                 continue;
             }

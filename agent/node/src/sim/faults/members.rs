@@ -90,7 +90,7 @@ impl World {
             return false;
         }
         if self.has_bootstrap_vote(agent) && self.log_ids.is_empty() {
-            self.counters.count("wiped with a pledge");
+            self.counters.count("wiped with a bootstrap vote");
         }
         self.lose_disk(agent);
         self.start_at(agent, self.at + down_us);

@@ -18,7 +18,7 @@ impl World {
         let up = self.machines[agent].is_up();
         if up {
             if self.has_bootstrap_vote(agent) && self.log_ids.is_empty() {
-                self.counters.count("crashed with a pledge");
+                self.counters.count("crashed with a bootstrap vote");
             }
             self.pending_power_loss.remove(&agent);
             self.power_off(agent, down_us);

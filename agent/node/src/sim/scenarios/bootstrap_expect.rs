@@ -190,7 +190,7 @@ fn power_loss_during_bootstrap_still_creates_one_log() {
 fn agent_does_not_busy_loop_while_persisting_bootstrap_vote() {
     let mut w = World::new(identical(3, 3));
     w.wait_for("three vote", 20 * SECOND, |w| w.voters() == 3);
-    assert!(w.counters.get("pledges kept") >= 3);
+    assert!(w.counters.get("bootstrap votes saved") >= 3);
     assert!(w.events < 3_000, "{} events until three vote", w.events);
 }
 

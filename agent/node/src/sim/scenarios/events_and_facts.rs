@@ -12,7 +12,7 @@ fn write_fact(w: &mut World, agent: usize, n: u64) {
     let operation = w.send_request(None, agent, OperationKind::Fact { number: n }, 5 * SECOND).expect("it is up");
     w.wait_for("a fact is written", SECOND, |w| w.is_finished(operation));
     assert!(
-        matches!(w.outcome(operation), OperationOutcome::Answered(Ok(Reply::Told(Notification::Facts(_))))),
+        matches!(w.outcome(operation), OperationOutcome::Answered(Ok(Reply::Notification(Notification::Facts(_))))),
         "{:?}",
         w.outcome(operation)
     );

@@ -88,7 +88,7 @@ fn member_keeps_log_when_voter_contradicts_leader_trim_point() {
             w.run_to(w.at + SECOND);
             w.send_state_message(other_voter, member, StateMessage::Confirmed { index: previous, holds: false });
         }
-        assert_eq!(w.counters.get("logs begun anew"), 0);
+        assert_eq!(w.counters.get("logs reset"), 0);
     }
     w.wait_converged(15 * SECOND);
 }

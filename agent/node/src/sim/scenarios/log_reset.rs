@@ -28,7 +28,7 @@ impl World {
         let other = (member + 1) % 3;
         w.fill(other, BACKLOG_ENTRIES);
         w.act(&Action::SlowDisk { agent: member, sync_us: 50 * MS, for_us: 600 * SECOND });
-        w.wait_for("the log is reset", 90 * SECOND, |w| w.counters.get("logs begun anew") == 1);
+        w.wait_for("the log is reset", 90 * SECOND, |w| w.counters.get("logs reset") == 1);
         w.wait_for("it is on its way", 10 * SECOND, |w| {
             w.machines[member].is_up() && w.missing_entries(member) > BACKLOG_ENTRIES / 2
         });
@@ -57,7 +57,7 @@ fn slow_member_catches_up_while_leader_keeps_trimming() {
     }
     assert!(trims >= 5, "{trims} trims");
     w.wait_for("it has a state", 30 * SECOND, |w| w.machines[member].has_state());
-    assert_eq!(w.counters.get("logs begun anew"), 1, "it had to begin again");
+    assert_eq!(w.counters.get("logs reset"), 1, "it had to begin again");
     w.wait_for("what it needed goes as well", 30 * SECOND, |w| {
         w.trimmed_index(leader) > before + BACKLOG_ENTRIES as u64 / 2
     });
@@ -95,7 +95,7 @@ fn voters_are_added_while_member_catches_up_after_log_reset() {
             && known.values().next_back().is_some_and(|last| last.voters.len() == 5)
     });
     w.wait_converged(60 * SECOND);
-    assert_eq!(w.counters.get("logs begun anew"), 3, "it, and each newcomer, once");
+    assert_eq!(w.counters.get("logs reset"), 3, "it, and each newcomer, once");
     w.append_ok(member);
 }
 

@@ -77,7 +77,7 @@ fn two_members_behind_trim_point_catch_up_under_load() {
             w.run_to(w.at + 50 * MS);
             behind.iter().all(|agent| w.has_new_log_and_state(*agent))
         });
-        assert_eq!(w.counters.get("logs begun anew"), 2, "each needs one attempt");
+        assert_eq!(w.counters.get("logs reset"), 2, "each needs one attempt");
         behind.iter().for_each(|agent| w.read_ok(*agent));
     }
 }

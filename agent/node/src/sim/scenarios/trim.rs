@@ -55,7 +55,7 @@ fn member_behind_trim_point_resets_log_and_keeps_its_persisted_vote() {
     let before = w.machines[away].main.durable.hard_state;
     assert!(before.vote.is_some());
     w.wait_for("the log is reset and the snapshot is installed", 90 * SECOND, |w| {
-        w.machines[away].has_state() && w.counters.get("logs begun anew") == 1
+        w.machines[away].has_state() && w.counters.get("logs reset") == 1
     });
     assert_eq!(w.machines[away].main.durable.hard_state, before);
     w.wait_converged(CHECKPOINT_WITHIN_US);

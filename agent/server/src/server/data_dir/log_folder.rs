@@ -88,7 +88,7 @@ pub(super) fn reset(folder: &Path, reset: &LogReset) -> Result<(), Error> {
     let disk = OsDisk::open(&staged).map_err(at("open", &staged))?;
     // The data directory lock already excludes other processes.
     let disk: Arc<dyn Disk> = Arc::new(disk.guarded_otherwise());
-    let meta = old.begun_anew(reset.log_id, reset.start);
+    let meta = old.after_reset(reset.log_id, reset.start);
     wal::create_marked(&disk, meta, has_shards).map_err(|error| Error::from_wal(&staged, error))?;
     write(folder, BEGUN, b"")?;
     finish_log_reset(folder)

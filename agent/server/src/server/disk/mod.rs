@@ -158,7 +158,7 @@ impl Disk {
                 let (done, ended) = mpsc::channel();
                 writer.send(WriterCommand::EndSegment { done });
                 // If the writer thread has stopped, it has already reported the reason.
-                ended.recv().unwrap_or_else(|_| Err(RepairFailed::NoRoom("the log accepts no more writes".into())))
+                ended.recv().unwrap_or_else(|_| Err(RepairFailed::NoSpace("the log accepts no more writes".into())))
             };
             let report = |result| log.done.input(StorageInput::Repaired { id, result });
             log.with_files(|| match segment_repair::prepare(&mut repairer, &entries, end_segment) {

@@ -23,7 +23,7 @@ pub(super) fn prepare(
 /// Converts a log error to a repair failure. Aborts the process if the error leaves the disk contents unknown.
 pub(super) fn repair_failure(error: &Error) -> RepairFailed {
     match error {
-        error if error.is_retriable() => RepairFailed::NoRoom(error.to_string()),
+        error if error.is_retriable() => RepairFailed::NoSpace(error.to_string()),
         error if error.is_of_repair() => RepairFailed::Unfit(error.to_string()),
         error => fatal("repair the log", error),
     }

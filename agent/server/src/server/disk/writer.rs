@@ -302,7 +302,7 @@ impl LogWriter {
         self.report_hard_state(group.ahead);
         let (mut damage_may_have_changed, mut refused) = (group.has_truncated(), None);
         match group.held {
-            Some(WriteBlocked::Room(error)) => {
+            Some(WriteBlocked::NoSpace(error)) => {
                 if !waited {
                     log::error!("{error}; the agent retries until the write succeeds, and can vote meanwhile");
                 }

@@ -17,7 +17,7 @@ pub(super) fn reserve(quota: &Quota, response: &mut Response, reserved: usize) -
         | Response::Answer(ResponseKind::Members(_) | ResponseKind::Status(_) | ResponseKind::Facts(_)) => Effect::None,
         // Only lists are this long.
         Response::Consumers(page) if page.len() > 2 => Effect::None,
-        Response::Told(Notification::Facts(all)) if all.len() > 1 => Effect::None,
+        Response::Notification(Notification::Facts(all)) if all.len() > 1 => Effect::None,
         // These also answer changes.
         Response::Kept(_) | Response::Topics(_) | Response::Answer(ResponseKind::Autopilot(_)) => Effect::Unknown,
         // All others are small, or limited to their reservation.

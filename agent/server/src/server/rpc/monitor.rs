@@ -107,7 +107,7 @@ pub(super) async fn serve(id: u64, level: &str, mut send: impl ResponseSink, con
     let mut stop = context.stop.clone();
     let mut notification = Notification::Watching;
     loop {
-        if send.send(id, Response::Told(notification)).await.is_err() {
+        if send.send(id, Response::Notification(notification)).await.is_err() {
             return;
         }
         notification = loop {

@@ -67,7 +67,7 @@ pub(super) async fn send_list(id: u64, services: &[Service], send: &mut impl Res
     loop {
         let services = accepted(remaining.by_ref()).take(SERVICES_PER_FRAME).cloned().collect();
         let is_last = remaining.len() == 0;
-        send.send(id, Response::Told(Notification::Services { services, is_last })).await?;
+        send.send(id, Response::Notification(Notification::Services { services, is_last })).await?;
         if is_last {
             return Ok(());
         }

@@ -121,7 +121,8 @@ async fn send_changes(id: u64, old: &Directory, new: &Directory, send: &mut impl
             changes.push(change);
         }
         let is_last = remaining.peek().is_none();
-        send.send(id, Response::Told(Notification::Directory { changes: encode_named(&changes), is_last })).await?;
+        send.send(id, Response::Notification(Notification::Directory { changes: encode_named(&changes), is_last }))
+            .await?;
         if is_last {
             return Ok(());
         }

@@ -420,10 +420,10 @@ async fn watch_request_delivers_agent_events() {
         context.events = tokio::sync::broadcast::channel(1).0;
         let mut watcher =
             TestStream::open(&context, Role::Read, Request::Ask(RequestKind::Watch { kinds: Vec::new() }));
-        assert_eq!(watcher.recv().await, Response::Told(Notification::Watching));
+        assert_eq!(watcher.recv().await, Response::Notification(Notification::Watching));
         let event = Event::Missed { count: 3 };
         context.events.send(Arc::new(TimedEvent { time: 7, event: event.clone() })).unwrap();
-        assert_eq!(watcher.recv().await, Response::Told(Notification::Happened { time: 7, event }));
+        assert_eq!(watcher.recv().await, Response::Notification(Notification::Event { time: 7, event }));
     })
     .await;
 }

@@ -17,7 +17,7 @@ pub(super) async fn serve(id: u64, kinds: Vec<String>, mut send: impl ResponseSi
     let mut events = context.events.subscribe();
     context.watchers_changed.notify_one();
     let mut stop = context.stop.clone();
-    if send.send(id, Response::Told(Notification::Watching)).await.is_err() {
+    if send.send(id, Response::Notification(Notification::Watching)).await.is_err() {
         return;
     }
     loop {
@@ -27,8 +27,8 @@ pub(super) async fn serve(id: u64, kinds: Vec<String>, mut send: impl ResponseSi
             () = send.closed() => return,
         };
         let Some(TimedEvent { time, event }) = next else { break };
-        let notification = Notification::Happened { time, event };
-        if send.send(id, Response::Told(notification)).await.is_err() {
+        let notification = Notification::Event { time, event };
+        if send.send(id, Response::Notification(notification)).await.is_err() {
             return;
         }
     }

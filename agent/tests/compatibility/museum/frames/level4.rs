@@ -30,7 +30,7 @@ pub(crate) fn all() -> Vec<Frame> {
     all.each("request", |options| request(Request::OnTerms(append(0), options)));
     all.each("request", |only| request(Request::Records(TailFrom::default(), only)));
 
-    all.each("response", |notification| response(Response::Told(notification)));
+    all.each("response", |notification| response(Response::Notification(notification)));
     all.one("response", response(Response::Overview(Box::new(filled::<Overview>().remove(0)))));
     all.each("response", |retention| response(Response::Kept(retention)));
     all.each("response", |opened| response(Response::Opened(opened)));
@@ -68,7 +68,7 @@ pub(crate) fn meaning(kind: &str, bytes: Bytes) -> Result<Value, Malformed> {
             _ => said::meaning(kind, bytes)?,
         },
         "response" => match Response::decode(bytes.clone())? {
-            (id, Response::Told(body)) => json!({"body": body, "id": id}),
+            (id, Response::Notification(body)) => json!({"body": body, "id": id}),
             (id, Response::Overview(body)) => json!({"body": body, "id": id}),
             (id, Response::Kept(body)) => json!({"body": body, "id": id}),
             (id, Response::Opened(body)) => json!({"body": body, "id": id}),

@@ -17,7 +17,7 @@ impl HandoverDelay {
         now >= self.not_before
     }
 
-    /// Records an attempt. The delay grows from `base` to `window`, and starts anew once no attempt was needed for `window`.
+    /// Records an attempt. The delay grows from `base` to `window`, and is reset once no attempt was needed for `window`.
     pub(crate) fn record_attempt(&mut self, now: Mono, base: Duration, window: Duration) {
         if now.since(self.not_before) >= window {
             self.attempts = 0;
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delay_doubles_up_to_the_window_and_starts_anew_after_a_quiet_window() {
+    fn delay_doubles_up_to_the_window_and_is_reset_after_a_quiet_window() {
         let (base, window) = (Duration::from_secs(60), Duration::from_secs(600));
         let mut backoff = HandoverDelay::default();
         let mut attempt_after = |quiet: Duration| {

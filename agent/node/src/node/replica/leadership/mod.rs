@@ -67,7 +67,7 @@ impl Leadership {
         // End any use of the reserved disk space. The previous leader may have asked this nearly full disk to accept
         // more entries, but the new leader does not know that. Report the real state of the disk to Raft again.
         if cx.disk.finish_using_reserve(LogIndex(u64::MAX)) {
-            cx.raft.handle(now, Input::Room(!cx.disk.is_low()));
+            cx.raft.handle(now, Input::HasDiskSpace(!cx.disk.is_low()));
         }
         match (leader, role) {
             (_, Role::Leader) if old_role != Role::Leader || old_term != term => {
@@ -102,7 +102,7 @@ impl Leadership {
         let is_short = cx.disk.is_low();
         let text = cx.disk.transition_message(&host.options);
         cx.note(if is_short { Level::Error } else { Level::Info }, text);
-        cx.raft.handle(now, Input::Room(!is_short));
+        cx.raft.handle(now, Input::HasDiskSpace(!is_short));
         // Run a tick now, so that a leader with a full disk picks a successor, or blocked appends resume.
         cx.request_tick(now);
     }
@@ -119,7 +119,7 @@ impl Leadership {
         bytes: u64,
     ) {
         if cx.raft.leader().is_some_and(|leader| leader.get() == node) && cx.disk.try_use_reserve(until, bytes) {
-            cx.raft.handle(now, Input::Room(true));
+            cx.raft.handle(now, Input::HasDiskSpace(true));
         }
     }
 
@@ -200,7 +200,7 @@ impl Leadership {
         let why = self.fitness.why_unfit(host, cx, now, is_damaged);
         self.transfers.tick(host, cx, now, why);
         if cx.disk.finish_using_reserve(cx.raft.durable()) {
-            cx.raft.handle(now, Input::Room(!cx.disk.is_low()));
+            cx.raft.handle(now, Input::HasDiskSpace(!cx.disk.is_low()));
         }
         self.stall_detector.tick(host, cx, now);
         cx.leading.no_space = if cx.raft.is_leader() { free_space::no_space_error(host, cx, now) } else { None };

@@ -467,7 +467,7 @@ impl Repair {
                 }
                 cx.request_tick(now);
             }
-            Err(RepairFailed::NoRoom(why)) => {
+            Err(RepairFailed::NoSpace(why)) => {
                 self.current = None;
                 self.no_space = Some(why);
                 self.not_before = now.mono.after(NO_SPACE_RETRY_DELAY);

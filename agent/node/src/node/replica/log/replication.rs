@@ -159,7 +159,7 @@ impl Replication {
         // Never change a log id that is already on disk.
         let log_id = cx.log_id.unwrap_or(host.options.fresh_log_id);
         self.adopt_log_id(host, cx, log_id);
-        cx.raft.handle(now, Input::Found);
+        cx.raft.handle(now, Input::Bootstrap);
         self.drain(host, cx, now);
         cx.note(Level::Info, format!("bootstrapped log {}", hex::encode(log_id)));
     }
@@ -175,7 +175,7 @@ impl Replication {
         self.adopt_log_id(host, cx, log_id);
         cx.record_bytes_max = bootstrap_entry.record_bytes_max as usize;
         self.bootstrap_entry = Some(bootstrap_entry);
-        cx.raft.handle(now, Input::FoundTogether { voters });
+        cx.raft.handle(now, Input::BootstrapJointly { voters });
         self.drain(host, cx, now);
         self.bootstrap_entry = None;
         let names: Vec<&str> = proposal.founders().iter().map(|f| f.name.as_str()).collect();

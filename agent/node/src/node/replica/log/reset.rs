@@ -203,11 +203,11 @@ impl LogResets {
             "the other members have trimmed the entries that this agent lacks; it begins a new log at entry {index}, and gets a snapshot from them"
         );
         cx.note(Level::Info, text);
-        cx.emit(Output::BeginAnew(reset));
+        cx.emit(Output::ResetLog(reset));
     }
 }
 
-/// On the leader, announces the latest trim point, a position at which a member's log can start anew. The recipients
+/// On the leader, announces the latest trim point, a position at which a member's log can restart. The recipients
 /// are the members that need entries which are already trimmed, and those whose disk is full.
 fn announce(host: &Host, cx: &mut Context, start: Start) {
     let last_trimmed = start.position.index;

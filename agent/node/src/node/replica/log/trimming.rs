@@ -167,8 +167,8 @@ impl Trimming {
         assert!(last_trimmed <= cx.raft.durable(), "the log would start after its durable end");
         self.start = start;
         self.waiting.retain(|(later, _)| later.position.index > last_trimmed);
-        cx.raft.handle(now, Input::Begin { after: last_trimmed });
-        cx.emit_storage(StorageOutput::Begin(start));
+        cx.raft.handle(now, Input::Compact { after: last_trimmed });
+        cx.emit_storage(StorageOutput::Trim(start));
     }
 
     fn remember(&mut self, retention: &RetentionState) {

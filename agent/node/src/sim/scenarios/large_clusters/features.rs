@@ -42,7 +42,9 @@ fn reply_is_retried_until_the_deadline_of_the_query() {
     assert!(!w.is_finished(query));
     w.act(&Action::Heal);
     w.wait_for("the query ends", 7 * SECOND, |w| w.is_finished(query));
-    let OperationOutcome::Answered(Ok(Reply::Told(Notification::Asked(end)))) = w.outcome(query) else { panic!() };
+    let OperationOutcome::Answered(Ok(Reply::Notification(Notification::Asked(end)))) = w.outcome(query) else {
+        panic!()
+    };
     assert_eq!(end.answered as usize, AGENTS);
 }
 

@@ -75,7 +75,7 @@ fn trimmed_shard_resets_one_replica_and_no_other_log_notices() {
     let (before, terms) = (epochs(&w), (w.checker.term(), w.shard_leader(shards[1])));
     w.release_held(behind);
     w.assert_shard_serves(trimmed, &[]);
-    assert_eq!((w.counters.get("shard replicas reset"), w.counters.get("logs begun anew")), (1, 0));
+    assert_eq!((w.counters.get("shard replicas reset"), w.counters.get("logs reset")), (1, 0));
     assert_eq!(epochs(&w), before.map(|epoch| epoch + 1), "the other logs were opened once");
     assert_eq!((w.checker.term(), w.shard_leader(shards[1])), terms);
 }

@@ -137,5 +137,5 @@ impl Watch {
 /// Returns the id of the log that the agent in `data` has voted to create.
 pub(super) fn voted_log(data: &Path) -> Option<[u8; 16]> {
     let stored = files::read(&data.join(FORMATION)).ok()??;
-    Some(Record::decode(&stored).ok()?.1.pledge?.proposal.id())
+    Some(Record::decode(&stored).ok()?.1.bootstrap_vote?.proposal.id())
 }

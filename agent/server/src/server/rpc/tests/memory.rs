@@ -24,8 +24,9 @@ fn commit() -> Request {
 #[tokio::test]
 async fn list_that_exceeds_its_reservation_counts_until_it_is_sent() {
     let quota = Arc::new(Backlog::default().quota(&admin()));
-    let facts =
-        |bytes: usize| Response::Told(Notification::Facts(vec![("k".repeat(bytes / 2), Default::default()); 2]));
+    let facts = |bytes: usize| {
+        Response::Notification(Notification::Facts(vec![("k".repeat(bytes / 2), Default::default()); 2]))
+    };
     let (replies, queued) = Replies::new(Some(quota.clone()));
     replies.send(1, 1 << 10, facts(CLIENT_BYTES_MAX + (1 << 20)));
     replies.send(2, 1 << 10, facts(1 << 20));
@@ -75,7 +76,7 @@ async fn replies_to_a_query_count_until_they_are_sent() {
     let reply = Notification::Reply(fields::QueryReply { from: "n2".into(), payload, is_truncated: false }.build());
     let fitting = CLIENT_BYTES_MAX / PAYLOAD_BYTES_MAX;
     for _ in 0..2 * fitting {
-        let _ = replies.send_part(1, Response::Told(reply.clone()));
+        let _ = replies.send_part(1, Response::Notification(reply.clone()));
     }
     assert!((fitting / 2..=fitting).contains(&queued.len()), "{}", queued.len());
     drop(replies);
