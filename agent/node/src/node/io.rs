@@ -1,4 +1,6 @@
 //! The inputs and outputs of the node: the interface that both the server and the simulator drive.
+//!
+//! What concerns one log has a narrower type, such as [`StorageInput`], and carries the [`LogRef`] of that log.
 
 mod note;
 mod peer;
