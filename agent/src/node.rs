@@ -34,7 +34,5 @@ pub mod level {
     //!
     //! [`quorate_protocol::levels`] has the details.
 
-    pub use quorate_node::node::level::{
-        EXPECTS, FEATURE_LEVEL, HEARS_NEWS, expects, features, hears_news, is_founder, supported,
-    };
+    pub use quorate_node::node::level::{EXPECTS, FEATURE_LEVEL, HEARS_NEWS, expects, features, is_founder, supported};
 }

@@ -14,25 +14,24 @@
 //! 8  MISSED           u64 seed of the log id, then the u64 ids of at most 64 nodes that the sender considers down
 //! 9  FORWARD_WITH_OPTIONS
 //!                     as FORWARD, with a u32 length and MessagePack `AppendOptions` with field names before the
-//!                     batch; requires feature level 4
+//!                     batch
 //! 16 REPAIR           u64 id, u64 seed of the log id, u64 first and u64 last index
 //! 17 REPAIR_REPLY     u64 id, then u8 0 and entries in their on-disk format, or u8 1 (corrupt), 2 (absent), 3 (busy)
-//!                     or 4 (trimmed; requires feature level 3)
+//!                     or 4 (trimmed)
 //! 18 CHAIN            u64 seed of the log id, u64 index, u64 term, u64 chain hash of the entry at that index
 //! 32 BOOTSTRAP        a bootstrap protocol report; only to agents whose Hello shows that they expect other initial
 //!                     members
-//! 40 BROADCAST        a MessagePack message about events and queries; only to agents whose Hello has its feature bit
-//! 41 STATE            u64 seed of the log id, then a snapshot transfer message as MessagePack with field names;
-//!                     requires feature level 3
+//! 40 BROADCAST        a MessagePack message about events and queries
+//! 41 STATE            u64 seed of the log id, then a snapshot transfer message as MessagePack with field names
 //! 42 SHARD            u64 seed of a shard's log id, then a frame of the kinds 1 to 5, 9, 16 to 18 or 41
 //! 43 SHARDS           a message about the catalog or an agent's replicas, as MessagePack with field names; only once
 //!                     topics are enabled
-//! 44 ACCESS           a message about the access table, as MessagePack with field names; requires feature level 9
+//! 44 ACCESS           a message about the access table, as MessagePack with field names
 //! 45 SIGNING_KEY      a message about the signing key, as MessagePack with field names; only with an own authority
 //! 46 LINEAGE          a message about the registration of a start, as MessagePack with field names; only if both
 //!                     greetings have offered `lineage`
 //! 47 STABILITY        the failures of the sender and the recipient, and whether the sender is stopping, as
-//!                     MessagePack with field names; requires feature level 13
+//!                     MessagePack with field names
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 

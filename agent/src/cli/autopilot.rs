@@ -7,7 +7,7 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui, time};
 use super::table::table;
 use clap::{Args, Subcommand};
-use quorate_node::machine::settings::{AllSettings, Settings, URGENT_KEY};
+use quorate_node::machine::settings::{AllSettings, URGENT_KEY};
 use quorate_protocol::api::{AutopilotDecision, AutopilotMember, AutopilotState};
 use quorate_protocol::limits::{check_name, printable};
 use quorate_protocol::units::compact_duration;
@@ -147,7 +147,7 @@ async fn config(global: &Global, args: ConfigArgs, ui: &Ui) -> Result<(), CliErr
 }
 
 fn is_urgent_in_effect(pairs: &[(String, String)]) -> bool {
-    let mut settings = AllSettings { base: Settings::default(), replace_urgent_after_ms: None };
+    let mut settings = AllSettings::default();
     for (key, value) in pairs {
         // A newer leader may list further keys.
         let _ = settings.set(key, value);

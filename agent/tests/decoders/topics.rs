@@ -61,11 +61,12 @@ fn fuzzed_client_frame_about_topics_round_trips_or_is_rejected() {
 fn fuzzed_peer_frame_about_shards_round_trips_or_is_rejected() {
     let led = json!({"seed": 7, "term": 2, "voters": [1, 2], "learners": [], "impaired": [2], "first": 1, "next": 9, "bytes": 5});
     let problem = json!({"shard": 4, "seed": 7, "kind": "Disk", "what": "why"});
+    let report = json!({"replicas_max": 64, "disk_slots": 9, "led": [led], "released": [8], "problems": [problem]});
     let general = [
         json!({"Digest": {"main_log": ID, "version": 6, "hash": HASH}}),
         json!("Fetch"),
         json!({"Catalog": [1, 2, 3]}),
-        json!({"Report": {"replicas_max": 64, "disk_slots": 9, "led": [led], "released": [8], "problems": [problem]}}),
+        json!({"Changes": {"base": 1, "sequence": 2, "report": report, "no_longer_led": [5]}}),
     ];
     let general = general.map(|message| PeerMessage::Shards(from_json(message)));
     let asks = topic_requests().map(|request| {

@@ -98,8 +98,6 @@ type Encoded = Result<Vec<u8>, Malformed>;
 /// Passes encoded commands to one [`CommandMachine`] within a state of type `T`.
 pub(crate) struct CommandHandler<T> {
     pub(super) id: u16,
-    /// The feature level that the machine needs.
-    pub(crate) level: u32,
     pub(crate) validate: fn(&T, &StateView<'_>, &[u8]) -> Result<Validation, Malformed>,
     pub(super) execute: fn(&mut T, &CommandContext<'_>, &[u8]) -> Encoded,
 }
@@ -109,7 +107,7 @@ impl<T> CommandHandler<T> {
         validate: fn(&T, &StateView<'_>, &[u8]) -> Result<Validation, Malformed>,
         execute: fn(&mut T, &CommandContext<'_>, &[u8]) -> Encoded,
     ) -> Self {
-        Self { id: <M::Protocol as Protocol>::ID, level: <M::Protocol as Protocol>::LEVEL, validate, execute }
+        Self { id: <M::Protocol as Protocol>::ID, validate, execute }
     }
 }
 

@@ -10,7 +10,6 @@ use super::traits::Machine;
 use quorate_protocol::access::team_of;
 use quorate_protocol::api::idle::{Candidate, DropIdle, IdleQuery, Usage};
 use quorate_protocol::kafka_names;
-use quorate_protocol::levels::LEVEL_IDLE;
 use quorate_protocol::limits::STREAM_BYTES_MAX;
 use quorate_raft::mutant;
 
@@ -25,8 +24,8 @@ pub(crate) struct Uses<'a> {
 }
 
 /// Returns whether the log has anything whose idle time is measured.
-pub(crate) fn is_measured(uses: Uses<'_>, level: u32) -> bool {
-    level >= LEVEL_IDLE && (uses.consumers.len() > 0 || uses.group_use.items() > 0)
+pub(crate) fn is_measured(uses: Uses<'_>) -> bool {
+    uses.consumers.len() > 0 || uses.group_use.items() > 0
 }
 
 pub(crate) fn query(uses: Uses<'_>, now_us: u64, query: &IdleQuery) -> Vec<Option<Usage>> {

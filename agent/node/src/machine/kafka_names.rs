@@ -164,7 +164,7 @@ impl KafkaNames {
             Some(_) if from.topic(name).is_some() => Meaning::Topic { incarnation: 0 },
             Some(team) => self.meaning_for_team(from, team, name),
         };
-        let version = (from.level >= LEVEL_KAFKA_TOPICS).then(|| self.version + u64::from(from.catalog.last_shard));
+        let version = Some(self.version + u64::from(from.catalog.last_shard));
         Lookup { version, settings: self.settings, meanings: names.iter().take(NAMES_MAX).map(meaning).collect() }
     }
 

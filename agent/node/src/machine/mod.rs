@@ -162,7 +162,6 @@ const COMMAND_HANDLERS: &[CommandHandler<State>] = &[
 /// Handles [`DropIdle`], which changes several state machines.
 const DROP_IDLE: CommandHandler<State> = CommandHandler {
     id: IdleProtocol::ID,
-    level: IdleProtocol::LEVEL,
     validate: |_, _, body| {
         codec::decode::<DropIdle>(body, "command").map(|_| Validation::Write { is_allowed_on_full_disks: false })
     },
@@ -175,7 +174,6 @@ const DROP_IDLE: CommandHandler<State> = CommandHandler {
 /// Handles the request for a round of compaction, which may be what frees a full disk.
 const REQUEST_ROUND: CommandHandler<State> = CommandHandler {
     id: RoundProtocol::ID,
-    level: RoundProtocol::LEVEL,
     validate: |_, _, _| Ok(Validation::Write { is_allowed_on_full_disks: true }),
     execute: |state, _, _| Ok(codec::encode_named(&Ok::<_, NoError>(state.keep.request_round().0))),
 };

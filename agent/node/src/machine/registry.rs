@@ -15,7 +15,7 @@ use super::sections::ExtraSection;
 use super::settings::{AllSettings, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
-use quorate_protocol::levels::{LEVEL_BASE, LEVEL_URGENT};
+use quorate_protocol::levels::LEVEL_BASE;
 use quorate_raft::mutant;
 use quorate_raft::wal::{Entry, EntryKind};
 use serde::{Deserialize, Serialize};
@@ -446,12 +446,11 @@ impl Registry {
         self.settings.as_ref()
     }
 
-    /// Returns the settings that exist at the log's feature level. `defaults` applies if they were never changed.
+    /// Returns all settings of the autopilot. `defaults` applies if they were never changed.
     pub(crate) fn all_settings(&self, defaults: &Settings) -> AllSettings {
-        let urgent = self.replace_urgent_after_ms.unwrap_or(REPLACE_URGENT_AFTER_MS_DEFAULT);
         AllSettings {
             base: self.settings().unwrap_or(defaults).clone(),
-            replace_urgent_after_ms: (self.level >= LEVEL_URGENT).then_some(urgent),
+            replace_urgent_after_ms: self.replace_urgent_after_ms.unwrap_or(REPLACE_URGENT_AFTER_MS_DEFAULT),
         }
     }
 

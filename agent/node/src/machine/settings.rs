@@ -146,20 +146,25 @@ impl Settings {
     }
 }
 
-/// [`Settings`], and the setting of feature level 10.
+/// [`Settings`], and the setting that is stored apart from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct AllSettings {
     pub base: Settings,
-    /// `None` below the feature level `LEVEL_URGENT`.
-    pub replace_urgent_after_ms: Option<u64>,
+    pub replace_urgent_after_ms: u64,
+}
+
+impl Default for AllSettings {
+    fn default() -> Self {
+        Self { base: Settings::default(), replace_urgent_after_ms: REPLACE_URGENT_AFTER_MS_DEFAULT }
+    }
 }
 
 impl AllSettings {
-    /// Parses `value` and assigns it to the setting `key`. The caller checks the feature level.
+    /// Parses `value` and assigns it to the setting `key`.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), BadSetting> {
         match key {
-            URGENT_KEY => self.replace_urgent_after_ms = Some(span(key, value, SECOND_MS, 30 * DAY_MS)?),
+            URGENT_KEY => self.replace_urgent_after_ms = span(key, value, SECOND_MS, 30 * DAY_MS)?,
             _ if KEYS.contains(&key) => self.base.set(key, value)?,
             _ => return unknown_key(key, &[&KEYS[..], &[URGENT_KEY]].concat()),
         }
@@ -169,14 +174,15 @@ impl AllSettings {
     /// Returns every key with its value, formatted as on the command line.
     pub(crate) fn pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = self.base.pairs();
-        pairs.extend(self.replace_urgent_after_ms.map(|ms| (URGENT_KEY, format_duration(ms))));
+        pairs.push((URGENT_KEY, format_duration(self.replace_urgent_after_ms)));
         pairs
     }
 
     /// Returns `replace_urgent_after` if it is in effect: `replace_after` has its default, and is longer.
     pub fn replace_urgent_after(&self) -> Option<Duration> {
-        let ms = self.replace_urgent_after_ms.filter(|ms| *ms < REPLACE_AFTER_MS_DEFAULT)?;
-        (self.base.replace_after_ms == REPLACE_AFTER_MS_DEFAULT).then(|| Duration::from_millis(ms))
+        let is_shorter = self.replace_urgent_after_ms < REPLACE_AFTER_MS_DEFAULT;
+        let is_in_effect = is_shorter && self.base.replace_after_ms == REPLACE_AFTER_MS_DEFAULT;
+        is_in_effect.then(|| Duration::from_millis(self.replace_urgent_after_ms))
     }
 }
 
@@ -271,7 +277,7 @@ mod tests {
     #[test]
     fn urgent_setting_never_lengthens_the_wait() {
         let in_effect = |value| {
-            let mut settings = AllSettings { base: Settings::default(), replace_urgent_after_ms: None };
+            let mut settings = AllSettings::default();
             settings.set(URGENT_KEY, value).unwrap();
             settings.replace_urgent_after()
         };

@@ -47,9 +47,9 @@ fn entry(index: u64, kind: EntryKind, payload: &[u8]) -> Entry {
     Entry::seal(fields, CHAIN_GENESIS, payload)
 }
 
-fn state_at_counter_level() -> State {
+fn state_at_min_level() -> State {
     let mut state = State::default();
-    let level = codec::encode(&registry::Command::RaiseLevel { level: TallyProtocol::LEVEL });
+    let level = codec::encode(&registry::Command::RaiseLevel { level: quorate_protocol::levels::LEVEL_MIN });
     state.apply(&entry(1, EntryKind::Registry, &level)).unwrap();
     state
 }
@@ -64,20 +64,20 @@ fn commands(machine: u16, amounts: &[u64]) -> Bytes {
 #[test]
 fn each_command_of_an_entry_gets_its_own_result() {
     let entry = entry(2, EntryKind::Normal, &commands(TallyProtocol::ID, &[60, 60, 30]));
-    let results = state_at_counter_level().apply_with_results(&entry).unwrap();
+    let results = state_at_min_level().apply_with_results(&entry).unwrap();
     let results: Vec<Result<u64, Overflow>> = results.iter().map(|bytes| codec::decode(bytes, "").unwrap()).collect();
     assert_eq!(results, [Ok(60), Err(Overflow { value: 60 }), Ok(90)]);
 }
 
 #[test]
 fn command_for_unknown_machine_asks_for_an_upgrade() {
-    let error = state_at_counter_level().apply(&entry(2, EntryKind::Normal, &commands(7, &[1]))).unwrap_err();
+    let error = state_at_min_level().apply(&entry(2, EntryKind::Normal, &commands(7, &[1]))).unwrap_err();
     assert!(error.contains("upgrade this agent"), "{error}");
 }
 
 #[test]
 fn client_command_state_machine_round_trips_through_checkpoint() {
-    let mut state = state_at_counter_level();
+    let mut state = state_at_min_level();
     state.apply(&entry(2, EntryKind::Normal, &commands(TallyProtocol::ID, &[7]))).unwrap();
     let mut written = CapturedSections::default();
     state.save(&mut written).unwrap();

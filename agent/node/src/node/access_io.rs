@@ -33,25 +33,23 @@ pub enum AccessOutput {
     EnableTeams,
     /// Reports that the table has the changes from before this process started.
     CaughtUp,
-    /// Replaces the file durably. The result is [`AccessInput::Saved`]. At most one is in flight.
+    /// Stores the table durably. The result is [`AccessInput::Saved`]. At most one is in flight.
     Save(AccessCopy),
     /// Reads the file of the signing keys, before any later write. The result is [`AccessInput::SigningKeysRead`].
     ReadSigningKeys,
-    /// Like [`Save`](Self::Save), but may append the changes to the file, which agents below feature level 12 cannot read.
-    SaveChanges(AccessCopy),
 }
 
 /// The result of an [`AccessOutput`].
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessInput {
-    /// The file was replaced, or the reason why not.
+    /// The table was stored, or the reason why not.
     Saved(Result<(), String>),
     /// The content of the file of the signing keys, or the reason why it cannot be used.
     SigningKeysRead(Result<Vec<SigningKey>, String>),
 }
 
-/// A message between the leader and another agent. It is sent only to agents that support feature level 9.
+/// A message between the leader and another agent.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessMessage {
@@ -62,9 +60,9 @@ pub enum AccessMessage {
         log_id: [u8; 16],
         /// Whether its table was never used, so that there is nothing to send.
         is_empty: bool,
-        /// Whether the log has the feature level of teams. An agent without the log cannot infer that from an empty table.
+        /// Always true. An agent of 0.1.5 without the log serves the members of teams only after it has seen this.
         has_teams: bool,
-        /// Whether the log has the feature level of [`AccessOutput::SaveChanges`].
+        /// Always true. An agent of 0.1.5 without the log appends to its files only after it has seen this.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_append: bool,
     },

@@ -9,7 +9,7 @@ use super::lineage_io::{LineageInput, Question};
 use super::references::Answer;
 use super::starts::{Start, Starts};
 use crate::machine::registry::Registry;
-use quorate_protocol::levels::{LEVEL_LIGHT_AGENTS, LEVEL_MIN};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +30,8 @@ struct AdmissionState {
     /// `None` until the node has published a gate.
     lineage: Option<OwnLineage>,
     namesakes: Namesakes,
-    light: LightRules,
+    /// Whether this agent is light.
+    is_light: bool,
     /// The member names that are still reserved. A name is reserved while the node that holds it is alive, and for a
     /// limited time after that node becomes unreachable.
     held: BTreeMap<String, NameReservation>,
@@ -57,15 +58,6 @@ pub(super) struct Namesakes {
     pub(super) known: BTreeSet<u64>,
     /// The silent nodes that keep their names against namesakes, by name.
     pub(super) holders: BTreeMap<String, u64>,
-}
-
-/// What the gate needs to keep light agents apart from the programs that do not know them.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct LightRules {
-    /// Whether this agent is light.
-    pub(super) is_light: bool,
-    /// Whether the cluster is known to be below the feature level of light agents.
-    pub(super) is_level_too_low: bool,
 }
 
 /// The node that holds a member name, and how much longer the name stays reserved if that node remains unreachable. The
@@ -103,14 +95,14 @@ impl Gate {
         registry: &Registry,
         held: impl Fn(u64) -> Option<NameReservation>,
         needed: impl Fn(u64) -> bool,
-        (lineage, namesakes, light): (Option<OwnLineage>, Namesakes, LightRules),
+        (lineage, namesakes, is_light): (Option<OwnLineage>, Namesakes, bool),
     ) -> Self {
         let held = registry.nodes().filter_map(|r| Some((r.name.clone(), held(r.node)?))).collect();
         let superseded = registry.superseded().collect();
         let forgotten = registry.forgotten().map(|(node, _)| node).filter(|node| !needed(*node)).collect();
         let level = registry.level();
         let known = Arc::clone(boots.known());
-        Self(Arc::new(AdmissionState { known, lineage, namesakes, light, held, superseded, forgotten, own, level }))
+        Self(Arc::new(AdmissionState { known, lineage, namesakes, is_light, held, superseded, forgotten, own, level }))
     }
 
     /// Returns the question for a caller with the id `node`.
@@ -127,7 +119,7 @@ impl Gate {
     pub fn answer(&self, question: &Question) -> Option<(Answer, Option<LineageInput>)> {
         let own = self.0.lineage.as_ref()?;
         let mut answer = Answer::to(&question.references, &own.starts, own.is_namesake);
-        answer.is_light = self.0.light.is_light;
+        answer.is_light = self.0.is_light;
         let input = if question.is_namesake && !own.is_namesake {
             Some(LineageInput::Namesake)
         } else {
@@ -144,7 +136,7 @@ impl Gate {
     /// Checks whether `caller` may connect, after it has answered the [question](Self::question).
     #[doc(hidden)]
     pub fn admit_answer(&self, caller: &Caller<'_>, answer: &Answer) -> Result<(), Denied> {
-        let AdmissionState { known, namesakes, light, held, superseded, forgotten, own, level, .. } = &*self.0;
+        let AdmissionState { known, namesakes, held, superseded, forgotten, own, level, .. } = &*self.0;
         let node = caller.node;
         if forgotten.contains(&node) {
             return Err(Denied::Forgotten);
@@ -155,10 +147,6 @@ impl Gate {
         }
         if caller.supports < *level && !mutant!(OldProgramAdmitted) {
             return Err(Denied::Level { needed: *level, supports: caller.supports });
-        }
-        // An older leader would make a light agent a learner, and evict a standby for it.
-        if light.is_light && caller.supports < LEVEL_LIGHT_AGENTS || answer.is_light && light.is_level_too_low {
-            return Err(Denied::LightTooEarly);
         }
         let is_namesake = caller.log_id.is_none() && (answer.is_namesake || namesakes.known.contains(&node));
         if let Some(&holder) = namesakes.holders.get(caller.name).filter(|holder| is_namesake && **holder != node) {

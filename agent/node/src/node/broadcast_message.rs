@@ -1,8 +1,5 @@
 //! Broadcast messages between agents: events, queries, facts (gossiped key-value pairs) and services. They share the
 //! connections that carry Raft.
-//!
-//! They are sent only to agents whose Hello sets [`HEARS_NEWS`](crate::node::level::HEARS_NEWS), because released
-//! versions disconnect a peer that sends an unknown frame kind.
 
 use quorate_membership::NAME_BYTES_MAX;
 use quorate_protocol::codec::Malformed;

@@ -9,7 +9,6 @@ use crate::node::context::Transfer;
 use crate::node::group::{BROKEN_AFTER, Group};
 use crate::node::host::Host;
 use crate::node::replica::Replica;
-use quorate_protocol::levels::LEVEL_BROKEN_LINKS;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -137,7 +136,7 @@ fn would_stay_leader(group: &Group<'_>, voter: NodeId) -> bool {
         }
     };
     suits_log
-        && host.supports(node) >= Some(LEVEL_BROKEN_LINKS)
+        && (voter == host.me || host.peers.is_up(node))
         && group.leadership_blocker(voter).is_none()
         && !group.is_full(voter)
         && !group.raft.has_slow_disk(voter)

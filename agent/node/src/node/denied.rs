@@ -2,13 +2,13 @@
 //!
 //! The decision itself is made in `admission`.
 
-use quorate_protocol::levels::{LEVEL_LIGHT_AGENTS, LEVEL_MIN};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
 use std::time::Duration;
 
 /// Maps rejection messages to machine-readable reasons. Each message is recognized by a phrase that is unique to it.
 /// The mapping is needed because a rejection is sent as text, and several reasons share one error code.
-const REASON_BY_PHRASE: [(&str, &str); 11] = [
+const REASON_BY_PHRASE: [(&str, &str); 10] = [
     ("this data directory is a copy or an old backup", "stale"),
     ("this data directory is a copy or has been copied", "copy"),
     // These two messages come from the transport, because only the transport sees both of the conflicting connections.
@@ -20,7 +20,6 @@ const REASON_BY_PHRASE: [(&str, &str); 11] = [
     ("which is silent; it is free in", "name_kept"),
     ("keeps it until it is removed", "name_held"),
     ("and this program supports only", "level"),
-    ("a light agent waits until the cluster", "light"),
 ];
 
 /// The reason why an agent's connection is rejected.
@@ -108,12 +107,6 @@ pub enum Denied {
         /// The id of the node that holds the name.
         holder: u64,
     },
-    /// One of the two agents is light, and the cluster is too old for that.
-    #[doc(hidden)]
-    #[error(
-        "a light agent waits until the cluster has feature level {LEVEL_LIGHT_AGENTS}; upgrade all other agents, and start them without --feature-level-max"
-    )]
-    LightTooEarly,
 }
 
 impl Denied {
@@ -142,7 +135,6 @@ mod tests {
             (Denied::NameKept { holder: 3, left: Duration::from_secs(10) }, "name_kept"),
             (Denied::Level { needed: 3, supports: 2 }, "level"),
             (Denied::Unsupported { supports: 12 }, "level"),
-            (Denied::LightTooEarly, "light"),
         ];
         for (denied, word) in all {
             assert_eq!(Denied::word_of(&denied.to_string()), Some(word), "{denied}");

@@ -1,7 +1,7 @@
 //! The feature bits that an agent sends in its Hello. [`quorate_protocol::levels`] lists the feature levels.
 //!
 //! Bit 0 means that the agent is configured to bootstrap a log, bit 1 that it was ever started with `--expect`, and
-//! bit 2 that it understands events and queries. Bits 8 to 15 hold the highest supported level (zero means level 1).
+//! bit 2 is always set. Bits 8 to 15 hold the highest supported level (zero means level 1).
 
 pub use quorate_protocol::levels::FEATURE_LEVEL;
 use quorate_protocol::levels::{self, LEVEL_BASE};
@@ -9,7 +9,7 @@ use quorate_protocol::levels::{self, LEVEL_BASE};
 const BOOTSTRAP_BIT: u64 = 1;
 /// The Hello feature bit of an agent that was started with `--expect`.
 pub const EXPECTS: u64 = 2;
-/// The Hello feature bit of an agent that understands broadcast messages (events and queries).
+/// The Hello feature bit that every agent sets. An agent of 0.1.5 sends no events, queries, facts or services without it.
 pub const HEARS_NEWS: u64 = 4;
 
 /// Encodes the feature bits of the Hello message. They state whether the agent is configured to bootstrap a log, and
@@ -29,12 +29,6 @@ pub fn is_founder(features: u64) -> bool {
 #[must_use]
 pub fn expects(features: u64) -> bool {
     features & EXPECTS != 0
-}
-
-/// Returns whether the feature bits indicate support for broadcast messages (events and queries).
-#[must_use]
-pub fn hears_news(features: u64) -> bool {
-    features & HEARS_NEWS != 0
 }
 
 /// Extracts the highest supported feature level (cluster-wide format version) from the feature bits of a Hello message.

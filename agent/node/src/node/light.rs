@@ -3,15 +3,12 @@
 //! An agent declares that it is light in each handshake, and the leader records that in the registry. An agent whose key
 //! is listed as light counts as light whatever it declares. Its tag only informs the agents that have neither source.
 
-use super::admission::LightRules;
 use super::context::Context;
 use super::host::Host;
-use super::io::Output;
 use crate::machine::access::{AccessTable, Credential, Field};
 use quorate_membership::{Input, Tags};
 use quorate_protocol::api::Member;
-use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
-use quorate_raft::{LogIndex, Now, mutant};
+use quorate_raft::{Now, mutant};
 
 /// Makes this agent light, if it `is_configured` so, or if `table` lists its key as light.
 pub(super) fn update_own(host: &mut Host, now: Now, is_configured: bool, table: Option<&AccessTable>) {
@@ -44,24 +41,4 @@ pub(super) fn is_light_peer(host: &Host, cx: &Context, node: u64) -> bool {
 /// Returns whether the leader must treat `node` as light. Its registration may precede or follow its current start.
 pub(super) fn is_light(host: &Host, cx: &Context, node: u64) -> bool {
     cx.state.registry.is_light(node) || is_light_peer(host, cx, node)
-}
-
-/// Closes the connections to light agents that were admitted before this agent knew that the cluster's level is too low.
-pub(super) fn disconnect_if_too_early(host: &Host, cx: &mut Context) {
-    if gate_rules(host, cx).is_level_too_low {
-        for node in host.peers.up().map(|peer| peer.node) {
-            if cx.boots.is_light(node) {
-                cx.emit(Output::Release { node });
-            }
-        }
-    }
-}
-
-pub(super) fn gate_rules(host: &Host, cx: &Context) -> LightRules {
-    let leader = cx.leader(host);
-    let is_leader_old = leader.and_then(|leader| host.supports(leader)).is_some_and(|level| level < LEVEL_LIGHT_AGENTS);
-    // After a restart, the registry has the log's level only once the agent has applied what its leader has committed.
-    let is_current = leader.is_some() && cx.in_raft(host) && cx.applied.index > LogIndex::ZERO && cx.is_applied();
-    let is_log_old = is_current && cx.raft.knows_commit() && cx.state.registry.level() < LEVEL_LIGHT_AGENTS;
-    LightRules { is_light: host.is_light, is_level_too_low: is_leader_old || is_log_old }
 }

@@ -50,21 +50,21 @@ pub enum PeerMessage {
     /// A message of the protocol by which several agents bootstrap a log together. Sent only to agents that were
     /// started with `--expect`.
     Founding(Box<Report>),
-    /// A broadcast message, such as an event or a query. Sent only to agents whose Hello advertises support.
+    /// A broadcast message, such as an event or a query.
     News(Box<BroadcastMessage>),
     /// A message about the catalog or about an agent's replicas.
     #[doc(hidden)]
     Shards(Box<ShardsMessage>),
-    /// A message about the access table. Sent only to agents that support feature level 9.
+    /// A message about the access table.
     #[doc(hidden)]
     Access(Box<AccessMessage>),
-    /// A message about the signing key of the cluster's own authority. Requires feature level 9.
+    /// A message about the signing key of the cluster's own authority.
     #[doc(hidden)]
     SigningKey(Box<KeyMessage>),
     /// A message about the registration of a start.
     #[doc(hidden)]
     Lineage(LineageMessage),
-    /// The sender's counts of failures. Sent only to agents that support feature level 13.
+    /// The sender's counts of failures.
     #[doc(hidden)]
     Stability(StabilityReport),
 }
@@ -81,8 +81,7 @@ pub enum LogMessage {
         /// The client's append.
         append: Append,
     },
-    /// A forwarded append with an idempotency key or preconditions. Sent only to agents that support feature level 4 (a
-    /// cluster-wide format version).
+    /// A forwarded append with an idempotency key or preconditions.
     ForwardOnTerms {
         /// The request id, chosen by the sender.
         id: u64,
@@ -140,8 +139,7 @@ pub enum LogMessage {
         /// The entry's position and chain hash.
         mark: ChainPoint,
     },
-    /// A message about state hashes, snapshots or the points at which the log can be trimmed. Sent only to agents that
-    /// support feature level 3 (a cluster-wide format version).
+    /// A message about state hashes, snapshots or the points at which the log can be trimmed.
     State {
         /// The first eight bytes of the log id.
         seed: u64,
@@ -184,8 +182,7 @@ pub enum RepairResponse {
     Absent,
     /// The responder is overloaded. The requester should retry later.
     Busy,
-    /// The responder has trimmed the entries, and all other members will eventually do so too. Sent only to agents that
-    /// support feature level 3 (a cluster-wide format version).
+    /// The responder has trimmed the entries, and all other members will eventually do so too.
     Trimmed,
 }
 
@@ -241,32 +238,31 @@ pub enum LeaderRequest {
     Drained,
     /// A request to the autopilot.
     Autopilot(AutopilotRequest),
-    /// A retention request. Sent only to a leader that supports feature level 3 (a cluster-wide format version).
+    /// A retention request.
     Keep(RetentionRequest),
-    /// Opens a producer. Sent only to a leader that supports feature level 4 (a cluster-wide format version).
+    /// Opens a producer.
     Open(OpenProducerRequest),
-    /// A consumer request. Sent only to a leader that supports feature level 4 (a cluster-wide format version).
+    /// A consumer request.
     Consume(ConsumerRequest),
-    /// Looks up producers. Sent only to a leader that supports feature level 5 (a cluster-wide format version).
+    /// Looks up producers.
     #[doc(hidden)]
     Producers(ProducerLookup),
-    /// A command or query for a state machine. Sent only to a leader that supports the feature level (cluster-wide
-    /// format version) that the machine requires.
+    /// A command or query for a state machine.
     #[doc(hidden)]
     Machine(MachineRequest),
-    /// Reads or writes keys. Sent only to a leader that supports feature level 6.
+    /// Reads or writes keys.
     #[doc(hidden)]
     Keys(Box<KeysRequest>),
-    /// Lists, creates or deletes topics. Sent only to a leader that supports feature level 8.
+    /// Lists, creates or deletes topics.
     #[doc(hidden)]
     Topics(TopicRequest),
-    /// A request about the worker groups of a shard. Sent only to a leader that supports feature level 8.
+    /// A request about the worker groups of a shard.
     #[doc(hidden)]
     Workers(WorkerRequest),
-    /// A request about the access table. Sent only to a leader that supports feature level 9.
+    /// A request about the access table.
     #[doc(hidden)]
     Access(AccessCall),
-    /// A request to join or to renew. Sent only to a leader that supports feature level 9.
+    /// A request to join or to renew.
     #[doc(hidden)]
     Enrol(Box<EnrolCall>),
     /// Like `Enrol`, for an agent that joins. Requires a leader whose greeting has offered `lineage`.

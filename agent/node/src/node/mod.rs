@@ -204,7 +204,7 @@ impl Node {
             contact: ContactWatch::default(),
             notices: report::ClusterNotices::default(),
             publisher: Publisher::new(replica.cx.raft.committed()),
-            access: Access::restore(&host, &replica.cx, access),
+            access: Access::restore(&replica.cx, access),
             pending_input_at: None,
             quiet_ticks: 0,
             host,
@@ -503,7 +503,6 @@ impl Node {
         self.access.tick(&self.host, &mut self.replica.cx, now);
         self.host.access = self.access.table().cloned();
         light::update_own(&mut self.host, now, false, self.access.table());
-        self.host.known_level = self.replica.cx.state.registry.level().max(self.access.level_of_leader());
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
         self.replica.tick_commands(&self.host, now);
         self.process_pending(now);
@@ -519,7 +518,6 @@ impl Node {
     fn tick_identities(&mut self, now: Now) {
         let (host, cx) = (&self.host, &mut self.replica.cx);
         self.lineage.tick(host, cx, now);
-        light::disconnect_if_too_early(host, cx);
         for namesakes::Report { node, name, addr, why } in namesakes::tick(host, cx, now.mono) {
             self.links.rejected_peers.record_rejection(host, cx, now, (node, name), addr, why.to_string());
         }

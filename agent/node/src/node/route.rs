@@ -11,7 +11,6 @@ use super::signing_io::SigningInput;
 use super::{Node, lineage, namesakes, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use quorate_protocol::fields;
-use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_protocol::listing::Listing;
 use quorate_protocol::topics::{TopicFilter, TopicRequest, TopicResponse, TopicState};
 use quorate_raft::{Mono, Now};
@@ -350,10 +349,7 @@ impl Node {
             let is_found = listed.as_ref().is_ok_and(|it| it.topics.iter().all(|it| it.state != TopicState::Deleting));
             let is_in_doubt = lacks_reports || !is_found && *filter != TopicFilter::All;
             let is_ignorant = !is_found && !catalog.is_enabled() && !cx.raft.is_leader();
-            let can_ask = cx
-                .reachable_leader(host)
-                .and(cx.leader(host))
-                .is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
+            let can_ask = cx.reachable_leader(host).is_some() && cx.leader(host).is_some();
             if !(is_in_doubt && can_ask || is_ignorant) {
                 let is_removed = host.lifecycle.has_left || report::is_permanently_removed(self.parts(now));
                 return self.replica.cx.reply(id, listed.map(|it| Reply::Topics(TopicResponse { is_removed, ..it })));

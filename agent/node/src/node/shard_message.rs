@@ -1,5 +1,5 @@
 //! The messages between agents about the catalog and about their replicas of shards. They are sent only after topics
-//! have been enabled, which requires feature level 8.
+//! have been enabled.
 
 use crate::machine::catalog_command::Placement;
 use quorate_protocol::capacity::TableUsage;
@@ -18,8 +18,6 @@ pub enum ShardsMessage {
     Fetch,
     /// The encoded catalog.
     Catalog(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// The sender's replicas. It replaces the previous report.
-    Report(ReplicaReport),
     /// Measures how long the connection's queues delay a heartbeat.
     Probe(u64),
     /// The immediate response to a `Probe`.
@@ -28,9 +26,9 @@ pub enum ShardsMessage {
     GetVersion,
     /// The response to `GetVersion`, from a leader that has applied all entries of earlier leaders.
     Version(u64),
-    /// Replaces the heartbeats of the shards that rest. Needs feature level 12.
+    /// Replaces the heartbeats of the shards that rest.
     Pulse(Pulse),
-    /// The changes to the sender's report. Needs feature level 12.
+    /// The changes to the sender's report.
     Changes(ReportChanges),
     /// Requests the whole report, because `Changes` were lost.
     GetReport,
@@ -91,9 +89,9 @@ pub struct ReplicaReport {
     pub(crate) replicas_max: u32,
     /// The number of further empty replicas that fit on the agent's disk.
     pub(crate) disk_slots: u32,
-    /// The disk space for further replicas, in MiB. It is absent while the agent reports the limits below feature level 12.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) spare_mib: Option<u32>,
+    /// The disk space for further replicas, in MiB.
+    #[serde(default)]
+    pub(crate) spare_mib: u32,
     /// The shards that the agent leads, sorted by seed.
     pub(crate) led: Vec<LedShard>,
     /// The seeds of the replicas that the agent must delete, and whose folders are gone.
@@ -116,13 +114,9 @@ pub struct ReplicaReport {
 }
 
 impl ReplicaReport {
-    /// The unit of `disk_slots` below feature level 12, in MiB.
-    pub(crate) const OLD_SLOT_MIB: u32 = 17;
-
     /// Returns the disk space for further replicas, in MiB.
     pub(crate) fn space_mib(&self) -> u32 {
-        let of_slots = self.disk_slots.saturating_mul(Self::OLD_SLOT_MIB);
-        self.spare_mib.filter(|_| self.disk_slots > 0).map_or(of_slots, |spare| spare.max(1))
+        if self.disk_slots > 0 { self.spare_mib.max(1) } else { 0 }
     }
 
     pub(crate) fn led(&self, seed: u64) -> Option<&LedShard> {

@@ -1,5 +1,5 @@
 //! Messages for comparing state hashes, transferring snapshots and confirming trim points (positions at which the log
-//! can be trimmed). Sent only to agents that support feature level 3 (a cluster-wide format version).
+//! can be trimmed).
 
 use crate::machine::retention::TrimPoint;
 use quorate_raft::{LogIndex, NodeId};
@@ -84,8 +84,7 @@ pub enum StateMessage {
         bytes: u64,
     },
     /// Like [`Saved`](Self::Saved), but for a state derived from a snapshot that no majority has confirmed. When
-    /// members compare state hashes, this hash does not count towards a majority. Sent only to agents that support
-    /// feature level 5 (a cluster-wide format version).
+    /// members compare state hashes, this hash does not count towards a majority.
     SavedUnconfirmed {
         /// The log index at which the state was saved. The entry there is a checkpoint marker, at which all members
         /// save their state.
@@ -94,21 +93,20 @@ pub enum StateMessage {
         hash: StateHash,
     },
     /// A member with a full disk reports to the leader how much of its reserve is left for the snapshots of users' state
-    /// machines. Sent only if the log has such a machine, which requires feature level 7.
+    /// machines. Sent only if the log has such a machine.
     SnapshotSpace {
         /// The last entry that was certainly on the disk when the space was measured.
         after: LogIndex,
         /// The space, in bytes.
         bytes: u64,
     },
-    /// A member reports the voters that it cannot reach. Sent only to agents that support feature level 10.
+    /// A member reports the voters that it cannot reach.
     #[doc(hidden)]
     Unreachable {
         /// The voters. Empty once the member reaches all of them again.
         voters: BTreeSet<NodeId>,
     },
-    /// A member asks its leader for what it needs to delete a segment without retained records. Sent only to agents that
-    /// support feature level 13.
+    /// A member asks its leader for what it needs to delete a segment without retained records.
     #[doc(hidden)]
     WantsTrim {
         /// The last entry of the segment.

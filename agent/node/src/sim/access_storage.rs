@@ -54,9 +54,7 @@ impl World {
     pub(super) fn access_output(&mut self, machine: usize, output: AccessOutput) {
         match output {
             AccessOutput::Publish(table) => self.enforce(machine, &table),
-            AccessOutput::Save(copy) | AccessOutput::SaveChanges(copy) => {
-                self.save_later(machine, ProcessEvent::SaveAccessTable(copy))
-            }
+            AccessOutput::Save(copy) => self.save_later(machine, ProcessEvent::SaveAccessTable(copy)),
             // No operator changes the file of a simulated agent.
             AccessOutput::ReadSigningKeys | AccessOutput::EnableTeams | AccessOutput::CaughtUp => {}
         }

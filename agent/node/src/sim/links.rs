@@ -478,7 +478,6 @@ impl World {
             founder: their.bootstrap,
             supports: their.feature_level,
             expects: process.expects,
-            hears_news: true,
         };
         if self.is_alive(mine.machine, mine.run_id) {
             self.log(format_args!("{} is connected with {}", letter(mine.machine), letter(other.machine)));

@@ -140,8 +140,7 @@ fn refused(denied: Denied) -> Refused {
         | Denied::NameKept { .. }
         | Denied::Namesake { .. }
         | Denied::Level { .. }
-        | Denied::Unsupported { .. }
-        | Denied::LightTooEarly => Code::NotAdmitted,
+        | Denied::Unsupported { .. } => Code::NotAdmitted,
     };
     Refused::new(code, denied.to_string())
 }
@@ -171,7 +170,6 @@ pub(super) fn peer(info: &PeerInfo) -> Peer {
         founder: level::is_founder(info.features),
         supports: level::supported(info.features),
         expects: level::expects(info.features),
-        hears_news: level::hears_news(info.features),
     }
 }
 

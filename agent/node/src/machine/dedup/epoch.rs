@@ -1,7 +1,6 @@
 //! The epoch that a producer represents. Opening an epoch fences the older ones of its series.
 
 use super::ids::hash_of;
-use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_protocol::producer_epoch::ProducerEpoch;
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +12,9 @@ pub(crate) struct Epoch {
 }
 
 impl Epoch {
-    /// Returns the epoch that the producer `name` of the client `who` represents in a log at the feature level `level`.
-    pub(crate) fn of(level: u32, who: &str, name: &str, claim: u64) -> Option<Self> {
-        let named = ProducerEpoch::parse(name, claim).filter(|_| level >= LEVEL_FENCING)?;
+    /// Returns the epoch that the producer `name` of the client `who` represents.
+    pub(crate) fn of(who: &str, name: &str, claim: u64) -> Option<Self> {
+        let named = ProducerEpoch::parse(name, claim)?;
         Some(Self { series: hash_of(who, &ProducerEpoch { epoch: 0, ..named }.name()), number: named.epoch })
     }
 }

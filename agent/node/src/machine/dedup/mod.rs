@@ -65,7 +65,9 @@ impl Machine for DedupState {
                             let (id, now_s) = (hash_of(&who, &name), (lease_clock_us / 1_000_000) as u32);
                             self.producers.evict_if_full(id, self.memory, now_s);
                             self.producers.open(id, claim, header.time.0, now_s);
-                            if let Some(epoch) = Epoch::of(level, &who, &name, claim) {
+                            if let Some(epoch) = Epoch::of(&who, &name, claim)
+                                .filter(|_| level >= quorate_protocol::levels::LEVEL_FENCING)
+                            {
                                 self.producers.raise_epoch(id, epoch);
                             }
                         }

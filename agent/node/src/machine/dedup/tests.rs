@@ -66,7 +66,7 @@ impl TestLog {
 
     /// Compares the epochs 0 to 3 with the newest one.
     fn epochs(&self) -> [Ordering; 4] {
-        let epoch = |name: String| Epoch::of(LEVEL_FENCING, "app", &name, claim_of(&name)).unwrap();
+        let epoch = |name: String| Epoch::of("app", &name, claim_of(&name)).unwrap();
         [0, 1, 2, 3].map(|number| self.0.once.producers.compare_epoch(epoch(epoch_name(number))))
     }
 

@@ -22,7 +22,7 @@ struct Log(State);
 impl Log {
     fn new() -> Self {
         let mut state = State::default();
-        state.registry.command(Command::RaiseLevel { level: PinProtocol::LEVEL });
+        state.registry.command(Command::RaiseLevel { level: 7 });
         Self(state)
     }
 

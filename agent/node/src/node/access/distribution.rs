@@ -14,7 +14,6 @@ use crate::node::message::PeerMessage;
 use bytes::Bytes;
 use quorate_primitives::Backoff;
 use quorate_protocol::codec;
-use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_APPENDED_ACCESS};
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -69,10 +68,6 @@ pub(super) struct Distribution {
     /// The version that all agents must have now, and when the later ones are due.
     due: u64,
     batch_at: Mono,
-    /// Whether the log had the feature level of teams at the last tick.
-    has_teams: bool,
-    /// Whether it had the level at which agents append to their files.
-    may_append: bool,
 }
 
 impl Distribution {
@@ -81,18 +76,7 @@ impl Distribution {
         if !cx.raft.is_leader() {
             *self = Self::default();
         }
-        let Some(log_id) = cx.log_id.filter(|_| cx.is_ready_leader() && host.options.feature_level >= LEVEL_ACCESS)
-        else {
-            return;
-        };
-        if !self.has_teams && cx.state.registry.level() >= LEVEL_ACCESS {
-            // This probes all agents again.
-            (self.has_teams, self.recipients) = (true, BTreeMap::new());
-        }
-        if !self.may_append && cx.state.registry.level() >= LEVEL_APPENDED_ACCESS {
-            self.may_append = true;
-            self.recipients.clear();
-        }
+        let Some(log_id) = cx.log_id.filter(|_| cx.is_ready_leader()) else { return };
         let current = cx.state.access.version();
         let mut may_wait = host.members.is_sparse() && awaited <= self.due && now < self.batch_at;
         if self.history.back().is_none_or(|last| last.version() != current) {
@@ -105,7 +89,7 @@ impl Distribution {
         if self.due != current && !may_wait {
             (self.due, self.batch_at) = (current, now.after(BATCH_INTERVAL));
         }
-        for peer in host.peers.up().filter(|peer| peer.supports >= LEVEL_ACCESS) {
+        for peer in host.peers.up() {
             if !cx.is_of_another_log(host, peer.node) {
                 self.advance(host, cx, now, log_id, peer.node);
             }
@@ -136,12 +120,7 @@ impl Distribution {
             }
             _ if recipient.probe_at <= now => {
                 (recipient.phase, recipient.probe_at) = (Phase::Unknown, now.after(recipient.timeouts.advance()));
-                let probe = AccessMessage::Probe {
-                    log_id,
-                    is_empty: current == 0,
-                    has_teams: self.has_teams,
-                    may_append: self.may_append,
-                };
+                let probe = AccessMessage::Probe { log_id, is_empty: current == 0, has_teams: true, may_append: true };
                 cx.send(node, Class::Peer, PeerMessage::Access(Box::new(probe)));
             }
             _ => {}

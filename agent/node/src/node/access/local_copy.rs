@@ -7,7 +7,6 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
 use quorate_protocol::codec;
-use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_APPENDED_ACCESS};
 use quorate_raft::{Mono, mutant};
 use std::time::Duration;
 
@@ -39,8 +38,6 @@ pub(super) struct LocalCopy {
     partial: Vec<u8>,
     /// Whether [`AccessOutput::EnableTeams`] was emitted.
     has_teams: bool,
-    /// Whether the leader's last probe allowed [`AccessOutput::SaveChanges`]. An agent without the log has no other source.
-    may_append: bool,
     /// Whether [`AccessOutput::CaughtUp`] was emitted.
     has_caught_up: bool,
     /// The time since which a leader has been connected.
@@ -48,7 +45,7 @@ pub(super) struct LocalCopy {
 }
 
 impl LocalCopy {
-    pub(super) fn restore(host: &Host, cx: &Context, file: AccessFile) -> Self {
+    pub(super) fn restore(cx: &Context, file: AccessFile) -> Self {
         match file {
             AccessFile::Valid(copy) => {
                 Self { saved: Some(stamp(&copy)), current: Some(copy), has_file: true, ..Self::default() }
@@ -57,9 +54,8 @@ impl LocalCopy {
             AccessFile::Missing => {
                 // If the log has used the table, the file was lost, and the checkpoint may lack recent revocations.
                 let is_unused = cx.had_log && cx.state.access.version() == 0;
-                let is_valid = is_unused || host.options.feature_level < LEVEL_ACCESS;
                 let empty = AccessCopy { log_id: cx.log_id.unwrap_or_default(), table: AccessTable::default() };
-                Self { current: is_valid.then_some(empty), ..Self::default() }
+                Self { current: is_unused.then_some(empty), ..Self::default() }
             }
         }
     }
@@ -83,26 +79,13 @@ impl LocalCopy {
             let (copy, is_leader) = (AccessCopy { log_id, table: cx.state.access.clone() }, cx.is_ready_leader());
             self.offer(cx, copy, is_leader);
         }
-        // A leader that is too old to send a table has none.
-        let is_too_old = |leader| host.supports(leader).is_some_and(|level| level < LEVEL_ACCESS);
-        if self.current.is_none() && cx.reachable_leader(host).is_some_and(is_too_old) {
-            self.offer(cx, AccessCopy::default(), true);
-        }
-        // The catalog has the level for an agent that serves shards without the main log.
-        let level = cx.state.registry.level().max(host.shards.content().level);
-        if level >= LEVEL_ACCESS || self.table().is_some_and(|table| table.version() > 0) {
-            self.enable_teams(cx);
-        }
+        self.enable_teams(cx);
         self.led_since = cx.reachable_leader(host).map(|_| self.led_since.unwrap_or(now));
         let has_waited = self.led_since.is_some_and(|since| now.since(since) >= CATCH_UP_TIME);
         if cx.is_ready_leader() || has_waited && self.partial.is_empty() {
             self.set_caught_up(cx);
         }
         self.save(host, cx, now);
-    }
-
-    pub(super) fn level_of_leader(&self) -> u32 {
-        if self.may_append { LEVEL_APPENDED_ACCESS } else { 0 }
     }
 
     fn set_caught_up(&mut self, cx: &mut Context) {
@@ -138,9 +121,7 @@ impl LocalCopy {
         let needs_file = copy.table.version() > 0 || self.has_file || host.shards.catalog().is_enabled();
         if needs_file && self.saving.is_none() && self.retry_at.is_none_or(|at| at <= now) {
             (self.saving, self.has_file) = (Some(stamp(copy)), true);
-            let may_append = self.may_append || cx.state.registry.level() >= LEVEL_APPENDED_ACCESS;
-            let save = if may_append { AccessOutput::SaveChanges } else { AccessOutput::Save };
-            cx.emit(Output::Access(save(copy.clone())));
+            cx.emit(Output::Access(AccessOutput::Save(copy.clone())));
         }
     }
 
@@ -153,8 +134,7 @@ impl LocalCopy {
             return;
         }
         (self.saved, self.retry_at) = (written, None);
-        let leader = cx.reachable_leader(host).filter(|leader| *leader != host.me.get());
-        if let Some(leader) = leader.filter(|leader| host.supports(*leader) >= Some(LEVEL_ACCESS)) {
+        if let Some(leader) = cx.reachable_leader(host) {
             self.report(cx, leader);
         }
         self.save(host, cx, now);
@@ -165,12 +145,6 @@ impl LocalCopy {
         let (AccessMessage::Probe { log_id, .. } | AccessMessage::Chunk { log_id, .. }) = message else { return };
         if cx.followed_leader(host) != Some(node) || cx.followed_log_id(host).is_some_and(|own| own != log_id) {
             return;
-        }
-        if matches!(message, AccessMessage::Probe { has_teams: true, .. }) {
-            self.enable_teams(cx);
-        }
-        if let AccessMessage::Probe { may_append, .. } = message {
-            self.may_append = may_append;
         }
         let table = match message {
             AccessMessage::Chunk { offset, total, bytes, .. } => self.receive(offset as usize, total as usize, &bytes),

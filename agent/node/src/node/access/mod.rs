@@ -40,19 +40,14 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn restore(host: &Host, cx: &Context, file: AccessFile) -> Self {
+    pub(crate) fn restore(cx: &Context, file: AccessFile) -> Self {
         Self {
-            copy: LocalCopy::restore(host, cx, file),
+            copy: LocalCopy::restore(cx, file),
             distribution: Distribution::default(),
             requests: Requests::default(),
             departures: Departures::default(),
             signing: None,
         }
-    }
-
-    /// Returns a feature level that the leader's probes prove the main log to have, or zero.
-    pub(crate) fn level_of_leader(&self) -> u32 {
-        self.copy.level_of_leader()
     }
 
     /// Returns the table that this agent enforces, or `None` if it has no valid copy.
@@ -167,7 +162,7 @@ impl Access {
         call: AccessCall,
     ) {
         let Ok(AccessRequest::ApiCertificate(request)) = call.request() else {
-            return self.requests.add(host, cx, now, from, call);
+            return self.requests.add(cx, now, from, call);
         };
         let signing = self.signing.as_ref().filter(|_| cx.is_ready_leader()).ok_or_else(not_leading);
         let certified = signing.and_then(|it| it.certify_api(&Group::new(host, cx, now), &call.caller, &request));

@@ -46,16 +46,13 @@ impl Requests {
         self.queue.iter().filter_map(|it| Some(it.request.applied?.0)).max().unwrap_or(0)
     }
 
-    pub(super) fn add(&mut self, host: &Host, cx: &mut Context, now: Now, from: (Requester, Mono), call: AccessCall) {
+    pub(super) fn add(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), call: AccessCall) {
         let is_revocation = |kind: &AccessRequest| matches!(kind, AccessRequest::Revoke(_));
-        self.queue.add(cx, now, from, |queue, cx| {
+        self.queue.add(cx, now, from, |queue, _| {
             let kind =
                 call.request().map_err(|why| not_applied(Code::Invalid, why.to_string(), "upgrade the agents"))?;
             if queue.len() >= if is_revocation(&kind) { 2 * PENDING_MAX } else { PENDING_MAX } {
                 return Err(not_applied(Code::Busy, "too many requests about access are pending", "retry later"));
-            }
-            if !kind.is_query() {
-                cx.needs_level(host, kind.level())?;
             }
             let confirmation = Confirmation::NotRequested;
             Ok(Request { kind, caller: call.caller, confirmation, applied: None, revoked_count: 0 })

@@ -34,9 +34,6 @@ impl AbsenceRecorder {
             return None;
         }
         let (host, registry) = (group.host, &group.state.registry);
-        if registry.level() < LEVEL_ABSENCES {
-            return None;
-        }
         self.check_at = group.now.mono.after(CHECK_INTERVAL);
         let mut changes = AbsenceChanges::default();
         for node in registry.nodes().map(|it| it.node).filter(|node| *node != host.me.get()) {

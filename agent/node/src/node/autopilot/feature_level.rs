@@ -14,7 +14,9 @@ use quorate_raft::mutant;
 
 /// Returns the next step towards a higher feature level, if the log can have one.
 pub(super) fn raise(group: &Group<'_>) -> Option<Step> {
-    let (level, why) = match common_level(group) {
+    let ignores_others = mutant!(LevelRaisedAlone) || mutant!(AbsentMemberLockedOut) && !group.has_min_level();
+    let common = if ignores_others { Some(group.host.options.feature_level) } else { group.common_level(group.host) };
+    let (level, why) = match common {
         Some(level) if level >= LEVEL_MIN => (level, format!("all members support feature level {level}")),
         _ if mutant!(RaiseWaitsForAll) => return None,
         _ => (LEVEL_MIN, format!("this version needs feature level {LEVEL_MIN}")),
@@ -29,12 +31,4 @@ pub(super) fn raise(group: &Group<'_>) -> Option<Step> {
         return Some(Step::Registry(Command::Kafka(command), "the new cluster has --kafka-topics own".into()));
     }
     Some(Step::Registry(Command::RaiseLevel { level }, why))
-}
-
-/// Returns the highest level that all members and all connected agents support, or `None` if a member is disconnected.
-fn common_level(group: &Group<'_>) -> Option<u32> {
-    if mutant!(LevelRaisedAlone) || mutant!(AbsentMemberLockedOut) && !group.has_min_level() {
-        return Some(group.host.options.feature_level);
-    }
-    group.least_support(group.host)?.0
 }

@@ -6,7 +6,6 @@ use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{MISSED_MAX, PeerMessage};
 use quorate_membership::State;
-use quorate_protocol::levels::LEVEL_MISSED;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,8 +47,7 @@ impl Observer {
     fn report_to_leader(&mut self, host: &Host, cx: &mut Context, now: Now, gone: &BTreeSet<NodeId>) {
         let leader = cx.raft.leader().filter(|leader| *leader != host.me && cx.in_raft(host)).map(NodeId::get);
         let (Some(leader), Some(seed)) = (leader, cx.log_seed()) else { return };
-        let understands = host.peers.get(leader).is_some_and(|peer| peer.supports >= LEVEL_MISSED);
-        if gone.is_empty() || !understands || now.mono < self.next_report_at {
+        if gone.is_empty() || !host.peers.is_up(leader) || now.mono < self.next_report_at {
             return;
         }
         self.next_report_at = now.mono.after(REPORT_INTERVAL);

@@ -12,7 +12,6 @@ use crate::node::group::Group;
 use crate::node::io::{Level, Peer};
 use crate::node::starts::Start;
 use crate::node::{light, namesakes};
-use quorate_protocol::levels::LEVEL_LIGHT_AGENTS;
 use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeMap;
@@ -97,9 +96,6 @@ fn light_obstacle(group: &Group<'_>, node: u64, name: &str) -> Option<String> {
     let registry = &group.state.registry;
     if registry.is_light(node) || !light::is_light_peer(group.host, group, node) {
         return None;
-    }
-    if registry.level() < LEVEL_LIGHT_AGENTS {
-        return Some(Denied::LightTooEarly.to_string());
     }
     let holder = registry.holder(name)?.node;
     let stores_data =

@@ -6,7 +6,6 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{PeerMessage, StabilityReport};
-use quorate_protocol::levels::LEVEL_STABILITY_REPORTS;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -19,7 +18,7 @@ impl StabilityReporter {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context) {
         self.sent.retain(|node, _| host.peers.is_up(*node) || host.members.state_of(*node).is_some());
         let window = cx.settings(host).flap_window();
-        for peer in host.peers.up().filter(|peer| peer.supports >= LEVEL_STABILITY_REPORTS) {
+        for peer in host.peers.up() {
             let report = StabilityReport {
                 flaps: host.liveness.own_flaps(),
                 observed_flaps: host.liveness.flaps(peer.node, window),

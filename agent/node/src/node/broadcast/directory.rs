@@ -7,7 +7,6 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Output;
 use quorate_membership::{Member, State};
-use quorate_protocol::levels::{LEVEL_CHECK_OWNERS, LEVEL_SERVICE_DETAILS};
 use quorate_protocol::services::Offer;
 use quorate_protocol::services::directory::{AgentEntry, Directory, DirectoryMember, DirectoryStatus, differences};
 use quorate_protocol::services::registration::Registration;
@@ -128,8 +127,8 @@ impl DirectoryBuilder {
         status.leader = cx.leader(host);
         let lost_at = now.wall.0.saturating_sub_unsigned(now.mono.0.saturating_sub(self.leader_heard_at.0));
         status.leader_lost_at = status.leader.is_none().then(|| status.leader_lost_at.unwrap_or(lost_at));
-        status.accepts_details = host.known_level >= LEVEL_SERVICE_DETAILS;
-        status.accepts_owners = host.known_level >= LEVEL_CHECK_OWNERS;
+        status.accepts_details = true;
+        status.accepts_owners = true;
 
         let is_confirmed = self.unconfirmed_since.is_some_and(|since| self.leader_heard_at > since);
         let is_due =

@@ -506,8 +506,7 @@ impl Disseminator {
     /// without it.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) -> Vec<BroadcastItem> {
         if self.startup != StartupSync::Known {
-            let (is_alone, is_time) =
-                (!host.peers.up().any(|peer| peer.hears_news), now.mono.since(self.since) >= STARTUP_WAIT);
+            let (is_alone, is_time) = (host.peers.up().next().is_none(), now.mono.since(self.since) >= STARTUP_WAIT);
             if is_alone && (is_time || self.startup == StartupSync::Alone) {
                 (self.startup, self.since) = (StartupSync::Alone, now.mono);
             } else if is_time {
@@ -564,12 +563,11 @@ fn in_lamport_order(mut items: Vec<BroadcastItem>) -> Vec<BroadcastItem> {
     items
 }
 
-/// Returns the connected neighbours that support broadcasts. If there are none, as in a mesh, returns all such peers.
+/// Returns the connected neighbours. If there are none, as in a mesh, returns all peers.
 fn partners(host: &Host) -> Vec<u64> {
-    let capable = |peer: &Peer| peer.hears_news.then_some(peer.node);
-    let neighbours = host.members.neighbours().iter().filter_map(|node| capable(host.peers.get(*node)?));
+    let neighbours = host.members.neighbours().iter().copied().filter(|node| host.peers.is_up(*node));
     let neighbours: Vec<u64> = neighbours.collect();
-    if neighbours.is_empty() { host.peers.up().filter_map(capable).collect() } else { neighbours }
+    if neighbours.is_empty() { host.peers.up().map(|peer| peer.node).collect() } else { neighbours }
 }
 
 /// Returns `now` minus the duration `by`, saturating at zero.

@@ -84,9 +84,9 @@ impl Broadcaster {
         self.disseminator.retains_event(name)
     }
 
-    /// Starts synchronizing with a newly connected peer, if it supports broadcasts.
+    /// Starts synchronizing with a newly connected peer.
     pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64) {
-        if let Some(peer) = host.peers.get(node).filter(|peer| peer.hears_news) {
+        if let Some(peer) = host.peers.get(node) {
             self.disseminator.peer_up(host, cx, now, peer);
             // Connections on demand are frequent in a large cluster, and no sign that this agent has missed anything.
             let is_on_demand = host.members.is_sparse() && !host.members.neighbours().contains(&node);

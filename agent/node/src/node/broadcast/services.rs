@@ -197,7 +197,7 @@ impl ServiceSync {
                 self.directory.iter_mut().for_each(|directory| directory.status.is_synchronized = true);
             } else if now >= self.request_at {
                 self.request_at = now.after(COMPARE_SOON);
-                for node in awaited.into_iter().filter(|node| host.peers.get(*node).is_some_and(|it| it.hears_news)) {
+                for node in awaited.into_iter().filter(|node| host.peers.is_up(*node)) {
                     self.maps.registrations.request_versions(host, cx, node);
                     self.maps.offers.request_versions(host, cx, node);
                 }

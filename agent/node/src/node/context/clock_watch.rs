@@ -7,7 +7,6 @@ use super::Context;
 use super::clocks::{TrueTime, micros};
 use crate::machine::internal_command::ClockReport;
 use crate::node::host::Host;
-use quorate_protocol::levels::LEVEL_CLOCK_REPORTS;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{Mono, Now, Wall, mutant};
 use std::time::Duration;
@@ -47,7 +46,7 @@ impl Context {
         let in_flight = self.clock_watch.in_flight.and_then(|(report, _)| report.inaccurate_from);
         let unapplied = in_flight.filter(|_| self.state.keep.timeline.is_accurate());
         let limits = [self.expected_time(now), self.clock_watch.unreported.map(Wall), unapplied.map(Wall)];
-        limits.into_iter().flatten().min().filter(|_| self.state.registry.level() >= LEVEL_CLOCK_REPORTS)
+        limits.into_iter().flatten().min()
     }
 
     /// Observes the clocks on each tick. `last` is the timestamp of the log's last entry.
@@ -100,8 +99,7 @@ impl Context {
         let (watch, timeline) = (&self.clock_watch, &self.state.keep.timeline);
         // On full disks, a report would use up the reserved space that a trim needs.
         let has_space = self.leading.no_space_since.is_none() && !self.disk.is_low();
-        let is_supported = self.state.registry.level() >= LEVEL_CLOCK_REPORTS;
-        if !is_supported || !has_space || !self.is_ready_leader() || watch.in_flight.is_some() {
+        if !has_space || !self.is_ready_leader() || watch.in_flight.is_some() {
             return None;
         }
         let (time, true_time) = (self.timestamp(host, now, Some(last)), self.true_time(host, now));

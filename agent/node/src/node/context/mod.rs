@@ -41,13 +41,12 @@ use crate::machine::checkpoint_marker::CheckpointMarker;
 use crate::machine::command::StateView;
 use crate::machine::settings::{AllSettings, Settings};
 use crate::node::boots::Boots;
-use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::log_ref::LogRef;
 use crate::node::message::View;
 use crate::node::replica::confirmations::Confirmations;
 use crate::node::replica::raft_handle::RaftHandle;
-use quorate_protocol::api::{Code, Failure, Reason};
+use quorate_protocol::api::{Failure, Reason};
 use quorate_protocol::codec;
 use quorate_protocol::compaction::Compaction;
 use quorate_protocol::kv::locks::LockName;
@@ -343,38 +342,12 @@ impl Context {
         has_changed
     }
 
-    /// Returns the id of the agent that supports the lowest feature level (format version), together with that level.
-    /// All members and connected agents are considered. A disconnected member's level is unknown (`None`) and counts as
-    /// the lowest.
-    pub(crate) fn least_support(&self, host: &Host) -> Option<(Option<u32>, u64)> {
+    /// Returns the highest feature level that all members and all connected agents support, or `None` if a member is
+    /// disconnected.
+    pub(crate) fn common_level(&self, host: &Host) -> Option<u32> {
         let members = self.raft.configuration().members().into_iter().map(NodeId::get);
         let others = host.peers.up().map(|peer| peer.node).filter(|node| !self.is_of_another_log(host, *node));
-        members.chain(others).map(|node| (host.supports(node), node)).min()
-    }
-
-    /// On the leader, rejects a request that needs a higher feature level (the cluster-wide format version) than the
-    /// log has. [`Code::NoQuorum`] means that the level is about to rise, so the request should be retried. The level
-    /// rises shortly after every bootstrap.
-    pub(crate) fn needs_level(&self, host: &Host, needs: u32) -> Result<(), Failure> {
-        let has = self.state.registry.level();
-        if has >= needs {
-            return Ok(());
-        }
-        // A shard takes its level from the catalog, whatever its members support.
-        let (code, why, hint) = match self.least_support(host).filter(|_| self.shard.is_none()) {
-            Some((None, node)) => (
-                Code::Refused,
-                format!("{} is not connected, so its feature level is unknown", self.name_of(host, node)),
-                "start that agent, or remove it with `quorate remove`",
-            ),
-            Some((Some(level), node)) if level < needs => (
-                Code::Refused,
-                format!("{} supports only level {level}", self.name_of(host, node)),
-                "upgrade all agents first; `quorate autopilot state` shows which level each supports",
-            ),
-            _ => (Code::NoQuorum, "the voters have not stored the new level yet".into(), "retry in a moment"),
-        };
-        Err(not_applied(code, format!("this needs feature level {needs}, but the log is at level {has}: {why}"), hint))
+        members.chain(others).map(|node| host.supports(node)).min()?
     }
 
     /// Returns an error message if the log's feature level (the cluster-wide format version) is higher than this

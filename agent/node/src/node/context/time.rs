@@ -3,7 +3,6 @@
 use super::Context;
 use super::clocks::{Clocks, TrueTime, format_skew, is_skewed};
 use crate::node::host::Host;
-use quorate_protocol::levels::LEVEL_CLOCK_REPORTS;
 use quorate_raft::{Configuration, NodeId, Now, Wall};
 use std::collections::BTreeSet;
 
@@ -72,10 +71,6 @@ impl Context {
     /// Like [`present`](Self::present), it does not rely on the clock of one agent.
     pub(crate) fn stream_time(&self, host: &Host, now: Now) -> Wall {
         let cluster_time = self.cluster_time(host, now);
-        // Leaders of older releases record the time too rarely.
-        if self.state.registry.level() < LEVEL_CLOCK_REPORTS {
-            return cluster_time;
-        }
         // A follower knows only its own clock and the leader's, which need not be a majority.
         let recorded = self.state.keep.recorded_stream_time(self.lease_clock.us()).map(|time| time.min(cluster_time));
         if let Some(present) = self.present(host, now) {
@@ -89,7 +84,7 @@ impl Context {
 
     /// Remembers the [time of stream policies](Self::stream_time), in case the quorum is lost before the next tick.
     pub(crate) fn remember_stream_time(&mut self, host: &Host, now: Now) {
-        let is_needed = !self.state.keep.streams().is_empty() && self.state.registry.level() >= LEVEL_CLOCK_REPORTS;
+        let is_needed = !self.state.keep.streams().is_empty();
         self.clock_watch.stream_time =
             is_needed.then(|| (self.stream_time(host, now), self.state.keep.timeline.stepped_us()));
     }

@@ -55,8 +55,6 @@ pub(crate) struct Host {
     pub(crate) lifecycle: Lifecycle,
     /// Whether the lists of members and services can be relied on, as decided by `completeness`.
     pub(crate) completeness: Completeness,
-    /// A lower bound for the feature level of the main log. An agent without the log knows only whether it is 12 or more.
-    pub(crate) known_level: u32,
     pub(crate) shards: ShardDirectory,
     /// The access table that this agent enforces, for the leaders of all its logs. Copied from `access`.
     pub(crate) access: Option<AccessTable>,
@@ -98,7 +96,6 @@ impl Host {
             own_delay: Duration::ZERO,
             lifecycle: Lifecycle::default(),
             completeness: Completeness::Incomplete,
-            known_level: 0,
             shards: ShardDirectory::default(),
             access: None,
             options,

@@ -3,7 +3,6 @@
 use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
 use quorate_protocol::capacity::TableUsage;
-use quorate_protocol::levels::LEVEL_MANY_SHARDS;
 use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
 use std::collections::BTreeMap;
 
@@ -85,11 +84,6 @@ impl ShardDirectory {
     /// Returns the capacity that `node` has last reported to this process, even if it has disconnected since.
     pub(crate) fn capacity_of(&self, node: u64) -> Option<Capacity> {
         self.reports.get(&node).map(Capacity::of).or_else(|| self.last_capacities.get(&node).copied())
-    }
-
-    /// Returns whether the feature level allows shards to rest, and agents to hold many.
-    pub(crate) fn has_many_shards_level(&self) -> bool {
-        self.content().level >= LEVEL_MANY_SHARDS
     }
 
     pub(crate) fn content(&self) -> &Content {

@@ -29,8 +29,6 @@ pub struct Peer {
     /// Whether the peer was ever started with `--expect`. Such a peer understands the protocol by which several agents
     /// bootstrap a log together.
     pub expects: bool,
-    /// Whether the peer understands broadcast messages (events and queries).
-    pub hears_news: bool,
 }
 
 impl Peer {

@@ -86,7 +86,7 @@ impl LeaderSearch {
         others.sort_by_cached_key(order);
         // The first choice may be unreachable for good, so a connected member stays until that has answered.
         wanted.extend(others.first().into_iter().chain(others.iter().find(|node| host.peers.is_up(**node))));
-        // Released agents send no hints, and `status` must know which voters are reachable.
+        // A hint may never come, and `status` must know which voters are reachable.
         let spread = host.dial_spread();
         let waited =
             self.lost_since.map_or(Duration::ZERO, |since| now.since(since.after(host.random_delay(spread, 0))));

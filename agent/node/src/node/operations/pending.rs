@@ -20,7 +20,6 @@ use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
 use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
 use quorate_protocol::kafka_names;
-use quorate_protocol::levels::{LEVEL_FENCING, LEVEL_OPERATE, LEVEL_SETTINGS};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{KafkaCreation, KafkaRequest, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
@@ -72,7 +71,7 @@ impl PendingOperations {
         (name, node): (String, Option<u64>),
         verb: Verb,
     ) {
-        let checked = cx.needs_level(host, LEVEL_OPERATE).and_then(|()| resolve_target(host, cx, &name, node, &verb));
+        let checked = resolve_target(host, cx, &name, node, &verb);
         if let (Ok(node), Verb::Undrain) = (&checked, &verb)
             && cx.state.catalog.content().retiring.contains_key(node)
         {
@@ -122,12 +121,10 @@ impl PendingOperations {
             let answer = settings::answer(host, cx);
             return cx.respond(from.0, Ok(answer));
         }
-        let checked = match cx.needs_level(host, LEVEL_SETTINGS) {
-            Ok(()) if set.len() > SET_MAX => {
-                Err(not_applied(Code::Busy, "too many settings are being changed", "retry later"))
-            }
-            Ok(()) => settings::with_changes(host, cx, &set).map(drop),
-            Err(failure) => Err(failure),
+        let checked = if set.len() > SET_MAX {
+            Err(not_applied(Code::Busy, "too many settings are being changed", "retry later"))
+        } else {
+            settings::with_changes(host, cx, &set).map(drop)
         };
         self.add(cx, now, from, checked.map(|()| OperationKind::Configure { set }));
     }
@@ -141,28 +138,22 @@ impl PendingOperations {
         from: (Requester, Mono),
         request: TopicRequest,
     ) {
-        let level = request.level();
         let kind = match request {
             TopicRequest::List { filter, .. } => {
                 let listed = report::topics(host, cx.state.catalog.content(), &filter);
                 return cx.respond(from.0, listed.map(LeaderResponse::from));
             }
             TopicRequest::Create { name, options, nonce } => {
-                let level = if kafka_names::is_alias(&name) { level.max(LEVEL_FENCING) } else { level };
-                let checked = options.check(&kafka_names::native(&name)).and_then(|()| cx.needs_level(host, level));
+                let checked = options.check(&kafka_names::native(&name));
                 checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
             }
             TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
             TopicRequest::Alter { name, first_shard, change } => {
-                cx.needs_level(host, level).map(|()| OperationKind::AlterTopic { name, first_shard, change })
+                Ok(OperationKind::AlterTopic { name, first_shard, change })
             }
-            TopicRequest::Kafka(request) => {
-                let checked = kafka::precheck(&request).and_then(|()| cx.needs_level(host, level));
-                checked.map(|()| OperationKind::Kafka(request))
-            }
+            TopicRequest::Kafka(request) => kafka::precheck(&request).map(|()| OperationKind::Kafka(request)),
             TopicRequest::Rebuild { agent: name, shard } => {
-                let find = |()| cx.node_named(host, &name).ok_or_else(|| cx.unknown_name(host, &name));
-                let node = cx.needs_level(host, level).and_then(find);
+                let node = cx.node_named(host, &name).ok_or_else(|| cx.unknown_name(host, &name));
                 node.map(|node| OperationKind::Rebuild { name, node, shard })
             }
         };

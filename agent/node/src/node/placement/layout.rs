@@ -10,8 +10,6 @@ pub(super) struct Layout {
     pub(super) agents: Vec<Agent>,
     /// The shards of one topic are adjacent.
     pub(super) shards: Vec<Shard>,
-    /// The number of replicas that an agent may receive at a time.
-    pub(super) batch_max: u32,
     /// Whether new agents are about to become available, so that balancing should wait.
     pub(super) awaits_agents: bool,
 }

@@ -10,7 +10,7 @@
 //!
 //! Balancing ends, because each move improves one of those three measures and worsens no earlier one.
 
-use super::layout::{Availability, BATCH_MIB, Change, Counts, Layout, Reason, Shard};
+use super::layout::{Availability, BATCH_MIB, BATCH_REPLICAS, Change, Counts, Layout, Reason, Shard};
 use super::leaders;
 use std::cmp::Reverse;
 
@@ -85,7 +85,7 @@ impl Plan<'_> {
     /// Returns whether `agent` can receive `shard` only after the replicas that it is receiving.
     fn is_busy(&self, agent: usize, shard: &Shard) -> bool {
         let (batch, agent) = (self.batches[agent], &self.layout.agents[agent]);
-        let fits = batch.replicas < self.layout.batch_max
+        let fits = batch.replicas < BATCH_REPLICAS
             && batch.size.saturating_add(shard.size) <= BATCH_MIB.min(agent.space)
             && agent.held + batch.planned < agent.replicas_max;
         batch.replicas > 0 && !fits

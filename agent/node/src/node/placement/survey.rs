@@ -1,9 +1,8 @@
 //! Describes the cluster for the placement rules, from the catalog, the registry, gossip and the agents' reports.
 
-use super::layout::{Agent, Availability, BATCH_MIB, BATCH_REPLICAS, Layout, Shard};
+use super::layout::{Agent, Availability, BATCH_MIB, Layout, Shard};
 use crate::machine::catalog;
 use crate::node::group::Group;
-use quorate_protocol::levels::LEVEL_MANY_SHARDS;
 use quorate_protocol::topics::HOLDERS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -50,8 +49,7 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
             space: report.map_or(space_max, |report| report.space_mib().min(space_max)),
         }
     };
-    let batch_max = if catalog.level >= LEVEL_MANY_SHARDS { BATCH_REPLICAS } else { 1 };
-    Layout { agents: nodes.into_iter().map(agent).collect(), shards, batch_max, awaits_agents: false }
+    Layout { agents: nodes.into_iter().map(agent).collect(), shards, awaits_agents: false }
 }
 
 fn availability(group: &Group<'_>, node: u64) -> Availability {

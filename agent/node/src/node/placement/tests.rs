@@ -67,7 +67,8 @@ impl Cluster {
         }
         for agent in 0..self.layout.agents.len() {
             let receiving = self.layout.shards.iter().filter(|shard| shard.is_newcomer(agent)).count();
-            assert!(receiving <= self.layout.batch_max.max(1) as usize);
+            // No replica is smaller than 1 MiB, so an agent with that much space receives one at a time.
+            assert!(receiving <= self.layout.agents[agent].space.clamp(1, BATCH_REPLICAS) as usize);
         }
         changes.iter().map(|change| change.reason).collect()
     }
@@ -279,7 +280,6 @@ fn new_agent_receives_small_replicas_in_batches_and_large_ones_singly() {
     for (size, batch) in [(1, BATCH_REPLICAS), (BATCH_MIB / 4, 4), (BATCH_MIB + 1, 1)] {
         let mut cluster = Cluster::new(3, &[100, 60], 3);
         cluster.add(&[None]);
-        cluster.layout.batch_max = BATCH_REPLICAS;
         cluster.layout.agents.iter_mut().for_each(|agent| agent.space = 1 << 20);
         cluster.layout.shards.iter_mut().for_each(|shard| shard.size = size);
         assert_eq!(cluster.start(), vec![Reason::Spread; batch as usize]);

@@ -2,21 +2,16 @@
 
 use super::Replica;
 use super::appends::PEER_REQUEST_TIMEOUT_MAX;
-use super::commands::{Request as Command, queries};
-use super::shares::level_for;
+use super::commands::Request as Command;
 use crate::checkpoint::Checkpoint;
-use crate::machine::State;
 use crate::machine::streams::StreamsQuery;
 use crate::node::context::Requester;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::host::Host;
 use crate::node::io::{Reply, RequestBody};
 use crate::node::message::LeaderRequest;
-use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
 use quorate_protocol::kv::request::KeysRequest;
-use quorate_protocol::levels::{
-    LEVEL_ACCESS, LEVEL_DEDUP, LEVEL_KEYS, LEVEL_PRODUCER_PROGRESS, LEVEL_STRICT_IDS, LEVEL_TOPICS,
-};
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
 
@@ -163,11 +158,7 @@ impl Replica {
     /// Serves a request for keys, or forwards it to the leader.
     fn request_keys(&mut self, host: &Host, now: Now, requester: (Requester, Mono), request: Box<KeysRequest>) {
         let has_state = self.has_valid_state() && self.cx.in_raft(host);
-        let cx = &mut self.cx;
-        if let Some(mut request) = self.keys.accept(host, cx, now, requester, request, has_state) {
-            if cx.reachable_leader(host).is_some_and(|leader| host.supports(leader) < Some(LEVEL_STRICT_IDS)) {
-                request.relax_id();
-            }
+        if let Some(request) = self.keys.accept(host, &mut self.cx, now, requester, request, has_state) {
             self.forward(host, now, requester, LeaderRequest::Keys(request));
         }
     }
@@ -182,12 +173,6 @@ impl Replica {
     fn forward(&mut self, host: &Host, now: Now, (requester, deadline): (Requester, Mono), request: LeaderRequest) {
         let cx = &mut self.cx;
         match cx.reachable_leader(host) {
-            Some(leader) if host.supports(leader) < required_level(&request) => {
-                let what =
-                    format!("the leader {} runs a version that does not support this yet", cx.name_of(host, leader));
-                let hint = "upgrade all agents first, and start them without `feature_level_max`";
-                cx.respond(requester, Err(not_applied(Code::Refused, what, hint)));
-            }
             Some(leader) => self.leader_requests.request(cx, now, leader, (requester, deadline), request),
             None => {
                 let hint = "retry when `quorate status` shows a leader";
@@ -195,28 +180,5 @@ impl Replica {
                 cx.respond(requester, Err(failure));
             }
         }
-    }
-}
-
-/// Returns the feature level (format version) that a leader must support to decode `request`, or `None` if every
-/// release can decode the request.
-fn required_level(request: &LeaderRequest) -> Option<u32> {
-    match request {
-        LeaderRequest::Keep(request) => Some(request.level()),
-        LeaderRequest::Open(opening) => Some(level_for(&opening.who, LEVEL_DEDUP)),
-        LeaderRequest::Consume(request) => Some(request.level()),
-        LeaderRequest::Keys(request) if request.has_id_for_prefix() => Some(LEVEL_STRICT_IDS),
-        LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
-        LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
-        LeaderRequest::Topics(request) => Some(request.level()),
-        LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
-        LeaderRequest::Access(call) => Some(call.request().map_or(LEVEL_ACCESS, |request| request.level())),
-        LeaderRequest::Enrol(_) | LeaderRequest::Join(..) => Some(LEVEL_ACCESS),
-        LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PRODUCER_PROGRESS)),
-        LeaderRequest::Machine(request) if request.is_query => Some(queries::leader_level(request).unwrap_or(u32::MAX)),
-        LeaderRequest::Machine(request) => {
-            Some(State::command_handler(request.machine).map_or(u32::MAX, |handler| handler.level))
-        }
-        _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Exchanges reports of the voters that each member cannot reach, and derives the links that are down.
 //!
 //! Gossip reaches a voter through other members, so it lists such a voter as alive. Only the ends of a link can observe
-//! its failure, and they report it to their peers for as long as it lasts. Version 0.1.2 ignores the reports of followers.
+//! its failure, and they report it to their peers for as long as it lasts.
 
 use crate::node::context::Context;
 use crate::node::group::Group;
@@ -9,7 +9,6 @@ use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{LogMessage, MISSED_MAX};
 use crate::node::state_message::StateMessage;
-use quorate_protocol::levels::LEVEL_UNREACHABLE_VOTERS;
 use quorate_raft::{Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,11 +17,11 @@ use std::time::Duration;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a report is valid. The report that ends a failure may be lost.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
-/// The lifetime in a shard that may rest, and then ticks only once a minute.
+/// The lifetime in a shard, which may rest, and then ticks only once a minute.
 const RESTING_REPORT_LIFETIME: Duration = Duration::from_secs(150);
 
-fn lifetime(host: &Host, cx: &Context) -> Duration {
-    if cx.shard.is_some() && host.shards.has_many_shards_level() { RESTING_REPORT_LIFETIME } else { REPORT_LIFETIME }
+fn lifetime(cx: &Context) -> Duration {
+    if cx.shard.is_some() { RESTING_REPORT_LIFETIME } else { REPORT_LIFETIME }
 }
 
 /// Returns whether `node` is the leader, a voter or a learner.
@@ -51,7 +50,7 @@ struct Report {
 impl UnreachableVoters {
     /// Sends this member's report if it has changed or is due, and updates the links that are down.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let lifetime = lifetime(host, cx);
+        let lifetime = lifetime(cx);
         // A disconnected member cannot retract its report.
         let lifetime_of =
             |node| if node == host.me.get() || host.peers.is_up(node) { lifetime } else { REPORT_LIFETIME };
@@ -76,11 +75,10 @@ impl UnreachableVoters {
             return;
         }
         self.sent_at = now.mono;
-        if !voters.is_empty() && lifetime(host, cx) > REPORT_LIFETIME {
+        if !voters.is_empty() && lifetime(cx) > REPORT_LIFETIME {
             self.retracts_until = now.mono.after(RESTING_REPORT_LIFETIME);
         }
-        let recipients = host.peers.up().filter(|peer| peer.supports >= LEVEL_UNREACHABLE_VOTERS);
-        for peer in recipients {
+        for peer in host.peers.up() {
             // Only the reports of the main log concern agents outside the group.
             if !cx.is_of_another_log(host, peer.node) && (cx.shard.is_none() || cx.is_in_configuration(peer.node)) {
                 let message = Box::new(StateMessage::Unreachable { voters: voters.clone() });
@@ -142,7 +140,7 @@ impl UnreachableVoters {
             return group.is_unreachable(voter);
         }
         group.leader(group.host).and_then(|leader| self.reports.get(&leader)).is_some_and(|report| {
-            let is_valid = group.now.mono.since(report.at) < lifetime(group.host, group);
+            let is_valid = group.now.mono.since(report.at) < lifetime(group);
             report.is_from_leader && is_valid && report.voters.contains(&voter)
         })
     }

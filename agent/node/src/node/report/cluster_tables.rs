@@ -18,7 +18,7 @@ pub(super) fn measure(
     now_secs: i64,
 ) -> Vec<TableUsage> {
     let catalog = host.shards.content();
-    let limits = ShardLimits::at(main.state.registry.level().max(catalog.level));
+    let limits = ShardLimits::MANY;
     let shards = catalog.live_shards().count();
     let mut tables = vec![
         Table::SHARDS.usage(shards as u64, limits.cluster_shards.into()),

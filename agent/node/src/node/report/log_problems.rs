@@ -15,7 +15,6 @@ use quorate_protocol::compaction::BaseVerdict;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::reported::PIN_GRACE;
 use quorate_protocol::hints::for_shard;
-use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_protocol::topics::LogProblem;
 use quorate_raft::{Mono, Now};
 use std::cell::LazyCell;
@@ -52,11 +51,8 @@ impl LogProblems {
         if replica.has_valid_state() && cx.in_raft(host) && (shard == 0 || cx.raft.is_leader()) {
             found.extend(self.notices(host, cx, replica.log().first_offset(cx), blocking_pin, now));
             found.extend(replica.log().compaction_problem(cx, now).map(|text| (Some(Cause::CannotCompact), text)));
-            // Older agents receive the notices of shards, and would count an unknown one as a problem.
-            if shard == 0 || cx.state.registry.level() >= LEVEL_FENCING {
-                let warning = self.streams.check(host, &cx.state.log, replica.appends().team_streams());
-                found.extend(warning.map(|text| (Some(Cause::StreamsNearLimit), text)));
-            }
+            let warning = self.streams.check(host, &cx.state.log, replica.appends().team_streams());
+            found.extend(warning.map(|text| (Some(Cause::StreamsNearLimit), text)));
             self.tables = self.meter.measure(host, cx, replica.appends().team_streams());
         } else {
             self.tables.clear();

@@ -7,7 +7,6 @@ use crate::node::host::Host;
 use crate::node::light;
 use quorate_membership::State;
 use quorate_protocol::api::Member;
-use quorate_protocol::levels::LEVEL_ABSENCES;
 use quorate_raft::{NodeId, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -131,8 +130,7 @@ fn is_dropped(host: &Host, node: u64) -> bool {
 /// failed if no agent had restarted.
 fn missing(ReportSources { host, cx, now, .. }: ReportSources<'_>) -> Vec<Member> {
     let registry = &cx.state.registry;
-    if !cx.raft.is_leader() || cx.shard.is_some() || registry.level() < LEVEL_ABSENCES || mutant!(MissingMemberUnlisted)
-    {
+    if !cx.raft.is_leader() || cx.shard.is_some() || mutant!(MissingMemberUnlisted) {
         return Vec::new();
     }
     let (time, retention) = (cx.cluster_time(host, now), host.options.membership.tombstone_timeout);

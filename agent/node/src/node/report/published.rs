@@ -5,7 +5,6 @@ use crate::node::admission::{Gate, NameReservation, Namesakes, OwnLineage};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Output, Published};
-use crate::node::light;
 use crate::node::namesakes::keeps_name;
 use crate::node::replica::Replica;
 use quorate_membership::State;
@@ -94,7 +93,7 @@ impl Publisher {
                 |holder| name_reservation(host, now, holder).map(|left| NameReservation { holder, remaining: left });
             let own = (host.options.name.clone(), host.me.get());
             let is_needed = |node| cx.is_in_configuration(node);
-            let lineage = (lineage.cloned(), namesakes(host, cx, now), light::gate_rules(host, cx));
+            let lineage = (lineage.cloned(), namesakes(host, cx, now), host.is_light);
             next.gate = Gate::build(own, &cx.boots, &cx.state.registry, name_hold, is_needed, lineage);
         }
         // Stream policies hide some records from readers. Recompute the filter for those records as soon as this node

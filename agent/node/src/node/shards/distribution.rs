@@ -11,7 +11,6 @@ use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use crate::node::shard_message::{CatalogDigest, ShardsMessage};
 use crate::node::stored_catalog::StoredCatalog;
-use quorate_protocol::levels::LEVEL_TOPICS;
 use quorate_raft::Mono;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,10 +58,9 @@ pub(super) fn send_version(cx: &mut Context, node: u64) {
     }
 }
 
-/// Returns the connected agents of this cluster that understand messages about shards.
+/// Returns the connected agents of this cluster.
 pub(super) fn recipients(host: &Host, cx: &Context) -> Vec<u64> {
-    let capable = host.peers.up().filter(|peer| peer.supports >= LEVEL_TOPICS).map(|peer| peer.node);
-    capable.filter(|node| !cx.is_of_another_log(host, *node)).collect()
+    host.peers.up().map(|peer| peer.node).filter(|node| !cx.is_of_another_log(host, *node)).collect()
 }
 
 impl Distribution {
@@ -127,8 +125,7 @@ impl Distribution {
             self.current_version.get_or_insert(cx.state.catalog.version());
         }
         let is_due = self.version_requested_at.is_none_or(|at| now.since(at) >= FETCH_INTERVAL);
-        let leader = cx.reachable_leader(host).filter(|leader| host.supports(*leader) >= Some(LEVEL_TOPICS));
-        if let Some(leader) = leader.filter(|_| is_due && self.current_version.is_none()) {
+        if let Some(leader) = cx.reachable_leader(host).filter(|_| is_due && self.current_version.is_none()) {
             self.version_requested_at = Some(now);
             send(cx, leader, Class::Peer, ShardsMessage::GetVersion);
         }

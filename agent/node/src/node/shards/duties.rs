@@ -103,7 +103,7 @@ impl Duties {
         // The catalog's level rises only with a quorum of the main log, which a shard must not need in order to serve.
         let catalog_level = host.shards.content().level;
         let level = if mutant!(ShardLevelWaitsForCatalog) { catalog_level } else { catalog_level.max(LEVEL_MIN) };
-        let waits = mutant!(ShardLevelWaitsForAll) && cx.least_support(host).is_none_or(|(least, _)| least.is_none());
+        let waits = mutant!(ShardLevelWaitsForAll) && cx.common_level(host).is_none();
         if cx.state.registry.level() < level && !waits {
             let ticket = *self.proposed.insert(cx.token());
             return replica.propose_registry(host, now, ticket, &Command::RaiseLevel { level });

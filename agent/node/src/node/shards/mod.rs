@@ -50,7 +50,6 @@ use offers::Offers;
 use open_shard::{Closing, OpenShard};
 use quorate_protocol::api::{Code, RequestKind, ShardMetrics};
 use quorate_protocol::capacity::TableUsage;
-use quorate_protocol::topics::few_replicas_max;
 use quorate_raft::{Mono, Now, Wall, mutant};
 use replicas::Replicas;
 use reporting::Reporting;
@@ -230,11 +229,6 @@ impl Shards {
             ShardsMessage::Version(version) => self.distribution.on_version(host, main, node, version),
             ShardsMessage::Digest(digest) => self.distribution.on_digest(node, digest),
             ShardsMessage::Catalog(bytes) => self.distribution.on_catalog(node, &bytes),
-            ShardsMessage::Report(report) => {
-                if !self.store_report(host, node, reporting::bounded(report)) {
-                    return;
-                }
-            }
         }
         self.request_pass(main, now.mono);
     }
@@ -502,15 +496,10 @@ impl Shards {
         let (me, catalog) = (host.me.get(), self.store.durable().catalog.content());
         let (held, reserve) = (catalog.held_by(me).count() as u64, host.options.disk_reserve_bytes);
         let clamp = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let spare_mib = clamp(main.disk.spare_bytes(reserve, held + 1) >> 20);
-        let (replicas_max, disk_slots) = match host.shards.has_many_shards_level() {
-            true => (self.replicas_max, clamp(main.disk.replica_slots(reserve, held))),
-            false => (few_replicas_max(self.replicas_max), spare_mib / ReplicaReport::OLD_SLOT_MIB),
-        };
         let mut report = ReplicaReport {
-            replicas_max,
-            disk_slots,
-            spare_mib: host.shards.has_many_shards_level().then_some(spare_mib),
+            replicas_max: self.replicas_max,
+            disk_slots: clamp(main.disk.replica_slots(reserve, held)),
+            spare_mib: clamp(main.disk.spare_bytes(reserve, held + 1) >> 20),
             led: self.replicas.iter().filter_map(|shard| shard.led.clone()).collect(),
             released: self.folders.released(me, catalog),
             unlisted: self.folders.unlisted(me, catalog),

@@ -9,7 +9,6 @@ use crate::node::context::{Context, has_stepped};
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::shard_message::{Declarations, Pulse, ShardsMessage};
-use quorate_protocol::levels::LEVEL_MANY_SHARDS;
 use quorate_protocol::topics::ShardLimits;
 use quorate_raft::{Mono, Now, Term, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,8 +188,7 @@ impl Pulses {
                 link.is_silent = true;
                 silent.push(peer);
             }
-            let is_listening = host.peers.get(peer).is_some_and(|it| it.supports >= LEVEL_MANY_SHARDS);
-            if !is_listening {
+            if !host.peers.is_up(peer) {
                 link.changed.clear();
             } else if link.needs_pulses() || !link.is_peer_current {
                 send(main, peer, Class::Peer, ShardsMessage::Pulse(link.next_pulse(now.wall)));

@@ -1,7 +1,7 @@
 //! Sends this agent's report on its replicas to the other agents, and bounds the reports that it receives.
 //!
 //! Apart from a rare repetition, a report is sent only when it has changed: at once for a new leader or problem, and with a delay for new offsets.
-//! An agent that supports feature level 12 gets only the led shards that have changed, and requests all after a gap.
+//! The recipient gets only the led shards that have changed, and requests all after a gap.
 
 use super::distribution::{recipients, send};
 use crate::node::context::Context;
@@ -10,7 +10,6 @@ use crate::node::io::Class;
 use crate::node::report::cut_list;
 use crate::node::shard_message::{LedShard, ReplicaReport, ReportChanges, ShardsMessage};
 use quorate_protocol::diagnosis::shards::is_notice;
-use quorate_protocol::levels::LEVEL_MANY_SHARDS;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::ShardLimits;
 use quorate_raft::Mono;
@@ -38,7 +37,7 @@ pub(super) struct Reporting {
     /// The number of changes of `sent`.
     changes: u64,
     recipients: BTreeMap<u64, Recipient>,
-    /// The sequence number of each agent's report, if it sends changes.
+    /// The sequence number of each agent's report.
     received: BTreeMap<u64, u64>,
 }
 
@@ -70,7 +69,6 @@ impl Reporting {
             self.recipients.insert(node, Recipient { sequence: Some(sequence), is_repeat_due: false });
             let base = recipient.and_then(|it| it.sequence);
             let message = match (base.map(|base| sequence.wrapping_sub(base)), &previous) {
-                _ if host.supports(node) < Some(LEVEL_MANY_SHARDS) => ShardsMessage::Report(self.sent.clone()),
                 (Some(0), _) => changes((base, &self.sent), (sequence, &self.sent)),
                 (Some(1), Some(previous)) => changes((base, previous), (sequence, &self.sent)),
                 _ => changes((None, &ReplicaReport::default()), (sequence, &self.sent)),

@@ -124,7 +124,7 @@ impl Rest {
     /// Gives the replica the effects of the pulses that have arrived since the last call.
     pub(super) fn catch_up(&mut self, host: &Host, pulses: &Pulses, replica: &mut Replica, now: Now) {
         let is_recent = self.caught_up_at.is_some_and(|at| now.mono.since(at) < host.options.raft.heartbeat / 4);
-        if is_recent || !host.shards.has_many_shards_level() && self.covering.is_empty() {
+        if is_recent {
             return;
         }
         self.caught_up_at = Some(now.mono);
@@ -203,7 +203,7 @@ impl Rest {
         if std::mem::replace(&mut self.activity, activity) != activity {
             self.active_at = now.mono;
         }
-        let may_rest = host.shards.has_many_shards_level() && replica.cx.applied.halted.is_none();
+        let may_rest = replica.cx.applied.halted.is_none();
         let has_declared = self.declare(host, pulses, replica, now.mono, may_rest);
         let has_new_clock = self.follower_clock.is_some_and(|it| it.advanced_to_us != replica.cx.lease_clock.us());
         if has_declared || has_new_clock {
@@ -211,7 +211,7 @@ impl Rest {
             self.catch_up(host, pulses, replica, now);
         }
         let quiet_for = now.mono.since(self.active_at);
-        let pace = if !host.shards.has_many_shards_level() || has_work || quiet_for < BUSY_FOR || replica.has_work() {
+        let pace = if has_work || quiet_for < BUSY_FOR || replica.has_work() {
             Pace::Busy
         } else if quiet_for < WATCHED_FOR || now.mono < self.watched_until || replica.needs_watching(host, now) {
             Pace::Watched

@@ -13,7 +13,6 @@ use crate::machine::registry::{Command, Registry};
 use crate::machine::settings::{REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use crate::node::Bootstrap;
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_URGENT;
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, NodeId};
 use std::collections::BTreeSet;
@@ -72,8 +71,7 @@ impl InvariantChecker {
         let usual = known.settings().or(self.settings.as_ref()).map_or(self.replace_after, |s| s.replace_after());
         let urgent = known.replace_urgent_after_ms.map(Duration::from_millis).or(self.replace_urgent_after);
         let urgent = urgent.unwrap_or(Duration::from_millis(REPLACE_URGENT_AFTER_MS_DEFAULT));
-        let has_level = known.level() >= LEVEL_URGENT || self.level.is_some_and(|(level, _)| level >= LEVEL_URGENT);
-        if is_urgent && has_level && usual == Settings::default().replace_after() { urgent.min(usual) } else { usual }
+        if is_urgent && usual == Settings::default().replace_after() { urgent.min(usual) } else { usual }
     }
 
     /// Checks that the feature level (cluster-wide format version) is raised only to a level that every member's

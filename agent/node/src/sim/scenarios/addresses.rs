@@ -34,7 +34,6 @@ impl World {
             founder: false,
             supports: self.machines[AGENT].feature_level,
             expects: false,
-            hears_news: false,
         };
         self.feed(AGENT, Input::PeerUp(peer));
     }

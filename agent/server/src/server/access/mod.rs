@@ -104,15 +104,14 @@ impl Access {
                 let read = move || Input::Access(AccessInput::SigningKeysRead(signer::read(&data)));
                 disk.run_in_order(move || drop(inputs.send(read())));
             }
-            AccessOutput::Save(copy) => self.save(copy, false, disk, inputs),
-            AccessOutput::SaveChanges(copy) => self.save(copy, true, disk, inputs),
+            AccessOutput::Save(copy) => self.save(copy, disk, inputs),
         }
     }
 
-    fn save(&self, copy: AccessCopy, may_append: bool, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
+    fn save(&self, copy: AccessCopy, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
         let (data, file, inputs) = (self.data.clone(), Arc::clone(&self.file), inputs.clone());
         disk.run_in_order(move || {
-            let result = file.lock().unwrap_or_else(PoisonError::into_inner).save(&data, copy, may_append);
+            let result = file.lock().unwrap_or_else(PoisonError::into_inner).save(&data, copy);
             let _ = inputs.send(Input::Access(AccessInput::Saved(result.map_err(|error| error.to_string()))));
         });
     }

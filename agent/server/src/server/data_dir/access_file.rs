@@ -10,7 +10,7 @@
 //!
 //! Integers are little-endian. The file is replaced atomically.
 //!
-//! From feature level 12, a large table is stored in version 2, to which changes are appended:
+//! A large table is stored in version 2, to which changes are appended:
 //!
 //! | offset | size | content |
 //! |---:|---:|---|
@@ -57,7 +57,7 @@ pub(in crate::server) fn read(data: &Path) -> AccessFile {
 }
 
 pub(in crate::server) fn write(data: &Path, copy: &AccessCopy) -> Result<(), Error> {
-    Writer::default().save(data, copy.clone(), false)
+    Writer::default().save(data, copy.clone())
 }
 
 /// Stores successive versions of the table.
@@ -65,15 +65,15 @@ pub(in crate::server) fn write(data: &Path, copy: &AccessCopy) -> Result<(), Err
 pub(in crate::server) struct Writer(Option<AppendableFile>);
 
 impl Writer {
-    /// Stores `copy` durably. Writes version 1 unless it `may_append`.
-    pub(in crate::server) fn save(&mut self, data: &Path, copy: AccessCopy, may_append: bool) -> Result<(), Error> {
+    /// Stores `copy` durably.
+    pub(in crate::server) fn save(&mut self, data: &Path, copy: AccessCopy) -> Result<(), Error> {
         // After a failed append, the content of the file is unknown, so it is replaced.
-        self.0 = self.0.take().filter(|_| may_append).and_then(|file| file.append(data, &copy).ok()?);
+        self.0 = self.0.take().and_then(|file| file.append(data, &copy).ok()?);
         if self.0.is_some() {
             return Ok(());
         }
         let table = copy.table.encode();
-        if !may_append || table.len() < APPENDABLE_BYTES_MIN {
+        if table.len() < APPENDABLE_BYTES_MIN {
             return files::write(data, ACCESS, &encode(&copy.log_id, &table));
         }
         let content = [&copy.log_id[..], &with_length(&table)].concat();
@@ -190,10 +190,10 @@ mod tests {
         }
 
         /// Replaces a row with one of `size` bytes, checks that the table is stored, and returns the file.
-        fn change(&mut self, size: usize, may_append: bool) -> Vec<u8> {
+        fn change(&mut self, size: usize) -> Vec<u8> {
             self.copy.table.insert(Row::Ban { name: "y".into(), by: "a".repeat(size) });
             self.copy.table.raise_version(Wall(0));
-            self.writer.save(self.dir.path(), self.copy.clone(), may_append).unwrap();
+            self.writer.save(self.dir.path(), self.copy.clone()).unwrap();
             assert_eq!(read(self.dir.path()), AccessFile::Valid(self.copy.clone()));
             fs::read(self.dir.path().join(ACCESS)).unwrap()
         }
@@ -202,9 +202,9 @@ mod tests {
     #[test]
     fn unfinished_append_is_ignored_but_damage_to_a_finished_one_is_detected() {
         let mut fixture = Fixture::new();
-        let old = fixture.change(1, true);
+        let old = fixture.change(1);
         let old_copy = fixture.copy.clone();
-        let new = fixture.change(2, true);
+        let new = fixture.change(2);
         assert!(new[HEADER_BYTES..].starts_with(&old[HEADER_BYTES..]) && new.len() < old.len() + 256);
         for end in old.len()..=new.len() {
             assert_eq!(decode(&[&old, &new[old.len()..end]].concat()).as_ref(), Some(&old_copy));
@@ -220,15 +220,14 @@ mod tests {
     fn file_is_replaced_if_it_is_too_long_or_cannot_be_continued() {
         let mut fixture = Fixture::new();
         let path = fixture.dir.path().join(ACCESS);
-        let sizes = [1, 10_000, 10_001].map(|size| fixture.change(size, true).len());
+        let sizes = [1, 10_000, 10_001].map(|size| fixture.change(size).len());
         assert!(sizes[2] < 2 * sizes[0], "{sizes:?}");
         fs::remove_file(&path).unwrap();
-        let bytes = fixture.change(1, true);
+        let bytes = fixture.change(1);
         fs::write(&path, &bytes[..100]).unwrap();
-        fixture.change(2, true);
+        fixture.change(2);
         fixture.copy.log_id = [1; 16];
-        fixture.change(3, true);
-        assert_eq!(fixture.change(4, false)[8..12], VERSION.to_le_bytes());
+        fixture.change(3);
     }
 
     #[test]

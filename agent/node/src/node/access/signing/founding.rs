@@ -11,17 +11,16 @@ use crate::machine::access::{AccessChange, AccessCommand, Founder};
 use crate::node::access::verdict::{change, check};
 use crate::node::group::Group;
 use crate::node::signing_io::{Founding, Signer};
-use quorate_protocol::levels::LEVEL_CLUSTER_TOKENS;
 use quorate_raft::mutant;
 
-/// Returns the record of the founding once the log's feature level allows it, with a description for operators.
+/// Returns the record of the founding, with a description for operators.
 pub(super) fn next_change(
     group: &Group<'_>,
     signer: &dyn Signer,
     founding: &Founding,
     members: &[InitialMember],
 ) -> Option<(AccessChange, String)> {
-    if group.state.registry.level() < LEVEL_CLUSTER_TOKENS || members.is_empty() {
+    if members.is_empty() {
         return None;
     }
     let is_listed = |it: &&InitialMember| !mutant!(AbsentFounderNotListed) || group.is_present(it.node);

@@ -36,7 +36,6 @@ use holders::Holders;
 use keyring::Keyring;
 use quorate_protocol::access::ApiCertificateRequest;
 use quorate_protocol::api::Failure;
-use quorate_protocol::levels::LEVEL_ACCESS;
 use quorate_raft::{Mono, Now, Term};
 use rotation::Rotation;
 use std::sync::Arc;
@@ -90,7 +89,7 @@ impl Signing {
     /// Reports the stored keys to the leader, or defers that until there is one. The leader does not probe a former
     /// voter again once that has reported no key.
     fn report(&mut self, host: &Host, cx: &mut Context) {
-        let leader = cx.reachable_leader(host).filter(|leader| host.supports(*leader) >= Some(LEVEL_ACCESS));
+        let leader = cx.reachable_leader(host);
         self.is_report_due = leader.is_none();
         if let Some(leader) = leader {
             self.keyring.report(cx, leader);
@@ -208,7 +207,7 @@ impl Signing {
 
 fn init(group: &Group<'_>, initial: &InitialAuthority) -> Option<(AccessChange, String)> {
     let table = &group.state.access;
-    if table.authority().is_some() || group.state.registry.level() < LEVEL_ACCESS {
+    if table.authority().is_some() {
         return None;
     }
     let InitialAuthority { authority, agent_key: key, expires, cert_ttl_secs } = initial.clone();

@@ -1,7 +1,7 @@
 //! Validates an operator's change to the cluster-wide autopilot settings.
 
 use crate::machine::registry::Command;
-use crate::machine::settings::{AllSettings, URGENT_KEY};
+use crate::machine::settings::AllSettings;
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
@@ -9,7 +9,6 @@ use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Verdict;
 use quorate_protocol::api::{AutopilotResponse, Code, Failure};
-use quorate_protocol::levels::LEVEL_URGENT;
 
 /// Builds the response that lists all current settings.
 pub(in super::super) fn answer(host: &Host, cx: &Context) -> LeaderResponse {
@@ -25,9 +24,6 @@ pub(in super::super) fn with_changes(
 ) -> Result<AllSettings, Failure> {
     let mut settings = cx.all_settings(host);
     for (key, value) in set {
-        if key == URGENT_KEY {
-            cx.needs_level(host, LEVEL_URGENT)?;
-        }
         settings.set(key, value).map_err(|bad| not_applied(Code::Invalid, bad.what, bad.next))?;
     }
     Ok(settings)
@@ -46,9 +42,11 @@ pub(in super::super) fn configure(group: &Group<'_>, set: &[(String, String)]) -
     let changed = updated.pairs().into_iter().filter(|(key, _)| is_changed(key));
     let changed: Vec<String> = changed.map(|(key, value)| format!("{key}={value}")).collect();
     let why = format!("the autopilot uses {}, as an operator asked", changed.join(", "));
-    let command = match updated.replace_urgent_after_ms.filter(|ms| Some(*ms) != current.replace_urgent_after_ms) {
-        Some(replace_urgent_after_ms) => Command::ConfigureUrgent { settings: updated.base, replace_urgent_after_ms },
-        None => Command::Configure(updated.base),
+    let AllSettings { base, replace_urgent_after_ms } = updated;
+    let command = if replace_urgent_after_ms == current.replace_urgent_after_ms {
+        Command::Configure(base)
+    } else {
+        Command::ConfigureUrgent { settings: base, replace_urgent_after_ms }
     };
     Verdict::Write(command, why)
 }

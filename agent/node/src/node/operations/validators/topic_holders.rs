@@ -8,7 +8,7 @@ use crate::node::host::Capacity;
 use crate::node::placement::{self, Candidate};
 use crate::node::queue::Verdict;
 use quorate_membership::State;
-use quorate_protocol::topics::{HOLDERS_MAX, ShardLimits, TopicOptions};
+use quorate_protocol::topics::{HOLDERS_MAX, TopicOptions};
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -93,13 +93,7 @@ fn refusal(group: &Group<'_>, agents: Agents, shards: u32, replicas: u32, away: 
     );
     let hint =
         "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
-    Verdict::refused(what, format!("{hint}{}", upgrade_hint(group)))
-}
-
-/// Returns the end of a hint about limits, if an upgrade would raise them.
-pub(super) fn upgrade_hint(group: &Group<'_>) -> &'static str {
-    let is_limited = ShardLimits::at(group.state.catalog.content().level) != ShardLimits::MANY;
-    if is_limited { "; the limits rise once all agents are upgraded" } else { "" }
+    Verdict::refused(what, hint)
 }
 
 fn has_reported(group: &Group<'_>, node: u64) -> bool {
@@ -116,13 +110,9 @@ fn await_suspects(group: &Group<'_>) -> Option<Verdict> {
 /// Waits for the present agents whose capacity is not known yet.
 fn await_reports(group: &Group<'_>) -> Option<Verdict> {
     let mut silent = group.expected_agents();
-    let has_many_shards = ShardLimits::at(group.state.catalog.content().level) == ShardLimits::MANY;
-    let reports = &group.host.shards.reports;
-    let has_old_limits = |node: &u64| has_many_shards && reports.get(node).is_some_and(|it| it.spare_mib.is_none());
     silent.retain(|node| {
-        let is_awaited = !has_reported(group, *node) || has_old_limits(node);
         group.is_present(*node)
-            && is_awaited
+            && !has_reported(group, *node)
             && !group.is_light(*node)
             && !group.leading.not_admitted.contains_key(node)
     });

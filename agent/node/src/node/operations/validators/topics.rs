@@ -1,6 +1,6 @@
 //! Validates the creation, change and deletion of topics.
 
-use super::topic_holders::{self, Away, upgrade_hint};
+use super::topic_holders::{self, Away};
 use crate::machine::catalog::{Phase, Topic};
 use crate::machine::catalog_command::{CatalogCommand, TopicSettings, TopicTraits};
 use crate::machine::registry::Command;
@@ -83,10 +83,10 @@ pub(super) fn find_room(
         return Err(write(CatalogCommand::Enable, "enabling topics".into()));
     }
     let live = catalog.live_shards().count();
-    let limits = ShardLimits::at(catalog.level);
+    let limits = ShardLimits::MANY;
     if live + options.shards as usize > limits.cluster_shards as usize {
         let what = format!("the cluster has {live} shards, and can have at most {}", limits.cluster_shards);
-        return Err(Verdict::refused(what, format!("choose fewer shards, or delete a topic{}", upgrade_hint(group))));
+        return Err(Verdict::refused(what, "choose fewer shards, or delete a topic"));
     }
     if catalog.shards.len() - live >= limits.tombstones {
         let holders = catalog.shards.values().filter(|shard| shard.is_deleted).flat_map(|shard| &shard.holders);

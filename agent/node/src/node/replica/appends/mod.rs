@@ -15,7 +15,6 @@ mod validate;
 
 use super::confirmations::Waiter;
 use super::latency::Latency;
-use super::shares::level_for;
 use super::verdict::Verdict;
 use crate::node::context::{Context, Timer};
 use crate::node::failures::{LEADER_TIMEOUT, not_applied};
@@ -27,7 +26,6 @@ use bytes::{Bytes, BytesMut};
 use pending::{Origin, Part, Pending, PendingOptions, check_options};
 use pipeline::Pipeline;
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
-use quorate_protocol::levels::{LEVEL_LONG_HEADERS, LEVEL_MERGED_APPENDS};
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, mutant};
@@ -211,16 +209,9 @@ impl Appends {
             if !can_validate(cx) || cx.disk.is_low() && cx.leading.no_space.is_none() {
                 return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
             }
-            match check_level(host, cx, &pending) {
-                Ok(()) => {}
-                Err(Failure { code: Code::NoQuorum, .. }) => {
-                    return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
-                }
-                Err(failure) => return fail(cx, &pending, failure),
-            }
             if pending.options.is_some() {
                 let count = record::count(&pending.append.batch).unwrap_or(0);
-                pending.build_dedup_header(count, cx.lease_clock.us(), cx.state.registry.level());
+                pending.build_dedup_header(count, cx.lease_clock.us());
             }
             if self.batcher.full_bytes() >= waiting_bytes_max(cx) {
                 return fail(cx, &pending, too_many_uncommitted());
@@ -231,7 +222,7 @@ impl Appends {
             return;
         }
         match (pending.origin, cx.reachable_leader(host)) {
-            (Origin::Client { .. }, Some(leader)) => self.forward(host, cx, now, leader, pending),
+            (Origin::Client { .. }, Some(leader)) => self.forward(cx, now, leader, pending),
             (Origin::Client { .. }, None) => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
             (origin @ Origin::Agent { .. }, _) => {
                 respond(cx, origin, Err(not_applied(Code::NoQuorum, "this agent is not the leader", "")));
@@ -250,12 +241,7 @@ impl Appends {
         self.waiting.push_back((not_before, pending));
     }
 
-    fn forward(&mut self, host: &Host, cx: &mut Context, now: Now, leader: u64, pending: Pending) {
-        let level = pending.options.as_ref().map(|on| level_for(&pending.append.on_behalf_of, on.options.level()));
-        if level.is_some() && host.supports(leader) < level {
-            let what = format!("the leader {} runs a version that does not support this yet", cx.name_of(host, leader));
-            return fail(cx, &pending, not_applied(Code::Refused, what, "upgrade all agents first"));
-        }
+    fn forward(&mut self, cx: &mut Context, now: Now, leader: u64, pending: Pending) {
         let id = cx.token();
         let left = pending.deadline.since(now.mono);
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
@@ -263,7 +249,7 @@ impl Appends {
         let (abandon_at, appends) = (pending.deadline, pending.origin.appends());
         let message = match &pending.options {
             Some(on) => LogMessage::ForwardOnTerms { id, append, terms: Box::new(on.options.clone()) },
-            None if appends > 1 && host.supports(leader) >= Some(LEVEL_MERGED_APPENDS) => {
+            None if appends > 1 => {
                 LogMessage::ForwardOnTerms { id, append, terms: Box::new(AppendOptions::merging(appends)) }
             }
             None => LogMessage::Forward { id, append },
@@ -689,23 +675,6 @@ impl Appends {
 
 fn waiting_bytes_max(cx: &Context) -> usize {
     if cx.shard.is_some() { SHARD_WAITING_BYTES_MAX } else { WAITING_BYTES_MAX }
-}
-
-/// Checks that the log has the feature level for the append's options and headers.
-#[inline]
-fn check_level(host: &Host, cx: &Context, pending: &Pending) -> Result<(), Failure> {
-    if cx.state.registry.level() < LEVEL_LONG_HEADERS && record::has_long_header(&pending.append.batch) {
-        let cause = "a header value has over 8 KiB";
-        // A shard would ask for a retry, which is in vain until the catalog has the level.
-        if cx.shard.is_some() && host.shards.content().level < LEVEL_LONG_HEADERS {
-            let what = format!("{cause}, which needs feature level {LEVEL_LONG_HEADERS}");
-            return Err(not_applied(Code::Refused, what, "shorten the header, or upgrade all agents first"));
-        }
-        let explained = |it: Failure| Failure { what: format!("{cause}; {}", it.what), ..it };
-        return cx.needs_level(host, LEVEL_LONG_HEADERS).map_err(explained);
-    }
-    let Some(on) = &pending.options else { return Ok(()) };
-    cx.needs_level(host, level_for(&pending.append.on_behalf_of, on.options.level()))
 }
 
 /// Checks that the keys of an append belong to this log. The events of a state machine stay in the machine's shard,

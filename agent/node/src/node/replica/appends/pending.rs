@@ -6,7 +6,6 @@ use crate::machine::kafka_names::KafkaNames;
 use crate::machine::pins::reserved_for;
 use crate::node::failures::{not_applied, unlisted_variant};
 use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure, Idempotency};
-use quorate_protocol::levels::LEVEL_PRODUCER_PROGRESS;
 use quorate_protocol::limits;
 use quorate_protocol::record;
 use quorate_protocol::record::dedup_header::{ConsumerCommit, DedupHeader, DedupSource, can_add_header};
@@ -55,7 +54,7 @@ pub(super) struct PendingOptions {
 
 impl PendingOptions {
     /// Returns the options that a request for `batch` must meet, and the number of appends that it counts as. Merged
-    /// appends are plain appends, which need no feature level.
+    /// appends are plain appends.
     pub(super) fn of(options: Option<Box<AppendOptions>>, batch: &[u8]) -> (Option<Box<Self>>, u32) {
         let Some(options) = options else { return (None, 1) };
         match options.merged {
@@ -88,8 +87,8 @@ impl Pending {
     }
 
     /// Returns the epoch of the append's producer, which was opened with `claim`.
-    pub(super) fn epoch(&self, level: u32, claim: u64) -> Option<Epoch> {
-        Epoch::of(level, &self.append.on_behalf_of, self.producer_name()?, claim)
+    pub(super) fn epoch(&self, claim: u64) -> Option<Epoch> {
+        Epoch::of(&self.append.on_behalf_of, self.producer_name()?, claim)
     }
 
     /// Returns the dedup header to write into the log.
@@ -114,7 +113,7 @@ impl Pending {
 
     /// On the leader, builds the append's deduplication header. The header is timestamped with `lease_clock_us`, the
     /// total time during which the log has had a leader.
-    pub(super) fn build_dedup_header(&mut self, count: u32, lease_clock_us: u64, level: u32) {
+    pub(super) fn build_dedup_header(&mut self, count: u32, lease_clock_us: u64) {
         let Some(on) = &mut self.options else { return };
         let Some(once) = &on.options.once else { return };
         #[deny(clippy::wildcard_enum_match_arm)]
@@ -131,14 +130,10 @@ impl Pending {
         let consumer_commit = on.options.commit.as_ref().map(|Commit { consumer, token, position, number }| {
             ConsumerCommit { id: id_of(consumer), token: *token, position: *position, number: *number }
         });
-        // Include the producer's progress (how far it has read its input) only if the feature level, the cluster-wide
-        // format version, is at least `LEVEL_PRODUCER_PROGRESS`. Older members would not recognize a header with progress, and
-        // would lose count of the producer's records.
-        let progress = on.options.progress.filter(|_| level >= LEVEL_PRODUCER_PROGRESS);
         on.dedup_header = Some(DedupHeader {
             key: by,
             commit: consumer_commit,
-            progress,
+            progress: on.options.progress,
             count,
             lease_clock_s: (lease_clock_us / 1_000_000) as u32,
         });

@@ -238,7 +238,7 @@ impl AppendValidator {
         if pending.is_for_deleted_topic(&cx.state.kafka, producer.claim()) {
             return Verdict::Refused(not_applied(Code::NotFound, "the Kafka topic was deleted", "look it up again"));
         }
-        let epoch = pending.epoch(cx.state.registry.level(), producer.claim());
+        let epoch = pending.epoch(producer.claim());
         let order = epoch.map_or(Ordering::Equal, |epoch| cx.state.once.producers.compare_epoch(epoch));
         if order.is_lt() {
             return Verdict::Refused(older_epoch());

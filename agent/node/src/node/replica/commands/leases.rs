@@ -42,8 +42,7 @@ pub(super) fn is_clock_due(cx: &Context, written_us: Option<u64>) -> bool {
 fn is_due_for_idle_times(cx: &Context) -> bool {
     let interval_us = (cx.led_for_us() / CLOCK_INTERVAL_DIVISOR).clamp(IDLE_INTERVAL_MIN_US, IDLE_INTERVAL_MAX_US);
     let is_due = cx.lease_clock.us().saturating_sub(cx.state.lease_clock_us()) >= interval_us;
-    idle::is_measured(cx.state.uses(), cx.state.registry.level())
-        && (is_due || cx.state.consumers.measured_since_us.is_none())
+    idle::is_measured(cx.state.uses()) && (is_due || cx.state.consumers.measured_since_us.is_none())
 }
 
 /// Returns the lock that `command` may take from its holder.

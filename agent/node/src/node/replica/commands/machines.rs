@@ -12,15 +12,10 @@ use quorate_protocol::api::{Code, Failure, MACHINE_BODY_BYTES_MAX, MachineReques
 use quorate_protocol::codec::{self, Malformed};
 use quorate_protocol::compaction::{self, RoundProtocol};
 
-/// Checks the command's size, and returns the feature level that it needs.
-pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
+/// Checks the command's size, and that its machine exists.
+pub(super) fn precheck(request: &MachineRequest) -> Result<(), Failure> {
     check_size(request)?;
-    if request.machine == PinProtocol::ID
-        && let Ok(command) = codec::decode::<PinCommand>(&request.body, "command")
-    {
-        return Ok(command.level());
-    }
-    State::command_handler(request.machine).map(|handler| handler.level).ok_or_else(|| unknown_machine(request))
+    State::command_handler(request.machine).map(drop).ok_or_else(|| unknown_machine(request))
 }
 
 /// Returns the command to write, or else its encoded result.

@@ -3,7 +3,7 @@
 //! | stage | where |
 //! |---|---|
 //! | forward | `Replica::forward` sends the request to the leader, once |
-//! | admit | [`Commands::admit`] checks the feature level, the request's own limits and the queue's bounds |
+//! | admit | [`Commands::admit`] checks the request's own limits and the queue's bounds |
 //! | validate | [`Commands::tick`] checks every queued command against the applied state |
 //! | batch | [`Batch`] collects the valid commands, at most one for each object that they change |
 //! | propose | `Replica` writes the batch as one entry, or a trim as a checkpoint marker |

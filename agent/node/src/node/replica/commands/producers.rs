@@ -9,7 +9,6 @@ use crate::node::failures::{not_applied, not_leading, older_epoch};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState};
 use quorate_protocol::api::{Code, Failure, OpenProducerRequest, OpenProducerResponse};
-use quorate_protocol::levels::LEVEL_PRODUCER_PROGRESS;
 use quorate_protocol::limits::check_id;
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -29,7 +28,7 @@ pub(super) fn validate(
 ) -> Verdict<OpenProducerResponse, Write> {
     let (producers, limits) = (&validator.cx.state.once.producers, validator.cx.state.once.memory);
     let id = hash_of(&opening.who, &opening.name);
-    let epoch = Epoch::of(validator.cx.state.registry.level(), &opening.who, &opening.name, opening.claim);
+    let epoch = Epoch::of(&opening.who, &opening.name, opening.claim);
     let order = epoch.map_or(Ordering::Equal, |epoch| producers.compare_epoch(epoch));
     let object = match producers.get(id) {
         _ if order.is_lt() => return Verdict::Refused(older_epoch()),
@@ -67,7 +66,6 @@ pub(super) fn look_up(
     if producers.newest_token() < lookup.min_token {
         return Err(not_leading());
     }
-    validator.cx.needs_level(validator.host, LEVEL_PRODUCER_PROGRESS)?;
     if lookup.names.len() > LOOKUP_NAMES_MAX {
         let what = format!("a lookup names {} producers", lookup.names.len());
         return Err(not_applied(Code::Invalid, what, format!("name at most {LOOKUP_NAMES_MAX}")));

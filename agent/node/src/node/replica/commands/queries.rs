@@ -23,7 +23,6 @@ use quorate_protocol::api::{Failure, LevelProtocol, MachineRequest, QueryProtoco
 use quorate_protocol::codec::{self, Malformed};
 use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::kv::locks::LockProtocol;
-use quorate_protocol::levels::{LEVEL_BASE, LEVEL_KEYS};
 use quorate_raft::{LogIndex, Wall};
 
 /// All queries. A function returns `None` to make its query wait: it is evaluated again later, until its timeout.
@@ -34,12 +33,10 @@ const QUERIES: &[&dyn EncodedQuery] = &[
     &Query::<AgeProtocol>::new(|at, query| {
         let now = at.view.now.min(Wall(query.now_us));
         Some(at.state.keep.old_until(query.age_us, now, at.view.lease_clock_us, i64::MAX))
-    })
-    // It needs only the frames that came with locks.
-    .needing(Levels { leader: LEVEL_KEYS, log: LEVEL_KEYS }),
-    &Query::<LevelProtocol>::new(|at, ()| Some(at.state.registry.level())).at_any_level(),
-    &Query::<GroupAdmissionProtocol>::new(|at, group| Some(kafka_groups::refusal(at.host, at.state, &group)))
-        .at_any_level(),
+    }),
+    // The Kafka ports and the clients of 0.1.5 take a refusal of this query for level 0.
+    &Query::<LevelProtocol>::new(|at, ()| Some(at.state.registry.level())),
+    &Query::<GroupAdmissionProtocol>::new(|at, group| Some(kafka_groups::refusal(at.host, at.state, &group))),
     &Query::<DeletionProtocol>::new(|at, stream| Some(at.state.keep.deletions.deleted_end(at.view, &stream))),
     &Query::<RoundProtocol>::new(|at, request| {
         let compaction = &at.state.keep.compaction;
@@ -59,23 +56,18 @@ const QUERIES: &[&dyn EncodedQuery] = &[
         let consumers = &at.state.consumers;
         Some(consumers.named(&name).map(|consumer| (consumer.position, consumers.fences.note(id_of(&name)))))
     }),
-    &Query::<LookupProtocol>::new(look_up_names).woken_by(|cx| cx.applied.index.0.into()).at_any_level(),
+    &Query::<LookupProtocol>::new(look_up_names).woken_by(|cx| cx.applied.index.0.into()),
     &Query::<CreatedStreamProtocol>::new(|at, after| Some(at.state.kafka.created_after(after))),
     &Query::<StreamConfigProtocol>::new(|at, name| Some(at.state.kafka.config(&name).cloned().unwrap_or_default())),
     &Query::<AllowanceProtocol>::new(|at, (kind, store)| {
         let share = Share::of_member(at.host, &at.request.client);
         Some(share.map(|share| share.allowances(at.state, kind, &store)))
-    })
-    .at_any_level(),
+    }),
     #[cfg(test)]
     &Query::<crate::machine::example::TallyProtocol>::new(|at, ()| Some(at.state.example.value())),
 ];
 
 fn look_up_names(at: &QueryContext<'_>, names: Vec<String>) -> Option<Lookup> {
-    // A new cluster gets its settings before its level rises.
-    if at.host.shards.wants_own_kafka_topics && at.state.registry.level() == LEVEL_BASE {
-        return None;
-    }
     // A producer that has just written a stream's first record must learn of a topic that is about to hide it.
     if let Some((name, position)) = &at.cx.leading.proposed_topic
         && position.term == at.cx.raft.term()
@@ -96,45 +88,25 @@ struct QueryContext<'a> {
     request: &'a MachineRequest,
 }
 
-/// The feature levels that a query needs.
-#[derive(Clone, Copy)]
-struct Levels {
-    /// The level that the leader's program must support.
-    leader: u32,
-    /// The level that the log must have reached.
-    log: u32,
-}
-
 struct Query<P: QueryProtocol> {
     answer: fn(&QueryContext<'_>, P::Query) -> Option<P::Response>,
-    levels: Levels,
     /// Returns a value that changes whenever a waiting query may have an answer, so that it is not evaluated in vain.
     generation: fn(&Context) -> u128,
 }
 
 impl<P: QueryProtocol> Query<P> {
     const fn new(answer: fn(&QueryContext<'_>, P::Query) -> Option<P::Response>) -> Self {
-        Self { answer, levels: Levels { leader: P::LEVEL, log: P::LEVEL }, generation: |_| 0 }
+        Self { answer, generation: |_| 0 }
     }
 
     const fn woken_by(self, generation: fn(&Context) -> u128) -> Self {
         Self { generation, ..self }
-    }
-
-    const fn needing(self, levels: Levels) -> Self {
-        Self { levels, ..self }
-    }
-
-    /// Makes a leader that supports the query answer it, whatever the level of its log.
-    const fn at_any_level(self) -> Self {
-        self.needing(Levels { leader: P::LEVEL, log: LEVEL_BASE })
     }
 }
 
 /// A [`Query`] with an encoded argument and response.
 trait EncodedQuery {
     fn id(&self) -> u16;
-    fn levels(&self) -> Levels;
     fn generation(&self, cx: &Context) -> u128;
     fn answer(&self, at: &QueryContext<'_>, body: &[u8]) -> Result<Option<Vec<u8>>, Malformed>;
 }
@@ -142,10 +114,6 @@ trait EncodedQuery {
 impl<P: QueryProtocol> EncodedQuery for Query<P> {
     fn id(&self) -> u16 {
         P::ID
-    }
-
-    fn levels(&self) -> Levels {
-        self.levels
     }
 
     fn generation(&self, cx: &Context) -> u128 {
@@ -162,15 +130,10 @@ fn find(request: &MachineRequest) -> Option<&'static dyn EncodedQuery> {
     QUERIES.iter().copied().find(|query| query.id() == request.machine)
 }
 
-/// Returns the feature level that a leader must support for `request`, or `None` if this build lacks the query.
-pub(in crate::node::replica) fn leader_level(request: &MachineRequest) -> Option<u32> {
-    find(request).map(|query| query.levels().leader)
-}
-
-/// Checks the query's size, and returns the feature level that the log must have.
-pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
+/// Checks the query's size, and that this agent knows the query.
+pub(super) fn precheck(request: &MachineRequest) -> Result<(), Failure> {
     check_size(request)?;
-    find(request).map(|query| query.levels().log).ok_or_else(|| unknown_machine(request))
+    find(request).map(drop).ok_or_else(|| unknown_machine(request))
 }
 
 /// Returns a value that changes whenever `request` may have an answer.
@@ -191,15 +154,11 @@ pub(super) fn answer(validator: &Validator<'_>, request: &MachineRequest) -> Ver
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
+    use std::collections::BTreeSet;
 
-    /// Agents of different releases forward queries to each other by these levels.
     #[test]
-    fn queries_have_distinct_ids_and_their_released_levels() {
-        let levels: BTreeMap<_, _> =
-            QUERIES.iter().map(|it| (it.id(), (it.levels().leader, it.levels().log))).collect();
-        assert_eq!(levels.len(), QUERIES.len());
-        let released = [1, 2, 3, 4, 7, 8, 9, 10].map(|id| levels[&id]);
-        assert_eq!(released, [(6, 6), (7, 7), (6, 6), (11, 1), (11, 11), (11, 11), (11, 11), (11, 1)]);
+    fn queries_have_distinct_ids() {
+        let ids: BTreeSet<u16> = QUERIES.iter().map(|query| query.id()).collect();
+        assert_eq!(ids.len(), QUERIES.len());
     }
 }

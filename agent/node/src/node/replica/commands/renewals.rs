@@ -10,7 +10,6 @@ use crate::node::context::Context;
 use quorate_protocol::api::{ConsumerRequest, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
-use quorate_protocol::levels::LEVEL_COMPACT_RENEWALS;
 use quorate_raft::Mono;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ impl Gathering {
         commit_time: Duration,
     ) -> Mono {
         let has_time = deadline.since(now) >= TIME_LEFT_MIN && commit_time <= COMMIT_TIME_MAX;
-        if cx.state.registry.level() < LEVEL_COMPACT_RENEWALS || !has_time || !is_routine(cx, request, now) {
+        if !has_time || !is_routine(cx, request, now) {
             return now;
         }
         if self.until <= now {
@@ -80,9 +79,6 @@ fn lock_command(machine: u16, body: &[u8]) -> Option<LockCommand> {
 
 /// Replaces the commands of a batch that was validated against `state` with shorter ones that have the same effect.
 pub(in crate::node::replica) fn shorten(state: &State, commands: Vec<InternalCommand>) -> Vec<InternalCommand> {
-    if state.registry.level() < LEVEL_COMPACT_RENEWALS {
-        return commands;
-    }
     let mut shortened = Vec::with_capacity(commands.len() + 1);
     for command in commands {
         match command {
@@ -166,7 +162,6 @@ mod tests {
             lock(LockAction::Acquire { ttl_ms: 8_500, value: "n1".into(), waits: true }),
             lock(LockAction::RenewHeld { token, ttl_ms: Some(9_000) }),
         ];
-        assert_eq!(shorten(&State::default(), commands.clone()), commands, "below the feature level");
         let shortened = shorten(&short.state, commands.clone());
         assert!(matches!(shortened[..2], [InternalCommand::Renewals(_), InternalCommand::Commits(_)]));
         assert!(encode(0, &shortened[3..]).len() + 48 < encode(0, &commands[2..]).len());

@@ -8,14 +8,13 @@ use crate::node::context::Context;
 use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_committed, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::message::{LeaderRequest, LeaderResponse};
-use crate::node::replica::shares::{Share, level_for};
+use crate::node::replica::shares::Share;
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::progress::ProducerLookup;
 use quorate_protocol::api::{
     Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, RetentionRequest,
 };
 use quorate_protocol::consumers::FencedCommit;
-use quorate_protocol::levels::{LEVEL_CONSUMERS, LEVEL_DEDUP};
 
 /// A command or a query for the replicated state.
 #[derive(Debug)]
@@ -134,23 +133,15 @@ impl Request {
     /// Runs the checks that are needed only once, when the request arrives. Returns the response if the request need
     /// not be queued.
     pub(super) fn admit(&self, validator: &Validator<'_>) -> Result<Option<LeaderResponse>, Failure> {
-        let require_level = |level| validator.cx.needs_level(validator.host, level);
         match self {
-            Self::Consumer(request) => {
-                // A list writes nothing, so it does not wait for the log to reach the level of the agents.
-                let is_list = matches!(request, ConsumerRequest::ListUpTo { .. });
-                require_level(if is_list { LEVEL_CONSUMERS } else { request.level() })?;
-                Ok(consumers::precheck(validator, request)?.map(LeaderResponse::Consumers))
-            }
-            Self::OpenProducer(opening) => {
-                require_level(level_for(&opening.who, LEVEL_DEDUP)).and(producers::precheck(opening)).map(|()| None)
-            }
+            Self::Consumer(request) => Ok(consumers::precheck(validator, request)?.map(LeaderResponse::Consumers)),
+            Self::OpenProducer(opening) => producers::precheck(opening).map(|()| None),
             Self::LookUpProducers(lookup) => {
                 Ok(Some(LeaderResponse::Producers(producers::look_up(validator, lookup)?)))
             }
-            Self::Retention(request) => require_level(request.level()).map(|()| None),
-            Self::Machine(request) => require_level(machines::precheck(request)?).map(|()| None),
-            Self::Query(request) => require_level(queries::precheck(request)?).map(|()| None),
+            Self::Retention(_) => Ok(None),
+            Self::Machine(request) => machines::precheck(request).map(|()| None),
+            Self::Query(request) => queries::precheck(request).map(|()| None),
         }
     }
 

@@ -18,7 +18,6 @@ mod writes;
 pub(crate) use reads::usage;
 pub(super) use writes::Proposal;
 
-use super::shares::level_for;
 use crate::node::context::{Context, Requester};
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
@@ -26,7 +25,6 @@ use crate::node::message::LeaderResponse;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::compaction;
 use quorate_protocol::kv::request::{Action, KeysRequest};
-use quorate_protocol::levels::LEVEL_KEYS;
 use quorate_raft::{Mono, Now};
 use reads::{Read, Reads};
 use responses::Caller;
@@ -120,16 +118,13 @@ fn admit(
         }
         cx.refusal_for_clients(host).map_or(Ok(()), Err)?;
     }
-    // Only the leader knows why the feature level is too low.
-    let can_read = has_state && cx.state.registry.level() >= LEVEL_KEYS;
-    if !(can_read && request.is_read()) {
+    if !(has_state && request.is_read()) {
         if !cx.raft.is_leader() {
             return if is_forwarded { Err(not_leading()) } else { Ok(Server::Leader) };
         }
         if !has_state || !cx.is_ready_leader() {
             return Err(not_leading());
         }
-        cx.needs_level(host, level_for(request.writer(), LEVEL_KEYS))?;
     }
     request.check(cx.record_bytes_max).map_err(|illegal| not_applied(Code::Invalid, illegal.to_string(), ""))?;
     Ok(Server::Here)

@@ -25,7 +25,6 @@ pub(super) struct SpaceReporter {
 impl SpaceReporter {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         cx.leading.snapshot_space.retain(|_, space| space.is_current(now.mono));
-        // Such a log is at a feature level at which every member understands the report.
         if !cx.needs_reserve() {
             self.interval = None;
             return;

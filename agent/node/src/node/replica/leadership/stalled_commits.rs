@@ -13,7 +13,6 @@ use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::LogMessage;
 use crate::node::state_message::StateMessage;
-use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::{LogIndex, Mono, Now};
 use std::ops::Range;
 use std::time::Duration;
@@ -79,7 +78,7 @@ fn ask_full_voters(host: &Host, cx: &mut Context, now: Now, entries: Range<LogIn
     let status = cx.raft.status();
     for (node, peer) in status.peers.iter().filter(|(node, _)| status.configuration.is_voter(**node)) {
         let is_full = peer.full || cx.leading.using_reserve.contains_key(node);
-        if is_full && entries.contains(&peer.matched) && host.supports(node.get()) >= Some(LEVEL_CHECKPOINT_MARKERS) {
+        if is_full && entries.contains(&peer.matched) && host.peers.is_up(node.get()) {
             let message = Box::new(StateMessage::Take { until, bytes: cx.raft.bytes_after(peer.matched) });
             cx.send_to_replica(node.get(), Class::Peer, LogMessage::State { seed, message });
             cx.leading.using_reserve.insert(*node, now.mono.after(STILL_FULL_FOR));

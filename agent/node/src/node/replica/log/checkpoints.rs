@@ -19,7 +19,6 @@ use crate::node::host::Host;
 use crate::node::io::{Garbage, Level, Output, StorageOutput};
 use crate::node::options::{Options, configuration_of};
 use quorate_protocol::api::{Code, Failure};
-use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::wal::{Entry, EntryHeader, EntryKind};
 use quorate_raft::{Configuration, LogIndex, Mono, Now, Run, mutant};
 use std::time::Duration;
@@ -234,8 +233,7 @@ impl Checkpoints {
     }
 
     fn must_save(&self, host: &Host, cx: &Context, now: Mono) -> bool {
-        let has_markers = cx.state.registry.level() >= LEVEL_CHECKPOINT_MARKERS;
-        let is_due = self.is_due(host, cx, if has_markers { NO_MARKER_FACTOR } else { 1 });
+        let is_due = self.is_due(host, cx, NO_MARKER_FACTOR);
         // If a save failed or a checkpoint file was rejected as unusable, take a new checkpoint as soon as there are
         // new entries.
         let needs_replacement = self.save_error.is_some() || !self.rejected.is_empty();

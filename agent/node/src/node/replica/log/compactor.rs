@@ -13,7 +13,6 @@ use crate::node::host::Host;
 use crate::node::io::{Level, StorageOutput};
 use bytes::Bytes;
 use quorate_protocol::compaction::Compaction;
-use quorate_protocol::levels::LEVEL_POSTPONED_ROUNDS;
 use quorate_protocol::units;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Term, mutant};
@@ -111,8 +110,7 @@ impl Compactor {
 
     fn next_step(&mut self, host: &Host, cx: &mut Context, now: Now, settings: Compaction) -> Option<RoundStep> {
         if let Some(Running { marker, remaining: live, erases, .. }) = self.running {
-            let is_postponed =
-                erases && cx.state.registry.level() >= LEVEL_POSTPONED_ROUNDS && !mutant!(SkipRestartsLag);
+            let is_postponed = erases && !mutant!(SkipRestartsLag);
             return Some(if is_postponed {
                 RoundStep::Postpone { marker, live }
             } else {

@@ -17,7 +17,6 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use bytes::Bytes;
-use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_EXPIRY};
 use quorate_protocol::retention::{HolderKind, Policy};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, Outcome, PeerStatus, Wall};
 use std::time::Duration;
@@ -101,14 +100,13 @@ impl MarkerScheduler {
         (time, timestamp, checkpoints): (Wall, Wall, &Checkpoints),
         requested: Option<RetentionChange>,
     ) -> Option<(u64, DueEntry)> {
-        let level = cx.state.registry.level();
         // The old base stays on disk until the markers after a round are written.
         let is_early = now.mono < self.not_before && !(self.is_wanted_by_compaction && cx.state.keep.awaits_markers());
-        if level < LEVEL_CHECKPOINT_MARKERS || self.marker_in_flight.is_some() || is_early {
+        if self.marker_in_flight.is_some() || is_early {
             return None;
         }
         let (retention, lease_clock_us) = (&cx.state.keep, cx.lease_clock.us());
-        let uses_commands = level >= LEVEL_EXPIRY && cx.leading.no_space_since.is_none() && !cx.disk.is_low();
+        let uses_commands = cx.leading.no_space_since.is_none() && !cx.disk.is_low();
         let is_exact_due = if uses_commands {
             self.command_in_flight.is_none() && now.mono >= self.command_not_before
         } else {

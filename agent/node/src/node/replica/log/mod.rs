@@ -50,7 +50,6 @@ pub(crate) use holders::retention_status;
 use lost_files::LostFiles;
 use markers::{DueEntry, MarkerScheduler};
 pub(crate) use markers::{RetentionChange, overdue};
-use quorate_protocol::levels::LEVEL_TRIM_POINTS;
 use quorate_raft::wal::{DamagedRange, Entry, EntryHeader, EntryKind, Erasable, Repaired, Start};
 use quorate_raft::{Input, LogIndex, NodeId, Now, Outcome, PersistTicket, Term, Wall, mutant};
 use repair::Repair;
@@ -211,8 +210,7 @@ impl Log {
         {
             return;
         }
-        let Some(entries) =
-            self.repair_server.fetched(host, cx, &self.repair, self.trimming.last_trimmed(), token, entries)
+        let Some(entries) = self.repair_server.fetched(cx, &self.repair, self.trimming.last_trimmed(), token, entries)
         else {
             return;
         };
@@ -273,10 +271,10 @@ impl Log {
         let applied = cx.applied.index;
         match cx.raft.leader().map(NodeId::get) {
             _ if cx.raft.is_leader() => self.markers.trim_requests.handle(cx, now.mono, last, applied),
-            Some(leader) if host.supports(leader) >= Some(LEVEL_TRIM_POINTS) => {
+            Some(leader) => {
                 send_state_message(host, cx, leader, Class::Peer, StateMessage::WantsTrim { last, applied });
             }
-            _ => {}
+            None => {}
         }
     }
 

@@ -7,7 +7,6 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, FetchFor, StorageOutput};
 use crate::node::message::{LogMessage, RepairResponse};
-use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, NodeId, Now};
 use std::collections::BTreeMap;
@@ -108,7 +107,6 @@ impl RepairServer {
     /// returns the entries to the caller instead. `last_trimmed` is the index of the last trimmed entry.
     pub(crate) fn fetched(
         &mut self,
-        host: &Host,
         cx: &mut Context,
         repair: &Repair,
         last_trimmed: LogIndex,
@@ -121,10 +119,9 @@ impl RepairServer {
             (Some(id), true) => self.send_chunk(cx, node, id, last, entries),
             (None, true) => drop(self.prefetched.insert(node, entries)),
             (Some(id), false) => {
-                let understands = host.peers.get(node).is_some_and(|peer| peer.supports >= LEVEL_CHECKPOINT_MARKERS);
                 let has = if repair.overlaps_damage(first, last) {
                     RepairResponse::Damaged
-                } else if understands && first <= last_trimmed {
+                } else if first <= last_trimmed {
                     RepairResponse::Trimmed
                 } else {
                     RepairResponse::Absent

@@ -20,7 +20,6 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level, LogReset, Output};
 use crate::node::message::LogMessage;
 use crate::node::state_message::{LogStart, StateMessage};
-use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_TRIM_POINTS};
 use quorate_raft::wal::Start;
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,7 +101,7 @@ impl LogResets {
         self.silent_since.retain(|node, _| pending.contains(node));
         for node in pending {
             self.silent_since.entry(node).or_insert(now.mono);
-            if host.supports(node.get()) >= Some(LEVEL_CHECKPOINT_MARKERS) {
+            if host.peers.is_up(node.get()) {
                 // Use the announced log id, because this agent may not have a log yet.
                 let message = Box::new(StateMessage::Confirm { place: log_start.place });
                 cx.send_to_replica(
@@ -226,8 +225,7 @@ fn announce(host: &Host, cx: &mut Context, start: Start) {
     let trim_point =
         latest.or_else(|| cx.state.keep.places().find(|trim_point| trim_point.before.index == last_trimmed)).copied();
     // A point between two markers is added by a later entry, which that state may lack too.
-    let has_added_points = cx.state.registry.level() >= LEVEL_TRIM_POINTS && !mutant!(RestoredLogNotAnnounced);
-    let trim_point = trim_point.or_else(|| has_added_points.then(|| TrimPoint::at(start)));
+    let trim_point = trim_point.or_else(|| (!mutant!(RestoredLogNotAnnounced)).then(|| TrimPoint::at(start)));
     let (Some(trim_point), Some(log_id)) = (trim_point, cx.log_id) else { return };
     let configuration = cx.raft.configuration();
     let message = StateMessage::Behind(LogStart {

@@ -14,7 +14,6 @@ use crate::node::io::{Class, Garbage, Level, Output, StorageOutput};
 use crate::node::message::LogMessage;
 use crate::node::state_message::{SNAPSHOT_CHUNK_BYTES_MAX, StateHash, StateMessage};
 use quorate_primitives::Backoff;
-use quorate_protocol::levels::{LEVEL_CHECKPOINT_MARKERS, LEVEL_UNCONFIRMED_SNAPSHOTS};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -75,11 +74,9 @@ struct SnapshotDownload {
     bytes: Vec<u8>,
 }
 
-/// Sends a `StateMessage` (about state hashes, snapshots or trim points) to a peer, if the peer's release is new enough
-/// to understand it. That requires feature level (format version) 3.
+/// Sends a `StateMessage` (about state hashes, snapshots or trim points) to a peer, if it is connected.
 pub(super) fn send_state_message(host: &Host, cx: &mut Context, node: u64, class: Class, message: StateMessage) {
-    let understands = host.peers.get(node).is_some_and(|peer| peer.supports >= LEVEL_CHECKPOINT_MARKERS);
-    if let Some(seed) = cx.log_seed().filter(|_| understands) {
+    if let Some(seed) = cx.log_seed().filter(|_| host.peers.is_up(node)) {
         cx.send_to_replica(node, class, LogMessage::State { seed, message: Box::new(message) });
     }
 }
@@ -211,20 +208,10 @@ impl Snapshots {
     }
 
     fn report(&self, host: &Host, cx: &mut Context, node: u64, index: LogIndex, hash: StateHash) {
-        let message = if !self.is_unconfirmed {
-            StateMessage::Saved { index, hash }
-        } else if host.supports(node) >= Some(LEVEL_UNCONFIRMED_SNAPSHOTS) {
+        let message = if self.is_unconfirmed {
             StateMessage::SavedUnconfirmed { index, hash }
-        } else if cx.awaiting_snapshot.contains(&node) {
-            // This agent's state is not confirmed by a majority, but the peer runs an older release that has no message
-            // for that. The peer needs a snapshot, so report the hash as a normal one. The peer has no state of its own
-            // that the hash could outvote, and this agent's state may be the last copy left.
-            StateMessage::Saved { index, hash }
         } else {
-            // An agent of an older release would count the unconfirmed hash as a vote when comparing states. So report
-            // the hash for index 0, where no member has a state to compare. The report then only signals that this
-            // agent has a state.
-            StateMessage::Saved { index: LogIndex::ZERO, hash }
+            StateMessage::Saved { index, hash }
         };
         send_state_message(host, cx, node, Class::Peer, message);
     }

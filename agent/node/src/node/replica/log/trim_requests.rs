@@ -7,7 +7,6 @@
 use crate::machine::internal_command::SegmentEnd;
 use crate::node::context::Context;
 use crate::node::io::{FetchFor, StorageOutput};
-use quorate_protocol::levels::LEVEL_TRIM_POINTS;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, Mono};
 use std::time::Duration;
@@ -40,7 +39,7 @@ impl TrimRequests {
         }
         if !(lacks_point && has_retained) {
             self.request_marker(now, applied);
-        } else if cx.state.registry.level() < LEVEL_TRIM_POINTS || retention.base().is_some() {
+        } else if retention.base().is_some() {
             // No marker would help. The segments before a base are deleted by its round.
         } else if !has_later_marker {
             self.request_marker(now, applied);

@@ -25,7 +25,7 @@ mod usage;
 
 pub(super) use count_cache::{CountCache, TableVersion};
 pub(super) use ids::RetainedIds;
-pub(super) use share::{Scope, Share, level_for};
+pub(super) use share::{Scope, Share};
 pub(crate) use stream_warning::{STREAMS_WARNING, StreamWarning};
 pub(super) use streams::{
     OWN_STORE_STREAMS_MAX, STORE_STREAMS_MAX, count_store_streams, no_streams_left, streams_max_for,

@@ -8,14 +8,7 @@ use quorate_protocol::access::{Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
 use quorate_protocol::access::{share_of, team_of};
 use quorate_protocol::api::{Code, Failure, allowances::Allowance};
 use quorate_protocol::kafka_names::{self, members_key};
-use quorate_protocol::levels::LEVEL_ACCESS;
 use quorate_protocol::limits::STREAMS_MAX;
-
-/// Raises the feature level that a request needs if `client` is a team's member. Lower levels hash its ids and
-/// producers differently, and cannot decode its name in a write of keys.
-pub(crate) fn level_for(client: &str, level: u32) -> u32 {
-    if team_of(client).is_some() { level.max(LEVEL_ACCESS) } else { level }
-}
 
 /// The names that one share covers. The log does not record who created a stream, a key or a pin, so these count by
 /// their names.

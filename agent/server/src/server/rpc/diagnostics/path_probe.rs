@@ -5,7 +5,6 @@
 //! large packets.
 
 use bytes::Bytes;
-use quorate_node::node::level;
 use quorate_protocol::codec::{decode, encode};
 use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PathsSeen};
 use quorate_protocol::fields;
@@ -74,7 +73,7 @@ impl PathProber {
         let id: u64 = decode(&payload, "measurement").ok()?;
         let mut peers = endpoint.peers();
         for _ in 0..ROUNDS {
-            for peer in peers.iter().filter(|peer| level::hears_news(peer.features)) {
+            for peer in &peers {
                 for (size, bytes) in SIZES.into_iter().enumerate() {
                     let mut datagram = vec![0; bytes];
                     datagram[0] = PROBE;
