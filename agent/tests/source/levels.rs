@@ -1,27 +1,41 @@
-//! Checks that `quorate_protocol::levels` is the only table of feature levels, and that released levels do not change.
+//! Checks that the feature levels of older releases never change, and matter only for stored data.
 
 use crate::files::{rust_files, workspace};
-use quorate_protocol::levels::FEATURE_LEVEL;
 use std::fs;
+use std::path::{Path, PathBuf};
 
-const TABLE: &str = "agent/protocol/src/levels.rs";
+/// The levels that running agents compare.
+const CURRENT: &str = "agent/protocol/src/levels.rs";
+/// The levels at which stored entries were written.
+const OLD: &str = "agent/node/src/machine/old_levels.rs";
+const OFFLINE_TOOLS: &str = "agent/server/src/server/offline";
 
-/// The features of each released level, starting with level 1. Agents of different releases must agree on them.
-const RELEASED: [&str; 12] = [
-    "BASE",
-    "FIRST_RELEASE SETTINGS OPERATE MISSED",
-    "CHECKPOINT_MARKERS RETENTION",
-    "DEDUP CONSUMERS STREAMS RECORD_TAILS",
-    "PRODUCER_PROGRESS TAIL_PROGRESS EXPIRY UNCONFIRMED_SNAPSHOTS PARTIAL_REPLIES FACT_EVENTS SERVICE_REQUESTS",
-    "KEYS",
-    "PINS",
-    "TOPICS",
-    "ACCESS",
-    "CLOCK_REPORTS RECORD_AGES URGENT UNREACHABLE_VOTERS LEASES MERGED_APPENDS STRICT_IDS UNLOCK STOP_REPORTS \
-     RENEWAL_CHAINS",
-    "FENCING DNS_NAMES",
-    "COMPACTION MANY_SHARDS KAFKA_TOPICS GROUP_ADMISSION IDLE COMPACT_RENEWALS SHORT_PAGES SHARED_RELAYS ABSENCES \
-     COMPLETENESS SERVICE_DETAILS DATED_EVENTS APPENDED_ACCESS APPENDED_FACTS",
+/// The contents of [`OLD`]. Agents of different releases must compute the same state from the same entries.
+const RELEASED: [(&str, u32); 12] = [
+    ("FIRST_RELEASE", 2),
+    ("CHECKPOINT_MARKERS", 3),
+    ("DEDUP", 4),
+    ("KEYS", 6),
+    ("TOPICS", 8),
+    ("ACCESS", 9),
+    ("RENEWAL_CHAINS", 10),
+    ("FENCING", 11),
+    ("KAFKA_TOPICS", 12),
+    ("IDLE", 12),
+    ("ABSENCES", 12),
+    ("STORED_OFFSETS", 13),
+];
+
+/// The code that replays or rewrites stored data.
+const READERS_OF_OLD_DATA: [&str; 6] = [
+    "agent/node/src/machine",
+    "agent/node/src/checkpoint",
+    "agent/node/src/sim",
+    // The leader that raises an old log finds agents whose absence was never recorded.
+    "agent/node/src/node/autopilot/absences.rs",
+    // The first entry that the first release would misread marks the directory.
+    "agent/node/src/node/replica/log/replication.rs",
+    OFFLINE_TOOLS,
 ];
 
 /// Returns the feature and the level of each constant `LEVEL_FEATURE` in `source` that is a number.
@@ -35,21 +49,54 @@ fn levels_in(source: &str) -> Vec<(&str, u32)> {
     parsed.collect()
 }
 
-#[test]
-fn only_the_table_defines_feature_levels() {
-    for file in rust_files(workspace().join("agent")).into_iter().filter(|file| !file.ends_with(TABLE)) {
-        let source = fs::read_to_string(&file).unwrap();
-        assert_eq!(levels_in(&source), [], "move these levels from {} to {TABLE}", file.display());
-    }
+/// Returns the path from the workspace's root and the text of each file of the agent's crates, except their tests.
+fn sources() -> Vec<(PathBuf, String)> {
+    let read = |file: PathBuf| {
+        let text = fs::read_to_string(&file).unwrap();
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
+        (file.strip_prefix(workspace()).unwrap().to_owned(), product)
+    };
+    let is_test = |file: &Path| file.ends_with("tests.rs") || file.iter().any(|part| part == "tests");
+    rust_files(workspace().join("agent")).into_iter().map(read).filter(|(file, _)| !is_test(file)).collect()
+}
+
+/// Returns whether `line` orders a feature level against a number other than zero, which means an unknown level.
+fn compares_level_with_number(line: &str) -> bool {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    words.windows(3).any(|words| {
+        let is_level = ["level", "level()", "supports"].iter().any(|name| words[0].ends_with(name));
+        let operand = words[2].trim_start_matches("Some(");
+        is_level && ["<", "<=", ">", ">="].contains(&words[1]) && operand.starts_with(|it| matches!(it, '1'..='9'))
+    })
 }
 
 #[test]
-fn released_levels_neither_gain_nor_lose_features() {
-    let table = fs::read_to_string(workspace().join(TABLE)).unwrap();
-    let levels = levels_in(&table);
-    for (level, released) in (1..).zip(RELEASED) {
-        let features: Vec<_> = levels.iter().filter(|(_, it)| *it == level).map(|(feature, _)| *feature).collect();
-        assert_eq!(features.join(" "), released, "the features of level {level}");
+fn only_the_two_tables_define_feature_levels() {
+    for (file, source) in sources().iter().filter(|(file, _)| !file.ends_with(CURRENT) && !file.ends_with(OLD)) {
+        assert_eq!(levels_in(source), [], "move these levels from {} to {CURRENT}", file.display());
+        let comparison = source.lines().find(|line| compares_level_with_number(line));
+        assert_eq!(comparison, None, "{} compares a level with a number", file.display());
     }
-    assert_eq!(levels.iter().map(|(_, level)| *level).max(), Some(FEATURE_LEVEL));
+    assert!(compares_level_with_number("if cx.state.registry.level() < 12 {"));
+}
+
+#[test]
+fn released_levels_never_change() {
+    assert_eq!(levels_in(&fs::read_to_string(workspace().join(OLD)).unwrap()), RELEASED);
+}
+
+#[test]
+fn only_readers_of_stored_data_depend_on_old_levels() {
+    for (file, source) in
+        sources().iter().filter(|(file, source)| source.contains("old_levels") && !file.ends_with(CURRENT))
+    {
+        let reads_old_data = READERS_OF_OLD_DATA.iter().any(|reader| file.starts_with(reader));
+        assert!(reads_old_data, "{} serves requests, which only a log at `LEVEL_MIN` accepts", file.display());
+        let constant = RELEASED.iter().find(|(feature, _)| source.contains(&format!("LEVEL_{feature}")));
+        assert!(
+            file.starts_with(OFFLINE_TOOLS) || constant.is_none(),
+            "{} needs a predicate for {constant:?}",
+            file.display()
+        );
+    }
 }

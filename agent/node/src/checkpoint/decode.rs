@@ -5,10 +5,10 @@ use super::Checkpoint;
 use super::content::{ContentReader, Head};
 use super::encode::Written;
 use super::format::{ITEM_BYTES_MAX, Invalid, OPTIONAL_FROM, SECTION_BYTES, Section};
+use crate::machine::old_levels;
 use crate::machine::{State, keys::Keys, log::LogMachine, retention::RetentionState};
 use bytes::Buf;
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_KEYS;
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_protocol::record::kv::STORE_STREAM;
 use quorate_raft::{Configuration, LogIndex, Run, Term};
@@ -89,7 +89,7 @@ pub(super) fn decode_measured(
 /// Returns whether keys were written to the log, but the state has no trace of them. `quorate recover` of an older
 /// release produces such a checkpoint, because it drops the sections that it skips.
 fn lacks_keys(state: &State) -> bool {
-    state.registry.level() >= LEVEL_KEYS
+    old_levels::has_keys(state.registry.level())
         && state.keys == Keys::default()
         && state.log.all().any(|(stream, _)| stream.starts_with(STORE_STREAM))
 }

@@ -6,6 +6,7 @@ use super::dedup::hash_of;
 use super::entry_content::{self, EntryContent};
 use super::internal_command::{Committed, InternalCommand, Renewal};
 use super::log::LogMachine;
+use super::old_levels;
 use super::paged_map::{self, NEVER, PagedMap};
 use super::retention::RetentionState;
 use super::sections;
@@ -14,7 +15,6 @@ use super::traits::{ApplyContext, Machine};
 use quorate_protocol::api::group_offsets;
 use quorate_protocol::codec;
 use quorate_protocol::consumers::{Commit, ConsumerRequest, FencedCommit, LEASE_DEFAULT};
-use quorate_protocol::levels::{LEVEL_IDLE, LEVEL_STORED_OFFSETS};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;
@@ -263,7 +263,7 @@ impl Consumers {
                 None,
                 ConsumerRequest::Open { begin: Some(position), stream, .. }
                 | ConsumerRequest::OpenWithLease { begin: Some(position), stream, .. },
-            ) if level >= LEVEL_STORED_OFFSETS => (*position, stream.as_deref(), 0),
+            ) if old_levels::has_consumer_start_boundaries(level) => (*position, stream.as_deref(), 0),
             (None, _) => return Some((id, base.boundary)),
             (Some(it), ConsumerRequest::Seek { position, .. }) => (*position, it.stream.as_deref(), it.boundary),
             (Some(it), ConsumerRequest::Move { position, token, .. }) if *token == it.token => {
@@ -296,7 +296,7 @@ impl Consumers {
     ) -> Result<(), String> {
         match entry_content::of(at, entry, record::has_consumer_commits)? {
             EntryContent::Commands(lease_clock_us, requests) => {
-                if at.level >= LEVEL_IDLE {
+                if old_levels::tracks_idle_times(at.level) {
                     self.measured_since_us.get_or_insert(lease_clock_us);
                 }
                 for request in requests {

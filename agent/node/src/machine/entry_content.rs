@@ -1,9 +1,9 @@
 //! Extracts internal commands and deduplication headers from a log entry. The deduplication and consumer state machines
-//! use this module. They were added in feature level 4 (a cluster-wide format version).
+//! use this module.
 
 use super::internal_command::{self, InternalCommand};
+use super::old_levels;
 use super::traits::ApplyContext;
-use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::record::{self, dedup_header::DedupHeader};
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
 
@@ -22,7 +22,7 @@ pub(super) enum EntryContent {
 pub(super) fn of(at: &ApplyContext, entry: &Entry, has_any: impl Fn(&[u8]) -> bool) -> Result<EntryContent, String> {
     let header = entry.header();
     let is_relevant = header.count == 0 || entry.bytes().get(ENTRY_HEADER_BYTES..).is_some_and(has_any);
-    if header.kind != EntryKind::Normal || at.level < LEVEL_DEDUP || !is_relevant {
+    if header.kind != EntryKind::Normal || !old_levels::has_dedup(at.level) || !is_relevant {
         return Ok(EntryContent::DedupHeaders(Vec::new()));
     }
     read(entry)

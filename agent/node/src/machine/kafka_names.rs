@@ -10,6 +10,7 @@ use super::consumers::Consumers;
 use super::kafka_command::KafkaCommand;
 use super::keys::{Keys, qualified};
 use super::log::LogMachine;
+use super::old_levels;
 use super::paged_map::{self, NEVER, PagedMap};
 use super::registry::Command;
 use super::traits::{ApplyContext, Machine};
@@ -19,7 +20,6 @@ use quorate_protocol::codec;
 use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::kafka_names::{self, STORE, created_key};
 use quorate_protocol::kafka_settings::KafkaSettings;
-use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
 use quorate_protocol::producer_epoch::{ProducerEpoch, split_incarnation};
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
@@ -187,7 +187,7 @@ impl KafkaNames {
     /// Returns what `name` means to a client without a team.
     pub(crate) fn meaning(&self, from: Sources<'_>, name: &str) -> Meaning {
         if let Some(topic) = from.topic(name) {
-            let is_deleting = topic.phase == Phase::Deleting && from.level >= LEVEL_KAFKA_TOPICS;
+            let is_deleting = topic.phase == Phase::Deleting && old_levels::has_kafka_deletions(from.level);
             return if is_deleting {
                 Meaning::Deleting
             } else {
@@ -216,7 +216,7 @@ impl KafkaNames {
     pub(crate) fn apply_registry_command(&mut self, from: Sources<'_>, consumers: &mut Consumers, command: &Command) {
         match command {
             Command::Kafka(command) => self.execute(from, consumers, command.clone()),
-            Command::Catalog(CatalogCommand::Delete { first_shard }) if from.level >= LEVEL_KAFKA_TOPICS => {
+            Command::Catalog(CatalogCommand::Delete { first_shard }) if old_levels::has_kafka_deletions(from.level) => {
                 if let Some((native, topic)) = from.catalog.topic_of(*first_shard) {
                     self.topic_deleted(from.log, consumers, topic.alias.as_deref().unwrap_or(native), topic.nonce);
                 }

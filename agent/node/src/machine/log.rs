@@ -4,10 +4,10 @@
 
 use super::checkpoint_marker::CheckpointMarker;
 use super::cow_map::CowMap;
+use super::old_levels;
 use super::teams::Prefixes;
 use super::traits::{ApplyContext, Machine};
 use bytes::{Buf, BufMut, BytesMut};
-use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAMS_MAX};
 use quorate_protocol::record::{self, Malformed};
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
@@ -179,7 +179,7 @@ impl Machine for LogMachine {
         let header = entry.header();
         // Entries without records carry internal commands for other state machines.
         if header.kind == EntryKind::Normal && header.count > 0 {
-            let time = (at.level >= LEVEL_DEDUP).then_some(header.time);
+            let time = old_levels::has_stream_statistics(at.level).then_some(header.time);
             let batch = entry.bytes().get(ENTRY_HEADER_BYTES..).unwrap_or_default();
             self.append(header.base_offset, header.count, batch, time).map_err(|e| e.to_string())?;
         }

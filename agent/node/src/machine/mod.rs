@@ -32,6 +32,7 @@ pub(crate) mod kafka_names;
 pub mod keys;
 pub mod locks;
 pub mod log;
+pub mod old_levels;
 mod paged_map;
 pub(crate) mod pins;
 pub mod registry;
@@ -66,7 +67,6 @@ use quorate_protocol::api::idle::{DropIdle, IdleProtocol};
 use quorate_protocol::api::{NoError, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::compaction::RoundProtocol;
-use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
@@ -243,7 +243,7 @@ impl State {
         let at = ApplyContext { level: self.registry.level() };
         let first = self.keep.first();
         self.apply_to_all(&at, entry)?;
-        if self.keep.first() > first && at.level >= LEVEL_FENCING {
+        if self.keep.first() > first && old_levels::tracks_deletions(at.level) {
             self.keep.deletions.unreported.get_or_insert(first);
         }
         if entry.header().kind == EntryKind::Registry {

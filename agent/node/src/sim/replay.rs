@@ -7,6 +7,7 @@ use crate::machine::checkpoint_marker::CheckpointMarker;
 use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::kafka_names::Sources;
+use crate::machine::old_levels;
 use crate::machine::registry::{Command, Registration};
 use crate::machine::{ApplyContext, Machine, State};
 use crate::node::Bootstrap;
@@ -16,7 +17,6 @@ use quorate_protocol::api::{CommandProtocol, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
-use quorate_protocol::levels::{LEVEL_DEDUP, LEVEL_FENCING};
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, LogIndex, Run, Wall};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ impl ReplayState {
             }
         }
         let at = ApplyContext { level: self.state.registry.level() };
-        let time = (at.level >= LEVEL_DEDUP).then_some(header.time);
+        let time = old_levels::has_stream_statistics(at.level).then_some(header.time);
         let first = self.state.keep.first();
         let applied = self
             .state
@@ -70,7 +70,7 @@ impl ReplayState {
         if let Err(why) = applied.and_then(|()| self.apply_to_command_machines(&at, entry)) {
             self.error.get_or_insert(format!("entry {}: {why}", header.index));
         }
-        if self.state.keep.first() > first && at.level >= LEVEL_FENCING {
+        if self.state.keep.first() > first && old_levels::tracks_deletions(at.level) {
             self.state.keep.deletions.unreported.get_or_insert(first);
         }
         if header.kind == EntryKind::Normal {

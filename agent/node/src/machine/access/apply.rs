@@ -5,13 +5,13 @@ use super::index::Field;
 use super::rows::{Credential, Detail, IssuedKey, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
+use crate::machine::old_levels;
 use crate::machine::registry::Command;
 use quorate_protocol::access::{
     AUTHORITIES_MAX, CredentialId, CredentialKind, NewToken, Owner, OwnerRole, ROWS_MAX, RowKey,
     TEAM_SHARE_PERCENT_DEFAULT,
 };
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -95,7 +95,7 @@ impl AccessTable {
             return Ok(Some(next));
         }
         // The clock may be wrong. A certificate whose row is gone would work again later, and no name would revoke it.
-        let keeps_expired = level >= LEVEL_RENEWAL_CHAINS && !mutant!(ExpiredCredentialsRemoved);
+        let keeps_expired = old_levels::has_renewal_chains(level) && !mutant!(ExpiredCredentialsRemoved);
         next.remove_expired(change.now, if keeps_expired { ROWS_MAX } else { 0 });
         let rows_before = self.row_count(if keeps_expired { change.now } else { i64::MIN });
         if next.row_count(change.now) > ROWS_MAX.max(rows_before) {
@@ -264,7 +264,8 @@ impl AccessTable {
         let mut expires = later(now, issued.cert_ttl_secs);
         // The clock has gone back. If it is behind, the certificate may have expired once it is corrected, and the client
         // must still be able to renew it. Later renewals inherit nothing, because the clock may have been ahead instead.
-        if level >= LEVEL_RENEWAL_CHAINS && now < origin.created && origin.key().is_some() && !owner.is_agent() {
+        if old_levels::has_renewal_chains(level) && now < origin.created && origin.key().is_some() && !owner.is_agent()
+        {
             expires = expires.max(origin.expires);
         }
         self.add(Credential { id: *key, owner, by: origin.by, created: now, expires, detail: Detail::Key(issued) });

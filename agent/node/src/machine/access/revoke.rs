@@ -4,8 +4,8 @@ use super::index::Field;
 use super::rows::{Credential, Detail, Revocation, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::Rejection;
+use crate::machine::old_levels;
 use quorate_protocol::access::{CredentialId, CredentialKind, RevokeTarget, RowKey};
-use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ impl AccessTable {
         target.check().map_err(Rejection::Invalid)?;
         let ids = self.covered_by(target, level);
         let chain = ids.iter().copied().find(|id| self.credential(id).and_then(Credential::key).is_some());
-        let chain = chain.filter(|_| level >= LEVEL_RENEWAL_CHAINS && !matches!(target, RevokeTarget::Name(_)));
+        let chain = chain.filter(|_| old_levels::has_renewal_chains(level) && !matches!(target, RevokeTarget::Name(_)));
         ids.iter().for_each(|id| self.revoke_one(id, by, None));
         if let RevokeTarget::Name(name) = target {
             let is_usable = |it: &Credential| matches!(it.detail, Detail::JoinToken { uses_left: 1.., .. });
@@ -73,7 +73,11 @@ impl AccessTable {
             RevokeTarget::Key { id, .. } => BTreeSet::from([*id]),
             _ => BTreeSet::new(),
         };
-        if level >= LEVEL_RENEWAL_CHAINS && !mutant!(RenewalsNotRevoked) { self.with_renewals(named) } else { named }
+        if old_levels::has_renewal_chains(level) && !mutant!(RenewalsNotRevoked) {
+            self.with_renewals(named)
+        } else {
+            named
+        }
     }
 
     /// Returns `ids`, and the keys that any of them was renewed from or to. An id without a row counts as a key.

@@ -12,7 +12,7 @@ use quorate_protocol::access::{
     OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
 };
 use quorate_protocol::codec;
-use quorate_protocol::levels::{LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_raft::Wall;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn authority(generation: u32) -> Authority {
 }
 
 fn run(table: &mut AccessTable, now: i64, command: AccessCommand) -> Result<bool, Rejection> {
-    run_at_level(table, LEVEL_RENEWAL_CHAINS, now, command)
+    run_at_level(table, LEVEL_MIN, now, command)
 }
 
 fn run_at_level(table: &mut AccessTable, level: u32, now: i64, command: AccessCommand) -> Result<bool, Rejection> {
@@ -108,7 +108,7 @@ fn key_is_renewed_once_and_only_an_agent_renews_after_expiry() {
     assert_eq!(run(&mut table, TTL / 2, issue(3, 4, "")), Ok(true));
     assert_eq!(run(&mut table, TTL / 2, issue(3, 5, "")), Err(Rejection::AlreadyRenewed));
     assert_eq!(run(&mut table, 9 * TTL, issue(4, 5, "")), Err(Rejection::Expired));
-    assert_eq!(run_at_level(&mut table, LEVEL_ACCESS, 9 * TTL, issue(1, 6, "")), Ok(true));
+    assert_eq!(run_at_level(&mut table, 9, 9 * TTL, issue(1, 6, "")), Ok(true));
     assert_eq!(table.credentials().map(|it| it.id).collect::<Vec<_>>(), [id(1), id(6)], "expired rows are removed");
     assert_eq!(run(&mut table, 99 * TTL, issue(1, 6, "")), Ok(true), "the first certificate never arrived");
 }
@@ -155,7 +155,7 @@ fn revoking_any_key_of_a_chain_revokes_the_chain_but_no_other_login() {
 fn chain_is_followed_across_a_key_that_an_earlier_level_has_revoked() {
     for number in 3..=5 {
         let mut table = renewed_twice();
-        run_at_level(&mut table, LEVEL_ACCESS, TTL - 1, revoke_id(4)).unwrap();
+        run_at_level(&mut table, 9, TTL - 1, revoke_id(4)).unwrap();
         assert_eq!((revoked(&table), table.revocation(&id(4)).unwrap().chain), (vec![4], None));
         assert_eq!(run(&mut table, TTL - 1, revoke_id(number)), Ok(true));
         assert_eq!(revoked(&table), [3, 4, 5]);
@@ -502,7 +502,7 @@ fn fuzzed_requests_commands_and_tables_are_applied_or_rejected() {
         let _ = codec::decode::<AccessRequest>(&bytes, "");
         let mut table = AccessTable::decode(&bytes).unwrap_or_else(|_| table.clone());
         for change in changes.iter().chain([&bytes]).filter_map(|bytes| codec::decode(bytes, "").ok()) {
-            table.apply_change(Wall(0), LEVEL_ACCESS + u32::from(*which % 2), &change);
+            table.apply_change(Wall(0), 9 + u32::from(*which % 2), &change);
         }
         assert_eq!(AccessTable::decode(&table.encode()), Ok(table));
     });
@@ -518,7 +518,7 @@ fn with_light_key() -> AccessTable {
 
 fn register_web(table: &mut AccessTable, node: u64, now: i64) {
     let command = Command::RegisterLight(Registration { node, name: "web".into(), epoch: 1, boot: 1 });
-    table.apply_registry_command(Wall(now * 1_000_000), LEVEL_RENEWAL_CHAINS, &command);
+    table.apply_registry_command(Wall(now * 1_000_000), LEVEL_MIN, &command);
 }
 
 #[test]

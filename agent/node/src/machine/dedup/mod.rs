@@ -11,6 +11,7 @@ mod producers;
 
 use super::entry_content::{self, EntryContent};
 use super::internal_command::InternalCommand;
+use super::old_levels;
 use super::traits::{ApplyContext, Machine};
 pub(crate) use append_position::AppendPosition;
 pub(crate) use epoch::Epoch;
@@ -65,8 +66,8 @@ impl Machine for DedupState {
                             let (id, now_s) = (hash_of(&who, &name), (lease_clock_us / 1_000_000) as u32);
                             self.producers.evict_if_full(id, self.memory, now_s);
                             self.producers.open(id, claim, header.time.0, now_s);
-                            if let Some(epoch) = Epoch::of(&who, &name, claim)
-                                .filter(|_| level >= quorate_protocol::levels::LEVEL_FENCING)
+                            if let Some(epoch) =
+                                Epoch::of(&who, &name, claim).filter(|_| old_levels::has_fencing(level))
                             {
                                 self.producers.raise_epoch(id, epoch);
                             }

@@ -12,10 +12,10 @@ use super::super::sections;
 use super::append_position::AppendPosition;
 use super::epoch::Epoch;
 use super::last_used::{Among, LastUsed};
+use crate::machine::old_levels;
 use quorate_protocol::api::progress::{ProducerState, Progress, StoredProgress};
 use quorate_protocol::append_options::OpenProducerResponse;
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_protocol::retention::DedupRetention;
 use quorate_raft::mutant;
 use serde::{Deserialize, Serialize};
@@ -273,7 +273,7 @@ impl Producers {
         let owned = known.filter(|known| known.token == token);
         let claim = owned.map_or(0, |known| known.claim);
         let mut extension = known.map(Producer::inherited).unwrap_or_default();
-        if let Some(owned) = owned.filter(|_| level >= LEVEL_FENCING) {
+        if let Some(owned) = owned.filter(|_| old_levels::has_fencing(level)) {
             let [second, third, fourth, _] = owned.extension.earlier;
             extension.earlier = [owned.last.map(|(_, position)| position), second, third, fourth];
         }
@@ -344,6 +344,7 @@ impl sections::ExtraSection<0x800F> for Producers {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use quorate_protocol::levels::LEVEL_MIN;
 
     const POSITION: AppendPosition = AppendPosition { first: 7, count: 2, term: 1, time: 0, lamport: 0 };
 
@@ -352,14 +353,14 @@ mod tests {
         let mut all = Producers::default();
         all.open(5, 1, 1_000, 0);
         assert_eq!(all.get(5).unwrap().opened(), OpenProducerResponse::new(1_000, 0));
-        all.appended((5, 1_000, 0), POSITION, None, 5, LEVEL_FENCING).unwrap();
-        assert!(all.appended((5, 1_000, 0), POSITION, None, 5, LEVEL_FENCING).is_err(), "the same one again");
+        all.appended((5, 1_000, 0), POSITION, None, 5, LEVEL_MIN).unwrap();
+        assert!(all.appended((5, 1_000, 0), POSITION, None, 5, LEVEL_MIN).is_err(), "the same one again");
         assert_eq!(all.get(5).unwrap().position_of(0), Some(&POSITION));
         // Reopen the producer with an earlier entry timestamp. The fencing token must still increase.
         all.open(5, 2, 900, 0);
         let second = all.get(5).unwrap();
         assert_eq!((second.opened(), second.claim()), (OpenProducerResponse::new(1_001, 2), 2));
-        assert!(all.appended((5, 1_000, 2), POSITION, None, 5, LEVEL_FENCING).is_err() && all.get(6).is_none());
+        assert!(all.appended((5, 1_000, 2), POSITION, None, 5, LEVEL_MIN).is_err() && all.get(6).is_none());
     }
 
     #[test]
@@ -367,24 +368,24 @@ mod tests {
         let mut all = Producers::default();
         let stored = |all: &Producers| all.get(5).unwrap().state().stored;
         let [early, late] = [2, 4].map(|lines| Progress { lines, hash: lines.into() });
-        all.appended((5, 1_000, 0), POSITION, Some(early), 5, LEVEL_FENCING).unwrap();
+        all.appended((5, 1_000, 0), POSITION, Some(early), 5, LEVEL_MIN).unwrap();
         all.open(5, 1, 2_000, 5);
         assert_eq!(stored(&all), Some(StoredProgress { progress: early, first_offset: 7 }));
-        all.appended((5, 2_000, 2), AppendPosition { first: 30, ..POSITION }, Some(late), 5, LEVEL_FENCING).unwrap();
+        all.appended((5, 2_000, 2), AppendPosition { first: 30, ..POSITION }, Some(late), 5, LEVEL_MIN).unwrap();
         assert_eq!(stored(&all), Some(StoredProgress { progress: late, first_offset: 7 }));
-        all.appended((5, 2_000, 4), POSITION, None, 5, LEVEL_FENCING).unwrap();
+        all.appended((5, 2_000, 4), POSITION, None, 5, LEVEL_MIN).unwrap();
         assert_eq!(stored(&all), None);
     }
 
     #[test]
     fn producer_state_is_recovered_from_records_alone() {
         let mut all = Producers::default();
-        all.appended((5, 1_000, 10), POSITION, None, 5, LEVEL_FENCING).unwrap();
+        all.appended((5, 1_000, 10), POSITION, None, 5, LEVEL_MIN).unwrap();
         assert_eq!(all.get(5).unwrap().opened(), OpenProducerResponse::new(1_000, 12));
         // The first append comes from a new owner that has taken over the name. The second comes after the producer was
         // evicted, so its record count restarts from zero.
-        all.appended((5, 2_000, 12), POSITION, None, 5, LEVEL_FENCING).unwrap();
-        all.appended((5, 3_000, 0), POSITION, None, 5, LEVEL_FENCING).unwrap();
+        all.appended((5, 2_000, 12), POSITION, None, 5, LEVEL_MIN).unwrap();
+        all.appended((5, 3_000, 0), POSITION, None, 5, LEVEL_MIN).unwrap();
         all.open(6, 1, 0, 0);
         assert_eq!(all.get(6).unwrap().opened(), OpenProducerResponse::new(3_001, 0));
         let mut loaded = Producers::default();
@@ -402,7 +403,7 @@ mod tests {
             all.open(id.into(), 1, 1, id);
         }
         assert_eq!([86_399, 86_400].map(|now_s| all.free_slots(DedupRetention::default(), now_s)), [0, 1]);
-        all.appended((0, 1, 0), POSITION, None, u32::MAX, LEVEL_FENCING).unwrap();
+        all.appended((0, 1, 0), POSITION, None, u32::MAX, LEVEL_MIN).unwrap();
         all.open(PRODUCERS_MAX as u128, 1, 1, 0);
         assert_eq!(all.len(), PRODUCERS_MAX);
         assert!(all.get(0).is_some() && all.get(1).is_none());
@@ -434,7 +435,7 @@ mod tests {
                 prop_assert_eq!(all.stored_for(id), rows.iter().filter(is_own).count());
                 match step {
                     0 => (memory.producers, memory.producer_s) = (1 + name as u32, 3 * jitter),
-                    1 => all.appended((id, all.newest_token + 1, 0), POSITION, None, now_s, LEVEL_FENCING).unwrap(),
+                    1 => all.appended((id, all.newest_token + 1, 0), POSITION, None, now_s, LEVEL_MIN).unwrap(),
                     _ => {
                         all.evict_if_full(id, memory, now_s);
                         all.open(id, n.into(), 0, now_s);

@@ -4,7 +4,6 @@ use crate::machine::registry::Command;
 use crate::machine::{Sections, State, internal_command};
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::api::progress::Progress;
-use quorate_protocol::levels::{LEVEL_DEDUP, LEVEL_FENCING};
 use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of};
 use quorate_protocol::record::dedup_header::{DedupHeader, join_with_dedup_header};
 use quorate_protocol::record::{Record, encode_batch};
@@ -114,7 +113,7 @@ fn dedup_state_tracks_appends_and_survives_checkpoint() {
     let mut log = TestLog(State::default(), 0);
     log.append(&[id(1)]).unwrap();
     assert_eq!(log.0.once, DedupState::default(), "below level 4 those bytes mean nothing");
-    log.apply_entry(EntryKind::Registry, &codec::encode(&Command::RaiseLevel { level: LEVEL_DEDUP }), 0).unwrap();
+    log.apply_entry(EntryKind::Registry, &codec::encode(&Command::RaiseLevel { level: 4 }), 0).unwrap();
     let producer = |at| DedupSource::Producer { id: 9, token: 1_003, at };
     let opening = OpenProducerRequest { who: "app".into(), name: "orders".into(), claim: 5 };
     let payload: Bytes = internal_command::encode(1, &[InternalCommand::Open(opening)]);
@@ -157,11 +156,11 @@ fn last_five_appends_of_the_owner_are_remembered_from_level_11() {
         let producer = log.0.once.producers.get(9).unwrap();
         (0..20).filter_map(|at| Some((at, producer.position_of(at)?.first))).collect()
     };
-    log.raise_level(LEVEL_FENCING - 1);
+    log.raise_level(10);
     (0..2).for_each(|index| append(&mut log, 1, 2 * index));
     assert_eq!((remembered(&log), log.saves_extensions()), (vec![(2, 4)], false));
 
-    log.raise_level(LEVEL_FENCING);
+    log.raise_level(11);
     append(&mut log, 1, 4);
     assert_eq!(remembered(&log), [(2, 4), (4, 8)]);
     (3..7).for_each(|index| append(&mut log, 1, 2 * index));
@@ -176,12 +175,12 @@ fn last_five_appends_of_the_owner_are_remembered_from_level_11() {
 fn newest_epoch_fences_from_level_11_until_its_producer_is_evicted() {
     let mut log = TestLog(State::default(), 0);
     let opened = |log: &TestLog| log.0.once.producers.get(hash_of("app", &epoch_name(1))).unwrap().opened();
-    log.raise_level(LEVEL_FENCING - 1);
+    log.raise_level(10);
     log.open(0, epoch_name(1));
     assert_eq!((log.epochs(), log.saves_extensions()), ([Equal, Greater, Greater, Greater], false));
 
     let before = opened(&log);
-    log.raise_level(LEVEL_FENCING);
+    log.raise_level(11);
     log.open(0, epoch_name(1));
     assert_eq!((log.epochs(), opened(&log)), ([Less, Equal, Greater, Greater], before));
     log.open(1, epoch_name(3));

@@ -1,7 +1,7 @@
 //! Tests of the rules that races and long lives decide. The system tests cover the others.
 
 use super::*;
-use quorate_protocol::levels::LEVEL_KAFKA_TOPICS;
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::producer_epoch::{claim_of, with_incarnation};
 use quorate_protocol::record::{Record, encode_batch};
 
@@ -15,12 +15,12 @@ struct Log {
 
 impl Log {
     fn execute(&mut self, command: KafkaCommand) {
-        let from = Sources { level: LEVEL_KAFKA_TOPICS, log: &self.log, keys: &self.keys, catalog: &self.catalog };
+        let from = Sources { level: LEVEL_MIN, log: &self.log, keys: &self.keys, catalog: &self.catalog };
         self.names.execute(from, &mut Consumers::default(), command)
     }
 
     fn meaning(&self, name: &str) -> Meaning {
-        let from = Sources { level: LEVEL_KAFKA_TOPICS, log: &self.log, keys: &self.keys, catalog: &self.catalog };
+        let from = Sources { level: LEVEL_MIN, log: &self.log, keys: &self.keys, catalog: &self.catalog };
         self.names.meaning(from, name)
     }
 

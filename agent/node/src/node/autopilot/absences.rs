@@ -6,9 +6,9 @@
 
 use super::step::Step;
 use crate::machine::absences::{Absence, AbsenceChanges};
+use crate::machine::old_levels;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
-use quorate_protocol::levels::LEVEL_ABSENCES;
 use quorate_raft::{Mono, Wall, mutant};
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ impl AbsenceRecorder {
 
     /// Notes the feature level of the log. Must be called before the step that raises it.
     pub(super) fn observe_level(&mut self, level: u32) {
-        self.has_led_upgrade |= level < LEVEL_ABSENCES;
+        self.has_led_upgrade |= !old_levels::tracks_absences(level);
     }
 
     /// Returns the record for an agent that is not running, or `None` if it is too early to say.

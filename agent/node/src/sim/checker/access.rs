@@ -5,6 +5,7 @@
 use super::InvariantChecker;
 use super::access_observations::Shown;
 use crate::machine::access::{AccessTable, Delta, IssuedKey};
+use crate::machine::old_levels;
 use crate::machine::registry::Command;
 use crate::node::AccessFile;
 use crate::sim::access_files;
@@ -15,7 +16,6 @@ use crate::sim::invariant::Invariant;
 use crate::sim::machine::Machine;
 use quorate_protocol::access::{CredentialId, ROWS_MAX};
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_RENEWAL_CHAINS;
 use quorate_raft::NodeId;
 use quorate_raft::wal::{Entry, EntryKind};
 
@@ -47,7 +47,7 @@ impl InvariantChecker {
         }
         let before = access.table.clone();
         access.table.apply_registry_command(header.time, access.level, &command);
-        if access.level >= LEVEL_RENEWAL_CHAINS {
+        if old_levels::has_renewal_chains(access.level) {
             self.check_removed_credentials(&before);
         }
         let access = &mut self.access;

@@ -3,13 +3,13 @@
 use super::InvariantChecker;
 use crate::checkpoint::Checkpoint;
 use crate::machine::internal_command;
+use crate::machine::old_levels;
 use crate::sim::invariant::Invariant;
-use quorate_protocol::levels::LEVEL_FENCING;
 use quorate_raft::wal::{Entry, EntryKind};
 
 impl InvariantChecker {
     pub(in crate::sim) fn is_fencing(&self) -> bool {
-        self.level.is_some_and(|(level, _)| level >= LEVEL_FENCING)
+        self.level.is_some_and(|(level, _)| old_levels::has_fencing(level))
     }
 
     pub(super) fn record_fences(&mut self, entry: &Entry) {

@@ -5,11 +5,11 @@ use super::pin_model::PinModel;
 use super::pin_observations::{PinObservations, Summary};
 use crate::checkpoint::Checkpoint;
 use crate::machine::internal_command::{self, InternalCommand, StreamRetention};
+use crate::machine::old_levels;
 use crate::sim::invariant::Invariant;
 use crate::sim::pin_request::MachineId;
 use crate::sim::replay::pin_commands;
 use quorate_protocol::api::pins::SnapshotInfo;
-use quorate_protocol::levels::LEVEL_DEDUP;
 use quorate_protocol::record::Record;
 use quorate_raft::Wall;
 use quorate_raft::wal::Entry;
@@ -42,7 +42,7 @@ impl InvariantChecker {
         self.check(writer == owner, Invariant::ReservedStreams, || {
             format!("the record at {offset} comes from {writer:?}, but {} belongs to {owner:?}", record.stream)
         });
-        let tracks_last_offsets = self.level().is_some_and(|(level, _)| level >= LEVEL_DEDUP);
+        let tracks_last_offsets = self.level().is_some_and(|(level, _)| old_levels::has_stream_statistics(level));
         self.pins.model.count_record(&record.stream, tracks_last_offsets.then_some(offset));
         if let Some((_, header)) = record.headers.iter().find(|(header, _)| header == SnapshotInfo::HEADER) {
             let counts = suffix == "snapshots" && self.pins.model.snapshot(name, header, offset);

@@ -55,10 +55,6 @@ impl InvariantChecker {
             let expired = self.ledger.partition_point(|committed| committed.time.0 <= cutoff || is_old(committed.at));
             expired.checked_sub(1).map_or(0, |last| self.ledger[last].next_offset)
         });
-        let level = self.level().map_or(1, |(level, _)| level);
-        self.check(entry.header().kind == EntryKind::Configuration || level >= 5, Invariant::Decodes, || {
-            format!("entry {} deletes records in a format that level {level} does not have", entry.header().index)
-        });
         let allowed = self.retention.trimmed_to.max(by_policy).max(by_bytes).max(by_age);
         self.check(first_offset <= allowed && first_offset >= self.retention.first, Invariant::KeptStays, || {
             format!(

@@ -10,6 +10,7 @@ use crate::bootstrap::Proposal;
 use crate::checkpoint::seed;
 use crate::machine::bootstrap::Bootstrap;
 use crate::machine::checkpoint_marker::{CheckpointMarker, is_marker as is_milestone};
+use crate::machine::old_levels;
 use crate::machine::registry::{Command, Registration};
 use crate::node::context::{Context, NodeSignal, ReplicaSignal};
 use crate::node::host::Host;
@@ -18,7 +19,6 @@ use crate::node::message::{LogMessage, RaftMessage};
 use crate::node::options::configuration_of;
 use bytes::Bytes;
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::wal::{Batch, CHAIN_GENESIS, Entry, EntryFields, EntryHeader, EntryKind};
 use quorate_raft::{
     Configuration, EntryKind as CoreKind, EntryShape, Input, LogIndex, Message, NodeId, Now, Output as RaftOutput,
@@ -478,7 +478,7 @@ fn needs_level_3(entry: &Entry) -> bool {
         // supports only level 2, so such a release should not even open the log.
         EntryKind::Registry => matches!(
             codec::decode(&entry.payload(), "registry"),
-            Ok(Command::RaiseLevel { level }) if level >= LEVEL_CHECKPOINT_MARKERS
+            Ok(Command::RaiseLevel { level }) if old_levels::has_checkpoint_markers(level)
         ),
         EntryKind::Noop | EntryKind::Founding => false,
     }

@@ -23,7 +23,7 @@ use crate::sim::logs::LogName;
 use crate::sim::plan::{Plan, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::Failure;
-use quorate_protocol::levels::LEVEL_TOPICS;
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::topics::TopicResponse;
 
 const TIMEOUT_US: u64 = 10 * SECOND;
@@ -46,8 +46,7 @@ fn cluster_of_first(plan: Plan, agents: usize) -> World {
     let mut w = World::new(plan);
     w.machines[agents..].iter_mut().for_each(|machine| machine.retired = true);
     w.wait_converged(15 * SECOND);
-    let supports_topics = |w: &mut World| w.checker.level().is_some_and(|(level, _)| level >= LEVEL_TOPICS);
-    w.wait_for("the feature level is raised", 15 * SECOND, supports_topics);
+    w.wait_for("the feature level is raised", 15 * SECOND, |w| w.level() >= LEVEL_MIN);
     w.run_to(w.at + SECOND);
     w
 }

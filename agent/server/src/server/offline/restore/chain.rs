@@ -5,9 +5,9 @@
 use super::file::{BackupFile, UnusableBackup, damaged, invalid};
 use super::order::{Outline, Position, Sequence};
 use crate::server::offline::backup_format::{Header, Summary};
+use quorate_node::machine::old_levels::LEVEL_FIRST_RELEASE;
 use quorate_node::machine::{ApplyContext, Machine, State};
 use quorate_protocol::codec;
-use quorate_protocol::levels::LEVEL_FIRST_RELEASE;
 use quorate_protocol::shared_facts::{self, Fact, Facts};
 use quorate_raft::wal::Entry;
 use std::path::{Path, PathBuf};

@@ -27,7 +27,7 @@ use history::{RestoredIds, RestoredLogWriter};
 use order::Outline;
 use quorate_certs::ClusterId;
 use quorate_node::machine::catalog::{Catalog, Phase};
-use quorate_protocol::levels::LEVEL_ACCESS;
+use quorate_node::machine::old_levels::LEVEL_ACCESS;
 use quorate_protocol::retention::Policy;
 use quorate_raft::{NodeId, Wall};
 use std::collections::BTreeMap;

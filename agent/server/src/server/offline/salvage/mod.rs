@@ -13,8 +13,8 @@ use super::stopped_dir::OfflineDataDir;
 use super::survey::Survey;
 use crate::server::error::Error;
 use quorate_node::machine::State;
+use quorate_node::machine::old_levels;
 use quorate_node::machine::registry::Command;
-use quorate_protocol::levels::LEVEL_CHECKPOINT_MARKERS;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::{Entry, EntryHeader, Start};
 
@@ -75,7 +75,7 @@ impl Salvage {
             (None, Some(level)) => state.registry.command(Command::RaiseLevel { level }),
             (None, None) => return Ok(None),
         }
-        if state.registry.level() < LEVEL_CHECKPOINT_MARKERS {
+        if !old_levels::has_checkpoint_markers(state.registry.level()) {
             return Ok(None);
         }
         let (base_marker, base) = survey.best_base(state.keep.first());
