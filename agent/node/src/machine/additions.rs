@@ -4,7 +4,6 @@ use super::State;
 use super::registry::Command;
 use super::retention::Span;
 use super::sections::ExtraSection;
-use super::unlisted_level::LISTED_LEVEL_MAX_0_1_2;
 use quorate_protocol::codec;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +12,7 @@ use serde::{Deserialize, Serialize};
 enum Item {
     ReplaceUrgentAfterMs(u64),
     Span(Span),
-    /// The feature level of the log up to [`LISTED_LEVEL_MAX_0_1_2`], in a state whose registry lists a lower one.
+    /// The feature level in a backup of 0.1.x, whose registry lists a lower one. It is only read.
     Level(u32),
     /// A consumer's id, and the duration of its lease in microseconds.
     ConsumerLease(u128, u64),
@@ -22,9 +21,8 @@ enum Item {
 fn items_of(state: &State) -> impl Iterator<Item = Item> {
     let setting = state.registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs);
     let spans = state.keep.timeline.spans().iter().copied().map(Item::Span);
-    let level = state.registry.unlisted_level.map(|level| Item::Level(level.min(LISTED_LEVEL_MAX_0_1_2)));
     let leases = state.consumers.chosen_leases().map(|(id, lease_us)| Item::ConsumerLease(id, lease_us));
-    setting.into_iter().chain(spans).chain(level).chain(leases)
+    setting.into_iter().chain(spans).chain(leases)
 }
 
 impl ExtraSection<0x800E> for State {

@@ -45,7 +45,6 @@ pub mod settings;
 pub mod streams;
 pub(crate) mod teams;
 mod traits;
-mod unlisted_level;
 
 pub use traits::{ApplyContext, Machine, Sections};
 
@@ -140,12 +139,26 @@ const SECTIONS: &[Section<State>] = &[
     section!(0x8019, ExtraSection, consumers),        // their boundaries
     section!(0x801A, ExtraSection, keep.compaction),  // a postponed round
     section!(0x801B, ExtraSection, registry),         // the light agents
-    section!(0x80FF, ExtraSection, registry),         // see `unlisted_level.rs`
-    section!(0x8100, ExtraSection, registry),
-    section!(0x8101, ExtraSection, registry),
+    backup_level_section(0x80FF),
+    backup_level_section(0x8100),
+    backup_level_section(0x8101),
     #[cfg(test)]
     section!(0xFFFF, Machine, example),
 ];
+
+/// Returns a checkpoint section that is only read. The backups of 0.1.x list at most level 9 in the registry, and higher
+/// levels in such sections, each as one item of four little-endian bytes. The highest level applies.
+const fn backup_level_section(kind: u16) -> Section<State> {
+    Section {
+        kind,
+        items: |_| 0,
+        save: |_, _| Ok(()),
+        load: |state, item| {
+            state.registry.command(registry::Command::RaiseLevel { level: u32::from_le_bytes(item.try_into().ok()?) });
+            Some(())
+        },
+    }
+}
 
 /// The machines that clients send commands to.
 const COMMAND_HANDLERS: &[CommandHandler<State>] = &[

@@ -203,8 +203,6 @@ pub struct Registry {
     light: BTreeSet<u64>,
     /// The feature level (cluster-wide format version), or zero if it was never raised.
     level: u32,
-    /// The true feature level, after [`list_level_at_most`](Self::list_level_at_most) has lowered `level`.
-    pub(super) unlisted_level: Option<u32>,
     /// In the log of a shard, the newest placement.
     placement: Placement,
 }
@@ -451,15 +449,6 @@ impl Registry {
         AllSettings {
             base: self.settings().unwrap_or(defaults).clone(),
             replace_urgent_after_ms: self.replace_urgent_after_ms.unwrap_or(REPLACE_URGENT_AFTER_MS_DEFAULT),
-        }
-    }
-
-    /// Prepares a copy of the state for encoding: older releases will read a feature level of at most `max`, and this
-    /// one the true level.
-    #[doc(hidden)]
-    pub fn list_level_at_most(&mut self, max: u32) {
-        if self.level > max {
-            self.unlisted_level = Some(std::mem::replace(&mut self.level, max));
         }
     }
 

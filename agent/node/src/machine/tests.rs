@@ -127,21 +127,20 @@ fn urgent_setting_survives_a_checkpoint_in_a_section_that_older_releases_skip() 
     assert_eq!(loaded.registry, state.registry);
 }
 
+/// Each release has added a section to the backups of the one before.
 #[test]
-fn backup_command_of_each_release_finds_a_level_that_it_supports() {
-    let level = crate::node::level::FEATURE_LEVEL;
-    let (mut state, mut sections) = (State::default(), CapturedSections::default());
-    state.registry.command(registry::Command::RaiseLevel { level });
-    state.registry.list_level_at_most(9);
-    state.save(&mut sections).unwrap();
-    // The last section that versions 0.1.1 to 0.1.4 and this one read, and the level that each supports.
-    for (last, supported) in [(0x800D, 9), (0x800E, 10), (0x80FF, 11), (0x8100, 12), (u16::MAX, level)] {
-        let mut loaded = State::default();
-        for (kind, _, items) in sections.0.iter().filter(|(kind, ..)| *kind <= last) {
-            assert!(State::has_section(*kind));
-            items.iter().for_each(|item| loaded.load(*kind, item).unwrap());
-        }
-        assert_eq!(loaded.registry.level(), supported);
+fn old_backup_has_the_highest_level_of_its_sections() {
+    let mut state = State::default();
+    state.registry.command(registry::Command::RaiseLevel { level: 9 });
+    let recorded = [
+        (0x800E, "81a54c6576656c0a", 10),
+        (0x80FF, "0b000000", 11),
+        (0x8100, "0c000000", 12),
+        (0x8101, "0d000000", 13),
+    ];
+    for (kind, item, level) in recorded {
+        state.load(kind, &hex::decode(item).unwrap()).unwrap();
+        assert_eq!(state.registry.level(), level);
     }
 }
 

@@ -589,7 +589,7 @@ impl EventLoop {
                 return drop(tokio::task::spawn_blocking(page));
             }
             Ok(Reply::State(state)) => {
-                let encode = move || replies.send(id, cost, super::rpc::saved_state::encoded(*state));
+                let encode = move || replies.send(id, cost, super::rpc::saved_state::encoded(&state));
                 return drop(tokio::task::spawn_blocking(encode));
             }
             Ok(Reply::Notification(notification)) => Response::Notification(notification),

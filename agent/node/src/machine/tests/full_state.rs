@@ -56,11 +56,8 @@ impl FullLog {
         log
     }
 
-    /// Returns the state as it is served for a backup, which adds the sections with the feature level.
-    pub(super) fn backup_state(mut self) -> State {
-        // Only the registry gets the newest level, because the golden file has that of the catalog.
-        self.state.registry.command(Command::RaiseLevel { level: crate::node::level::FEATURE_LEVEL });
-        self.state.registry.list_level_at_most(9);
+    /// Returns the state, with an item in each section that is written.
+    pub(super) fn complete_state(mut self) -> State {
         // Their commands would also change the released sections, which the golden file has.
         let note = CommitNote { leader_epoch: 1, metadata: "note".into() };
         self.state.load(0x8018, &codec::encode(&(id_of("group"), note))).unwrap();

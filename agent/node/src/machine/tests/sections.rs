@@ -4,8 +4,14 @@ use super::CapturedSections;
 use super::full_state::FullLog;
 use crate::machine::log::LogMachine;
 use crate::machine::retention::RetentionState;
+use crate::machine::sections::Section;
 use crate::machine::{COMMAND_HANDLERS, SECTIONS, State};
 use std::collections::BTreeSet;
+
+/// Returns the sections except those that only old backups have.
+fn written_sections() -> impl Iterator<Item = &'static Section<State>> {
+    SECTIONS.iter().filter(|section| !(0x80FF..=0x8101).contains(&section.kind))
+}
 
 fn saved(state: &State) -> CapturedSections {
     let mut sections = CapturedSections::default();
@@ -15,10 +21,10 @@ fn saved(state: &State) -> CapturedSections {
 
 #[test]
 fn checkpoint_sections_are_saved_in_ascending_order() {
-    let sections = saved(&FullLog::new().backup_state()).0;
+    let sections = saved(&FullLog::new().complete_state()).0;
     let kinds: Vec<u16> = sections.iter().filter(|(.., items)| !items.is_empty()).map(|(kind, ..)| *kind).collect();
     assert!(kinds.is_sorted_by(|earlier, later| earlier < later), "{kinds:#x?}");
-    for section in SECTIONS {
+    for section in written_sections() {
         assert!(kinds.contains(&section.kind), "`FullLog::new` leaves section {:#x} empty", section.kind);
     }
     for (kind, count, items) in &sections {
@@ -45,7 +51,7 @@ fn sections_restore_the_whole_state() {
 #[test]
 fn sections_match_golden_file() {
     let hex = |item: &Vec<u8>| item.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let sections = saved(&FullLog::new().backup_state()).0;
+    let sections = saved(&FullLog::new().complete_state()).0;
     for line in include_str!("sections.txt").lines() {
         let (kind, golden) = line.split_once(' ').unwrap();
         let (.., items) = sections.iter().find(|section| format!("{:04x}", section.0) == kind).unwrap();
@@ -69,8 +75,8 @@ fn failed_write_ends_the_save_with_its_error() {
             if self.0 == self.1 { Err(self.0) } else { Ok(()) }
         }
     }
-    let state = FullLog::new().backup_state();
-    for section in SECTIONS {
+    let state = FullLog::new().complete_state();
+    for section in written_sections() {
         assert_eq!(state.save(&mut FailsInSection(section.kind, 0)), Err(section.kind));
     }
 }

@@ -12,14 +12,11 @@ use std::time::Duration;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Timeout for obtaining the encoded state. Even the largest state takes only a few seconds.
 const ENCODE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The `backup` command of version 0.1.1 verifies its file, and fails if the state lists a higher feature level than this.
-const LISTED_LEVEL_MAX: u32 = 9;
 
 /// Encodes the entire state as one response. This is slow, so do not call it on the event loop's thread.
-pub(in crate::server) fn encoded(mut saved: Checkpoint) -> Response {
-    saved.state.registry.list_level_at_most(LISTED_LEVEL_MAX);
+pub(in crate::server) fn encoded(saved: &Checkpoint) -> Response {
     let mut bytes = Vec::new();
-    let Ok(written) = checkpoint::encode::<!>(&saved, |chunk| {
+    let Ok(written) = checkpoint::encode::<!>(saved, |chunk| {
         bytes.extend_from_slice(chunk);
         Ok(())
     });
