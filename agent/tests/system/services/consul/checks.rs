@@ -1,9 +1,10 @@
 //! The checks that Consul's clients register: their first result, their removal, and their share of the agent.
 
-use super::{PORTS, client, expect, get, put, register, start};
+use super::{PORTS, client, client_of, expect, get, put, register, start};
 use crate::harness::api::{self, Api};
 use crate::harness::cluster::wait_until;
 use serde_json::{Value, json};
+use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -69,4 +70,18 @@ fn hung_checks_of_one_team_delay_no_other_and_are_reported() {
     wait_check(&admin, "service:blue", "critical");
     cluster.wait_log("n1", &["the check has waited 30s to run"]);
     wait_until("the delay is an output", || admin.get("/v1/agent/checks").text().contains("has waited").then_some(()));
+}
+
+/// The checks without a team share one allowance, so that those of one team could delay another's.
+#[test]
+fn agent_without_the_log_records_the_team_of_a_check() {
+    let (mut cluster, _) = start();
+    cluster.retry_on("n1", &["grant", "red", "write", "--service", "web"]);
+    let token = api::token(&cluster, "red/app", &["--role", "append"]);
+    cluster.add("n2", &[&["--light"], &PORTS[..]].concat());
+    let red = client_of(&cluster, "n2", Some(&token));
+    let definition = json!({"Name": "web", "Check": {"TTL": "1h"}});
+    wait_until("the service is registered", || (register(&red, definition.clone()).status == 200).then_some(()));
+    let stored = fs::read_to_string(cluster.data("n2").join("services.json")).unwrap();
+    assert!(stored.contains(r#""owner":"red""#), "{stored}");
 }

@@ -19,8 +19,12 @@ pub(super) const PORTS: [&str; 6] = ["--consul", "0", "--api", "0", "--http", "1
 
 /// Returns a client of the port of `n1`.
 pub(super) fn client(cluster: &OwnCluster, token: Option<&str>) -> Api {
+    client_of(cluster, "n1", token)
+}
+
+fn client_of(cluster: &OwnCluster, agent: &str, token: Option<&str>) -> Api {
     let addr = wait_until("the port is served", || {
-        let log = cluster.log("n1");
+        let log = cluster.log(agent);
         let (_, rest) = log.rsplit_once(") listens on ")?.1.split_once("the Consul port is served at http://")?;
         rest.split_whitespace().next()?.parse().ok()
     });
