@@ -29,8 +29,6 @@ pub enum AccessFile {
 pub enum AccessOutput {
     /// Enforces this table from now on, also on open connections.
     Publish(AccessTable),
-    /// Serves the members of teams from now on, because the log has their feature level.
-    EnableTeams,
     /// Reports that the table has the changes from before this process started.
     CaughtUp,
     /// Stores the table durably. The result is [`AccessInput::Saved`]. At most one is in flight.

@@ -56,7 +56,7 @@ impl World {
             AccessOutput::Publish(table) => self.enforce(machine, &table),
             AccessOutput::Save(copy) => self.save_later(machine, ProcessEvent::SaveAccessTable(copy)),
             // No operator changes the file of a simulated agent.
-            AccessOutput::ReadSigningKeys | AccessOutput::EnableTeams | AccessOutput::CaughtUp => {}
+            AccessOutput::ReadSigningKeys | AccessOutput::CaughtUp => {}
         }
     }
 

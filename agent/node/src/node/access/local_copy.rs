@@ -36,8 +36,6 @@ pub(super) struct LocalCopy {
     retry_at: Option<Mono>,
     /// The start of a delta.
     partial: Vec<u8>,
-    /// Whether [`AccessOutput::EnableTeams`] was emitted.
-    has_teams: bool,
     /// Whether [`AccessOutput::CaughtUp`] was emitted.
     has_caught_up: bool,
     /// The time since which a leader has been connected.
@@ -79,7 +77,6 @@ impl LocalCopy {
             let (copy, is_leader) = (AccessCopy { log_id, table: cx.state.access.clone() }, cx.is_ready_leader());
             self.offer(cx, copy, is_leader);
         }
-        self.enable_teams(cx);
         self.led_since = cx.reachable_leader(host).map(|_| self.led_since.unwrap_or(now));
         let has_waited = self.led_since.is_some_and(|since| now.since(since) >= CATCH_UP_TIME);
         if cx.is_ready_leader() || has_waited && self.partial.is_empty() {
@@ -91,12 +88,6 @@ impl LocalCopy {
     fn set_caught_up(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.has_caught_up, true) {
             cx.emit(Output::Access(AccessOutput::CaughtUp));
-        }
-    }
-
-    fn enable_teams(&mut self, cx: &mut Context) {
-        if !std::mem::replace(&mut self.has_teams, true) {
-            cx.emit(Output::Access(AccessOutput::EnableTeams));
         }
     }
 

@@ -34,7 +34,6 @@ pub(super) struct Access {
     is_provisional: bool,
     /// `None` while the agent has no valid copy, or its cluster is being founded. It serves no data meanwhile.
     table: watch::Sender<Option<AccessTable>>,
-    has_teams: Arc<AtomicBool>,
     pub(super) has_caught_up: Arc<AtomicBool>,
 }
 
@@ -54,18 +53,12 @@ impl Access {
             tokens,
             is_provisional,
             table: watch::Sender::new(table.filter(|_| !is_provisional)),
-            has_teams: Arc::default(),
             has_caught_up: Arc::default(),
         }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<AccessTable>> {
         self.table.subscribe()
-    }
-
-    /// Returns the flag that is set once the main log is known to have the feature level of teams.
-    pub(super) fn has_teams(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.has_teams)
     }
 
     /// Enforces `table` from now on, and closes the connections that it rejects.
@@ -97,7 +90,6 @@ impl Access {
     pub(super) fn execute(&self, output: AccessOutput, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
         match output {
             AccessOutput::Publish(table) => self.publish(table),
-            AccessOutput::EnableTeams => self.table.send_modify(|_| self.has_teams.store(true, Ordering::Release)),
             AccessOutput::CaughtUp => self.has_caught_up.store(true, Ordering::Release),
             AccessOutput::ReadSigningKeys => {
                 let (data, inputs) = (self.data.clone(), inputs.clone());

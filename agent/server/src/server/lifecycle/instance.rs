@@ -353,7 +353,6 @@ fn wire(
         published: main.published.subscribe(),
         access: access.subscribe(),
         is_provisional: access.is_provisional(),
-        has_teams: access.has_teams(),
         access_has_caught_up: Arc::clone(&access.has_caught_up),
         disk: disks.main,
         feed: main.feeder.feed(),

@@ -121,7 +121,7 @@ fn decide(caller: &Caller, permissions: &mut Permissions, role: Role, target: Ta
     let is_report = matches!(target, Target::Public | Target::Cluster);
     match permissions {
         Permissions::NoTable | Permissions::Role { .. } if is_report => Ok(Verdict::Report),
-        Permissions::NoTable | Permissions::LevelTooLow => Ok(Verdict::Wait),
+        Permissions::NoTable => Ok(Verdict::Wait),
         Permissions::Role { .. } => Ok(Verdict::Allowed),
         Permissions::Team(team) => authorize_team(team, target),
         Permissions::ReservedTeam => Err(reserved_team(caller)),
@@ -542,7 +542,7 @@ pub(super) fn bound_caller(caller: Caller, bind: &Bind) -> Result<Caller, Failur
 /// The holder cannot know whether the caller's key is revoked, so the relaying agent needs an access table too.
 pub(super) fn authorize_relay(caller: &Caller, permissions: &Permissions) -> Result<Verdict, Failure> {
     match permissions {
-        Permissions::NoTable | Permissions::LevelTooLow => Ok(Verdict::Wait),
+        Permissions::NoTable => Ok(Verdict::Wait),
         Permissions::Role { .. } | Permissions::Team(_) => Ok(Verdict::Allowed),
         Permissions::ReservedTeam => Err(reserved_team(caller)),
         Permissions::Revoked => Err(revoked(caller)),

@@ -38,8 +38,6 @@ pub(in crate::server) struct Context {
     pub(in crate::server) access: watch::Receiver<Option<AccessTable>>,
     /// Whether the agent has started to found a cluster with a token. `access` is then empty until that is complete.
     pub(in crate::server) is_provisional: bool,
-    /// Whether the main log is known to have the feature level of teams. `access` is notified when this becomes true.
-    pub(in crate::server) has_teams: Arc<AtomicBool>,
     /// Whether `access` has the changes from before this process started.
     #[cfg_attr(not(feature = "gateway"), expect(dead_code, reason = "only API tokens need it"))]
     pub(in crate::server) access_has_caught_up: Arc<AtomicBool>,

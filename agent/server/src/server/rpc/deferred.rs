@@ -101,7 +101,7 @@ impl Task {
             return;
         }
         held.retain(|Waiting { request, arrived_at }| {
-            match hold::deadline(&self.context, permissions, &request.body, *arrived_at) {
+            match hold::deadline(&self.context, &request.body, *arrived_at) {
                 Ok(deadline) => {
                     wake_at = wake_at.min(deadline);
                     true

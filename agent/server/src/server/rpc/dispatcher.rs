@@ -210,7 +210,7 @@ async fn await_verdict(
             Verdict::Wait => {}
             verdict => return Ok(verdict),
         }
-        let deadline = hold::deadline(context, permissions, request, arrived_at)?;
+        let deadline = hold::deadline(context, request, arrived_at)?;
         let mut stop = context.stop.clone();
         tokio::select! {
             () = watch.changed() => {}

@@ -5,31 +5,22 @@
 
 use super::context::Context;
 use super::node_request::timeout_of;
-use super::permissions::Permissions;
 use super::tail::errors::no_log;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, not_applied};
-use quorate_protocol::levels::LEVEL_ACCESS;
 use quorate_protocol::wire::rpc::Request;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The usual limit. A leader sends the table within a round trip, and a new log reaches its feature level within a few.
+/// The usual limit. A leader sends the table within a round trip.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the time until which `request` may be held, or its error if it cannot be held any longer.
-pub(super) fn deadline(
-    context: &Context,
-    permissions: &Permissions,
-    request: &Request,
-    arrived_at: Instant,
-) -> Result<Instant, Failure> {
+pub(super) fn deadline(context: &Context, request: &Request, arrived_at: Instant) -> Result<Instant, Failure> {
     if *context.stop.borrow() {
         return Err(stopping(context));
     }
     let is_forming = context.published.borrow().log_id.is_none();
-    let lacks_level = matches!(permissions, Permissions::LevelTooLow);
     let limit = match request {
-        _ if lacks_level => HOLD_MAX,
         // The node, too, holds an append while there is no leader, and refuses the other requests at once.
         Request::Append(_) | Request::OnTerms(..) => Duration::MAX,
         _ if is_forming => Duration::ZERO,
@@ -37,7 +28,6 @@ pub(super) fn deadline(
     };
     match arrived_at + limit.min(timeout_of(request)) {
         deadline if Instant::now() < deadline => Ok(deadline),
-        _ if lacks_level => Err(level_too_low()),
         _ if is_forming => Err(not_joined(request)),
         _ => Err(no_table()),
     }
@@ -61,12 +51,6 @@ fn not_joined(request: &Request) -> Failure {
 pub(super) fn no_table() -> Failure {
     let what = "this agent serves no records or keys until a leader has sent it the access table";
     not_applied(Code::Unavailable, what, "ask another agent, or retry when `quorate status` shows a leader")
-}
-
-fn level_too_low() -> Failure {
-    let what =
-        format!("teams need feature level {LEVEL_ACCESS}, and the log is at a lower one as far as this agent knows");
-    not_applied(Code::Refused, what, "upgrade all agents, and start them without `feature_level_max`")
 }
 
 /// Returns the error for a request that a stopping agent has not passed to its node.

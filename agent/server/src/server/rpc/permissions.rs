@@ -6,8 +6,6 @@ use crate::server::access::rights::Rights;
 use quorate_node::machine::access::AccessTable;
 use quorate_protocol::access::check_team;
 use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
 /// A caller's permissions according to one version of the access table.
@@ -20,8 +18,6 @@ pub(super) enum Permissions {
         has_own_authority: bool,
     },
     Team(Team),
-    /// The caller has a team, but some agents of the cluster may not know teams.
-    LevelTooLow,
     /// An outside authority has put the caller into a team whose names the product uses.
     ReservedTeam,
     /// The caller was revoked after its connection was accepted.
@@ -61,7 +57,7 @@ impl WritableStreams {
 impl Permissions {
     /// Returns whether the caller's requests for data must wait until this agent hears from a leader.
     pub(super) fn is_pending(&self) -> bool {
-        matches!(self, Self::NoTable | Self::LevelTooLow)
+        matches!(self, Self::NoTable)
     }
 
     /// Returns whether the cluster is known to issue its certificates itself.
@@ -69,17 +65,16 @@ impl Permissions {
         match self {
             Self::Role { has_own_authority } => *has_own_authority,
             Self::Team(team) => team.rights.table().authority().is_some(),
-            Self::NoTable | Self::LevelTooLow | Self::ReservedTeam | Self::Revoked => false,
+            Self::NoTable | Self::ReservedTeam | Self::Revoked => false,
         }
     }
 
-    fn of(caller: &Caller, table: Option<&AccessTable>, has_teams: &AtomicBool) -> Self {
+    fn of(caller: &Caller, table: Option<&AccessTable>) -> Self {
         match (table, caller.team()) {
             (None, _) => Self::NoTable,
             (Some(table), _) if caller.key.is_some_and(|key| table.is_revoked(&key, &caller.name)) => Self::Revoked,
             (Some(table), None) => Self::Role { has_own_authority: table.authority().is_some() },
             (Some(_), Some(team)) if check_team(team).is_err() => Self::ReservedTeam,
-            (Some(_), Some(_)) if !has_teams.load(Ordering::Acquire) => Self::LevelTooLow,
             (Some(table), Some(team)) => {
                 Self::Team(Team { rights: Rights::new(team, table), writable: WritableStreams::default() })
             }
@@ -92,15 +87,14 @@ impl Permissions {
 pub(super) struct PermissionsWatch {
     caller: Caller,
     tables: watch::Receiver<Option<AccessTable>>,
-    has_teams: Arc<AtomicBool>,
     current: Permissions,
 }
 
 impl PermissionsWatch {
     pub(super) fn new(caller: &Caller, context: &Context) -> Self {
-        let (mut tables, has_teams) = (context.access.clone(), Arc::clone(&context.has_teams));
-        let current = Permissions::of(caller, tables.borrow_and_update().as_ref(), &has_teams);
-        Self { caller: caller.clone(), tables, has_teams, current }
+        let mut tables = context.access.clone();
+        let current = Permissions::of(caller, tables.borrow_and_update().as_ref());
+        Self { caller: caller.clone(), tables, current }
     }
 
     /// Returns the permissions according to the newest table.
@@ -121,6 +115,6 @@ impl PermissionsWatch {
     }
 
     fn update(&mut self) {
-        self.current = Permissions::of(&self.caller, self.tables.borrow_and_update().as_ref(), &self.has_teams);
+        self.current = Permissions::of(&self.caller, self.tables.borrow_and_update().as_ref());
     }
 }

@@ -11,7 +11,6 @@ use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::fields;
 use quorate_protocol::kv::Compare;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName, LockProtocol, LockQuery};
-use std::sync::atomic::AtomicBool;
 
 const TIMEOUT_MS: u32 = 30_000;
 const RESOURCES: [Resource; 4] = [Resource::Stream, Resource::Key, Resource::Consumer, Resource::Lock];
@@ -32,7 +31,7 @@ fn table_with(grants: impl IntoIterator<Item = Grant>) -> AccessTable {
 /// Replaces the agent's access table with one that the test controls.
 fn control_table(context: &mut Context, table: Option<AccessTable>) -> watch::Sender<Option<AccessTable>> {
     let tables = watch::Sender::new(table);
-    (context.access, context.has_teams) = (tables.subscribe(), Arc::new(AtomicBool::new(true)));
+    context.access = tables.subscribe();
     tables
 }
 
@@ -360,20 +359,6 @@ async fn requests_for_data_wait_for_the_table_in_order_and_are_authorized_again(
         for expected in appends {
             let Some(RequestBody::Append(append)) = node.recv().await else { panic!("the node received no append") };
             assert_eq!((append.batch, &*append.on_behalf_of), (expected.batch, "app"));
-        }
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn team_is_refused_below_the_feature_level() {
-    with_agent(async |mut context| {
-        let (mut node, _tables) = (stub_node(&mut context), control_table(&mut context, Some(AccessTable::default())));
-        context.has_teams = Arc::default();
-        let append = Request::Append(Append { timeout_ms: 1, ..append_to("red/x", "v") });
-        for (name, code) in [("red/app", Some(Code::Refused)), ("app", None)] {
-            let response = TestStream::open_as(&context, client(name, Role::Append), append.clone()).recv().await;
-            assert_eq!((failure_code(&response), node.try_recv().is_ok()), (code, code.is_none()), "{name}");
         }
     })
     .await;
