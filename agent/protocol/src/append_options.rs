@@ -4,7 +4,6 @@ use crate::api::progress::Progress;
 use crate::api::{Code, Effect, Failure};
 use crate::consumers::Commit;
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_DEDUP, LEVEL_KEYS, LEVEL_PINS};
 use serde::{Deserialize, Serialize};
 
 /// Returns whether a request of this many `appends` was refused for a reason that may concern only some of them. The client
@@ -54,17 +53,6 @@ impl AppendOptions {
     #[must_use]
     pub fn merging(appends: u32) -> Self {
         Self { merged: Some(appends), ..Self::default() }
-    }
-
-    /// Returns the feature level that an agent must support to decode these options.
-    #[doc(hidden)]
-    pub fn level(&self) -> u32 {
-        let level = |expect: &Expect| match expect {
-            Expect::Next(_) | Expect::NextIn { .. } | Expect::Untouched { .. } => LEVEL_DEDUP,
-            Expect::Held { .. } => LEVEL_KEYS,
-            Expect::Machine { .. } => LEVEL_PINS,
-        };
-        self.expect.iter().map(level).max().unwrap_or(LEVEL_DEDUP)
     }
 
     /// Adds a consumer position to commit atomically with the append.

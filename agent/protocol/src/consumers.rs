@@ -4,7 +4,6 @@
 //! owners.
 
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_CONSUMERS, LEVEL_FENCING, LEVEL_KAFKA_TOPICS, LEVEL_LEASES, LEVEL_SHORT_PAGES};
 use crate::limits::Illegal;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -196,19 +195,6 @@ impl ConsumerRequest {
             Self::Open { .. } => Some(LEASE_DEFAULT),
             Self::OpenWithLease { lease_ms, .. } => Some(Duration::from_millis((*lease_ms).into())),
             _ => None,
-        }
-    }
-
-    /// Returns the feature level that the request needs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::FencedCommit(FencedCommit { note: Some(_), .. }) => LEVEL_KAFKA_TOPICS,
-            Self::Fence { .. } | Self::FencedCommit(_) => LEVEL_FENCING,
-            Self::OpenWithLease { .. } => LEVEL_LEASES,
-            Self::ListUpTo { .. } => LEVEL_SHORT_PAGES,
-            _ => LEVEL_CONSUMERS,
         }
     }
 

@@ -480,15 +480,6 @@ pub fn check_batch(batch: &Bytes, value_max: usize) -> Result<u32, Malformed> {
     Ok(n)
 }
 
-/// Returns whether a valid batch has a header value that needs [`LEVEL_LONG_HEADERS`](crate::levels::LEVEL_LONG_HEADERS).
-#[doc(hidden)]
-pub fn has_long_header(batch: &[u8]) -> bool {
-    let is_long = |bytes: usize| bytes > limits::HEADER_VALUE_BYTES_MAX;
-    let has_one = |parts: Parts<'_>| parts.headers.iter().any(|(_, value)| is_long(value.len()));
-    let records = outlines(batch).into_iter().flatten().flatten();
-    is_long(batch.len()) && records.filter(|it| is_long(it.len())).any(|it| it.parts().is_ok_and(has_one))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -521,10 +512,9 @@ mod tests {
         let with_header = |bytes| Record { headers: vec![("h".into(), "x".repeat(bytes))], ..Record::of("") };
         let fitting = limits::RECORD_OVERHEAD_MAX - with_header(0).encoded_len();
         assert!(with_header(fitting + 1).check(0).is_err());
-        let released_max = limits::HEADER_VALUE_BYTES_MAX;
-        for (bytes, is_long) in [(released_max, false), (released_max + 1, true), (fitting, true)] {
+        for bytes in [limits::HEADER_VALUE_BYTES_MAX + 1, fitting] {
             let batch = encode_batch([Record::of(""), with_header(bytes)].iter()).unwrap();
-            assert_eq!((check_batch(&batch, 0), has_long_header(&batch)), (Ok(2), is_long));
+            assert_eq!(check_batch(&batch, 0), Ok(2));
             assert_eq!(decode_batch(&batch).unwrap()[1].record, with_header(bytes));
         }
     }

@@ -3,7 +3,6 @@
 //! By default no records are deleted. The policy applies to the whole log and is stored in the log.
 
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_RETENTION, LEVEL_STREAMS};
 use serde::{Deserialize, Serialize};
 
 /// A retention policy. A record may be deleted as soon as it exceeds any one of the limits that are set. Unset limits
@@ -108,19 +107,6 @@ pub enum RetentionRequest {
     },
     /// Sets how long the log remembers idempotency keys and producers.
     Remember(DedupRetention),
-}
-
-impl RetentionRequest {
-    /// Returns the feature level (cluster-wide format version) that agents must support for this request.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Show | Self::Keep(_) | Self::Trim { .. } | Self::Hold { .. } | Self::Release { .. } => {
-                LEVEL_RETENTION
-            }
-            Self::Stream { .. } | Self::Remember(_) => LEVEL_STREAMS,
-        }
-    }
 }
 
 with_fields!(

@@ -7,9 +7,6 @@ use crate::capacity::TableUsage;
 use crate::compaction::{Compaction, CompactionChange, CompactionStatus};
 use crate::has_fields::with_fields;
 use crate::kafka_config::{ConfigChanges, KafkaConfig};
-use crate::levels::{
-    LEVEL_COMPACTION, LEVEL_KAFKA_TOPICS, LEVEL_MANY_SHARDS, LEVEL_REBUILDS, LEVEL_TOPIC_SETTINGS, LEVEL_TOPICS,
-};
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -27,41 +24,6 @@ pub const HOLDERS_MAX: usize = 64;
 pub const SHARD_REPLICAS_MAX_DEFAULT: u32 = 1_024;
 /// The highest value of the setting `shard_replicas_max`.
 pub const SHARD_REPLICAS_MAX_CEILING: u32 = 4_096;
-
-/// The limits on shards at one feature level.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardLimits {
-    pub cluster_shards: u32,
-    pub tombstones: usize,
-    /// The default and the highest value of the setting `shard_replicas_max`.
-    pub replicas_default: u32,
-    pub replicas_ceiling: u32,
-}
-
-impl ShardLimits {
-    /// The limits below [`LEVEL_MANY_SHARDS`]. Older agents truncate longer reports without notice.
-    pub const FEW: Self = Self { cluster_shards: 512, tombstones: 1_024, replicas_default: 64, replicas_ceiling: 128 };
-    pub const MANY: Self = Self {
-        cluster_shards: CLUSTER_SHARDS_MAX,
-        tombstones: TOMBSTONES_MAX,
-        replicas_default: SHARD_REPLICAS_MAX_DEFAULT,
-        replicas_ceiling: SHARD_REPLICAS_MAX_CEILING,
-    };
-
-    #[must_use]
-    pub fn at(level: u32) -> Self {
-        if level >= LEVEL_MANY_SHARDS { Self::MANY } else { Self::FEW }
-    }
-}
-
-/// Returns what the setting `shard_replicas_max` allows below [`LEVEL_MANY_SHARDS`]. A value that older versions refuse
-/// counts as their default.
-#[doc(hidden)]
-#[must_use]
-pub fn few_replicas_max(setting: u32) -> u32 {
-    if setting <= ShardLimits::FEW.replicas_ceiling { setting } else { ShardLimits::FEW.replicas_default }
-}
 
 /// Returns the index of the shard that `key` belongs to, in a topic with `shards` shards.
 ///
@@ -101,13 +63,6 @@ impl TopicOptions {
     #[must_use]
     pub fn compact(self, compaction: Compaction) -> Self {
         Self { compaction: Some(compaction), ..self }
-    }
-
-    /// Returns the feature level that such a topic needs.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn level(self) -> u32 {
-        if self.compaction.is_some() { LEVEL_COMPACTION } else { LEVEL_TOPICS }
     }
 
     /// Checks the options and the name of a new topic.
@@ -346,19 +301,6 @@ pub enum TopicRequest {
         /// The settings that change.
         change: Box<TopicChange>,
     },
-}
-
-impl TopicRequest {
-    /// Returns the feature level that an agent must support to decode the request.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::List { .. } | Self::Delete { .. } => LEVEL_TOPICS,
-            Self::Create { options, .. } => options.level(),
-            Self::Alter { .. } | Self::Kafka(KafkaRequest::AlterStream { .. }) => LEVEL_TOPIC_SETTINGS,
-            Self::Kafka(_) => LEVEL_KAFKA_TOPICS,
-            Self::Rebuild { .. } => LEVEL_REBUILDS,
-        }
-    }
 }
 
 /// The arguments of [`TopicRequest::Alter`].

@@ -32,7 +32,7 @@ pub use services::split_service;
 use quorate_certs::CertsError;
 use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::limits;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_DEFAULT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -234,7 +234,7 @@ impl Default for Config {
             scrub_mib_per_second: SCRUB_MIB_PER_SECOND_DEFAULT,
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
             feature_level_max: None,
-            shard_replicas_max: ShardLimits::MANY.replicas_default,
+            shard_replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
             profile: GossipProfile::Lan,
             handler: Vec::new(),
             service: Vec::new(),

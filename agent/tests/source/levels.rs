@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const CURRENT: &str = "agent/protocol/src/levels.rs";
 /// The levels at which stored entries were written.
 const OLD: &str = "agent/node/src/machine/old_levels.rs";
-const OFFLINE_TOOLS: &str = "agent/server/src/server/offline";
+const OFFLINE_TOOLS: [&str; 2] = ["agent/server/src/server/offline", "agent/src/cli/restore"];
 
 /// The contents of [`OLD`]. Agents of different releases must compute the same state from the same entries.
 const RELEASED: [(&str, u32); 12] = [
@@ -26,8 +26,8 @@ const RELEASED: [(&str, u32); 12] = [
     ("STORED_OFFSETS", 13),
 ];
 
-/// The code that replays or rewrites stored data.
-const READERS_OF_OLD_DATA: [&str; 6] = [
+/// The other code that depends on the level of stored data.
+const READERS_OF_OLD_DATA: [&str; 5] = [
     "agent/node/src/machine",
     "agent/node/src/checkpoint",
     "agent/node/src/sim",
@@ -35,7 +35,6 @@ const READERS_OF_OLD_DATA: [&str; 6] = [
     "agent/node/src/node/autopilot/absences.rs",
     // The first entry that the first release would misread marks the directory.
     "agent/node/src/node/replica/log/replication.rs",
-    OFFLINE_TOOLS,
 ];
 
 /// Returns the feature and the level of each constant `LEVEL_FEATURE` in `source` that is a number.
@@ -90,13 +89,12 @@ fn only_readers_of_stored_data_depend_on_old_levels() {
     for (file, source) in
         sources().iter().filter(|(file, source)| source.contains("old_levels") && !file.ends_with(CURRENT))
     {
+        if OFFLINE_TOOLS.iter().any(|tool| file.starts_with(tool)) {
+            continue;
+        }
         let reads_old_data = READERS_OF_OLD_DATA.iter().any(|reader| file.starts_with(reader));
         assert!(reads_old_data, "{} serves requests, which only a log at `LEVEL_MIN` accepts", file.display());
         let constant = RELEASED.iter().find(|(feature, _)| source.contains(&format!("LEVEL_{feature}")));
-        assert!(
-            file.starts_with(OFFLINE_TOOLS) || constant.is_none(),
-            "{} needs a predicate for {constant:?}",
-            file.display()
-        );
+        assert!(constant.is_none(), "{} needs a predicate for {constant:?}", file.display());
     }
 }

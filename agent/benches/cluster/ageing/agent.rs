@@ -6,7 +6,7 @@ use crate::harness::own::OwnCluster;
 use quorate::Identity;
 use quorate::client::JoinTokenOptions;
 use quorate_protocol::access::{Owner, OwnerRole};
-use quorate_protocol::levels::LEVEL_FENCING;
+use quorate_protocol::levels::LEVEL_MIN;
 
 /// Starts the development agent `n1`, whose Kafka port needs no token.
 pub(super) fn start_with_kafka() -> Cluster {
@@ -29,7 +29,7 @@ pub(super) fn start_with_authority() -> OwnCluster {
 fn wait_for_level(cluster: &Cluster) {
     let client = cluster.client("n1");
     wait_until("the log has raised its feature level", || {
-        cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= LEVEL_FENCING)
+        cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= LEVEL_MIN)
     });
 }
 

@@ -20,7 +20,6 @@ pub(crate) struct TallyProtocol;
 
 impl Protocol for TallyProtocol {
     const ID: u16 = 0xFFFF;
-    const LEVEL: u32 = 5;
 }
 
 impl CommandProtocol for TallyProtocol {

@@ -6,7 +6,7 @@
 use super::options::Boot;
 use super::stored_catalog::StoredCatalog;
 use crate::checkpoint::Written;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_DEFAULT;
 use quorate_raft::wal::{Batch, Space, Start};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -77,7 +77,7 @@ impl Default for ShardBoot {
         Self {
             catalog: CatalogFile::Absent,
             folders: BTreeSet::new(),
-            replicas_max: ShardLimits::MANY.replicas_default,
+            replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
             offered: BTreeMap::new(),
             set_aside: BTreeSet::new(),
             rejoins: None,

@@ -5,7 +5,6 @@ use super::dns_names::DnsNameChange;
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_ACCESS, LEVEL_CLUSTER_TOKENS, LEVEL_DNS_NAMES};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -69,15 +68,6 @@ impl AccessRequest {
     pub fn is_query(&self) -> bool {
         matches!(self, Self::List { .. } | Self::Authority | Self::Share | Self::ApiCertificate(_))
             || matches!(self, Self::DnsNames(change) if change.is_empty())
-    }
-
-    /// Returns the feature level that introduces this request.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::DnsNames(_) => LEVEL_DNS_NAMES,
-            Self::AddClusterToken(_) => LEVEL_CLUSTER_TOKENS,
-            _ => LEVEL_ACCESS,
-        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The query for the records that have reached an age, as retention measures it.
 
 use super::{Protocol, QueryProtocol};
-use crate::levels::LEVEL_RECORD_AGES;
 use serde::{Deserialize, Serialize};
 
 /// The protocol of the query.
@@ -10,7 +9,6 @@ pub struct AgeProtocol;
 
 impl Protocol for AgeProtocol {
     const ID: u16 = 3;
-    const LEVEL: u32 = LEVEL_RECORD_AGES;
 }
 
 impl QueryProtocol for AgeProtocol {

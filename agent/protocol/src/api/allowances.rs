@@ -1,14 +1,11 @@
 //! The query for the names that a team's member may write, and for what is left of its team's shares.
 
-use crate::levels::LEVEL_FENCING;
-
 /// Returns an [`Allowance`] for each share, or none for a client without a team. A leader answers at any level.
 #[derive(Debug)]
 pub struct AllowanceProtocol;
 
 impl super::Protocol for AllowanceProtocol {
     const ID: u16 = 10;
-    const LEVEL: u32 = LEVEL_FENCING;
 }
 
 impl super::QueryProtocol for AllowanceProtocol {

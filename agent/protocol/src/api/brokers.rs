@@ -2,7 +2,6 @@
 
 use super::{CommandProtocol, NoError, Protocol};
 use crate::codec::{self, Malformed};
-use crate::levels::LEVEL_FENCING;
 
 /// Broker ids are below this. librdkafka's `describe_cluster` reads the cluster id up to a zero byte, which must be
 /// the first byte of the controller's id.
@@ -20,7 +19,6 @@ pub struct BrokerIdProtocol;
 
 impl Protocol for BrokerIdProtocol {
     const ID: u16 = 8;
-    const LEVEL: u32 = LEVEL_FENCING;
 }
 
 /// The result in the released wire format, where `Err` means that all agents had their ids already.

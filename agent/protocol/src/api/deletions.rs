@@ -1,7 +1,6 @@
 //! The query for the last record that trims have deleted from a stream.
 
 use super::{Protocol, QueryProtocol};
-use crate::levels::LEVEL_FENCING;
 use serde::{Deserialize, Serialize};
 
 /// The protocol of the query.
@@ -10,7 +9,6 @@ pub struct DeletionProtocol;
 
 impl Protocol for DeletionProtocol {
     const ID: u16 = 7;
-    const LEVEL: u32 = LEVEL_FENCING;
 }
 
 impl QueryProtocol for DeletionProtocol {

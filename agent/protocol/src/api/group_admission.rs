@@ -1,14 +1,11 @@
 //! The query whether a team may have another Kafka group.
 
-use crate::levels::LEVEL_GROUP_ADMISSION;
-
 /// Returns the error if the team's shares have no capacity for the group's key or lock. A leader answers at any level.
 #[derive(Debug)]
 pub struct GroupAdmissionProtocol;
 
 impl super::Protocol for GroupAdmissionProtocol {
     const ID: u16 = 13;
-    const LEVEL: u32 = LEVEL_GROUP_ADMISSION;
 }
 
 impl super::QueryProtocol for GroupAdmissionProtocol {

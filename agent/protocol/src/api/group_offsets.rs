@@ -2,7 +2,6 @@
 
 use super::{CONSUMERS_PAGE_MAX, MACHINE_BODY_BYTES_MAX};
 use crate::consumers::CommitNote;
-use crate::levels::{LEVEL_FENCING, LEVEL_KAFKA_TOPICS};
 use crate::limits::LABEL_BYTES_MAX;
 
 /// An upper bound for the encoded size of a name without its bytes, and likewise of an empty page.
@@ -16,7 +15,6 @@ pub struct GroupOffsetProtocol;
 
 impl super::Protocol for GroupOffsetProtocol {
     const ID: u16 = 9;
-    const LEVEL: u32 = LEVEL_FENCING;
 }
 
 impl super::QueryProtocol for GroupOffsetProtocol {
@@ -31,7 +29,6 @@ pub struct CommitNoteProtocol;
 
 impl super::Protocol for CommitNoteProtocol {
     const ID: u16 = 17;
-    const LEVEL: u32 = LEVEL_KAFKA_TOPICS;
 }
 
 impl super::QueryProtocol for CommitNoteProtocol {

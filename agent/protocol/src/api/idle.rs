@@ -1,7 +1,6 @@
 //! The requests that measure how long consumers have been idle, and that drop the idle ones.
 
 use super::{CommandProtocol, NoError, Protocol, QueryProtocol};
-use crate::levels::LEVEL_IDLE;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ pub struct IdleProtocol;
 
 impl Protocol for IdleProtocol {
     const ID: u16 = 11;
-    const LEVEL: u32 = LEVEL_IDLE;
 }
 
 impl QueryProtocol for IdleProtocol {
@@ -88,7 +86,6 @@ pub struct StoredGroupProtocol;
 
 impl Protocol for StoredGroupProtocol {
     const ID: u16 = 14;
-    const LEVEL: u32 = LEVEL_IDLE;
 }
 
 impl QueryProtocol for StoredGroupProtocol {
@@ -104,7 +101,6 @@ pub struct GroupUseProtocol;
 
 impl Protocol for GroupUseProtocol {
     const ID: u16 = 12;
-    const LEVEL: u32 = LEVEL_IDLE;
 }
 
 impl CommandProtocol for GroupUseProtocol {

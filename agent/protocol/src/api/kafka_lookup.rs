@@ -3,7 +3,6 @@
 use super::{Protocol, QueryProtocol};
 use crate::kafka_config::KafkaConfig;
 use crate::kafka_settings::KafkaSettings;
-use crate::levels::{LEVEL_KAFKA_TOPICS, LEVEL_TOPIC_SETTINGS};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ pub struct LookupProtocol;
 
 impl Protocol for LookupProtocol {
     const ID: u16 = 15;
-    const LEVEL: u32 = LEVEL_KAFKA_TOPICS;
 }
 
 impl QueryProtocol for LookupProtocol {
@@ -83,7 +81,6 @@ pub struct CreatedStreamProtocol;
 
 impl Protocol for CreatedStreamProtocol {
     const ID: u16 = 16;
-    const LEVEL: u32 = LEVEL_KAFKA_TOPICS;
 }
 
 impl QueryProtocol for CreatedStreamProtocol {
@@ -99,7 +96,6 @@ pub struct StreamConfigProtocol;
 
 impl Protocol for StreamConfigProtocol {
     const ID: u16 = 19;
-    const LEVEL: u32 = LEVEL_TOPIC_SETTINGS;
 }
 
 impl QueryProtocol for StreamConfigProtocol {

@@ -1,7 +1,6 @@
 //! The query for the feature level of a log.
 
 use super::{Protocol, QueryProtocol};
-use crate::levels::LEVEL_FENCING;
 
 /// The protocol of the query. Every client may send it, and a leader that supports it answers at any level.
 #[derive(Debug)]
@@ -9,7 +8,6 @@ pub struct LevelProtocol;
 
 impl Protocol for LevelProtocol {
     const ID: u16 = 4;
-    const LEVEL: u32 = LEVEL_FENCING;
 }
 
 impl QueryProtocol for LevelProtocol {

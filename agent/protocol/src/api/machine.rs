@@ -11,8 +11,6 @@ pub const MACHINE_BODY_BYTES_MAX: usize = 32 << 10;
 pub trait Protocol {
     /// The number on the wire and in the log. A number is never reused.
     const ID: u16;
-    /// The feature level (cluster-wide format version) that introduced the protocol.
-    const LEVEL: u32;
 }
 
 /// The types of a request that changes the state. The client's certificate must grant the role `append`.

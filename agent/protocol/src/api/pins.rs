@@ -2,7 +2,6 @@
 
 use super::machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
 use crate::has_fields::with_fields;
-use crate::levels::{LEVEL_PINS, LEVEL_STOP_REPORTS};
 use crate::limits::{Illegal, STREAM_BYTES_MAX, check_stream, shown};
 use serde::{Deserialize, Serialize};
 
@@ -169,7 +168,6 @@ pub struct PinProtocol;
 
 impl Protocol for PinProtocol {
     const ID: u16 = 2;
-    const LEVEL: u32 = LEVEL_PINS;
 }
 
 impl CommandProtocol for PinProtocol {
@@ -242,13 +240,6 @@ pub enum PinCommand {
         id: u64,
         offset: u64,
     },
-}
-
-impl PinCommand {
-    /// Returns the feature level that the log needs for this command.
-    pub fn level(&self) -> u32 {
-        if matches!(self, Self::ReportStop { .. } | Self::ClearStop { .. }) { LEVEL_STOP_REPORTS } else { LEVEL_PINS }
-    }
 }
 
 /// Where a new machine begins.

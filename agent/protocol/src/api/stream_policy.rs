@@ -1,7 +1,6 @@
 //! The query for the retention policy of a stream.
 
 use super::{Protocol, QueryProtocol};
-use crate::levels::LEVEL_FENCING;
 use crate::retention::Policy;
 
 /// Returns the policy of a stream, even if it has no record.
@@ -11,7 +10,6 @@ pub struct StreamPolicyProtocol;
 impl Protocol for StreamPolicyProtocol {
     /// It was released with the number of the command for broker ids. Commands and queries are looked up separately.
     const ID: u16 = 8;
-    const LEVEL: u32 = LEVEL_FENCING;
 }
 
 impl QueryProtocol for StreamPolicyProtocol {

@@ -9,7 +9,6 @@ pub use guard::{BaseInfo, BaseVerdict, ReadGuard};
 use crate::api::failure::{Code, Failure, not_applied};
 use crate::api::machine::{CommandProtocol, NoError, Protocol, QueryProtocol};
 use crate::has_fields::with_fields;
-use crate::levels::LEVEL_COMPACTION;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -151,7 +150,6 @@ pub struct RoundProtocol;
 
 impl Protocol for RoundProtocol {
     const ID: u16 = 18;
-    const LEVEL: u32 = LEVEL_COMPACTION;
 }
 
 impl CommandProtocol for RoundProtocol {

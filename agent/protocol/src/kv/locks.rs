@@ -4,7 +4,6 @@ use super::binary;
 use super::limits::{LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX, check_store, out_of_range};
 use super::types::LockInfo;
 use crate::api::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
-use crate::levels::LEVEL_KEYS;
 use crate::limits::{Illegal, check_id};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,6 @@ pub struct LockProtocol;
 
 impl Protocol for LockProtocol {
     const ID: u16 = 1;
-    const LEVEL: u32 = LEVEL_KEYS;
 }
 
 impl CommandProtocol for LockProtocol {

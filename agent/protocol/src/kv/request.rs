@@ -69,8 +69,7 @@ pub struct IdempotencyKey {
     /// The client's name. The agent fills it in from the certificate.
     pub client: String,
     pub id: String,
-    /// Whether a used id is answered with [`Body::Repeated`] or [`Body::IdReused`]. It is set only for an agent that
-    /// supports [`LEVEL_STRICT_IDS`](crate::levels::LEVEL_STRICT_IDS), because older ones cannot decode it.
+    /// Whether a used id is answered with [`Body::Repeated`] or [`Body::IdReused`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_strict: bool,
 }
@@ -171,23 +170,6 @@ impl KeysRequest {
             Action::Read(_, Query::Usage) => Ok(()),
             Action::Write(write) => write.check(record_bytes_max.min(VALUE_BYTES_MAX)),
         }
-    }
-
-    /// Returns the name of the team's member that writes, or the empty string.
-    pub fn writer(&self) -> &str {
-        if let Action::Write(write) = &self.action { &write.client } else { "" }
-    }
-
-    /// Makes the request decodable for an agent below [`LEVEL_STRICT_IDS`](crate::levels::LEVEL_STRICT_IDS).
-    pub fn relax_id(&mut self) {
-        if let Action::Write(Write { id: Some(id), .. }) = &mut self.action {
-            id.is_strict = false;
-        }
-    }
-
-    /// Returns whether the request deletes a prefix with an idempotency key, which older leaders consider invalid.
-    pub fn has_id_for_prefix(&self) -> bool {
-        matches!(self.action, Action::Write(Write { id: Some(_), mutation: Mutation::DeletePrefix(_), .. }))
     }
 
     pub fn is_read(&self) -> bool {

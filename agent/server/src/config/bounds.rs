@@ -11,7 +11,7 @@ use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::limits;
 use quorate_protocol::services::SERVICES_MAX;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -225,7 +225,7 @@ impl Config {
         }
         check_range("scrub_mib_per_second", self.scrub_mib_per_second, 0..=SCRUB_MIB_PER_SECOND_MAX)?;
         check_range("disk_reserve_bytes", self.disk_reserve_bytes, 0..=DISK_RESERVE_BYTES_MAX)?;
-        let ceiling = ShardLimits::MANY.replicas_ceiling;
+        let ceiling = SHARD_REPLICAS_MAX_CEILING;
         if self.shard_replicas_max > ceiling {
             let why = format!("it must be 0 to {ceiling}, not {}", self.shard_replicas_max);
             return bad("shard_replicas_max", why, "add agents to hold more shards");

@@ -7,7 +7,7 @@ use quorate_protocol::address::join_address;
 use quorate_protocol::duration::{DURATION_MAX, written};
 use quorate_protocol::limits::NAME_BYTES_MAX;
 use quorate_protocol::log;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_DEFAULT;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
@@ -180,7 +180,7 @@ fn ignored_fields_warning(config: &Config) -> Option<String> {
         ("`service`", !config.service.is_empty()),
         ("`handler`", !config.handler.is_empty()),
         ("`feature_level_max`", config.feature_level_max.is_some()),
-        ("`shard_replicas_max`", config.shard_replicas_max != ShardLimits::MANY.replicas_default),
+        ("`shard_replicas_max`", config.shard_replicas_max != SHARD_REPLICAS_MAX_DEFAULT),
     ];
     let set: Vec<&str> = fields.into_iter().filter_map(|(field, is_set)| is_set.then_some(field)).collect();
     (!set.is_empty()).then(|| {

@@ -24,10 +24,12 @@ const OPEN_SEGMENTS_MAX: usize = 128;
 /// The open files that the gateway sets aside for the main log, the other ports and health checks.
 #[cfg(feature = "gateway")]
 const GATEWAY_LEAVES_FOR_AGENT: u64 = 512;
-/// Up to this number, the connections of a port take precedence over the replicas beyond
-/// [`few_replicas_max`](quorate_protocol::topics::few_replicas_max).
+/// Up to this number, the connections of a port take precedence over all but [`PREFERRED_REPLICAS`] replicas.
 #[cfg(feature = "gateway")]
 const PREFERRED_CONNECTIONS_MAX: u64 = 4096;
+/// The replicas that take precedence over connections. If `shard_replicas_max` is at most twice as high, all of them do.
+#[cfg(feature = "gateway")]
+const PREFERRED_REPLICAS: u32 = 64;
 
 /// Returns the number of files that `replicas` replicas of shards may have open.
 fn for_replicas(replicas: u64) -> u64 {
@@ -65,7 +67,8 @@ fn connections_within(files: u64, replicas_max: u32, ports: u64) -> u64 {
     let beside = |replicas: u32| {
         files.saturating_sub(GATEWAY_LEAVES_FOR_AGENT + for_replicas(replicas.into())).max(files / 8) / ports
     };
-    let preferred = beside(quorate_protocol::topics::few_replicas_max(replicas_max)).min(PREFERRED_CONNECTIONS_MAX);
+    let replicas = if replicas_max <= 2 * PREFERRED_REPLICAS { replicas_max } else { PREFERRED_REPLICAS };
+    let preferred = beside(replicas).min(PREFERRED_CONNECTIONS_MAX);
     preferred.max(beside(replicas_max))
 }
 

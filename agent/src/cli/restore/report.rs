@@ -2,7 +2,7 @@
 
 use crate::cli::backup::input;
 use crate::cli::output::{self, CliError, Ui, thousands};
-use quorate_protocol::levels::LEVEL_ACCESS;
+use quorate_node::machine::old_levels::LEVEL_ACCESS;
 use quorate_protocol::limits::printable;
 use quorate_protocol::retention::Policy;
 use quorate_protocol::units::exact_size;

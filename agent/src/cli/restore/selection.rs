@@ -1,7 +1,7 @@
 //! Selects the logs of a `backup --all` that one agent restores.
 
 use crate::cli::output::{CliError, Exit, Ui};
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
 use quorate_server::backup::{LogBackup, RestoreSources};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -41,16 +41,16 @@ impl ShardSelection {
 /// Refuses more shards than any agent can hold, and warns if they exceed the default limit.
 pub(super) fn check_capacity(sources: &RestoreSources, ui: &Ui) -> Result<(), CliError> {
     let count = sources.shards.len();
-    let ShardLimits { replicas_ceiling, replicas_default, .. } = ShardLimits::MANY;
-    if count > replicas_ceiling as usize {
-        let what = format!("an agent holds at most {replicas_ceiling} replicas, and these are {count} shards");
+    if count > SHARD_REPLICAS_MAX_CEILING as usize {
+        let what =
+            format!("an agent holds at most {SHARD_REPLICAS_MAX_CEILING} replicas, and these are {count} shards");
         let hint =
             "restore a part on each machine: --shards 0-20 on the first, --shards 21-40 on the second, and so on";
         return Err(CliError::new(Exit::Refused, what, hint));
     }
-    if count > replicas_default as usize {
+    if count > SHARD_REPLICAS_MAX_DEFAULT as usize {
         let what = format!(
-            "{count} shards exceed the default shard_replicas_max of {replicas_default}; raise it, or add enough agents for all replicas"
+            "{count} shards exceed the default shard_replicas_max of {SHARD_REPLICAS_MAX_DEFAULT}; raise it, or add enough agents for all replicas"
         );
         ui.warn("too_many_shards", &what);
     }

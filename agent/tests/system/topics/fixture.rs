@@ -5,7 +5,7 @@ use quorate::api::{ReadLevel, Start, TailFrom};
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate::topics::{TopicInfo, TopicOptions, TopicState};
-use quorate_protocol::levels::LEVEL_TOPICS;
+use quorate_protocol::levels::LEVEL_MIN;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -22,8 +22,8 @@ pub(crate) fn cluster_of(n: usize) -> Cluster {
 #[track_caller]
 pub(crate) fn wait_for_level(cluster: &Cluster) {
     let client = cluster.client(&cluster.running()[0]);
-    wait_until("the log has the feature level of topics", || {
-        cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= LEVEL_TOPICS)
+    wait_until("the leader accepts requests", || {
+        cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= LEVEL_MIN)
     });
 }
 

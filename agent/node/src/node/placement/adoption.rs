@@ -7,7 +7,7 @@ use crate::checkpoint;
 use crate::machine::catalog::Shard;
 use crate::machine::catalog_command::CatalogCommand;
 use crate::node::group::Group;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
 use quorate_raft::{Mono, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,7 +62,7 @@ impl Adoptions {
             }
             let offered = || format!("the log {} of {} for shard {number}", hex::encode(log_id), group.name_of(node));
             // The setting `shard_replicas_max` does not apply, because the placement rules move the excess away.
-            let ceiling = ShardLimits::MANY.replicas_ceiling as usize;
+            let ceiling = SHARD_REPLICAS_MAX_CEILING as usize;
             let has_capacity = || shard.holders.contains(&node) || catalog.held_by(node).count() < ceiling;
             if condition == Condition::Led {
                 let why = format!("declining {}, which has a leader", offered());

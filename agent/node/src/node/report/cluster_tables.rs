@@ -7,7 +7,7 @@ use quorate_protocol::access::{DNS_NAMES_MAX, REVOCATIONS_MAX, ROWS_MAX};
 use quorate_protocol::capacity::{Table, TableUsage};
 use quorate_protocol::services::SERVICES_MAX;
 use quorate_protocol::shared_facts::{FACTS_BYTES_MAX, Facts};
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::{CLUSTER_SHARDS_MAX, TOMBSTONES_MAX};
 
 /// Returns the use of each such table. `now_secs` is the Unix time.
 pub(super) fn measure(
@@ -18,11 +18,10 @@ pub(super) fn measure(
     now_secs: i64,
 ) -> Vec<TableUsage> {
     let catalog = host.shards.content();
-    let limits = ShardLimits::MANY;
     let shards = catalog.live_shards().count();
     let mut tables = vec![
-        Table::SHARDS.usage(shards as u64, limits.cluster_shards.into()),
-        Table::DELETED_SHARDS.usage((catalog.shards.len() - shards) as u64, limits.tombstones as u64),
+        Table::SHARDS.usage(shards as u64, CLUSTER_SHARDS_MAX.into()),
+        Table::DELETED_SHARDS.usage((catalog.shards.len() - shards) as u64, TOMBSTONES_MAX as u64),
         Table::SHARD_NUMBERS.usage(catalog.last_shard.into(), u64::from(u32::MAX - 1)),
         Table::KAFKA_STREAMS.usage(main.state.kafka.created_count(), CREATED_MAX),
         Table::FACT_BYTES.usage(facts.bytes() as u64, FACTS_BYTES_MAX as u64),

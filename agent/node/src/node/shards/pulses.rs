@@ -9,13 +9,13 @@ use crate::node::context::{Context, has_stepped};
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::shard_message::{Declarations, Pulse, ShardsMessage};
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
 use quorate_raft::{Mono, Now, Term, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum number of declarations of one peer. It allows for replicas that are moving away.
-const DECLARED_MAX: usize = 2 * ShardLimits::MANY.replicas_ceiling as usize;
+const DECLARED_MAX: usize = 2 * SHARD_REPLICAS_MAX_CEILING as usize;
 /// The shards of a peer wake when its pulses have been missing for this many maximum election timeouts. A shard that is
 /// in use does not wait for that.
 const SILENCE_TIMEOUTS: u32 = 2;

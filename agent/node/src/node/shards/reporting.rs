@@ -11,7 +11,7 @@ use crate::node::report::cut_list;
 use crate::node::shard_message::{LedShard, ReplicaReport, ReportChanges, ShardsMessage};
 use quorate_protocol::diagnosis::shards::is_notice;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
 use quorate_raft::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The interval at which changed offsets, sizes and free space are reported.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum length of the lists of shards in a report.
-const SHARDS_MAX: usize = ShardLimits::MANY.replicas_ceiling as usize;
+const SHARDS_MAX: usize = SHARD_REPLICAS_MAX_CEILING as usize;
 /// The maximum length of the lists with texts. Further problems are reported when the first have ended.
 const TEXTS_MAX: usize = 128;
 /// The maximum number of members in a shard, during a joint configuration and with learners.

@@ -38,7 +38,7 @@ use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
 use quorate_protocol::services::directory::Directory;
-use quorate_protocol::topics::ShardLimits;
+use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
 use quorate_protocol::wire::rpc::Response;
 use quorate_transport::{Code, Endpoint, Refused};
 use std::collections::BTreeMap;
@@ -170,8 +170,8 @@ impl RunningAgent {
         if !extras.init_responder.has_port() {
             network::check_bindable(options.bind)?;
         }
-        let replicas_max = extras.shard_replicas_max.unwrap_or(ShardLimits::MANY.replicas_default);
-        let replicas_max = if extras.light { 0 } else { replicas_max.min(ShardLimits::MANY.replicas_ceiling) };
+        let replicas_max = extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT);
+        let replicas_max = if extras.light { 0 } else { replicas_max.min(SHARD_REPLICAS_MAX_CEILING) };
         let ports = Ports::bind(extras, &options, &identity, replicas_max, &mut across_boots.port_state)?;
         options.tags.extend(ports.tags.iter().cloned());
 

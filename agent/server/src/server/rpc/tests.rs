@@ -198,7 +198,6 @@ struct Counter;
 
 impl quorate_protocol::api::Protocol for Counter {
     const ID: u16 = 0xFFFF;
-    const LEVEL: u32 = 5;
 }
 
 impl quorate_protocol::api::CommandProtocol for Counter {

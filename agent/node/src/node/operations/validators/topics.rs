@@ -13,7 +13,7 @@ use quorate_protocol::compaction::{CompactionChange, not_compacted};
 use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{
-    KafkaTraits, ShardLimits, TopicChange, TopicFilter, TopicOptions, TopicResponse, TopicState,
+    CLUSTER_SHARDS_MAX, KafkaTraits, TOMBSTONES_MAX, TopicChange, TopicFilter, TopicOptions, TopicResponse, TopicState,
 };
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeSet;
@@ -83,12 +83,11 @@ pub(super) fn find_room(
         return Err(write(CatalogCommand::Enable, "enabling topics".into()));
     }
     let live = catalog.live_shards().count();
-    let limits = ShardLimits::MANY;
-    if live + options.shards as usize > limits.cluster_shards as usize {
-        let what = format!("the cluster has {live} shards, and can have at most {}", limits.cluster_shards);
+    if live + options.shards as usize > CLUSTER_SHARDS_MAX as usize {
+        let what = format!("the cluster has {live} shards, and can have at most {CLUSTER_SHARDS_MAX}");
         return Err(Verdict::refused(what, "choose fewer shards, or delete a topic"));
     }
-    if catalog.shards.len() - live >= limits.tombstones {
+    if catalog.shards.len() - live >= TOMBSTONES_MAX {
         let holders = catalog.shards.values().filter(|shard| shard.is_deleted).flat_map(|shard| &shard.holders);
         let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
         return Err(Verdict::refused(what, "start those agents, or remove them with `quorate remove`"));
