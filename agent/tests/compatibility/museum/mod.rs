@@ -7,7 +7,6 @@
 mod commands;
 mod directories;
 mod frames;
-mod frozen;
 mod http;
 mod kafka;
 mod programs;

@@ -10,14 +10,14 @@ const STEPS: u64 = 300;
 
 /// A gossip message of kind `datagram`, `exchange` or `reply`.
 #[derive(Clone, Debug)]
-pub(crate) struct Word {
+pub(crate) struct Message {
     pub(crate) kind: &'static str,
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) bytes: Vec<u8>,
 }
 
-impl Word {
+impl Message {
     pub(crate) fn into_input(self) -> Input {
         let Self { kind, from, bytes, .. } = self;
         match kind {
@@ -50,8 +50,8 @@ pub(crate) fn member(node: u64) -> Membership {
 }
 
 /// Drains the outgoing messages of the member `from`.
-pub(crate) fn outgoing(from: u64, member: &mut Membership) -> Vec<Word> {
-    let message = |kind, to, bytes| Some(Word { kind, from, to, bytes });
+pub(crate) fn outgoing(from: u64, member: &mut Membership) -> Vec<Message> {
+    let message = |kind, to, bytes| Some(Message { kind, from, to, bytes });
     std::iter::from_fn(|| member.poll_output())
         .filter_map(|output| match output {
             Output::Datagram { to, bytes, .. } => message("datagram", to, bytes),
@@ -63,7 +63,7 @@ pub(crate) fn outgoing(from: u64, member: &mut Membership) -> Vec<Word> {
 }
 
 /// Returns all messages that the three members exchange. One member changes a tag midway and later leaves.
-pub(crate) fn conversation() -> Vec<Word> {
+pub(crate) fn conversation() -> Vec<Message> {
     let mut members: BTreeMap<u64, Membership> = NODES.into_iter().map(|node| (node, member(node))).collect();
     let mut all = Vec::new();
     for step in 0..STEPS {
