@@ -19,7 +19,7 @@ fn each(examples: &[&str]) -> Vec<Vec<u8>> {
 
 #[test]
 fn errors_for_fuzzed_config_are_one_line_without_terminal_escapes() {
-    let full = include_str!("../compatibility/museum/settings/39347720/config.toml");
+    let full = include_str!("../compatibility/museum/settings/full.toml");
     let small =
         "name = \"a1\"\nbind = \"[::]:7373\"\njoin = [\"10.0.0.1:7373\"]\nheartbeat_ms = 50\n[tags]\nrack = \"r1\"\n";
     feed(each(&[full, small]), SERDE_BASE_MEMORY, |bytes| {

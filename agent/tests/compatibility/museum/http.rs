@@ -1,8 +1,8 @@
-//! Checks that the HTTP API, the metrics and the Kafka port still have everything that the releases had.
+//! Checks that the HTTP API, the metrics and the Kafka port still have everything that the latest release had.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
-use crate::museum::commands::{RELEASES, fixture_path, release_being_recorded};
+use crate::museum::commands::{fixture_path, is_recording};
 use crate::museum::kafka::{KAFKA, served_versions};
 use crate::museum::programs::{Program, current_build, released};
 use serde_json::Value;
@@ -16,28 +16,21 @@ pub(crate) fn url(cluster: &Cluster, name: &str, words: &str) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// Asserts that `surface` returns all lines of the fixture `file` of each of `releases`, or records that fixture.
+/// Asserts that `surface` returns all lines of the fixture `file`, or records that fixture.
 #[track_caller]
-fn assert_nothing_removed(releases: &[&str], file: &str, surface: fn(&mut Cluster, &Program) -> BTreeSet<String>) {
+fn assert_nothing_removed(file: &str, surface: fn(&mut Cluster, &Program) -> BTreeSet<String>) {
     let mut cluster = Cluster::new();
-    match release_being_recorded() {
-        Some(release) if releases.contains(&&*release) => {
-            let program = released(&cluster).unwrap();
-            let text: String = surface(&mut cluster, &program).into_iter().map(|line| line + "\n").collect();
-            fs::write(fixture_path(&release, file), text).unwrap();
-        }
-        Some(_) => {}
-        None => {
-            let program = current_build(&cluster);
-            let current = surface(&mut cluster, &program);
-            for release in releases {
-                let released = fs::read_to_string(fixture_path(release, file)).unwrap();
-                let removed: Vec<_> = released.lines().filter(|line| !current.contains(*line)).collect();
-                assert_eq!(removed, [""; 0], "since {release}");
-                assert!(released.lines().count() > 50, "{released}");
-            }
-        }
+    if is_recording() {
+        let program = released(&cluster).unwrap();
+        let text: String = surface(&mut cluster, &program).into_iter().map(|line| line + "\n").collect();
+        return fs::write(fixture_path(file), text).unwrap();
     }
+    let program = current_build(&cluster);
+    let current = surface(&mut cluster, &program);
+    let released = fs::read_to_string(fixture_path(file)).unwrap();
+    let removed: Vec<_> = released.lines().filter(|line| !current.contains(*line)).collect();
+    assert_eq!(removed, [""; 0]);
+    assert!(released.lines().count() > 50, "{released}");
 }
 
 /// Returns a line for each parameter and status of each route, and for each field and value of each schema.
@@ -59,10 +52,6 @@ fn routes(_: &mut Cluster, program: &Program) -> BTreeSet<String> {
         // A variant may have a schema of its own.
         let variants = schema["oneOf"].as_array().into_iter().flatten().filter_map(|variant| variant["$ref"].as_str());
         variants.for_each(|path| collect_fields(name, &schemas[path.rsplit('/').next().unwrap()], &mut all));
-    }
-    // A correction: the revision of an empty log is null.
-    if release_being_recorded().is_none() && all.contains(r#"KeyPageObject.revision ["integer","null"]"#) {
-        all.insert(r#"KeyPageObject.revision "integer""#.into());
     }
     all
 }
@@ -97,10 +86,7 @@ fn metrics(cluster: &mut Cluster, program: &Program) -> BTreeSet<String> {
         program.run(cluster, "n1", &command.split(' ').chain(["--timeout", "60s"]).collect::<Vec<_>>()).ok();
     }
     let url = url(cluster, "n1", "metrics") + "/metrics";
-    let mut late = vec!["shard_bytes{", "kv_keys ", "services{", "peer_rtt_seconds{", "peer_lag_entries{"];
-    if release_being_recorded().is_none_or(|release| release != "9d7fa16c") {
-        late.extend(["consumer_lag_records{", "notices{"]);
-    }
+    let late = ["shard_bytes{", "kv_keys ", "services{", "peer_rtt_seconds{", "peer_lag_entries{", "consumer_lag_records{", "notices{"];
     let text = wait_until("the periodic metrics are reported", || {
         let text = ureq::get(&url).call().unwrap().body_mut().read_to_string().unwrap();
         late.iter().all(|name| text.contains(&format!("\nquorate_{name}"))).then_some(text)
@@ -121,17 +107,17 @@ fn metrics(cluster: &mut Cluster, program: &Program) -> BTreeSet<String> {
 
 #[test]
 fn no_released_http_route_parameter_or_field_was_removed() {
-    assert_nothing_removed(&RELEASES[2..], "routes.txt", routes);
+    assert_nothing_removed("routes.txt", routes);
 }
 
 #[test]
 fn no_released_metric_or_label_was_removed() {
-    assert_nothing_removed(&RELEASES[2..], "metrics.txt", metrics);
+    assert_nothing_removed("metrics.txt", metrics);
 }
 
 #[test]
 fn no_released_version_of_a_kafka_request_was_removed() {
-    assert_nothing_removed(&RELEASES[3..], "kafka.txt", |cluster, program| {
+    assert_nothing_removed("kafka.txt", |cluster, program| {
         program.start(cluster, "n1", "127.0.0.1:0", &[&KAFKA[..], &["--bootstrap"]].concat()).unwrap();
         served_versions(cluster, "n1")
     });

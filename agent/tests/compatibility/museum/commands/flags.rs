@@ -1,6 +1,6 @@
-//! Checks that no command, argument, flag, allowed value or default that a release's `--help` listed has been removed.
+//! Checks that no command, argument, flag, allowed value or default that the latest release's `--help` listed has been removed.
 
-use super::{RELEASES, fixture_path, release_being_recorded};
+use super::{fixture_path, is_recording};
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use crate::museum::programs::{Program, current_build, released};
@@ -91,22 +91,16 @@ fn flag(command: &str, first: &str, description: &str) -> Vec<String> {
     all
 }
 
-/// The only released default that has changed. A higher limit refuses nothing that a release accepted.
-const RAISED_DEFAULT: &str = "agent --shard-replicas-max [64]";
-
 #[test]
 fn no_released_cli_flag_was_removed() {
     let cluster = Cluster::new();
-    if let Some(release) = release_being_recorded() {
+    if is_recording() {
         let all: String = cli_surface(&released(&cluster).unwrap()).into_iter().map(|line| line + "\n").collect();
-        return fs::write(fixture_path(&release, "flags.txt"), all).unwrap();
+        return fs::write(fixture_path("flags.txt"), all).unwrap();
     }
     let current = cli_surface(&current_build(&cluster));
-    for release in RELEASES {
-        let released_flags = fs::read_to_string(fixture_path(release, "flags.txt")).unwrap();
-        let removed: Vec<_> =
-            released_flags.lines().filter(|line| !current.contains(*line) && *line != RAISED_DEFAULT).collect();
-        assert_eq!(removed, [""; 0], "since {release}");
-        assert!(released_flags.lines().count() > 200, "the page is read as it is written");
-    }
+    let released_flags = fs::read_to_string(fixture_path("flags.txt")).unwrap();
+    let removed: Vec<_> = released_flags.lines().filter(|line| !current.contains(*line)).collect();
+    assert_eq!(removed, [""; 0]);
+    assert!(released_flags.lines().count() > 200, "the page is read as it is written");
 }

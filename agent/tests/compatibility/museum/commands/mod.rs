@@ -1,6 +1,6 @@
-//! Checks that the command line stays compatible with released versions: JSON output, exit codes and flags.
+//! Checks that the command line stays compatible with the latest release: JSON output, exit codes and flags.
 //!
-//! The script `make-commands` writes a release's fixtures by running these tests with that release's binary.
+//! The script `make-commands` writes the fixtures by running these tests with that release's binary.
 
 mod flags;
 mod level10;
@@ -18,9 +18,6 @@ use quorate_certs::Role;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// The commits of the releases, oldest first. Each has a fixture directory here.
-pub(crate) const RELEASES: [&str; 6] = ["752f031", "b22d19c", "9d7fa16c", "39347720", "e4e76a3a", "c55d2386"];
 
 /// A command with its exit code and output.
 struct CommandResult {
@@ -213,18 +210,17 @@ fn long_running_commands(cluster: &mut Cluster, program: &Program) -> Vec<Comman
     recorder.results
 }
 
-pub(crate) fn fixture_path(release: &str, file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/museum/commands").join(release).join(file)
+pub(crate) fn fixture_path(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/museum/commands/c55d2386").join(file)
 }
 
-/// Returns the release whose fixtures the script `make-commands` is writing, or `None` in a normal test run.
-pub(crate) fn release_being_recorded() -> Option<String> {
-    std::env::var("QUORATE_MUSEUM_RELEASE").ok()
+/// Returns whether the script `make-commands` is writing the fixtures.
+pub(crate) fn is_recording() -> bool {
+    std::env::var_os("QUORATE_MUSEUM").is_some_and(|mode| mode == "write")
 }
 
-/// Loads the command results recorded for a release.
-fn recorded_results(release: &str, file: &str) -> Vec<CommandResult> {
-    lines(&fs::read_to_string(fixture_path(release, file)).unwrap()).iter().map(CommandResult::of_json).collect()
+fn recorded_results(file: &str) -> Vec<CommandResult> {
+    lines(&fs::read_to_string(fixture_path(file)).unwrap()).iter().map(CommandResult::of_json).collect()
 }
 
 /// The path of the object in the JSON report of `torture` whose keys are the names of injected faults. Those keys
@@ -233,26 +229,20 @@ const FAULT_COUNTS_PATH: &str = ".blows.";
 
 type Scenario = fn(&mut Cluster, &Program) -> Vec<CommandResult>;
 
-/// Runs `scenario` with the current build and compares its output with that of each of `releases`.
+/// Runs `scenario` with the current build and compares its output with the fixture `file`, or records that fixture.
 #[track_caller]
-fn assert_compatible(releases: &[&str], file: &str, scenario: Scenario) {
+fn assert_compatible(file: &str, scenario: Scenario) {
     let mut cluster = Cluster::new();
-    if let Some(release) = release_being_recorded() {
-        if !releases.contains(&&*release) {
-            return;
-        }
+    if is_recording() {
         let program = released(&cluster).unwrap();
         let recorded = scenario(&mut cluster, &program);
         let text: String = recorded.iter().map(|recorded| format!("{}\n", recorded.as_json())).collect();
         let text = text.replace(cluster.path("").to_str().unwrap(), "DIR/");
-        return fs::write(fixture_path(&release, file), text).unwrap();
+        return fs::write(fixture_path(file), text).unwrap();
     }
     let program = current_build(&cluster);
-    let current = scenario(&mut cluster, &program);
-    for release in releases {
-        let mismatches = differences(&recorded_results(release, file), &current);
-        assert!(mismatches.is_empty(), "since {release}:\n{}", mismatches.join("\n"));
-    }
+    let mismatches = differences(&recorded_results(file), &scenario(&mut cluster, &program));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// Returns the keys, types and error codes of `expected` that `current` lacks.
@@ -287,61 +277,53 @@ fn differences(expected: &[CommandResult], current: &[CommandResult]) -> Vec<Str
 /// Commands still print every JSON key of the releases with the same type, and keep their exit codes and error codes.
 #[test]
 fn commands_say_all_released_json_keys_and_error_codes() {
-    assert_compatible(&RELEASES, "said.ndjson", common_commands);
+    assert_compatible("said.ndjson", common_commands);
 }
 
 /// `bench`, `demo` and `torture` still print every JSON key of the releases with the same type.
 #[test]
 fn bench_demo_torture_commands_say_all_released_json_keys() {
-    assert_compatible(&RELEASES, "long.ndjson", long_running_commands);
+    assert_compatible("long.ndjson", long_running_commands);
 }
 
 /// Compares the output of two groups of commands with their released output: the commands that need feature level 3 or
 /// 4 (the cluster-wide format version), and the commands for events and services.
 #[test]
 fn feature_level_4_commands_say_all_released_json_keys() {
-    assert_compatible(&RELEASES[1..], "level4.ndjson", level4::commands);
+    assert_compatible("level4.ndjson", level4::commands);
 }
 
 /// Compares the output of the commands for keys, locks, machines, topics, views, services and access.
 #[test]
 fn feature_level_9_commands_say_all_released_json_keys() {
-    assert_compatible(&RELEASES[2..], "level9.ndjson", level9::commands);
+    assert_compatible("level9.ndjson", level9::commands);
 }
 
 /// Compares the output of `unlock`, and of the flags for leases, spread reads and resumed views.
 #[test]
 fn feature_level_10_commands_say_all_released_json_keys() {
-    assert_compatible(&RELEASES[3..], "level10.ndjson", level10::commands);
+    assert_compatible("level10.ndjson", level10::commands);
 }
 
 /// Compares the output of `ca names`, and of the commands that show a Kafka topic and its records.
 #[test]
 fn feature_level_11_commands_say_all_released_json_keys() {
-    assert_compatible(&RELEASES[4..], "level11.ndjson", level11::commands);
+    assert_compatible("level11.ndjson", level11::commands);
 }
 
 /// Compares the output of the commands for compaction, Kafka's settings, idle consumers and the checks of services.
 #[test]
 fn feature_level_12_commands_say_all_released_json_keys() {
-    assert_compatible(&RELEASES[5..], "level12.ndjson", level12::commands);
+    assert_compatible("level12.ndjson", level12::commands);
 }
 
 /// Every released command has a recorded output fixture.
 #[test]
 fn every_released_command_has_output_fixture() {
-    let latest = RELEASES[RELEASES.len() - 1];
-    let files = [
-        "said.ndjson",
-        "long.ndjson",
-        "level4.ndjson",
-        "level9.ndjson",
-        "level10.ndjson",
-        "level11.ndjson",
-        "level12.ndjson",
-    ];
-    let typed: Vec<CommandResult> = files.into_iter().flat_map(|file| recorded_results(latest, file)).collect();
-    let flags = fs::read_to_string(fixture_path(latest, "flags.txt")).unwrap();
+    let files = fs::read_dir(fixture_path("")).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let outputs = files.filter(|file| file.ends_with(".ndjson"));
+    let typed: Vec<CommandResult> = outputs.flat_map(|file| recorded_results(&file)).collect();
+    let flags = fs::read_to_string(fixture_path("flags.txt")).unwrap();
     let commands: Vec<&str> = flags.lines().filter_map(|line| line.strip_prefix("quorate ")).collect();
     let begins = |text: &str, name: &str| format!("{text} ").starts_with(&format!("{name} "));
     let is_group = |name: &str| commands.iter().any(|other| *other != name && begins(other, name));

@@ -5,7 +5,7 @@ use super::{DataDirFixture, assert_intact_and_appendable};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::museum::shape::{lines, missing};
-use quorate::node::level::FEATURE_LEVEL;
+use quorate_protocol::levels::FEATURE_LEVEL;
 use quorate_certs::Role;
 use serde_json::Value;
 use std::fs;

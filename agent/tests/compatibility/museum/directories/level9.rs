@@ -7,7 +7,7 @@ use super::sum::Sum;
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::shape::{lines, missing};
 use quorate::client::ReadLevel;
-use quorate::node::level::FEATURE_LEVEL;
+use quorate_protocol::levels::FEATURE_LEVEL;
 use quorate_certs::Identity;
 use serde_json::Value;
 use std::fs;

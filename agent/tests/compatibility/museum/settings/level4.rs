@@ -30,7 +30,7 @@ fn feature_level_4_config_keys_and_env_vars_take_effect() {
         command.env("QUORATE_FORMAT", "json").env("QUORATE_TIMEOUT", "60s");
         CommandOutput::run(command.envs(variables.iter().copied()))
     };
-    assert_eq!(run(&["status"], &[]).json()["feature_level_supported"], 4);
+    assert_eq!(run(&["status"], &[]).json()["feature_level_supported"], 13);
     wait_until("both services are listed, and the command of one has succeeded", || {
         let listed = run(&["services"], &[("QUORATE_ALL", "true")]).json();
         let [_, web] = listed["services"].as_array()?.as_slice() else { return None };

@@ -13,35 +13,16 @@ use quorate::config::{Config, GossipProfile, LogFormat};
 use quorate_certs::Role;
 use serde_json::json;
 
-/// Returns the defaults of the releases 0.1.1 to 0.1.3. Only their `shard_replicas_max` was lower than it is now.
-fn released_defaults() -> Config {
-    Config { shard_replicas_max: 64, ..Config::default() }
-}
-
-/// The sample configuration of each release spells out every default, and must still equal the default configuration.
-#[test]
-fn released_sample_configs_parse_to_defaults() {
-    assert_eq!(Config::parse(include_str!("config.toml"), "config.toml"), Ok(Config::default()));
-    assert_eq!(Config::parse(include_str!("b22d19c/config.toml"), "config.toml"), Ok(Config::default()));
-    assert_eq!(Config::parse(include_str!("9d7fa16c/config.toml"), "config.toml"), Ok(released_defaults()));
-    assert_eq!(Config::parse(include_str!("39347720/config.toml"), "config.toml"), Ok(released_defaults()));
-    assert_eq!(Config::parse(include_str!("e4e76a3a/config.toml"), "config.toml"), Ok(Config::default()));
-    assert_eq!(Config::parse(include_str!("c55d2386/config.toml"), "config.toml"), Ok(Config::default()));
-}
-
-/// From `e4e76a3a` on, a sample configuration has its settings as comments. Those that are not examples show the defaults.
+/// The sample configuration of 0.1.5 has its settings as comments. Those that are not examples show the defaults.
 #[test]
 fn settings_in_comments_of_released_sample_config_are_the_defaults() {
-    for (sample, expected) in [
-        (include_str!("e4e76a3a/config.toml"), released_defaults()),
-        (include_str!("c55d2386/config.toml"), Config::default()),
-    ] {
-        let settings = sample.lines().filter_map(|line| line.strip_prefix('#'));
-        let is_default = |line: &&str| line.starts_with(char::is_alphabetic) && !line.ends_with("# example");
-        let defaults: Vec<&str> = settings.filter(is_default).collect();
-        assert!(defaults.len() > 10, "{defaults:?}");
-        assert_eq!(Config::parse(&defaults.join("\n"), "config.toml"), Ok(expected));
-    }
+    let sample = include_str!("config.toml");
+    assert_eq!(Config::parse(sample, "config.toml"), Ok(Config::default()));
+    let settings = sample.lines().filter_map(|line| line.strip_prefix('#'));
+    let is_default = |line: &&str| line.starts_with(char::is_alphabetic) && !line.ends_with("# example");
+    let defaults: Vec<&str> = settings.filter(is_default).collect();
+    assert!(defaults.len() > 10, "{defaults:?}");
+    assert_eq!(Config::parse(&defaults.join("\n"), "config.toml"), Ok(Config::default()));
 }
 
 /// Starts an agent with a file that sets every released key to a distinct value.

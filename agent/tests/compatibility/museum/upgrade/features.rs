@@ -1,10 +1,10 @@
-//! A test script that exercises the features of feature level 4 (the cluster-wide format version). A test runs the
-//! script repeatedly, and each run is called a round. Each round reuses the idempotency keys, producer and consumer of
-//! the previous round, whichever binary ran that round.
+//! A script of idempotent appends, trims, consumers, imports and backups. Each round reuses the idempotency keys, the
+//! producer and the consumer of the previous round, whichever binary ran that.
 
+use super::{RELEASED_LEVEL, level};
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
-use crate::museum::programs::Program;
+use crate::museum::programs::{Program, current_build};
 use crate::museum::shape::lines;
 use serde_json::Value;
 
@@ -56,7 +56,10 @@ impl Script {
             run_with(importer, &format!("import {round}.ndjson"), "");
         }
         assert_eq!(values(run("tail --stream orders --read linear")), [round, round], "imported once");
-        run(&format!("backup {round}.backup"));
+        // The release cannot back up a log of a higher feature level.
+        let current = current_build(cluster);
+        let backer = if level(cluster) > RELEASED_LEVEL { &current } else { program };
+        run_with(backer, &format!("backup {round}.backup"), "");
         run(&format!("facts set round {round}"));
     }
 }

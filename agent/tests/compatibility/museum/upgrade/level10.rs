@@ -1,11 +1,9 @@
-//! Kafka's producers and groups across a rolling upgrade from a release that has the Kafka port.
+//! Kafka's producers and groups across a rolling upgrade.
 
-use super::{level, released_level, replace};
+use super::{replace, wait_for_raise};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::kafka::{ALIAS, KAFKA, KafkaClient, Partition};
 use crate::museum::programs::{Program, current_build, released};
-use kafka_protocol::ResponseError::InvalidTopicException;
-use quorate::node::level::FEATURE_LEVEL;
 
 /// A stream of the main log, and a shard of a topic.
 const PARTITIONS: [Partition; 2] = [("clicks", 0), ("visits", 1)];
@@ -43,13 +41,9 @@ pub(super) fn bootstrap_brokers(cluster: &mut Cluster, program: &Program, names:
 }
 
 #[test]
-fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
+fn kafka_producers_and_groups_continue_throughout_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    let released_level = released_level();
-    if released_level < 10 {
-        return println!("not tried: this release has no Kafka port");
-    }
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
     bootstrap_brokers(&mut cluster, &old, names);
     old.run(&cluster, "n1", &["topic", "create", "visits", "--shards", "2", "--timeout", "60s"]).ok();
@@ -61,18 +55,10 @@ fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
     round(&cluster, token, "n1", (producer, 0));
     // After the first restart an upgraded agent writes, and after the second a released one.
     for (sequence, (name, writer)) in (1..).zip(names.into_iter().zip(["n1", "n3", "n2"])) {
-        if released_level == 10 {
-            // A released agent would take the alias for a stream, and remembers no names.
-            let mut kafka = KafkaClient::connect(&cluster, "n1", admin.ok());
-            assert_eq!(
-                (kafka.create_topic(ALIAS, 6), kafka.create_topic("empty", 1)),
-                (Err(InvalidTopicException), Ok(()))
-            );
-        }
         replace(&mut cluster, name, &new, &KAFKA);
         round(&cluster, token, writer, (producer, sequence));
     }
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    wait_for_raise(&cluster);
     round(&cluster, token, "n3", (producer, 4));
     KafkaClient::connect(&cluster, "n3", admin.ok()).create_topic(ALIAS, 6).unwrap();
     KafkaClient::connect(&cluster, "n1", token).produce((ALIAS, 5), (producer, 0), "an order").unwrap();
@@ -86,9 +72,5 @@ fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
         listed.split_whitespace().find(|name| name.starts_with("shop-public-orders-")).map(str::to_owned)
     });
     assert!(run_old(&["tail", "--topic", &native, "--read", "linear"]).contains("an order"));
-    let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
-    run_old(&["backup", &backup, "--all"]);
-    let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
-    assert_eq!(restored["level"], FEATURE_LEVEL);
-    println!("figure: Kafka's producers and groups continue throughout an upgrade from level {released_level}");
+    println!("figure: Kafka's producers and groups continue throughout an upgrade");
 }

@@ -1,12 +1,11 @@
-//! Kafka's topic names and the fencing of its producers across a rolling upgrade from a release that has them.
+//! Kafka's topic names and the fencing of its producers across a rolling upgrade.
 
 use super::level10::bootstrap_brokers;
-use super::{level, released_level, replace};
+use super::{replace, wait_for_raise};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::kafka::{ALIAS, KAFKA, KafkaClient};
 use crate::museum::programs::{current_build, released};
 use kafka_protocol::ResponseError::InvalidProducerEpoch;
-use quorate::node::level::FEATURE_LEVEL;
 
 /// Begins `epoch` of `producer` through the agent `name`. Another agent must list the topics, know the offset of a batch
 /// before the last, and refuse the previous epoch.
@@ -28,12 +27,9 @@ fn round(cluster: &Cluster, token: &str, name: &str, producer: i64, epoch: i16) 
 }
 
 #[test]
-fn kafka_names_and_fences_hold_throughout_upgrade_from_level_11() {
+fn kafka_names_and_fences_hold_throughout_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    if released_level() < 11 {
-        return println!("not tried: this release does not fence Kafka's producers");
-    }
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
     bootstrap_brokers(&mut cluster, &old, names);
     let token = old.run(&cluster, "n1", &["token", "create", "api", "root", "--role", "admin", "--timeout", "60s"]);
@@ -49,7 +45,7 @@ fn kafka_names_and_fences_hold_throughout_upgrade_from_level_11() {
         replace(&mut cluster, name, &new, &KAFKA);
         round(&cluster, token, writer, producer, epoch);
     }
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    wait_for_raise(&cluster);
     round(&cluster, token, "n3", producer, 5);
-    println!("figure: Kafka's names and fences hold throughout an upgrade from level 11");
+    println!("figure: Kafka's names and fences hold throughout an upgrade");
 }

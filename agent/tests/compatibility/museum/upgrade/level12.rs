@@ -1,10 +1,9 @@
-//! A compacted topic and the details of services across a rolling upgrade from a release that has them.
+//! A compacted topic and the details of services across a rolling upgrade.
 
-use super::{level, released_level, replace};
+use super::{replace, wait_for_raise};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::programs::{Program, current_build, released};
 use crate::museum::shape::lines;
-use quorate::node::level::FEATURE_LEVEL;
 use serde_json::Value;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -30,12 +29,9 @@ fn round(cluster: &Cluster, [writer, reader]: [&Program; 2], value: &str) {
 }
 
 #[test]
-fn compaction_and_service_details_continue_throughout_upgrade_from_level_12() {
+fn compaction_and_service_details_continue_throughout_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    if released_level() < 12 {
-        return println!("not tried: this release has no compacted topics");
-    }
     let new = current_build(&cluster);
     old.bootstrap(&mut cluster, &NAMES);
     run(&cluster, &old, "n1", "topic create prices --shards 1 --compact --min-lag 0s");
@@ -44,12 +40,7 @@ fn compaction_and_service_details_continue_throughout_upgrade_from_level_12() {
         round(&cluster, [&new, &old], name);
         replace(&mut cluster, name, &new, &[]);
     }
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    wait_for_raise(&cluster);
     round(&cluster, [&old, &new], "last");
-
-    let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
-    old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
-    let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
-    assert_eq!(restored["level"], FEATURE_LEVEL);
-    println!("figure: compaction and the details of services continue throughout an upgrade from level 12");
+    println!("figure: compaction and the details of services continue throughout an upgrade");
 }

@@ -1,11 +1,10 @@
-//! Keys, locks, topics, worker groups and access across a rolling upgrade from a release that has them.
+//! Keys, locks, topics, worker groups and access across a rolling upgrade.
 
-use super::{level, replace, supported_level};
+use super::{RELEASED_LEVEL, replace, wait_for_raise};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::museum::programs::{Program, current_build, released};
 use crate::museum::shape::lines;
-use quorate::node::level::FEATURE_LEVEL;
 use quorate_certs::Role;
 
 /// Uses each feature with `writer` through the agent `name`, and checks the results with `reader` through another.
@@ -38,36 +37,32 @@ fn round(cluster: &Cluster, number: usize, name: &str, writer: &Program, reader:
 }
 
 #[test]
-fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
+fn keys_locks_topics_and_access_work_throughout_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
     old.bootstrap(&mut cluster, &names);
-    let released_level = supported_level(&cluster, "n1");
-    if released_level < 9 {
-        return println!("not tried: this release does not have these features");
-    }
     old.run(&cluster, "n1", &["topic", "create", "t", "--shards", "3", "--timeout", "60s"]).ok();
     // The writes of keys are records too, so they get a shard of their own.
     old.run(&cluster, "n1", &["topic", "create", "keys", "--shards", "1", "--timeout", "60s"]).ok();
     round(&cluster, 0, "n1", &old, &new);
     let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
-    let with_lease = ["consume", "leased", "-o", "start", "-n", "1", "--lease", "1h", "--timeout", "60s"];
     for (n, name) in names.into_iter().enumerate() {
-        assert_eq!(new.run(&cluster, "n1", &with_lease).code, if released_level < 10 { 10 } else { 0 });
+        if name == "n3" {
+            // Upgraded agents serve the backup of a release until the level rises.
+            old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
+        }
         replace(&mut cluster, name, &new, &[]);
         let (writer, reader) = if n.is_multiple_of(2) { (&new, &old) } else { (&old, &new) };
         round(&cluster, n + 1, name, writer, reader);
     }
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    wait_for_raise(&cluster);
     round(&cluster, 4, "n2", &old, &old);
-    new.run(&cluster, "n1", &with_lease).ok();
 
-    old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
     assert_eq!((restored["keys"].as_u64(), restored["shards"].as_array().map(Vec::len)), (Some(1), Some(4)));
-    assert_eq!(restored["level"], FEATURE_LEVEL);
+    assert_eq!(restored["level"], RELEASED_LEVEL);
     println!(
-        "figure: keys, locks, topics and access work with both programs throughout an upgrade from level {released_level}"
+        "figure: keys, locks, topics and access work with both programs throughout an upgrade"
     );
 }

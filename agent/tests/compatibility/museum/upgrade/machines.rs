@@ -1,13 +1,12 @@
 //! Replicas with the released library and with the current one run one state machine together.
 
 use super::replica::{NAME, Slots};
-use super::{level, replace};
-use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
+use super::{replace, wait_for_raise};
+use crate::harness::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::harness::program::Program;
 use crate::harness::skip::skip;
 use crate::museum::programs::{current_build, released};
 use quorate::ReadLevel;
-use quorate::node::level::FEATURE_LEVEL;
 use quorate::state::replay;
 use quorate_certs::Role;
 use std::io::{BufRead, BufReader, Write};
@@ -35,9 +34,6 @@ impl Released {
 fn replicas_of_both_versions_agree_before_and_after_the_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    if !Command::new(&old.binary).args(["machine", "--help"]).output().unwrap().status.success() {
-        return println!("not tried: this release has no state machines");
-    }
     let program = old.binary.with_file_name("replica");
     if !program.exists() {
         return skip("the replica that .ci/released builds beside the released program");
@@ -65,7 +61,7 @@ fn replicas_of_both_versions_agree_before_and_after_the_upgrade() {
 
         let current = current_build(&cluster);
         replace(&mut cluster, "n1", &current, &[]);
-        wait_until("the level has risen", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+        wait_for_raise(&cluster);
     }
     let replayed = cluster.block_on(replay::<Slots>(&client, NAME)).unwrap();
     assert_eq!((replayed.commands, replayed.events, replayed.difference), (200, 100, None));

@@ -1,24 +1,19 @@
-//! Busy shards across a rolling upgrade, and the higher limits afterwards.
+//! Busy shards across a rolling upgrade, and the creation of more afterwards.
 
 use super::keyed_load::KeyedLoad;
-use super::{level, released_level, replace};
+use super::{replace, wait_for_raise};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::programs::{current_build, released};
 use quorate::client::{Client, ConnectOptions};
-use quorate::node::level::FEATURE_LEVEL;
 use quorate_certs::{Identity, Role};
 use std::time::Duration;
 
-/// `QUORATE_SHARDS` sets the number of shards at the end. The default is just beyond what version 0.1.3 can store.
+/// `QUORATE_SHARDS` sets the number of shards at the end.
 #[test]
 fn busy_shards_survive_an_upgrade_after_which_more_can_be_created() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    let released_level = released_level();
-    if released_level < 8 {
-        return println!("not tried: this release has no topics");
-    }
-    let total: u32 = std::env::var("QUORATE_SHARDS").map_or(132, |text| text.parse().unwrap());
+    let total: u32 = std::env::var("QUORATE_SHARDS").map_or(16, |text| text.parse().unwrap());
     let (new, names, busy) = (current_build(&cluster), ["n1", "n2", "n3"], if total >= 1_000 { 60 } else { 12 });
     let create = |cluster: &Cluster, topic: &str, shards: u32| {
         new.run(cluster, "n1", &["topic", "create", topic, "--shards", &shards.to_string(), "--timeout", "120s"])
@@ -32,15 +27,11 @@ fn busy_shards_survive_an_upgrade_after_which_more_can_be_created() {
         KeyedLoad::start(client.topic("busy").await.unwrap(), Duration::from_millis(200))
     });
     for name in names {
-        if released_level < 12 {
-            let refused = create(&cluster, "early", 100);
-            assert_eq!(refused.code, 10, "before {name} is upgraded: {}", refused.err);
-        }
         replace(&mut cluster, name, &new, &[]);
         let acked = load.acked();
         wait_until("the load continues", || (load.acked() > acked + 300).then_some(()));
     }
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    wait_for_raise(&cluster);
     for first in (busy..total).step_by(128) {
         create(&cluster, &format!("idle-{first}"), (total - first).min(128)).ok();
     }

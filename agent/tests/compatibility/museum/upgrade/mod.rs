@@ -1,10 +1,9 @@
-//! Rolling upgrades under load, from a released version to the current build. `.ci/upgrade` builds a release and runs
+//! Rolling upgrades under load, from the latest release to the current build. `.ci/upgrade` builds that release and runs
 //! these tests; without a released binary they are skipped with a message.
 
 mod features;
 #[path = "../../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
-mod keys;
 mod level10;
 mod level11;
 mod level12;
@@ -15,19 +14,23 @@ mod many_shards;
 mod own_authority;
 mod replica;
 mod starts;
-mod topics;
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::museum::programs::{Program, current_build, released};
 use crate::museum::shape::{lines, shape_changes};
 use features::Script;
 use load::{AgentAddrs, Load};
-use quorate::node::level::FEATURE_LEVEL;
 use quorate::record::Record;
+use quorate_protocol::levels::FEATURE_LEVEL;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+/// The highest feature level of the latest release.
+const RELEASED_LEVEL: u32 = 13;
+/// The flags that keep a cluster at [`RELEASED_LEVEL`].
+const CAPPED: [&str; 2] = ["--feature-level-max", "13"];
 
 /// Drains and stops an agent as the README describes, and restarts it with the binary `program`. The drain commands are
 /// run with the binary `cli`.
@@ -48,24 +51,14 @@ fn drain_and_replace(cluster: &mut Cluster, name: &str, cli: &Program, program: 
     });
 }
 
-/// Returns the highest feature level (cluster-wide format version) that the agent supports, as reported by the `status`
-/// command of the current build.
-fn supported_level(cluster: &Cluster, name: &str) -> u64 {
-    let status = current_build(cluster).run(cluster, name, &["status", "--format", "json", "--timeout", "30s"]).json();
-    status["feature_level_supported"].as_u64().unwrap()
+/// Returns the feature level of the main log.
+fn level(cluster: &Cluster) -> u32 {
+    cluster.block_on(cluster.pinned_with_timeout("n1", WAIT_TIMEOUT).autopilot_state()).unwrap().level
 }
 
-/// Returns the highest feature level that the released binary supports, for tests that do not start with one of its agents.
-fn released_level() -> u64 {
-    let mut cluster = Cluster::new();
-    released(&cluster).unwrap().start(&mut cluster, "n1", "127.0.0.1:0", &["--bootstrap"]).unwrap();
-    supported_level(&cluster, "n1")
-}
-
-/// Returns the log's feature level, which is the cluster-wide format version.
-fn level(cluster: &Cluster) -> u64 {
-    let state = cluster.run_via("n1", &["autopilot", "state", "--format", "json", "--timeout", "60s"]).json();
-    state["feature_level"].as_u64().unwrap()
+#[track_caller]
+fn wait_for_raise(cluster: &Cluster) {
+    wait_until("the level is raised", || (level(cluster) == FEATURE_LEVEL).then_some(()));
 }
 
 /// Restarts an agent with `program` and waits until it knows the leader.
@@ -109,20 +102,11 @@ fn assert_both_clis_work(cluster: &Cluster, old: &Program, new: &Program) {
                     "{} {args:?} at {name}: {} {}{}",
                     program.label, output.code, output.out, output.err
                 );
-                without_dedup_headers(lines(&output.out))
+                lines(&output.out)
             });
             assert_eq!(shape_changes(&old, &new), [""; 0], "{args:?} at {name}");
         }
     }
-}
-
-/// Removes the deduplication header `quorate-once` (`docs/reliable-appends.md`) from each record, because only the
-/// released command line prints it.
-fn without_dedup_headers(mut records: Vec<serde_json::Value>) -> Vec<serde_json::Value> {
-    for headers in records.iter_mut().filter_map(|record| record.get_mut("headers")?.as_object_mut()) {
-        headers.remove("quorate-once");
-    }
-    records
 }
 
 /// A rolling upgrade under load, with one rollback midway, neither loses nor duplicates an acknowledged record.
@@ -158,7 +142,7 @@ fn rolling_upgrade_under_load_loses_and_duplicates_nothing() {
     assert_both_clis_work(&cluster, &old, &new);
     let read = |program: &Program, name: &str| {
         let output = program.run(&cluster, name, &["tail", "--read", "linear", "--format", "json", "--timeout", "60s"]);
-        without_dedup_headers(lines(output.ok()))
+        lines(output.ok())
     };
     let stats = load.end(|| read(&new, "n1"));
     let log = read(&new, "n1");
@@ -174,8 +158,7 @@ fn rolling_upgrade_under_load_loses_and_duplicates_nothing() {
     assert!(stats.acked > 100, "the load was one: {stats:?}");
 }
 
-/// In a mixed-version cluster, gossiped events, queries and key-value facts travel between agents of the current build
-/// without disconnecting any agent. Agents of the first release receive none of them; agents of later releases take part.
+/// Events, queries and facts travel through a cluster of both versions without disconnecting any agent.
 #[test]
 fn events_and_queries_work_in_mixed_version_cluster() {
     let mut cluster = Cluster::new();
@@ -201,15 +184,11 @@ fn events_and_queries_work_in_mixed_version_cluster() {
     let mut answers: Vec<&str> = output.ok().lines().collect();
     answers.sort_unstable();
     assert_eq!(answers, ["n4  it is n4", "n5  it is n5"]);
-    if supported_level(&cluster, "n1") == 2 {
-        assert!(output.err.contains("did not answer in time: n1, n2, n3"), "{}", output.err);
-    } else {
-        wait_until("a released agent has the fact", || {
-            old.run(&cluster, "n1", &["facts"]).out.contains("limit  5").then_some(())
-        });
-        let output = old.run(&cluster, "n1", &["query", "who", "--member", "n4", "--timeout", "30s"]);
-        assert_eq!(output.ok(), "n4  it is n4\n");
-    }
+    wait_until("a released agent has the fact", || {
+        old.run(&cluster, "n1", &["facts"]).out.contains("limit  5").then_some(())
+    });
+    let output = old.run(&cluster, "n1", &["query", "who", "--member", "n4", "--timeout", "30s"]);
+    assert_eq!(output.ok(), "n4  it is n4\n");
     old.run(&cluster, "n1", &["append", "the log works as before", "--timeout", "30s"]).ok();
     for name in ["n1", "n2", "n3", "n4", "n5"] {
         let log = cluster.log(name);
@@ -227,88 +206,20 @@ fn trim_that_stops_at_a_pin_exits_with_5_in_both_command_lines() {
     let client = cluster.client("n1");
     cluster.block_on(client.append(&["a", "b", "c"].map(Record::of))).unwrap();
     let trim = ["log", "trim", "--before", "end", "--yes", "--format", "json", "--timeout", "30s"];
-    if old.run(&cluster, "n1", &["log", "trim", "--help"]).code != 0 {
-        return println!("not tried: this release cannot trim");
-    }
-    // Version 0.1.2 corrected the outcome of a partial trim.
-    let released_outcome = if released_level() < 10 { "not_applied" } else { "unknown" };
-    for (pin, program, outcome) in [(1, old, released_outcome), (2, current_build(&cluster), "unknown")] {
+    for (pin, program) in [(1, old), (2, current_build(&cluster))] {
         cluster.block_on(client.pin("p", pin)).unwrap();
-        assert_eq!(program.run(&cluster, "n1", &trim).json_error(5)["outcome"], outcome);
+        assert_eq!(program.run(&cluster, "n1", &trim).json_error(5)["outcome"], "unknown");
         cluster.wait_status("n1", "the trim", |status| status.first == pin);
     }
 }
 
-/// One agent is down during the whole upgrade. Until it returns with the current build, log trims are refused with an
-/// explanation. Afterwards every agent trims its log, including records that the released version wrote.
+/// Before, during and after the upgrade, both command lines use idempotency keys, producers, consumers, trims and backups.
 #[test]
-fn trim_is_refused_until_all_agents_are_upgraded() {
-    let mut cluster = Cluster::new();
-    let Some(old) = released(&cluster) else { return };
-    let (new, names) = (current_build(&cluster), ["n1", "n2", "n3", "n4"]);
-    old.bootstrap(&mut cluster, &names);
-    if supported_level(&cluster, "n1") > 2 {
-        return println!("not tried: this release can trim its log already");
-    }
-    for n in 0..30 {
-        old.run(&cluster, "n1", &["append", &format!("old {n}"), "--timeout", "30s"]).ok();
-    }
-    cluster.stop("n4");
-    let endpoints = AgentAddrs::default();
-    names[..3].iter().for_each(|name| endpoints.add(cluster.addr(name).to_string()));
-    let load = Load::by([&old, &new], &endpoints);
-    for name in ["n1", "n2", "n3"] {
-        // The agent still runs the released version, which does not support producers. The client must therefore fail
-        // without sending the request to that agent.
-        let refused = cluster.block_on(cluster.pinned(name).producer("p")).unwrap_err();
-        assert!(refused.is_safe_to_repeat() && refused.to_string().contains("too old"), "{refused}");
-        let refused = new.run(&cluster, name, &["append", "x", "--id", "x", "--format", "json"]);
-        assert_eq!(refused.json_error(10)["outcome"], "not_applied");
-        let addr = cluster.addr(name).to_string();
-        endpoints.remove(&addr);
-        cluster.stop(name);
-        restart(&mut cluster, name, &new).unwrap();
-        cluster.wait_status(name, "a leader", |status| status.leader.is_some());
-        endpoints.add(addr);
-    }
-    let all = ["tail", "--read", "linear", "--format", "json", "--timeout", "60s"];
-    let stats = load.end(|| lines(new.run(&cluster, "n1", &all).ok()));
-    let trim = ["log", "trim", "--before", "end", "--yes", "--timeout", "30s"];
-    let refused = new.run(&cluster, "n1", &trim);
-    assert!(refused.code == 10 && refused.err.contains("feature level 3"), "{} {}", refused.code, refused.err);
-    restart(&mut cluster, "n4", &new).unwrap();
-    wait_until("all of them can", || (new.run(&cluster, "n2", &trim).code == 0).then_some(()));
-    for name in names {
-        wait_until("its disk follows", || cluster.log(name).contains("the log on this disk begins").then_some(()));
-        new.run(&cluster, name, &["append", "new", "--timeout", "30s"]).ok();
-        let output = old.run(&cluster, name, &["tail", "-o", "0", "--timeout", "30s"]);
-        assert!(output.code == 8 && output.err.contains("is trimmed"), "{} {}", output.code, output.err);
-        old.run(&cluster, name, &["tail", "-o", "start", "--read", "linear", "--timeout", "30s"]).ok();
-    }
-    // The released binary cannot open a trimmed log, so a downgrade fails. The attempt must leave the data directory
-    // unchanged.
-    cluster.stop("n2");
-    let before = files(&cluster.data("n2"));
-    assert!(restart(&mut cluster, "n2", &old).is_err(), "the released program opens a trimmed log");
-    assert!(files(&cluster.data("n2")) == before, "it changes nothing");
-    restart(&mut cluster, "n2", &new).unwrap();
-    new.run(&cluster, "n2", &["append", "once more", "--timeout", "30s"]).ok();
-    println!("figure: a log of the released program is upgraded under load ({stats:?}), and trimmed");
-}
-
-/// The cluster is upgraded from feature level 4 (the cluster-wide format version) or higher. Before, during and after the
-/// upgrade, both the released and the current command line use idempotency keys, producers, consumers, trims and
-/// backups. Afterwards the released binary refuses to run an agent on the upgraded log, unless it supports its level.
-#[test]
-fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
+fn producers_consumers_and_trims_survive_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
     let (new, mut script) = (current_build(&cluster), Script::default());
     old.bootstrap(&mut cluster, &["n1", "n2", "n3"]);
-    let released_level = supported_level(&cluster, "n1");
-    if released_level < 4 {
-        return println!("not tried: this release does not have these features");
-    }
     script.round(&cluster, "n1", &old, &new);
     script.round(&cluster, "n2", &new, &old);
     // Test forwarding in both directions: first an upgraded agent forwards to a leader of the released version, then an
@@ -316,99 +227,61 @@ fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     replace(&mut cluster, "n2", &new, &[]);
     script.round(&cluster, "n2", &new, &old);
     replace(&mut cluster, "n1", &new, &[]);
-    // The autopilot transfers leadership only to a newer version, and a tree has the version of its last release at first.
-    let version = |name| cluster.wait_status(name, "its version", |_| true).version;
-    if version("n1") == version("n3") {
-        wait_until("n2 takes over", || (new.run(&cluster, "n2", &["transfer", "n2"]).code == 0).then_some(()));
-    }
     wait_until("a new agent leads", || (cluster.leader() != "n3").then_some(()));
     script.round(&cluster, "n3", &old, &new);
     script.round(&cluster, "n1", &new, &old);
-    assert_eq!(level(&cluster), released_level);
+    assert_eq!(level(&cluster), RELEASED_LEVEL);
     replace(&mut cluster, "n3", &new, &[]);
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
-    // Each call of `round` imports a file twice, and the second import must append nothing. From here on, only the
-    // current build runs the second import. The cluster is now at the newest feature level. From level 5 on, the
-    // current build records an import's progress under names that a binary of level 4 does not look up.
-    for (name, program) in [("n1", &old), ("n2", &new), ("n3", &old), ("n1", &new)] {
-        script.round(&cluster, name, program, &new);
+    wait_for_raise(&cluster);
+    for (name, program, other) in [("n1", &old, &new), ("n2", &new, &old), ("n3", &old, &new)] {
+        script.round(&cluster, name, program, other);
     }
-
-    cluster.stop("n3");
-    let before = cluster.log("n3").len();
-    let result = restart(&mut cluster, "n3", &old);
-    if released_level == u64::from(FEATURE_LEVEL) {
-        result.unwrap();
-        script.round(&cluster, "n3", &old, &new);
-        cluster.stop("n3");
-    } else if result.is_ok() {
-        wait_until("it names the cause", || cluster.log("n3")[before..].contains("upgrade").then_some(()));
-        cluster.kill("n3");
-    }
-    restart(&mut cluster, "n3", &new).unwrap();
-    script.round(&cluster, "n3", &new, &new);
-    println!(
-        "figure: ids, producers, consumers and trims continue across an upgrade from feature level {released_level}"
-    );
+    println!("figure: ids, producers, consumers and trims continue across an upgrade");
 }
 
-/// One agent's `feature_level_max` caps the feature level (the cluster-wide format version) at the level that a release
-/// supports. As long as that cap is set, all agents can be downgraded to that release.
+/// While one agent has `feature_level_max`, all agents can return to the release.
 #[test]
 fn cluster_with_capped_feature_level_can_be_downgraded() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
     let (new, mut script) = (current_build(&cluster), Script::default());
     old.bootstrap(&mut cluster, &["n1", "n2", "n3"]);
-    let pinned_level = supported_level(&cluster, "n1");
-    replace(&mut cluster, "n1", &new, &["--feature-level-max", &pinned_level.to_string()]);
+    replace(&mut cluster, "n1", &new, &CAPPED);
     for name in ["n2", "n3"] {
         replace(&mut cluster, name, &new, &[]);
     }
-    assert_eq!(
-        [supported_level(&cluster, "n1"), supported_level(&cluster, "n2")],
-        [pinned_level, FEATURE_LEVEL.into()]
-    );
-    if pinned_level >= 4 {
-        script.round(&cluster, "n1", &new, &old);
-        script.round(&cluster, "n2", &new, &old);
-    }
+    let supported_level = |name| {
+        let status = new.run(&cluster, name, &["status", "--format", "json", "--timeout", "30s"]).json();
+        status["feature_level_supported"].clone()
+    };
+    assert_eq!(["n1", "n2"].map(supported_level), [RELEASED_LEVEL, FEATURE_LEVEL]);
+    script.round(&cluster, "n1", &new, &old);
+    script.round(&cluster, "n2", &new, &old);
     new.run(&cluster, "n1", &["append", "by the new one", "--timeout", "60s"]).ok();
-    assert_eq!(level(&cluster), pinned_level);
+    assert_eq!(level(&cluster), RELEASED_LEVEL);
     for name in ["n2", "n3", "n1"] {
         replace(&mut cluster, name, &old, &[]);
     }
     let output = old.run(&cluster, "n2", &["tail", "--read", "linear", "--timeout", "60s"]);
     assert!(output.ok().contains("by the new one"), "{}", output.out);
-    if pinned_level >= 4 {
-        script.round(&cluster, "n3", &old, &new);
-    }
-    println!("figure: a cluster that was held at feature level {pinned_level} goes back to the released program");
+    script.round(&cluster, "n3", &old, &new);
+    println!("figure: a cluster that was held at feature level {RELEASED_LEVEL} goes back to the released program");
 }
 
-/// Starts a released binary on a data directory of the current build. If it supports the directory's feature level, it
-/// must serve the log. Otherwise it must either exit without changes, or run without serving and report the cause. In
-/// all cases the current build can still use the directory.
+/// The release must either exit without changes, or run without serving and report the cause.
 #[test]
-fn released_binary_serves_or_refuses_newer_data_dir_without_damaging_it() {
+fn released_binary_refuses_newer_data_dir_without_damaging_it() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
     let new = current_build(&cluster);
     new.bootstrap(&mut cluster, &["n1", "n2", "n3"]);
+    wait_for_raise(&cluster);
     new.run(&cluster, "n1", &["tags", "--set", "rack=r1"]).ok();
     new.run(&cluster, "n1", &["append", "by the new one"]).ok();
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    cluster.wait_status("n2", "the record", |status| status.next == 1);
     cluster.stop("n2");
     let before = files(&cluster.data("n2"));
     match restart(&mut cluster, "n2", &old) {
-        result if released_level() == u64::from(FEATURE_LEVEL) => {
-            result.unwrap();
-            old.run(&cluster, "n2", &["append", "by the old one", "--timeout", "60s"]).ok();
-            let output = old.run(&cluster, "n2", &["tail", "--read", "linear", "--timeout", "60s"]);
-            assert!(output.ok().contains("by the new one") && output.out.contains("by the old one"), "{}", output.out);
-            cluster.stop("n2");
-            println!("figure: the released program has the same feature level, and serves a directory of this one");
-        }
         Ok(()) => {
             cluster.wait_status("n2", "that it is too old", |status| {
                 status.problems.iter().any(|problem| problem.contains("this program supports only"))

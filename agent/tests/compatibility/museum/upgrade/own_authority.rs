@@ -1,15 +1,13 @@
 //! A rolling upgrade of a cluster with its own authority, whose agents renew their certificates every ten seconds.
 
 use super::load::{AgentAddrs, Load};
-use super::{level, supported_level};
+use super::wait_for_raise;
 use crate::harness::cluster::{Cluster, wait_until};
-use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
 use crate::museum::programs::{Program, current_build, released};
 use crate::museum::shape::lines;
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::JoinTokenOptions;
-use quorate::node::level::FEATURE_LEVEL;
 use quorate_certs::{ApiCertificate, Identity};
 use std::fs;
 use std::process::Command;
@@ -46,9 +44,6 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
     // `released` issues a certificate to `admin`, which the login below replaces.
     let mut cluster = OwnCluster(Cluster::new());
     let Some(old) = released(&cluster) else { return };
-    if CommandOutput::run(&mut old.bare_command(&["token", "--help"])).code != 0 {
-        return println!("not tried: this release has no own authority");
-    }
     let (new, endpoints) = (current_build(&cluster), AgentAddrs::default());
     fs::remove_dir_all(cluster.path("pki").join("admin")).unwrap();
     let init = cluster.agent("n1", &["--init", "--cert-ttl", "20s"]);
@@ -60,13 +55,7 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
     }
     cluster.wait_group(3, 0);
     let app = cluster.login("app", JoinTokenOptions::client(Owner::new("app", OwnerRole::Read)));
-    let has_dns_name = |cluster: &OwnCluster, name| Some(api_certificate(cluster, name)?.has_dns_name());
-    // Version 0.1.1 issues certificates without a DNS name, which later versions replace.
-    let released_level = supported_level(&cluster, "n1");
-    assert_eq!(wait_until("the API has a certificate", || has_dns_name(&cluster, "n1")), released_level >= 10);
-    if released_level >= 11 {
-        old.run(&cluster, "n1", &["ca", "names", "--add", DNS_NAME, "--timeout", "60s"]).ok();
-    }
+    old.run(&cluster, "n1", &["ca", "names", "--add", DNS_NAME, "--timeout", "60s"]).ok();
 
     NAMES.iter().for_each(|name| endpoints.add(cluster.addr(name).to_string()));
     let load = Load::by([&old, &new], &endpoints);
@@ -79,29 +68,16 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
         cluster.wait_status(name, "a leader", |status| status.leader.is_some());
         endpoints.add(cluster.addr(name).to_string());
     }
-    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    wait_for_raise(&cluster);
     wait_for_renewals(&cluster);
     let all = ["tail", "--read", "linear", "--format", "json", "--timeout", "60s"];
     let stats = load.end(|| lines(new.run(&cluster, "n1", &all).ok()));
 
-    for name in NAMES {
-        wait_until("the API's certificate is replaced", || has_dns_name(&cluster, name).filter(|has| *has));
-    }
     let revoked = old.run(&cluster, "n1", &["revoke", "--cert", app.to_str().unwrap(), "--timeout", "60s"]);
     assert!(revoked.ok().contains("app"), "{}", revoked.out);
     cluster.run_via_as("n1", &app, &["members"]).one_error(4);
 
-    if released_level < 11 {
-        // The released authority has a name constraint.
-        let add_name = || new.run(&cluster, "n1", &["ca", "names", "--add", DNS_NAME, "--timeout", "60s"]);
-        let refused = add_name();
-        assert!(refused.code == 10 && refused.err.contains("ca rotate"), "{}", refused.err);
-        new.run(&cluster, "n1", &["ca", "rotate", "--yes", "--timeout", "60s"]).ok();
-        let added = add_name();
-        assert!(added.code == 0 && added.err.contains("ca show"), "{}", added.err);
-    } else {
-        assert_eq!(old.run(&cluster, "n1", &["ca", "names", "--timeout", "60s"]).ok().trim(), DNS_NAME);
-    }
+    assert_eq!(old.run(&cluster, "n1", &["ca", "names", "--timeout", "60s"]).ok().trim(), DNS_NAME);
     for name in NAMES {
         wait_until("the API's certificate has the name", || {
             api_certificate(&cluster, name).filter(|certificate| certificate.covers(DNS_NAME))

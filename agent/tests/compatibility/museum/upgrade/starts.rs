@@ -1,6 +1,6 @@
 //! A rollback leaves gaps in the records of starts, for which no agent may be refused.
 
-use super::{released_level, replace};
+use super::{CAPPED, replace};
 use crate::harness::cluster::Cluster;
 use crate::museum::programs::{current_build, released};
 
@@ -9,12 +9,10 @@ fn no_agent_is_refused_after_a_rollback_and_a_second_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
     let new = current_build(&cluster);
-    let level = released_level().to_string();
-    let held = ["--feature-level-max", &level];
     let names = ["n1", "n2", "n3"];
     old.bootstrap(&mut cluster, &names);
 
-    for (program, args) in [(&new, &held[..]), (&old, &[]), (&new, &held), (&new, &[])] {
+    for (program, args) in [(&new, &CAPPED[..]), (&old, &[]), (&new, &CAPPED), (&new, &[])] {
         for name in names {
             replace(&mut cluster, name, program, args);
             let is_connected = |member: &quorate::client::Member| member.name == name || member.rtt_ms.is_some();
