@@ -86,7 +86,15 @@ fn metrics(cluster: &mut Cluster, program: &Program) -> BTreeSet<String> {
         program.run(cluster, "n1", &command.split(' ').chain(["--timeout", "60s"]).collect::<Vec<_>>()).ok();
     }
     let url = url(cluster, "n1", "metrics") + "/metrics";
-    let late = ["shard_bytes{", "kv_keys ", "services{", "peer_rtt_seconds{", "peer_lag_entries{", "consumer_lag_records{", "notices{"];
+    let late = [
+        "shard_bytes{",
+        "kv_keys ",
+        "services{",
+        "peer_rtt_seconds{",
+        "peer_lag_entries{",
+        "consumer_lag_records{",
+        "notices{",
+    ];
     let text = wait_until("the periodic metrics are reported", || {
         let text = ureq::get(&url).call().unwrap().body_mut().read_to_string().unwrap();
         late.iter().all(|name| text.contains(&format!("\nquorate_{name}"))).then_some(text)

@@ -2,12 +2,12 @@
 //!
 //! The script `make-commands` writes the fixtures by running these tests with that release's binary.
 
+mod compaction;
 mod flags;
-mod level10;
-mod level11;
-mod level12;
-mod level4;
-mod level9;
+mod leases;
+mod names;
+mod records;
+mod stores;
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
@@ -211,7 +211,7 @@ fn long_running_commands(cluster: &mut Cluster, program: &Program) -> Vec<Comman
 }
 
 pub(crate) fn fixture_path(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/museum/commands/c55d2386").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/museum/commands/recorded").join(file)
 }
 
 /// Returns whether the script `make-commands` is writing the fixtures.
@@ -274,47 +274,39 @@ fn differences(expected: &[CommandResult], current: &[CommandResult]) -> Vec<Str
     mismatches
 }
 
-/// Commands still print every JSON key of the releases with the same type, and keep their exit codes and error codes.
 #[test]
-fn commands_say_all_released_json_keys_and_error_codes() {
-    assert_compatible("said.ndjson", common_commands);
+fn operator_commands_keep_their_json_and_exit_codes() {
+    assert_compatible("operations.ndjson", common_commands);
 }
 
-/// `bench`, `demo` and `torture` still print every JSON key of the releases with the same type.
 #[test]
-fn bench_demo_torture_commands_say_all_released_json_keys() {
+fn bench_demo_and_torture_keep_their_json_and_exit_codes() {
     assert_compatible("long.ndjson", long_running_commands);
 }
 
-/// Compares the output of two groups of commands with their released output: the commands that need feature level 3 or
-/// 4 (the cluster-wide format version), and the commands for events and services.
 #[test]
-fn feature_level_4_commands_say_all_released_json_keys() {
-    assert_compatible("level4.ndjson", level4::commands);
+fn commands_for_records_keep_their_json_and_exit_codes() {
+    assert_compatible("records.ndjson", records::commands);
 }
 
-/// Compares the output of the commands for keys, locks, machines, topics, views, services and access.
 #[test]
-fn feature_level_9_commands_say_all_released_json_keys() {
-    assert_compatible("level9.ndjson", level9::commands);
+fn commands_for_stores_keep_their_json_and_exit_codes() {
+    assert_compatible("stores.ndjson", stores::commands);
 }
 
-/// Compares the output of `unlock`, and of the flags for leases, spread reads and resumed views.
 #[test]
-fn feature_level_10_commands_say_all_released_json_keys() {
-    assert_compatible("level10.ndjson", level10::commands);
+fn commands_for_leases_keep_their_json_and_exit_codes() {
+    assert_compatible("leases.ndjson", leases::commands);
 }
 
-/// Compares the output of `ca names`, and of the commands that show a Kafka topic and its records.
 #[test]
-fn feature_level_11_commands_say_all_released_json_keys() {
-    assert_compatible("level11.ndjson", level11::commands);
+fn commands_for_names_keep_their_json_and_exit_codes() {
+    assert_compatible("names.ndjson", names::commands);
 }
 
-/// Compares the output of the commands for compaction, Kafka's settings, idle consumers and the checks of services.
 #[test]
-fn feature_level_12_commands_say_all_released_json_keys() {
-    assert_compatible("level12.ndjson", level12::commands);
+fn commands_for_compaction_keep_their_json_and_exit_codes() {
+    assert_compatible("compaction.ndjson", compaction::commands);
 }
 
 /// Every released command has a recorded output fixture.

@@ -5,8 +5,8 @@ use super::{DataDirFixture, assert_intact_and_appendable};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::museum::shape::{lines, missing};
-use quorate_protocol::levels::FEATURE_LEVEL;
 use quorate_certs::Role;
+use quorate_protocol::levels::FEATURE_LEVEL;
 use serde_json::Value;
 use std::fs;
 

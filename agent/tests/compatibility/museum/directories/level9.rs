@@ -7,8 +7,8 @@ use super::sum::Sum;
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::shape::{lines, missing};
 use quorate::client::ReadLevel;
-use quorate_protocol::levels::FEATURE_LEVEL;
 use quorate_certs::Identity;
+use quorate_protocol::levels::FEATURE_LEVEL;
 use serde_json::Value;
 use std::fs;
 

@@ -28,7 +28,8 @@ pub(crate) struct Sample {
 
 /// Returns all samples, without duplicates.
 pub(crate) fn all() -> Vec<Sample> {
-    let bodies = BODIES.iter().flat_map(|body| (body.samples)().into_iter().map(|bytes| Sample { kind: body.kind, bytes }));
+    let bodies =
+        BODIES.iter().flat_map(|body| (body.samples)().into_iter().map(|bytes| Sample { kind: body.kind, bytes }));
     let frames = [fixed_layouts(), requests(), responses(), peer_frames(), control_entries()].concat();
     let mut seen = BTreeSet::new();
     frames.into_iter().chain(bodies).filter(|sample| seen.insert(sample.clone())).collect()

@@ -1,9 +1,9 @@
-//! Checks that configuration files and environment variables written for released versions still work.
+//! Checks that configuration files and environment variables written for the latest release still work.
 
-mod level10;
-mod level12;
-mod level4;
-mod level9;
+mod access;
+mod consul;
+mod handlers;
+mod kafka;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
@@ -25,9 +25,9 @@ fn settings_in_comments_of_released_sample_config_are_the_defaults() {
     assert_eq!(Config::parse(&defaults.join("\n"), "config.toml"), Ok(Config::default()));
 }
 
-/// Starts an agent with a file that sets every released key to a distinct value.
+/// Starts an agent with a file that sets the keys for addresses, Raft, the disk and logging.
 #[test]
-fn every_released_config_key_takes_effect() {
+fn basic_config_keys_take_effect() {
     let mut cluster = Cluster::new();
     cluster.certs("n1");
     let silent = UnresponsiveAddr::new();
@@ -52,7 +52,7 @@ fn every_released_config_key_takes_effect() {
 
 /// Configures an agent and its clients only through environment variables, as containers and systemd units do.
 #[test]
-fn every_released_environment_variable_takes_effect() {
+fn basic_environment_variables_take_effect() {
     let mut cluster = Cluster::new();
     let path = |name: &str| cluster.path(name).to_str().unwrap().to_owned();
     std::fs::write(path("empty.toml"), "").unwrap();

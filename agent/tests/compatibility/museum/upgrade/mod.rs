@@ -1,13 +1,13 @@
 //! Rolling upgrades under load, from the latest release to the current build. `.ci/upgrade` builds that release and runs
 //! these tests; without a released binary they are skipped with a message.
 
+mod compaction;
 mod features;
+mod kafka_fences;
+mod kafka_groups;
 #[path = "../../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
-mod level10;
-mod level11;
-mod level12;
-mod level9;
+mod keys_and_topics;
 mod load;
 mod machines;
 mod many_shards;

@@ -1,4 +1,4 @@
-//! Checks the configuration keys and environment variables that commit `39347720` added.
+//! Checks the configuration keys and environment variables for the Kafka port, leases and spread reads.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
@@ -8,12 +8,12 @@ use std::fs;
 use std::net::TcpListener;
 
 #[test]
-fn feature_level_10_config_keys_and_env_vars_take_effect() {
+fn config_keys_and_env_vars_take_effect() {
     let mut cluster = Cluster::new();
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [in_file, in_variable] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
     let file = cluster.path("full.toml");
-    fs::write(&file, include_str!("39347720/full.toml").replace("SILENT", &in_file.to_string())).unwrap();
+    fs::write(&file, include_str!("kafka.toml").replace("SILENT", &in_file.to_string())).unwrap();
     cluster.start("n1", &["--bootstrap", "--config", file.to_str().unwrap()]);
     let mut agent = cluster.agent_command("n2", "127.0.0.1:0", &["--join", &cluster.addr("n1").to_string()]);
     agent.env("QUORATE_KAFKA", "0").env("QUORATE_KAFKA_ADVERTISE", in_variable.to_string());

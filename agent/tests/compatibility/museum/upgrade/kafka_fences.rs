@@ -1,6 +1,6 @@
 //! Kafka's topic names and the fencing of its producers across a rolling upgrade.
 
-use super::level10::bootstrap_brokers;
+use super::kafka_groups::bootstrap_brokers;
 use super::{replace, wait_for_raise};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::kafka::{ALIAS, KAFKA, KafkaClient};

@@ -62,7 +62,5 @@ fn keys_locks_topics_and_access_work_throughout_upgrade() {
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
     assert_eq!((restored["keys"].as_u64(), restored["shards"].as_array().map(Vec::len)), (Some(1), Some(4)));
     assert_eq!(restored["level"], RELEASED_LEVEL);
-    println!(
-        "figure: keys, locks, topics and access work with both programs throughout an upgrade"
-    );
+    println!("figure: keys, locks, topics and access work with both programs throughout an upgrade");
 }

@@ -1,5 +1,4 @@
-//! Runs the commands that were new in the release at commit `9d7fa16c` (feature level 9), so that their output can be
-//! compared with that release's output.
+//! The commands for keys, locks, machines, topics, views, services and access.
 
 use super::{CommandRecorder, CommandResult};
 use crate::harness::cluster::Cluster;
@@ -8,7 +7,7 @@ use crate::museum::programs::Program;
 use quorate_certs::Identity;
 use std::fs;
 
-/// Runs each command added in `9d7fa16c` at least once, and provokes the exit codes that scripts check.
+/// Runs each command at least once, and provokes the exit codes that scripts check.
 pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<CommandResult> {
     let dir = cluster.path("typed");
     fs::create_dir(&dir).unwrap();

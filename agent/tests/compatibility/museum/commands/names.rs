@@ -1,5 +1,4 @@
-//! Runs the commands that were new or printed more in the release at commit `e4e76a3a` (feature level 11), so that their
-//! output can be compared with that release's output.
+//! The commands for DNS names, and those that show a Kafka topic and its records.
 
 use super::{CommandRecorder, CommandResult};
 use crate::harness::cluster::Cluster;
@@ -8,7 +7,7 @@ use crate::museum::programs::Program;
 use quorate_certs::Identity;
 use std::fs;
 
-/// Uses each command and flag added in `e4e76a3a` at least once, and provokes the exit codes that scripts check.
+/// Runs each command at least once, and provokes the exit codes that scripts check.
 pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<CommandResult> {
     let dir = cluster.path("typed");
     fs::create_dir(&dir).unwrap();

@@ -1,5 +1,4 @@
-//! Runs the commands that were new or printed more in the release at commit `c55d2386` (feature level 12), so that their
-//! output can be compared with that release's output.
+//! The commands for compaction, Kafka's settings, idle consumers and the checks of services.
 
 use super::{CommandRecorder, CommandResult};
 use crate::harness::cluster::Cluster;
@@ -7,7 +6,7 @@ use crate::museum::programs::Program;
 use quorate_certs::Role;
 use std::fs;
 
-/// Uses each command added in `c55d2386` and the flags that change an output, and provokes the exit codes that scripts check.
+/// Runs each command at least once, and provokes the exit codes that scripts check.
 pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<CommandResult> {
     let dir = cluster.path("typed");
     fs::create_dir(&dir).unwrap();

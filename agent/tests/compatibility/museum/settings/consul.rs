@@ -1,4 +1,4 @@
-//! Checks the configuration keys and environment variables that commit `c55d2386` added.
+//! Checks the configuration keys and environment variables for the Consul port, DNS and the details of services.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
@@ -8,11 +8,11 @@ use std::fs;
 use std::net::TcpListener;
 
 #[test]
-fn feature_level_12_config_keys_and_env_vars_take_effect() {
+fn config_keys_and_env_vars_take_effect() {
     let mut cluster = Cluster::new();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let [file, token_file] = ["full.toml", "token"].map(|name| cluster.path(name));
-    let text = include_str!("c55d2386/full.toml").replace("SILENT", &silent.local_addr().unwrap().to_string());
+    let text = include_str!("consul.toml").replace("SILENT", &silent.local_addr().unwrap().to_string());
     let text = text.replace("TOKEN_FILE", token_file.to_str().unwrap());
     let config = Config::parse(&text, "full.toml").unwrap();
     assert_eq!((config.dns_domain.as_deref(), config.consul_token_file), (Some("consul"), Some(token_file)));

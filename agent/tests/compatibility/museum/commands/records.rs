@@ -1,5 +1,4 @@
-//! Runs the commands that were new in the release at commit `b22d19c`, so that their output can be compared with that
-//! release's output. That release supports feature level 4 (the cluster-wide format version).
+//! The commands for records, consumers, backups, retention, events and facts.
 
 use super::{CommandRecorder, CommandResult};
 use crate::harness::cluster::{Cluster, wait_until};
@@ -36,7 +35,7 @@ impl CommandRecorder<'_> {
     }
 }
 
-/// Runs each command added in `b22d19c` at least once, and provokes the exit codes that scripts check.
+/// Runs each command at least once, and provokes the exit codes that scripts check.
 pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<CommandResult> {
     let dir = cluster.path("typed");
     fs::create_dir(&dir).unwrap();

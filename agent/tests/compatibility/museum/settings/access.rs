@@ -1,4 +1,4 @@
-//! Checks the configuration keys and environment variables that commit `9d7fa16c` added.
+//! Checks the configuration keys and environment variables for tokens, the HTTP API, stores and HTTPS checks.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
@@ -8,11 +8,11 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 #[test]
-fn feature_level_9_config_keys_and_env_vars_take_effect() {
+fn config_keys_and_env_vars_take_effect() {
     let mut cluster = Cluster::new();
     fs::copy(cluster.certs("other").join("ca.pem"), cluster.path("ca.pem")).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let text = include_str!("9d7fa16c/full.toml").replace("DIR/", cluster.path("").to_str().unwrap());
+    let text = include_str!("access.toml").replace("DIR/", cluster.path("").to_str().unwrap());
     let text = text.replace("SILENT", &listener.local_addr().unwrap().to_string());
     let config = Config::parse(&text, "full.toml").unwrap();
     assert_eq!((config.cert_ttl, config.shard_replicas_max), (Some(Duration::from_secs(3 * 86_400)), 1));

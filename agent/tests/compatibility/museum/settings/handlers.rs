@@ -1,4 +1,4 @@
-//! Checks the configuration keys and environment variables that commit `b22d19c` added.
+//! Checks the configuration keys and environment variables for handlers, services, idempotent appends and consumers.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
@@ -10,10 +10,10 @@ use std::fs;
 use std::net::TcpListener;
 
 #[test]
-fn feature_level_4_config_keys_and_env_vars_take_effect() {
+fn config_keys_and_env_vars_take_effect() {
     let mut cluster = Cluster::new();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let text = include_str!("b22d19c/full.toml").replace("DIR/", cluster.path("").to_str().unwrap());
+    let text = include_str!("handlers.toml").replace("DIR/", cluster.path("").to_str().unwrap());
     let text = text.replace("SILENT", &listener.local_addr().unwrap().to_string());
     let config = Config::parse(&text, "full.toml").unwrap();
     assert!(config.http.is_some() && config.dns.is_some());

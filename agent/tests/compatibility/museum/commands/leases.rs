@@ -1,5 +1,4 @@
-//! Runs the commands and flags that were new in the release at commit `39347720` (feature level 10), so that their output
-//! can be compared with that release's output.
+//! The commands for leases, spread reads, resumed views and stopped machines.
 
 use super::{CommandRecorder, CommandResult};
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
@@ -9,7 +8,7 @@ use quorate_certs::Role;
 use std::fs;
 use std::time::Duration;
 
-/// Uses each command and flag added in `39347720` at least once, and provokes the exit codes that scripts check.
+/// Runs each command at least once, and provokes the exit codes that scripts check.
 pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<CommandResult> {
     let dir = cluster.path("typed");
     fs::create_dir(&dir).unwrap();
