@@ -1,30 +1,50 @@
 //! Checks that the current build opens the data directories of released versions without loss and can append to them.
 
+mod hashes;
+mod imports;
 mod level10;
 mod level11;
 mod level12;
+mod level13;
 mod level4;
 mod level9;
+mod lost_voters;
+mod low_levels;
 pub(crate) mod nested;
+mod postgres;
+mod replay;
 pub(crate) mod sum;
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::museum::shape::{lines, missing};
+use quorate_certs::Identity;
+use quorate_protocol::api::LevelProtocol;
+use quorate_protocol::levels::FEATURE_LEVEL;
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/museum/directories");
+/// The agents of a fixture that store logs. Some fixtures have only one of them.
+const VOTERS: [&str; 3] = ["a", "b", "c"];
+
 /// A fixture: the data directories of one cluster's agents, and their expected contents.
 struct DataDirFixture {
     dir: PathBuf,
+    /// The agents whose `log dump` is recorded.
     agents: Vec<String>,
 }
 
 impl DataDirFixture {
+    fn all() -> Vec<Self> {
+        let dirs = fs::read_dir(FIXTURES).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir());
+        dirs.map(|dir| Self::named(dir.file_name().to_str().unwrap())).collect()
+    }
+
     fn named(name: &str) -> Self {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/museum/directories").join(name);
+        let dir = Path::new(FIXTURES).join(name);
         let entries = fs::read_dir(&dir).unwrap().map(Result::unwrap);
         let mut agents: Vec<String> = entries
             .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".dump.ndjson")?.to_owned()))
@@ -47,13 +67,18 @@ impl DataDirFixture {
     }
 
     /// Returns a cluster whose agents have copies of the fixture's directories, with the original file lengths and
-    /// permissions.
+    /// permissions. If the fixture has its own authority, the harness uses the certificate of its administrator.
     fn unpacked(&self) -> Cluster {
-        let cluster = self.cluster();
+        let mut cluster = self.cluster();
         fs::create_dir_all(cluster.path("data")).unwrap();
         let archive = self.dir.join("data.tar.gz");
         if archive.exists() {
             CommandOutput::run(Command::new("tar").arg("-xozf").arg(archive).arg("-C").arg(cluster.path("data"))).ok();
+            if cluster.data("admin").exists() {
+                fs::create_dir_all(cluster.path("pki")).unwrap();
+                fs::rename(cluster.data("admin"), cluster.path("pki/admin")).unwrap();
+                cluster.set_admin(Identity::load(&cluster.path("pki/admin")).unwrap());
+            }
             return cluster;
         }
         for name in &self.agents {
@@ -78,6 +103,37 @@ impl DataDirFixture {
         }
         cluster
     }
+}
+
+/// Starts an agent with the certificate in its data directory, or else with one from the harness.
+fn start(cluster: &mut Cluster, name: &str, args: &[&str]) {
+    if !cluster.data(name).join("identity").exists() {
+        return cluster.start(name, args);
+    }
+    let mut command = cluster.command(&["agent", "--bind", "127.0.0.1:0", "--data"]);
+    command.arg(cluster.data(name)).args(args);
+    cluster.spawn(name, command).unwrap();
+}
+
+/// Waits until the main log and every shard have at least the feature level `level`.
+#[track_caller]
+fn wait_for_level(cluster: &Cluster, level: u32) {
+    let name = &cluster.running()[0];
+    let lowest_level = async || {
+        // A recovered shard has a new log, to which only a new client is bound.
+        let client = cluster.pinned_with_timeout(name, WAIT_TIMEOUT / 12);
+        let mut lowest = client.query_machine::<LevelProtocol>(&()).await?;
+        for topic in client.topics().await? {
+            for shard in client.listed_topic(topic)?.shards() {
+                lowest = lowest.min(shard.query_machine::<LevelProtocol>(&()).await?);
+            }
+        }
+        Ok::<_, quorate::Error>(lowest)
+    };
+    wait_until(&format!("all logs have feature level {level}"), || {
+        let lowest = cluster.block_on(lowest_level()).inspect_err(|error| eprintln!("{error}")).ok()?;
+        (lowest >= level).then_some(())
+    });
 }
 
 fn copy_private(from: &Path, to: &Path) {
@@ -107,6 +163,7 @@ fn set_mode(_: &Path, _: u32) {}
 /// offset.
 #[track_caller]
 fn assert_intact_and_appendable(cluster: &Cluster, fixture: &DataDirFixture) {
+    wait_for_level(cluster, FEATURE_LEVEL);
     let released = lines(&fixture.text("expected.ndjson"));
     for name in cluster.running() {
         let output = cluster.run_via(&name, &["tail", "--read", "linear", "--format", "json", "--timeout", "60s"]);
@@ -184,10 +241,8 @@ fn data_dir_recovered_by_released_version_still_works() {
 /// `log dump` and `verify` give the same results as the released version: every entry's kind, time and chain hash.
 #[test]
 fn log_dump_and_verify_match_released_version() {
-    for set in
-        ["operated", "together", "damaged", "recovered", "trimmed", "indexed", "own", "kafka", "fenced", "compacted"]
-    {
-        let fixture = DataDirFixture::named(set);
+    for fixture in DataDirFixture::all() {
+        let set = fixture.dir.file_name().unwrap().to_str().unwrap();
         let cluster = fixture.unpacked();
         for name in &fixture.agents {
             let data = cluster.data(name);

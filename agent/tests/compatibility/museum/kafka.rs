@@ -15,7 +15,8 @@ use batch::{Batch, Fetched};
 use bytes::Bytes;
 use connection::Connection;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::{ApiVersionsRequest, OffsetFetchResponse};
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, OffsetFetchResponse};
 use requests::{LATEST, Member, retry};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,6 +26,9 @@ pub(crate) const KAFKA: [&str; 2] = ["--kafka", "0"];
 
 /// The highest version of OffsetFetch that the releases serve.
 const RELEASED_OFFSET_FETCH_VERSION: i16 = 5;
+
+/// The resource type of a topic in DescribeConfigs.
+const TOPIC_RESOURCE: i8 = 2;
 
 /// A Kafka name that is not valid as the native name of a topic.
 pub(crate) const ALIAS: &str = "shop.public.Orders";
@@ -82,6 +86,16 @@ impl<'a> KafkaClient<'a> {
 
     pub(crate) fn topic_names(&mut self) -> Vec<String> {
         self.connection.topic_names()
+    }
+
+    pub(crate) fn topic_setting(&mut self, topic: &'static str, key: &str) -> String {
+        let resource = DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE).with_resource_name(topic.into());
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let settings = retry("the topic is described", || {
+            let result = self.connection.call(&request).results.remove(0);
+            connection::outcome(result.error_code).map(|()| result.configs)
+        });
+        settings.unwrap().into_iter().find(|it| it.name.as_str() == key).unwrap().value.unwrap().to_string()
     }
 
     pub(crate) fn new_producer(&mut self) -> i64 {

@@ -123,25 +123,6 @@ fn resumed_input_must_start_with_previously_appended_lines() {
 }
 
 #[test]
-fn input_progress_saved_at_feature_level_4_stays_valid_and_gets_content_hash_after_upgrade() {
-    let mut cluster = Cluster::new();
-    cluster.start("n1", &["--bootstrap", "--feature-level-max", "4"]);
-    let append = |cluster: &Cluster, input: &str| piped(cluster, &["append", "-", "--id", "log"], input);
-    append(&cluster, "1\n").ok();
-    assert!(append(&cluster, "x\n2\n").err.contains("not compared"));
-    assert_eq!(counts(&import(&cluster, &lines("a1 a2"), &[])), (2, 0));
-    assert_eq!(counts(&import(&cluster, &lines("a1 a2"), &[])), (0, 2));
-    cluster.stop("n1");
-    cluster.restart("n1", &[]);
-    let level = || cluster.block_on(cluster.pinned("n1").autopilot_state()).map(|state| state.level);
-    wait_until("the level is raised", || level().ok().filter(|level| *level >= 5));
-    assert_eq!(counts(&import(&cluster, &lines("a1 a2"), &[])), (0, 2));
-    append(&cluster, "y\n2\n3\n").ok();
-    append(&cluster, "1\n2\n3\n4\n").json_error(5);
-    assert_eq!(values(&cluster), "1 2 a1 a2 3");
-}
-
-#[test]
 fn invalid_line_is_detected_before_its_file_or_batch_is_appended() {
     let cluster = Cluster::of(1);
     let (long, too_long) = ("x".repeat(1_000_000), "x".repeat(1_100_000));

@@ -1,6 +1,5 @@
 //! Tests backups and restores that are interrupted, piped or verified. Also tests how a restore treats state other than
-//! records: facts (gossiped key-value pairs), retention policies and the feature level (the cluster-wide format
-//! version).
+//! records: facts (gossiped key-value pairs) and retention policies.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
@@ -26,15 +25,6 @@ fn names(dir: &Path) -> Vec<String> {
 
 fn values(cluster: &Cluster, name: &str) -> String {
     cluster.run_via(name, &["tail", "--read", "linear", "--print", "%value "]).ok().to_owned()
-}
-
-fn level(cluster: &Cluster, name: &str) -> u64 {
-    let file = cluster.path("probe");
-    cluster.run_via(name, &["backup", path_str(&file)]).ok();
-    let level =
-        cluster.run(&["--format", "json", "backup", "--verify", path_str(&file)]).json()["level"].as_u64().unwrap();
-    fs::remove_file(file).unwrap();
-    level
 }
 
 /// Wraps `command` in a shell that first executes `prelude`.
@@ -197,39 +187,6 @@ fn restore_keeps_newest_gossiped_key_value_facts_and_disables_retention() {
     assert!(run(&cluster, "log keep").contains("all records"));
     assert!(run(&cluster, "stream keep s").contains("all records"));
     limits.iter().for_each(|limit| drop(run(&cluster, limit)));
-}
-
-/// Raises the feature level (the cluster-wide format version) step by step with `--feature-level-max`. Appends a record
-/// and takes an incremental backup at each level. Then, for each level, restores the backups taken up to that level.
-/// The restored cluster must run with `--feature-level-max` set to that level.
-#[test]
-fn restored_cluster_runs_at_feature_level_of_its_backup() {
-    const LEVELS: [u64; 3] = [2, 3, 4];
-    let mut cluster = Cluster::new();
-    let files = LEVELS.map(|level| cluster.path(&format!("level-{level}")));
-    for (n, max_level) in LEVELS.into_iter().enumerate() {
-        cluster.start("n1", &["--bootstrap", "--feature-level-max", &max_level.to_string()]);
-        cluster.run_via("n1", &["append", &max_level.to_string()]).ok();
-        wait_until("the level is raised", || (level(&cluster, "n1") == max_level).then_some(()));
-        let since = n.checked_sub(1).map(|before| ["--since", path_str(&files[before])]);
-        let args: Vec<_> = ["backup", path_str(&files[n])].into_iter().chain(since.into_iter().flatten()).collect();
-        cluster.run_via("n1", &args).ok();
-        cluster.kill("n1");
-    }
-    for (n, (max_level, expected)) in LEVELS.into_iter().zip(["2 new ", "2 3 new ", "2 3 4 new "]).enumerate() {
-        let (first, second) = (format!("a{max_level}"), format!("b{max_level}"));
-        let mut restore = cluster.command(&["--format", "json", "restore", "--data", path_str(&cluster.data(&first))]);
-        assert_eq!(CommandOutput::run(restore.args(&files[..=n])).json()["level"], max_level);
-        let limit = format!("--feature-level-max={max_level}");
-        cluster.start(&first, &[&limit]);
-        cluster.run_via(&first, &["append", "new"]).ok();
-        let seed = cluster.addr(&first).to_string();
-        cluster.start(&second, &[&limit, "--join", &seed]);
-        let next = n as u64 + 2;
-        cluster.wait_status(&second, "it has a copy", |status| status.raft != "none" && status.next == next);
-        assert_eq!((values(&cluster, &second).as_str(), level(&cluster, &second)), (expected, max_level));
-        [first, second].iter().for_each(|name| cluster.kill(name));
-    }
 }
 
 #[test]

@@ -26,8 +26,10 @@ call(36, 0, prefixed("!i", b"\0token\0" + Path(token_file).read_bytes().strip())
 one = struct.pack("!i", 1)
 topic = one + prefixed("!h", name.encode())
 match [request, *args]:
-    case ["create", partitions]:
-        response = call(19, 2, topic + struct.pack("!ihiii?", int(partitions), 3, 0, 0, 60_000, False))
+    case ["create", partitions, *settings]:
+        configs = b"".join(prefixed("!h", part.encode()) for setting in settings for part in setting.split("=", 1))
+        layout = struct.pack("!ihii", int(partitions), 3, 0, len(settings))
+        response = call(19, 2, topic + layout + configs + struct.pack("!i?", 60_000, False))
     case ["delete"]:
         response = call(20, 1, topic + struct.pack("!i", 60_000))
     case ["commit", group, offset, metadata]:
@@ -35,6 +37,6 @@ match [request, *args]:
         topic += one + struct.pack("!i", 0)
         response = call(8, 2, outsider + topic + struct.pack("!q", int(offset)) + prefixed("!h", metadata.encode()))
     case _:
-        sys.exit("the requests are: create TOPIC PARTITIONS, delete TOPIC, and commit TOPIC GROUP OFFSET METADATA")
+        sys.exit("usage: create TOPIC PARTITIONS [KEY=VALUE...], delete TOPIC, or commit TOPIC GROUP OFFSET METADATA")
 if topic + b"\0\0" not in response:
     sys.exit(f"{request} {name} has failed: {response!r}")

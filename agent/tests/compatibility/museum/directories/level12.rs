@@ -1,5 +1,5 @@
 //! Checks the data directories and the backup that the release at commit `c55d2386` wrote at feature level 12. They
-//! have everything that `level11.rs` checks, too. `c55d2386.sh` shows how they were created.
+//! have everything that `level11.rs` checks, too. `compacted.sh` shows how they were created.
 
 use super::level4::{assert_same_output, records, run};
 use super::level10::assert_partition_continues;
@@ -21,7 +21,7 @@ fn assert_compaction_continues(cluster: &Cluster, fixture: &DataDirFixture) {
     assert_eq!(offsets(prices()), [2, 4, 5]);
 }
 
-fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture, is_restored: bool) {
+pub(super) fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture, is_restored: bool) {
     level11::assert_state_continues(cluster, fixture, is_restored);
     assert_compaction_continues(cluster, fixture);
     assert_same_output(cluster, fixture, &["kafka", "config"]);

@@ -1,7 +1,7 @@
 //! Checks the data directories, backups and export that the release at commit `b22d19c` wrote at feature level 4 (the
 //! cluster-wide format version). `b22d19c.sh` shows how they were created.
 
-use super::{DataDirFixture, assert_intact_and_appendable};
+use super::{DataDirFixture, assert_intact_and_appendable, wait_for_level};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::museum::shape::{lines, missing};
@@ -70,9 +70,7 @@ fn released_trimmed_data_dirs_keep_records_consumers_and_policies() {
         cluster.start(name, &["--join", &seed]);
     }
     cluster.wait_group(3, 0);
-    wait_until("the feature level is raised", || {
-        (run(&cluster, &["autopilot", "state"], b"").json()["feature_level"] == FEATURE_LEVEL).then_some(())
-    });
+    wait_for_level(&cluster, FEATURE_LEVEL);
     let jobs = wait_until("the handler has run", || fs::read_to_string(&handled).ok().filter(|jobs| !jobs.is_empty()));
     assert_eq!(jobs.trim_end(), "waiting", "the handler gets only the job that it has not seen");
     for command in [&["stream", "list"][..], &["log", "keep"], &["facts"]] {

@@ -1,32 +1,15 @@
 //! Checks the data directories and the backup that the release at commit `9d7fa16c` wrote at feature level 9.
 //! `own.sh` shows how they were created.
 
-use super::DataDirFixture;
+use super::{DataDirFixture, start, wait_for_level};
 use super::level4::{assert_same_output, records, run};
 use super::sum::Sum;
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::shape::{lines, missing};
 use quorate::client::ReadLevel;
-use quorate_certs::Identity;
 use quorate_protocol::levels::FEATURE_LEVEL;
 use serde_json::Value;
 use std::fs;
-
-/// Unpacks the fixture, and makes the harness use the certificate of its administrator.
-fn unpacked(fixture: &DataDirFixture) -> Cluster {
-    let mut cluster = fixture.unpacked();
-    fs::create_dir_all(cluster.path("pki")).unwrap();
-    fs::rename(cluster.data("admin"), cluster.path("pki/admin")).unwrap();
-    cluster.set_admin(Identity::load(&cluster.path("pki/admin")).unwrap());
-    cluster
-}
-
-/// Starts an agent that has its certificate in its data directory.
-fn start(cluster: &mut Cluster, name: &str, args: &[&str]) {
-    let mut command = cluster.command(&["agent", "--bind", "127.0.0.1:0", "--data"]);
-    command.arg(cluster.data(name)).args(args);
-    cluster.spawn(name, command).unwrap();
-}
 
 fn path(cluster: &Cluster, name: &str) -> String {
     cluster.data(name).to_str().unwrap().to_owned()
@@ -84,26 +67,25 @@ fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
 
 /// Starts the three agents, of which `a` gets `args`, and waits until the log has the newest feature level.
 pub(super) fn started(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
-    let mut cluster = unpacked(fixture);
+    let mut cluster = fixture.unpacked();
     start(&mut cluster, "a", &[&["--api", "127.0.0.1:0"], args].concat());
     let seed = cluster.addr("a").to_string();
     for name in ["b", "c"] {
         start(&mut cluster, name, &["--join", &seed]);
     }
     cluster.wait_group(3, 0);
-    wait_until("the feature level is raised", || {
-        (run(&cluster, &["autopilot", "state"], b"").json()["feature_level"] == FEATURE_LEVEL).then_some(())
-    });
+    wait_for_level(&cluster, FEATURE_LEVEL);
     cluster
 }
 
 /// Restores the backup, and starts it with `args` as the agent `a` of the harness.
 pub(super) fn restored(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
-    let mut cluster = unpacked(fixture);
+    let mut cluster = fixture.unpacked();
     fs::rename(cluster.data("a"), cluster.data("lost")).unwrap();
     let [backup, data, lost] = ["backup", "a", "lost"].map(|name| path(&cluster, name));
     cluster.run(&["restore", &backup, "--data", &data, "--name", "restored", "--access-from", &lost]).ok();
     start(&mut cluster, "a", args);
+    wait_for_level(&cluster, FEATURE_LEVEL);
     cluster
 }
 

@@ -5,18 +5,11 @@ mkdir "$own" "$out"
 # The certificates and the API token must outlast the fixture.
 lifetime=3650d
 
-# build_machines MODULE..: only a program can create a state machine, so this builds an example of the release's package.
+# build_machines MODULE..: only a program can create a state machine.
 build_machines() {
-    local example=$sources/agent/examples/machines module
-    if [ ! -d "$sources" ]; then
-        mkdir "$sources"
-        git -C "$here/../../../.." archive "$commit" | tar -x -C "$sources"
-    fi
-    mkdir -p "$example"
-    for module in "$@"; do cp "$here/directories/$module.rs" "$example"; done
-    echo "$(printf 'mod %s; ' "$@") fn main() { $(printf '%s::create().unwrap(); ' "$@") }" >"$example/main.rs"
-    (cd "$sources" && cargo build -q --locked --workspace --example machines && cp "${CARGO_TARGET_DIR:-target}/debug/examples/machines" "$work")
-    rm -r "$example"
+    local module files=()
+    for module in "$@"; do files+=("$here/directories/$module.rs"); done
+    build_recorder machines "${files[@]}" <<<"fn main() { $(printf '%s::create().unwrap(); ' "$@") }"
 }
 # member NAME ARGS..: an agent without --certs.
 member() {
