@@ -4,6 +4,7 @@ mod access;
 mod consul;
 mod handlers;
 mod kafka;
+mod light;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
