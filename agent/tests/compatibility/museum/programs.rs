@@ -1,4 +1,4 @@
-//! The two binaries that are compared: the released one, given by `QUORATE_OLD_BINARY`, and the current build.
+//! The binaries that are compared: the latest release, given by `QUORATE_OLD_BINARY`, and the current build.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
@@ -27,6 +27,12 @@ pub(crate) fn released(cluster: &Cluster) -> Option<Program> {
     let binary = PathBuf::from(binary);
     assert!(binary.is_file(), "QUORATE_OLD_BINARY names no program ({binary:?}); correct it or unset it");
     Some(Program::new("old", &binary, cluster))
+}
+
+/// Returns the binary of the release before the latest, set up for `cluster`.
+pub(crate) fn unsupported(cluster: &Cluster) -> Program {
+    let binary = std::env::var_os("QUORATE_UNSUPPORTED_BINARY").expect("run .ci/upgrade --refusal");
+    Program::new("unsupported", Path::new(&binary), cluster)
 }
 
 /// Returns the current build, set up for `cluster`.

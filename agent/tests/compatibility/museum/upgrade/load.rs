@@ -56,8 +56,12 @@ impl Load {
                 clients.push(thread::spawn(move || client(&program, &endpoints, &stop)));
             }
         }
-        let followers =
+        let followers: Vec<_> =
             programs.iter().enumerate().map(|(n, program)| Follower::of(program, &endpoints.nth(n))).collect();
+        // A tail that has not begun fails if its agent restarts and has no leader yet.
+        wait_until("both tails have begun", || {
+            followers.iter().all(|it| it.next.load(Ordering::Relaxed) > 0).then_some(())
+        });
         Self { stop, clients, followers }
     }
 

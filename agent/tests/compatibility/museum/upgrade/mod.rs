@@ -8,10 +8,12 @@ mod kafka_groups;
 #[path = "../../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
 mod keys_and_topics;
+mod light_agents;
 mod load;
 mod machines;
 mod many_shards;
 mod own_authority;
+mod refusal;
 mod replica;
 mod starts;
 
