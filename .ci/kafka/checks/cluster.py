@@ -34,7 +34,6 @@ class Cluster:
 
     def start(self, name: str) -> None:
         port = self.ports.setdefault(name, free_port())
-        # Older releases lack the option.
         mode = [] if self.topics == "streams" else ["--kafka-topics", self.topics]
         self.fleet.agent(name, *mode, "--kafka", str(port), "--api-certs", f"{self.fleet.home}/pki/broker")
 

@@ -1,7 +1,6 @@
 """Runs the workload under faults, and reports the anomalies. `check` starts this module in a network namespace."""
 
 import argparse
-import math
 import random
 import shutil
 import subprocess
@@ -25,18 +24,15 @@ from .workload import Workload
 
 SHORT = ["trim", "drain", "stall", "majority"]
 AFTER_UPGRADE = ["drain", "kill-leader", "trim"]
-# What the port does not prevent below feature level 11.
-UNFENCED = {"two owners", "backward commit", "lost commit", "wrong offset"}
 
 
-def report(history: list[Event], anomalies: Iterable[Anomaly], fenced_since: float = 0) -> bool:
+def report(history: list[Event], anomalies: Iterable[Anomaly]) -> bool:
     """Prints the first anomalies of each kind, and returns whether there is none."""
     found: Counter[str] = Counter()
     for it in sorted(anomalies, key=lambda it: it.event.ended):
-        if it.kind not in UNFENCED or it.event.began >= fenced_since:
-            found[it.kind] += 1
-            if found[it.kind] <= 3:
-                print(f"{it.kind}: {it.event}; {it.detail}")
+        found[it.kind] += 1
+        if found[it.kind] <= 3:
+            print(f"{it.kind}: {it.event}; {it.detail}")
     counts = Counter(it.kind for it in history)
     kinds = (
         "fault",
@@ -80,13 +76,11 @@ def run(nemesis: Nemesis, args: argparse.Namespace) -> bool:
     faults = args.fault or (AFTER_UPGRADE if args.released else SHORT if args.short else list(nemesis.faults))
     if unknown := set(faults) - set(nemesis.faults):
         raise SystemExit(f"there is no fault {unknown.pop()}; the faults are {', '.join(nemesis.faults)}")
-    fenced_since = math.inf if args.released else 0
     try:
         load.wait_for_progress()
         if args.released:
             survivors = Survivors(load.agents)
             nemesis.upgrade(args.program)
-            fenced_since = time.monotonic()
             survivors.check_and_delete()
         if not args.short:
             nemesis.recreation = Recreation(load.agents, args.seed)
@@ -112,7 +106,7 @@ def run(nemesis: Nemesis, args: argparse.Namespace) -> bool:
         for name in set(load.agents.ports) - set(load.agents.running()):
             load.agents.start(name)
     load.note_stored()
-    is_valid = report(load.history, analyse(load.history), fenced_since)
+    is_valid = report(load.history, analyse(load.history))
     is_complete &= report_coverage(load.history, args)
     if nemesis.recreation:
         is_valid &= report_recreation(nemesis.recreation.history)
