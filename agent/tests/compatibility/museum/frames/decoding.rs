@@ -3,7 +3,7 @@
 use super::bodies::{BODIES, Decoded};
 use quorate_node::machine::checkpoint_marker::CheckpointMarker;
 use quorate_node::machine::internal_command::{self, InternalCommand};
-use quorate_node::node::PeerMessage;
+use quorate_node::node::{LogMessage, PeerMessage};
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::api::Append;
 use quorate_protocol::codec::{self, Malformed};
@@ -61,16 +61,7 @@ fn response(bytes: &[u8]) -> Result<Decoded, Malformed> {
 fn peer(bytes: &[u8]) -> Result<Decoded, Malformed> {
     let message = decode_peer(bytes.to_vec().into())?;
     let meaning = match &message {
-        PeerMessage::Raft(raft) => {
-            json!({"body": raft.message, "seed": raft.seed, "wall": raft.wall, "entries": positions(&raft.entries)})
-        }
-        PeerMessage::Ask { id, timeout_ms, ask } => json!({"body": (id, timeout_ms, ask)}),
-        PeerMessage::Answered { id, result } => json!({"body": (id, result)}),
-        PeerMessage::Forwarded { id, result: Err(body) } => json!({"body": body, "id": id}),
-        PeerMessage::ForwardOnTerms { id, append, terms } => {
-            json!({"body": terms, "id": id, "append": append_fields(append)})
-        }
-        PeerMessage::State { seed, message } => json!({"body": message, "seed": seed}),
+        PeerMessage::Log(_, message) => log_message(message),
         PeerMessage::View(body) => json!({"body": body}),
         PeerMessage::News(body) => json!({"body": body}),
         PeerMessage::Shards(body) => json!({"body": body}),
@@ -82,6 +73,22 @@ fn peer(bytes: &[u8]) -> Result<Decoded, Malformed> {
     };
     let has_field_names = matches!(bytes[0], 9 | 41 | 43..=47);
     Ok(Decoded { meaning, encoded: (!has_field_names).then(|| encode_peer(&message).concat()) })
+}
+
+fn log_message(message: &LogMessage) -> Value {
+    match message {
+        LogMessage::Raft(raft) => {
+            json!({"body": raft.message, "seed": raft.seed, "wall": raft.wall, "entries": positions(&raft.entries)})
+        }
+        LogMessage::Ask { id, timeout_ms, ask } => json!({"body": (id, timeout_ms, ask)}),
+        LogMessage::Answered { id, result } => json!({"body": (id, result)}),
+        LogMessage::Forwarded { id, result: Err(body) } => json!({"body": body, "id": id}),
+        LogMessage::ForwardOnTerms { id, append, terms } => {
+            json!({"body": terms, "id": id, "append": append_fields(append)})
+        }
+        LogMessage::State { seed, message } => json!({"body": message, "seed": seed}),
+        _ => Value::Null,
+    }
 }
 
 fn marker(bytes: &[u8]) -> Result<Decoded, Malformed> {

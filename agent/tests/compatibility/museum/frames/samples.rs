@@ -5,7 +5,7 @@ use super::fill::{filled, first};
 use quorate_node::bootstrap::{InitialMember, Proposal, Report, StatementSet};
 use quorate_node::machine::checkpoint_marker::CheckpointMarker;
 use quorate_node::machine::internal_command::{self, InternalCommand};
-use quorate_node::node::{BroadcastMessage, ChainPoint, PeerMessage, RaftMessage, RepairResponse};
+use quorate_node::node::{BroadcastMessage, ChainPoint, LogMessage, LogRef, PeerMessage, RaftMessage, RepairResponse};
 use quorate_node::wire::encode_peer;
 use quorate_protocol::api::{Append, Appended, TailFrom};
 use quorate_protocol::record::{BATCH_HEADER_BYTES, Record, encode_batch};
@@ -50,20 +50,21 @@ pub(crate) fn fixed_layouts() -> Vec<Sample> {
         Response::Bound { is_relayed: false },
         Response::Bound { is_relayed: true },
     ];
+    let chain = LogMessage::Chain { seed: 5, mark: ChainPoint { index: LogIndex(2), term: Term(3), chain: 4 } };
     let peer_messages = [
-        PeerMessage::Forward { id: ID, append: append(1) },
-        PeerMessage::Forwarded { id: ID, result: Ok(appended) },
+        main_log(LogMessage::Forward { id: ID, append: append(1) }),
+        main_log(LogMessage::Forwarded { id: ID, result: Ok(appended) }),
         PeerMessage::Joined { log_id: [9; 16] },
-        PeerMessage::RepairRequest { id: ID, seed: 5, first: LogIndex(2), last: LogIndex(9) },
-        PeerMessage::RepairReply { id: ID, has: RepairResponse::Entries(entries()) },
-        PeerMessage::RepairReply { id: ID, has: RepairResponse::Damaged },
-        PeerMessage::RepairReply { id: ID, has: RepairResponse::Absent },
-        PeerMessage::RepairReply { id: ID, has: RepairResponse::Busy },
-        PeerMessage::RepairReply { id: ID, has: RepairResponse::Trimmed },
+        main_log(LogMessage::RepairRequest { id: ID, seed: 5, first: LogIndex(2), last: LogIndex(9) }),
+        main_log(LogMessage::RepairReply { id: ID, has: RepairResponse::Entries(entries()) }),
+        main_log(LogMessage::RepairReply { id: ID, has: RepairResponse::Damaged }),
+        main_log(LogMessage::RepairReply { id: ID, has: RepairResponse::Absent }),
+        main_log(LogMessage::RepairReply { id: ID, has: RepairResponse::Busy }),
+        main_log(LogMessage::RepairReply { id: ID, has: RepairResponse::Trimmed }),
         PeerMessage::Missed { seed: 5, nodes: first() },
-        PeerMessage::Chain { seed: 5, mark: ChainPoint { index: LogIndex(2), term: Term(3), chain: 4 } },
+        main_log(chain.clone()),
         PeerMessage::Founding(Box::new(bootstrap_report())),
-        PeerMessage::Shard { seed: 5, message: Box::new(PeerMessage::Joined { log_id: [9; 16] }) },
+        PeerMessage::Log(LogRef::Shard(6), chain),
     ];
     [vec![request(Request::Append(append(0)))], responses.map(response).into(), peer_messages.map(peer).into()].concat()
 }
@@ -99,19 +100,19 @@ fn responses() -> Vec<Sample> {
 fn peer_frames() -> Vec<Sample> {
     let raft = |message| RaftMessage { seed: 5, wall: Wall(6), message, entries: entries() };
     [
-        each(|message| peer(PeerMessage::Raft(Box::new(raft(message))))),
-        each(|ask| peer(PeerMessage::Ask { id: ID, timeout_ms: 7, ask })),
-        each(|result| peer(PeerMessage::Answered { id: ID, result })),
+        each(|message| peer(main_log(LogMessage::Raft(Box::new(raft(message)))))),
+        each(|ask| peer(main_log(LogMessage::Ask { id: ID, timeout_ms: 7, ask }))),
+        each(|result| peer(main_log(LogMessage::Answered { id: ID, result }))),
         each(|view| peer(PeerMessage::View(view))),
-        each(|failure| peer(PeerMessage::Forwarded { id: ID, result: Err(failure) })),
-        each(|message| peer(PeerMessage::State { seed: 5, message })),
+        each(|failure| peer(main_log(LogMessage::Forwarded { id: ID, result: Err(failure) }))),
+        each(|message| peer(main_log(LogMessage::State { seed: 5, message }))),
         each(|message| peer(PeerMessage::Shards(message))),
         each(|message| peer(PeerMessage::Access(message))),
         each(|message| peer(PeerMessage::SigningKey(message))),
         each(|message| peer(PeerMessage::Lineage(message))),
         each(|report| peer(PeerMessage::Stability(report))),
         vec![
-            peer(PeerMessage::ForwardOnTerms { id: ID, append: append(1), terms: first() }),
+            peer(main_log(LogMessage::ForwardOnTerms { id: ID, append: append(1), terms: first() })),
             // The decoder of this frame rejects most generated values, so the others are bodies of the kind `news`.
             peer(PeerMessage::News(Box::new(BroadcastMessage::FactsHash { hash: 6 }))),
         ],
@@ -159,6 +160,10 @@ fn response(response: Response) -> Sample {
 
 fn peer(message: PeerMessage) -> Sample {
     Sample { kind: "peer", bytes: encode_peer(&message).concat() }
+}
+
+fn main_log(message: LogMessage) -> PeerMessage {
+    PeerMessage::Log(LogRef::Main, message)
 }
 
 fn append(hops: u8) -> Append {
