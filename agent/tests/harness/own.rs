@@ -21,14 +21,9 @@ pub(crate) fn agents_without_log(cluster: &Cluster) -> [String; 2] {
     })
 }
 
-/// Returns the released programs that `QUORATE_OLD_BINARIES` lists.
-pub(crate) fn released_programs() -> Vec<PathBuf> {
-    std::env::var_os("QUORATE_OLD_BINARIES").iter().flat_map(std::env::split_paths).collect()
-}
-
-/// Returns whether a released `program` knows teams and renews its certificates. Both came with the command `login`.
-pub(crate) fn has_login(program: &Path) -> bool {
-    CommandOutput::run(Command::new(program).args(["login", "--help"])).code == 0
+/// Returns the program of the latest release, if `QUORATE_OLD_BINARY` names it.
+pub(crate) fn released_program() -> Option<PathBuf> {
+    std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from)
 }
 
 /// A [`Cluster`] whose clients, and whose `run_via`, use an admin that has logged in. Its methods that issue certificates

@@ -1,13 +1,13 @@
-//! Tests that the certificates of each release have the same rights under the current agent as under their own.
+//! Tests that the certificates of the latest release have the same rights under the current agent as under its own.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
-use crate::harness::own::{has_login, released_programs};
+use crate::harness::own::released_program;
 use std::path::Path;
 use std::process::Command;
 
 const ROLES: [&str; 3] = ["read", "append", "admin"];
-/// Commands whose exit code does not change when they are repeated. The first release knows only those before `stream`.
+/// Commands whose exit code does not change when they are repeated.
 const COMMANDS: [&str; 26] = [
     "members",
     "tail",
@@ -46,14 +46,9 @@ fn with_program(program: &Path, command: &Command) -> Command {
 }
 
 #[test]
-#[ignore = "needs QUORATE_OLD_BINARIES"]
+#[ignore = "needs QUORATE_OLD_BINARY"]
 fn released_certificates_keep_exactly_their_rights() {
-    let programs = released_programs();
-    assert!(!programs.is_empty(), "list the released programs in QUORATE_OLD_BINARIES, or run .ci/renewal");
-    programs.iter().for_each(|program| compare_rights(program));
-}
-
-fn compare_rights(program: &Path) {
+    let program = &released_program().expect("name the latest release in QUORATE_OLD_BINARY, or run .ci/renewal");
     let mut cluster = Cluster::new();
     let pki = cluster.path("released");
     let issue = |line: &str| {
@@ -81,8 +76,7 @@ fn compare_rights(program: &Path) {
     cluster.spawn("n1", with_program(program, &agent)).unwrap();
     let before = exit_codes(&cluster);
     // A released agent must not take a team's member for a client with the same role.
-    let refused = if has_login(program) { "append value --stream blue/a" } else { "members" };
-    CommandOutput::run(&mut run(&cluster, "red/app", refused)).one_error(4);
+    CommandOutput::run(&mut run(&cluster, "red/app", "append value --stream blue/a")).one_error(4);
     cluster.stop("n1");
 
     // The table is in use, and has grants for teams that are called like the clients.

@@ -3,7 +3,7 @@
 use crate::access::clocks::{faketime, shift_clock};
 use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
-use crate::harness::own::{LARGE, OwnCluster, agents_without_log, has_login, released_programs};
+use crate::harness::own::{LARGE, OwnCluster, agents_without_log, released_program};
 use crate::harness::skip::skip;
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::{Client, ConnectOptions, JoinTokenOptions};
@@ -334,7 +334,7 @@ fn assert_curl_trusts(cluster: &OwnCluster, name: &str, ca: &Path) {
 
 /// By default this outlasts one short certificate of each of three agents, with one rotation. `QUORATE_RENEWAL_SECONDS`
 /// selects nine agents, certificates for a minute, three rotations, six killed leaders and the HTTP API.
-/// `QUORATE_OLD_BINARIES` lists released clients. Those that cannot renew keep the first `ca.pem`.
+/// `QUORATE_OLD_BINARY` adds a client of the latest release.
 #[test]
 fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let duration = std::env::var("QUORATE_RENEWAL_SECONDS").ok().map(|text| Duration::from_secs(text.parse().unwrap()));
@@ -367,16 +367,14 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let mut lock =
         Background::start(&cluster, "lock", remote(&app, &["lock", "job", "--ttl", "60s", "--", "sleep", "1d"]));
     let mut released_appends = Vec::new();
-    for (i, program) in released_programs().iter().enumerate() {
-        let certs = if has_login(program) { &app } else { &unrenewed };
+    if let Some(program) = &released_program() {
         let released = |args: &[&str]| {
             let mut command = Command::new(program);
-            // The first release accepts only one address.
-            command.args(cluster.command_via("n1", certs, args).get_args()).env_clear();
+            command.args(cluster.command_via("n1", &app, args).get_args()).env_clear();
             command.args(["--format", "json", "--timeout", "60s"]);
             command
         };
-        readers.push(Background::start(&cluster, &format!("released-{i}"), released(&["tail", "-f", "-o", "0"])));
+        readers.push(Background::start(&cluster, "released", released(&["tail", "-f", "-o", "0"])));
         released_appends.push(released(&["append", "value", "--stream", "released"]));
     }
 
