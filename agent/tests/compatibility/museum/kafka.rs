@@ -89,7 +89,8 @@ impl<'a> KafkaClient<'a> {
     }
 
     pub(crate) fn topic_setting(&mut self, topic: &'static str, key: &str) -> String {
-        let resource = DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE).with_resource_name(topic.into());
+        let resource =
+            DescribeConfigsResource::default().with_resource_type(TOPIC_RESOURCE).with_resource_name(topic.into());
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
         let settings = retry("the topic is described", || {
             let result = self.connection.call(&request).results.remove(0);

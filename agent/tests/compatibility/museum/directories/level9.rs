@@ -1,9 +1,9 @@
 //! Checks the data directories and the backup that the release at commit `9d7fa16c` wrote at feature level 9.
 //! `own.sh` shows how they were created.
 
-use super::{DataDirFixture, start, wait_for_level};
 use super::level4::{assert_same_output, records, run};
 use super::sum::Sum;
+use super::{DataDirFixture, start, wait_for_level};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::shape::{lines, missing};
 use quorate::client::ReadLevel;

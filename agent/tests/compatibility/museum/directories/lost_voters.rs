@@ -55,7 +55,9 @@ fn serves_after_recovery_from_one_disk(name: &str) {
     std::fs::rename(cluster.data("a"), cluster.data("lost")).unwrap();
     std::fs::rename(cluster.data("b"), cluster.data("a")).unwrap();
     let data = cluster.data("a");
-    let recover = |args: &[&str]| cluster.run(&[&["recover", "--format", "json", "--data", data.to_str().unwrap()], args].concat());
+    let recover = |args: &[&str]| {
+        cluster.run(&[&["recover", "--format", "json", "--data", data.to_str().unwrap()], args].concat())
+    };
     let confirm = |args: &[&str]| {
         let log_id = lines(&recover(&[]).out)[0]["old_log_id"].as_str().unwrap().to_owned();
         recover(&[args, &["--confirm", &log_id]].concat()).ok();

@@ -28,7 +28,9 @@ pub(crate) fn section_hashes(data: &Path) -> Vec<String> {
     for (name, folder) in logs(data) {
         let mut sections = SectionHashes::default();
         let Ok(()) = replay(&folder).state.save(&mut sections);
-        lines.extend(sections.0.iter().map(|(kind, hash)| format!("{name} section {kind:#06x} {:032x}", hash.digest128())));
+        lines.extend(
+            sections.0.iter().map(|(kind, hash)| format!("{name} section {kind:#06x} {:032x}", hash.digest128())),
+        );
     }
     lines
 }

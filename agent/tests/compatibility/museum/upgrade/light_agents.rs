@@ -78,7 +78,9 @@ impl Deployment {
         self.changes += 1;
         let label = format!("change-{}", self.changes);
         let add = ["service", "add", "shop", ":8080", "--no-check", "--label", &label, "--timeout", "30s"];
-        wait_until("the agent accepts the service", || (program.run(&self.cluster, name, &add).code == 0).then_some(()));
+        wait_until("the agent accepts the service", || {
+            (program.run(&self.cluster, name, &add).code == 0).then_some(())
+        });
         self.labels.insert(name.to_owned(), label);
     }
 
@@ -98,8 +100,10 @@ impl Deployment {
             let log = self.cluster.log(name);
             let (_, rest) = log.rsplit_once(") listens on ")?.1.split_once("the Consul port is served at http://")?;
             let port = Api::new(rest.split_whitespace().next()?.parse().ok()?, Some(&self.api_token));
-            let instances: Vec<Value> = serde_json::from_slice(&port.get("/v1/health/service/shop?passing").body).ok()?;
-            let label = |it: &Value| Some((it["Node"]["Node"].as_str()?.into(), it["Service"]["Tags"][0].as_str()?.into()));
+            let instances: Vec<Value> =
+                serde_json::from_slice(&port.get("/v1/health/service/shop?passing").body).ok()?;
+            let label =
+                |it: &Value| Some((it["Node"]["Node"].as_str()?.into(), it["Service"]["Tags"][0].as_str()?.into()));
             (instances.iter().filter_map(label).collect::<BTreeMap<String, String>>() == self.labels).then_some(())
         });
     }
@@ -149,7 +153,9 @@ fn cluster_with_light_agents_services_and_topics_is_rolled_back_and_upgraded_und
     let appends = load.end(|| lines(new.run(cluster, "n1", &all).ok()));
     let verdict = cluster.block_on(keyed_load.finish()).unwrap_or_else(|error| panic!("{error}"));
     assert!(appends.acked > 100 && verdict.is_clean(), "{appends:?} {verdict:?}");
-    println!("figure: three servers and two light agents were upgraded, rolled back and upgraded: {appends:?}, {verdict:?}");
+    println!(
+        "figure: three servers and two light agents were upgraded, rolled back and upgraded: {appends:?}, {verdict:?}"
+    );
 }
 
 /// After a start, 0.1.5 serves its Consul port only once each peer has answered its offers.
