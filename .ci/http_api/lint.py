@@ -11,7 +11,6 @@ PYTHON = [
     ".ci/http-bench",
     ".ci/elections",
     ".ci/failover",
-    ".ci/mount_crates.py",
 ]
 GO = "examples/http/client.go"
 

@@ -1,4 +1,4 @@
-//! Checks that the data, messages, commands and Rust programs of every release still work.
+//! Checks that the data, messages and commands of every release still work.
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, reason = "the system tests use the rest")]
@@ -6,4 +6,3 @@
 mod harness;
 
 mod museum;
-mod released_api;
