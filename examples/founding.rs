@@ -6,8 +6,8 @@
 //! cargo run --release --features sim --example founding -- --seeds 0..1000
 //! ```
 
-use quorate::bootstrap::explore::{Bounds, Visibility, explore, random_walks};
-use quorate::sim::run_bootstrap;
+use quorate_node::bootstrap::explore::{Bounds, Visibility, explore, random_walks};
+use quorate_node::sim::run_bootstrap;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -163,7 +163,7 @@ fn run_seeds(from: u64, to: u64) -> bool {
         }
     });
     let all = all.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let count = |is: fn(&quorate::sim::BootstrapOutcome) -> bool| all.iter().filter(|f| is(f)).count();
+    let count = |is: fn(&quorate_node::sim::BootstrapOutcome) -> bool| all.iter().filter(|f| is(f)).count();
     let mut agreed: Vec<u64> = all.iter().map(|f| f.agreed_at_us / 1000).collect();
     agreed.sort_unstable();
     let percentile = |part: usize| agreed.get((agreed.len() * part / 100).min(agreed.len().saturating_sub(1))).copied();

@@ -9,7 +9,7 @@
 //! Simulations run in a child process, because an agent that fails an assertion aborts. An abort also counts as
 //! catching the bug.
 
-use quorate::sim::mutation::{Harness, MutantOutcome, harness, run_mutant};
+use quorate_node::sim::mutation::{Harness, MutantOutcome, harness, run_mutant};
 use quorate_raft::mutants::Mutant;
 use std::io::{BufRead, BufReader};
 use std::ops::Range;
@@ -250,7 +250,7 @@ fn check_in_comparison_test(mutant: Mutant, filter: &str) -> Row {
 fn check_in_state_search(mutant: Mutant) -> Row {
     let started = Instant::now();
     quorate_raft::mutants::choose(Some(mutant));
-    let found = quorate::bootstrap::explore::find_violation();
+    let found = quorate_node::bootstrap::explore::find_violation();
     let reached = quorate_raft::mutants::reached();
     quorate_raft::mutants::choose(None);
     let (states, what) = found.unwrap_or_default();

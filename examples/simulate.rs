@@ -10,7 +10,7 @@
 //! cargo run --release --features sim --example simulate -- --faults moves --seeds 0..20000 --require 100
 //! ```
 
-use quorate::sim::{Campaign, Faults, Invariant, Plan, Report, Totals, campaign, run, shrink};
+use quorate_node::sim::{Campaign, Faults, Invariant, Plan, Report, Totals, campaign, run, shrink};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 

@@ -5,19 +5,17 @@
 
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use quorate::api::{
-    Append, AppendOptions, Idempotency, OpenProducerRequest, OpenProducerResponse, Policy, RequestKind,
-    RetentionRequest,
+use quorate::record::Record;
+use quorate_node::node::{
+    Boot, Formation, GROWTH_DELAY_DEFAULT, Input, LOOK_FOR_DEFAULT, LogRef, NAME_HOLD_DEFAULT, Node, Options, Output,
+    REPLICAS_MAX_DEFAULT, Reply, Request, RequestBody, StorageInput, StorageOutput,
 };
-use quorate::membership;
-use quorate::node::{
-    Boot, Formation, GROWTH_DELAY_DEFAULT, Input, LOOK_FOR_DEFAULT, NAME_HOLD_DEFAULT, Node, Options, Output,
-    REPLICAS_MAX_DEFAULT, Reply, Request, RequestBody,
-};
-use quorate::raft::wal::{Meta, Recovered};
-use quorate::raft::{BootId, Mono, NodeId, Now, Wall};
-use quorate::record::{Record, encode_batch};
-use quorate_node::node::{LogRef, StorageInput, StorageOutput};
+use quorate_protocol::api::{Append, RequestKind};
+use quorate_protocol::append_options::{AppendOptions, Idempotency, OpenProducerRequest, OpenProducerResponse};
+use quorate_protocol::record::encode_batch;
+use quorate_protocol::retention::{Policy, RetentionRequest};
+use quorate_raft::wal::{Meta, Recovered};
+use quorate_raft::{BootId, Mono, NodeId, Now, Wall};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,12 +47,12 @@ impl SingleNode {
             tags: BTreeMap::new(),
             advertise: ([10, 0, 0, 1], 7373).into(),
             formation: Formation { bootstrap: true, seeds: Vec::new(), look_for: LOOK_FOR_DEFAULT, expect: 0 },
-            keys: Arc::new(quorate::bootstrap::NoKeys),
+            keys: Arc::new(quorate_node::bootstrap::NoKeys),
             fresh_log_id: [7; 16],
             boot: BootId(1),
             seed: 1,
-            raft: quorate::raft::Options::default(),
-            membership: membership::Options::lan(),
+            raft: quorate_raft::Options::default(),
+            membership: quorate_membership::Options::lan(),
             record_bytes_max: 1 << 20,
             voters_target: 5,
             replicas_max: REPLICAS_MAX_DEFAULT,
@@ -63,7 +61,7 @@ impl SingleNode {
             checkpoint_bytes: u64::MAX,
             growth_patience: GROWTH_DELAY_DEFAULT,
             autopilot: Default::default(),
-            feature_level: quorate::node::level::FEATURE_LEVEL,
+            feature_level: quorate_node::node::level::FEATURE_LEVEL,
             disk_reserve_bytes: 0,
         };
         let mut meta = Meta::new([1; 16], id);
@@ -157,7 +155,7 @@ impl SingleNode {
         let append = Append { timeout_ms: 10_000, hops: 0, on_behalf_of: self.requester.clone(), batch };
         let Some(producer) = &mut self.producer else { return self.new_request(RequestBody::Append(append)) };
         let idempotency = Idempotency::Producer { name: "bench".into(), token: producer.token, at: producer.appended };
-        producer.appended += u64::from(quorate::record::count(&append.batch).expect("a batch"));
+        producer.appended += u64::from(quorate_protocol::record::count(&append.batch).expect("a batch"));
         self.new_request(RequestBody::AppendOnTerms(
             append,
             Box::new(AppendOptions::new(Some(idempotency), Vec::new())),

@@ -4,9 +4,9 @@
 use crate::harness::{SERDE_BASE_MEMORY, check_each};
 use crate::wire::{peer_messages, requests, responses};
 use bytes::Bytes;
-use quorate::wire::peer::{decode_peer, encode_peer};
-use quorate::wire::rpc::{Request, Response};
 use quorate_node::node::{LogMessage, LogRef, PeerMessage};
+use quorate_node::wire::{decode_peer, encode_peer};
+use quorate_protocol::wire::rpc::{Request, Response};
 
 /// Returns named MessagePack fragments that are not the start of any valid message.
 fn bombs() -> Vec<(String, Vec<u8>)> {

@@ -1,7 +1,7 @@
 //! Fuzzes the checkpoint decoder: for any input, it uses bounded memory and returns a checkpoint or an error.
 
 use crate::harness::{SERDE_BASE_MEMORY, feed};
-use quorate::checkpoint::{decode, encode, verify};
+use quorate_node::checkpoint::{decode, encode, verify};
 use std::io;
 
 /// A valid checkpoint file in format version 1.

@@ -2,12 +2,13 @@
 
 use crate::harness::{SERDE_BASE_MEMORY, feed};
 use bytes::Bytes;
-use quorate::api::{Code, Effect, Failure};
-use quorate::node::{LeaderRequest, PeerMessage};
-use quorate::wire::enrol::{EnrolRequest, Enrolled, decode_request, decode_response, encode_request, encode_response};
-use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate_certs::{PrivateKey, PublicKey};
-use quorate_node::node::{LogMessage, LogRef};
+use quorate_node::node::{LeaderRequest, LogMessage, LogRef, PeerMessage};
+use quorate_node::wire::{decode_peer, encode_peer};
+use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::wire::enrol::{
+    EnrolRequest, Enrolled, decode_request, decode_response, encode_request, encode_response,
+};
 use serde_json::{from_value, json};
 
 #[test]

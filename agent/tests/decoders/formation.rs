@@ -3,8 +3,8 @@
 
 use crate::harness::{HANDWRITTEN_BASE_MEMORY, feed};
 use bytes::Bytes;
-use quorate::bootstrap::{InitialMember, Keys, Member, PublicKey, Record, Report, Signature};
-use quorate::wire::peer::decode_peer;
+use quorate_node::bootstrap::{InitialMember, Keys, Member, PublicKey, Record, Report, Signature};
+use quorate_node::wire::decode_peer;
 use std::sync::Arc;
 
 /// A fake signing key derived from the node id.

@@ -2,9 +2,8 @@
 
 use crate::harness::{SERDE_BASE_MEMORY, feed};
 use bytes::Bytes;
-use quorate::node::{LeaderRequest, PeerMessage};
-use quorate::wire::peer::{decode_peer, encode_peer};
-use quorate_node::node::{Answer, LogMessage, LogRef, Question};
+use quorate_node::node::{Answer, LeaderRequest, LogMessage, LogRef, PeerMessage, Question};
+use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::codec::{decode, encode_named};
 use quorate_protocol::wire::enrol::{Applicant, EnrolRequest, decode_application, encode_application};
 use serde_json::{from_value, json};

@@ -3,10 +3,10 @@
 
 use crate::harness::{HANDWRITTEN_BASE_MEMORY, SERDE_BASE_MEMORY, check_each, feed};
 use quorate::config::Config;
-use quorate::descriptor::Descriptor;
-use quorate::limits::{check_header, check_key, check_label, check_name, check_stream, printable, shown};
-use quorate::{duration, offsets};
 use quorate_certs::{AgentName, Authority, ClusterId, Identity, Role, Subject, Validity};
+use quorate_protocol::limits::{check_header, check_key, check_label, check_name, check_stream, printable, shown};
+use quorate_protocol::{duration, offsets};
+use quorate_server::descriptor::Descriptor;
 use quorate_transport::sanitize;
 
 fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {

@@ -3,12 +3,12 @@
 use crate::harness::{SERDE_BASE_MEMORY, feed};
 use crate::wire::peer_messages;
 use bytes::Bytes;
-use quorate::api::RequestKind;
-use quorate::node::{LeaderRequest, PeerMessage};
-use quorate::topics::{TopicFilter, TopicOptions, TopicRequest, TopicResponse};
-use quorate::wire::peer::{decode_peer, encode_peer};
-use quorate::wire::rpc::{Request, Response};
-use quorate_node::node::{LogMessage, LogRef};
+use quorate::topics::TopicOptions;
+use quorate_node::node::{LeaderRequest, LogMessage, LogRef, PeerMessage};
+use quorate_node::wire::{decode_peer, encode_peer};
+use quorate_protocol::api::RequestKind;
+use quorate_protocol::topics::{TopicFilter, TopicRequest, TopicResponse};
+use quorate_protocol::wire::rpc::{Request, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -2,17 +2,17 @@
 
 use crate::harness::{HANDWRITTEN_BASE_MEMORY, SERDE_BASE_MEMORY, feed};
 use bytes::{Bytes, BytesMut};
-use quorate::api::*;
-use quorate::codec::{decode, encode};
-use quorate::limits::RECORD_BYTES_MAX_DEFAULT;
-use quorate::machine::registry::{Command, Registration};
-use quorate::node::{
-    Bootstrap, ChainPoint, LeaderRequest, LeaderResponse, PeerMessage, RaftMessage, RepairResponse, View,
+use quorate_node::machine::bootstrap::{Bootstrap, Registration};
+use quorate_node::machine::registry::Command;
+use quorate_node::node::{
+    ChainPoint, LeaderRequest, LeaderResponse, LogMessage, LogRef, PeerMessage, RaftMessage, RepairResponse, View,
 };
-use quorate::record::{self, Record};
-use quorate::wire::peer::{decode_peer, encode_peer};
-use quorate::wire::rpc::{Request, Response};
-use quorate_node::node::{LogMessage, LogRef};
+use quorate_node::wire::{decode_peer, encode_peer};
+use quorate_protocol::api::*;
+use quorate_protocol::codec::{decode, encode};
+use quorate_protocol::limits::RECORD_BYTES_MAX_DEFAULT;
+use quorate_protocol::record::{self, Record};
+use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{Configuration, LogIndex, Message, NodeId, Term, Wall};
 

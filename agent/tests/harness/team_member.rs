@@ -3,12 +3,12 @@
 use super::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use super::output::CommandOutput;
 use bytes::Bytes;
-use quorate::api::{Code, Failure};
 use quorate::client::{Client, ConnectOptions};
 use quorate::record::Record;
 use quorate::topics::ShardInfo;
-use quorate::wire::rpc::{Request, Response};
 use quorate_certs::{Identity, Principal, Role, Validity};
+use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::Limits;
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use crate::fleet::{Fleet, timeout, wait_until};
 use quorate::client::Status;
 use quorate::record::Record;
-use quorate::retention::RetentionRequest;
+use quorate_protocol::retention::RetentionRequest;
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;

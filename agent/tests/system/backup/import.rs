@@ -216,12 +216,12 @@ fn refused_import_of_a_team_appends_nothing() {
     let cluster = Cluster::of(1);
     let (member, admin) = (crate::harness::team_member::Member::new(&cluster, "red/app"), cluster.client("n1"));
     wait_until("the log has the newest feature level", || {
-        cluster.block_on(admin.autopilot_state()).ok().filter(|it| it.level >= quorate::node::level::FEATURE_LEVEL)
+        cluster.block_on(admin.autopilot_state()).ok().filter(|it| it.level >= quorate_node::node::level::FEATURE_LEVEL)
     });
     let _served = member.client("n1");
     cluster.block_on(admin.set_team_share(1)).unwrap();
     let line = |stream: &str| format!("{{\"stream\":\"{stream}\",\"value\":1}}\n");
-    let full: String = (0..quorate::limits::STREAMS_MAX / 100).map(|n| line(&format!("red/{n}"))).collect();
+    let full: String = (0..quorate_protocol::limits::STREAMS_MAX / 100).map(|n| line(&format!("red/{n}"))).collect();
     let import = |last: &str| {
         let file = cluster.path("input.jsonl");
         std::fs::write(&file, full.clone() + &line(last)).unwrap();

@@ -45,8 +45,13 @@ fn aborted_backup_no_longer_blocks_deletion_of_old_records() {
     let cluster = Cluster::of(1);
     fill(&cluster, "n1", 4, 256 << 10);
     let certs = cluster.client_certs("admin", Role::Admin);
-    let holds =
-        || cluster.block_on(cluster.client("n1").keep(quorate::api::RetentionRequest::Show)).unwrap().held_by.len();
+    let holds = || {
+        cluster
+            .block_on(cluster.client("n1").keep(quorate_protocol::retention::RetentionRequest::Show))
+            .unwrap()
+            .held_by
+            .len()
+    };
     // Starts a backup that blocks because its stdout pipe is full.
     let blocked = |command: &mut Command| {
         let mut backup = Program::start(command.stdout(Stdio::piped()).stderr(Stdio::null()));

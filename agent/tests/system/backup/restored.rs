@@ -1,9 +1,9 @@
 //! Tests a log restored from a backup while agents and clients of the original log are still running.
 
 use crate::harness::cluster::{Cluster, wait_until};
-use quorate::api::{AppendOptions, Idempotency};
 use quorate::client::{ClientError, Start, TailFrom};
 use quorate::record::Record;
+use quorate_protocol::append_options::{AppendOptions, Idempotency};
 
 fn values(cluster: &Cluster, name: &str) -> String {
     cluster.run_via(name, &["tail", "-o", "start", "--print", "%value "]).ok().to_owned()

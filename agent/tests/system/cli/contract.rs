@@ -102,7 +102,7 @@ fn output_formats_of_members_and_status_commands_are_stable() {
         ]);
         assert_eq!(keys(&status), expected);
         assert_eq!(status["version"], env!("CARGO_PKG_VERSION"));
-        assert_eq!(status["feature_level_supported"], quorate::node::level::FEATURE_LEVEL);
+        assert_eq!(status["feature_level_supported"], quorate_node::node::level::FEATURE_LEVEL);
         assert_eq!(keys(&status["space"]), sorted(["free", "total", "reserve", "full"]));
         assert_eq!(keys(&status["append"]), sorted(["queue", "fsync", "replicate", "total"]));
         assert_eq!(keys(&status["append"]["fsync"]), sorted(["count", "p50_us", "p90_us", "p99_us", "max_us"]));

@@ -3,11 +3,12 @@
 
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::program::Program;
-use quorate::api::{AppendOptions, Commit, Idempotency};
 use quorate::client::{Client, ClientError, Start, TailFrom};
 use quorate::record::Record;
-use quorate::retention::{Policy, RetentionRequest};
 use quorate_certs::Role;
+use quorate_protocol::append_options::{AppendOptions, Idempotency};
+use quorate_protocol::consumers::Commit;
+use quorate_protocol::retention::{Policy, RetentionRequest};
 use rustix::process::Signal;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -134,8 +135,8 @@ async fn copy(client: Client) -> Result<(), ClientError> {
 #[test]
 fn pipeline_processes_each_record_exactly_once_whatever_dies() {
     const READERS: [&str; 2] = ["mailer", "billing"];
-    let min_duration =
-        std::env::var("QUORATE_PIPELINE").map_or(Duration::ZERO, |span| quorate::duration::parse(&span).unwrap());
+    let min_duration = std::env::var("QUORATE_PIPELINE")
+        .map_or(Duration::ZERO, |span| quorate_protocol::duration::parse(&span).unwrap());
     let started = Instant::now();
     let mut cluster = Cluster::of(3);
     append_lines(&cluster, "in", 1_000);

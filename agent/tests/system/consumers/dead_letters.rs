@@ -7,8 +7,8 @@ use crate::harness::tested;
 use crate::support::doctor_report::{finding, json};
 use crate::topics::fixture::{cluster_of, create_topic};
 use quorate::client::{Start, TailFrom};
-use quorate::limits::HEADERS_MAX;
 use quorate::record::Record;
+use quorate_protocol::limits::HEADERS_MAX;
 use std::process::Command;
 
 /// A shell worker that fails if its input contains `poison`, and otherwise prints the offsets of the input.

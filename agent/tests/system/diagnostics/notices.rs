@@ -7,9 +7,9 @@ use crate::keys::reports::{metrics, value};
 use crate::support::doctor_report::{finding, json};
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::{JoinTokenOptions, RetentionRequest};
-use quorate::retention::DedupRetention;
-use quorate::topics::TopicFilter;
 use quorate_protocol::capacity::Table;
+use quorate_protocol::retention::DedupRetention;
+use quorate_protocol::topics::TopicFilter;
 use std::time::Duration;
 
 const WITH_METRICS: &[&str] = &["--http", "127.0.0.1:0"];

@@ -1,7 +1,7 @@
 //! Tests that the text of `doctor` and `status` has each cause once, while their JSON has every finding.
 
 use crate::harness::cluster::{Cluster, wait_until};
-use quorate::diagnosis::Cause;
+use quorate_protocol::diagnosis::Cause;
 
 #[test]
 fn topics_that_lack_the_same_agent_share_one_finding_in_text() {

@@ -112,7 +112,7 @@ fn lone_agent_after_power_loss_reports_records_and_missing_voters() {
     cluster.restart("n2", &[]);
     let reported = cluster.wait_status("n1", "they go on", |s| s.leader.is_some() && s.next == 20);
     assert!(
-        reported.queues.iter().all(|queue| queue.name != quorate::api::QueueLoad::UNCONFIRMED),
+        reported.queues.iter().all(|queue| queue.name != quorate_protocol::api::QueueLoad::UNCONFIRMED),
         "{:?}",
         reported.queues
     );

@@ -12,8 +12,9 @@ mod raw;
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::support::history::{self, Load};
-use quorate::wire::rpc::{Request, RequestKind, TailFrom};
 use quorate_certs::{Identity, Role, Tls, Verdict, provider};
+use quorate_protocol::api::{RequestKind, TailFrom};
+use quorate_protocol::wire::rpc::Request;
 use raw::{InitialGenerator, RawSocket, garbage_initial};
 use std::collections::BTreeMap;
 use std::fs;

@@ -3,11 +3,10 @@
 use crate::harness::cluster::Cluster;
 use crate::hostile::malicious_peer::{GOSSIP_VERSION, MaliciousPeer, NAME, identity, member, record};
 use bytes::Bytes;
-use quorate::api::{Append, Appended};
-use quorate::node::{LeaderRequest, LeaderResponse, PeerMessage, RaftMessage, View};
 use quorate::record::Record;
-use quorate::wire::peer::encode_peer;
-use quorate_node::node::{LogMessage, LogRef};
+use quorate_node::node::{LeaderRequest, LeaderResponse, LogMessage, LogRef, PeerMessage, RaftMessage, View};
+use quorate_node::wire::encode_peer;
+use quorate_protocol::api::{Append, Appended};
 use quorate_raft::wal::{Entry, EntryFields, EntryKind};
 use quorate_raft::{LogIndex, Message, Term, Wall};
 use quorate_transport::Code;

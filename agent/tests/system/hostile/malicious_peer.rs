@@ -3,9 +3,9 @@
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, name_of};
 use bytes::Bytes;
-use quorate::node;
 use quorate_certs::{Identity, Subject, Validity};
 use quorate_membership::{Input, Local, Membership, Mono, Now, Options, Output, Tags};
+use quorate_node::node;
 use quorate_raft::Message;
 use quorate_transport::{
     Code, Endpoint, Event, Events, Limits, LocalNode, NodeKey, OpenGate, PeerInfo, Reason, Secrets,
@@ -183,7 +183,7 @@ impl MaliciousPeer {
 
     /// Returns the checksum seed for log entries, derived from the log id that peer `of` announced.
     pub(crate) fn seed(&self, of: u64) -> u64 {
-        quorate::node::log_seed(&self.connected[&of].log_id.unwrap())
+        quorate_node::checkpoint::seed(&self.connected[&of].log_id.unwrap())
     }
 
     // ---- hand-encoded gossip ----

@@ -4,10 +4,10 @@
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::harness::output::CommandOutput;
 use quorate::config::Config;
-use quorate::limits::{check_name, check_tags};
 use quorate::record::Record;
 use quorate_certs::{AgentName, Role, Subject};
 use quorate_membership::{Error, Local, Membership, Now, Options, Tags};
+use quorate_protocol::limits::{check_name, check_tags};
 use std::fs;
 
 /// Returns invalid names, each with a label that describes the trick it attempts.

@@ -2,11 +2,11 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::team_member::{Member, bind, record};
-use quorate::api::{
-    Append, AppendOptions, Code, Commit, ConsumerRequest, Expect, Idempotency, ReadLevel, RequestKind, Start, TailFrom,
-};
-use quorate::record::encode_batch;
-use quorate::wire::rpc::{Request, Response};
+use quorate_protocol::api::{Append, Code, ReadLevel, RequestKind, Start, TailFrom};
+use quorate_protocol::append_options::{AppendOptions, Expect, Idempotency};
+use quorate_protocol::consumers::{Commit, ConsumerRequest};
+use quorate_protocol::record::encode_batch;
+use quorate_protocol::wire::rpc::{Request, Response};
 use serde_json::{Value, json};
 
 const SECRET: &str = "secret-of-blue";

@@ -7,7 +7,7 @@ use super::requests::{self, LATEST};
 use crate::harness::cluster::Cluster;
 use bytes::Bytes;
 use kafka_protocol::ResponseError::{InvalidConfig, InvalidRecord, PolicyViolation};
-use quorate::api::RetentionRequest;
+use quorate_protocol::retention::RetentionRequest;
 
 /// Returns the keys and values of all partitions, up to their current ends.
 pub(crate) fn read_partitions(

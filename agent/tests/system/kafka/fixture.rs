@@ -3,10 +3,10 @@
 use super::connection::Connection;
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::team_member::record;
-use quorate::api::{ReadLevel, TailFrom};
 use quorate::client::Client;
-use quorate::node::level::FEATURE_LEVEL;
 use quorate::{Identity, Item};
+use quorate_node::node::level::FEATURE_LEVEL;
+use quorate_protocol::api::{ReadLevel, TailFrom};
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// The flags that make an agent serve the port on loopback.

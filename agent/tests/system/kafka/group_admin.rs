@@ -10,7 +10,7 @@ use crate::topics::fixture::{create_topic, shard_client};
 use kafka_protocol::ResponseError::{GroupAuthorizationFailed, GroupIdNotFound, NonEmptyGroup, NotCoordinator};
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest};
-use quorate::api::Start;
+use quorate_protocol::api::Start;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const SHARD: (&str, i32) = ("sharded", 0);

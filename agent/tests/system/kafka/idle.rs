@@ -5,7 +5,7 @@ use super::fixture::{cluster_of, log_in, token};
 use super::requests::{Member, retry};
 use crate::harness::cluster::wait_until;
 use crate::topics::fixture::{create_topic, shard_client};
-use quorate::api::Start;
+use quorate_protocol::api::Start;
 use serde_json::Value;
 use std::time::Duration;
 

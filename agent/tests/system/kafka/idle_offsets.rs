@@ -6,7 +6,7 @@ use super::connection::Connection;
 use super::fixture::{KAFKA, cluster_of, dev_agent, log_in, token, wait_for_features};
 use super::requests::{Member, commit_outcome, offset_fetch, retry, text};
 use crate::harness::cluster::wait_until;
-use quorate::api::Start;
+use quorate_protocol::api::Start;
 use std::time::Duration;
 
 const SHARD: (&str, i32) = ("sharded", 0);

@@ -10,8 +10,8 @@ use kafka_protocol::ResponseError::{
     CoordinatorLoadInProgress, IllegalGeneration, NotCoordinator, StaleMemberEpoch, TopicAuthorizationFailed,
     UnknownMemberId,
 };
-use quorate::api::{ConsumerRequest, Start};
-use quorate_protocol::consumers::FencedCommit;
+use quorate_protocol::api::Start;
+use quorate_protocol::consumers::{ConsumerRequest, FencedCommit};
 use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);

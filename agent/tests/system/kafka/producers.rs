@@ -10,7 +10,7 @@ use kafka_protocol::ResponseError::{
     UnknownProducerId,
 };
 use kafka_protocol::messages::ApiVersionsRequest;
-use quorate::retention::{DedupRetention, RetentionRequest};
+use quorate_protocol::retention::{DedupRetention, RetentionRequest};
 use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);

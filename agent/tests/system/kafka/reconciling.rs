@@ -9,7 +9,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use kafka_protocol::ResponseError::{InvalidConfig, MessageTooLarge, PolicyViolation};
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use quorate::api::RetentionRequest;
+use quorate_protocol::retention::RetentionRequest;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

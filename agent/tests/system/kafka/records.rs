@@ -11,8 +11,8 @@ use kafka_protocol::ResponseError::{
     CorruptMessage, InvalidRecord, MessageTooLarge, TransactionalIdAuthorizationFailed, UnsupportedForMessageFormat,
 };
 use kafka_protocol::messages::InitProducerIdRequest;
-use quorate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, RECORD_BYTES_MAX_DEFAULT};
 use quorate::record::Record;
+use quorate_protocol::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, RECORD_BYTES_MAX_DEFAULT};
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const BINARY: &[u8] = b"\0\xff\xfe";

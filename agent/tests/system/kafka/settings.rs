@@ -8,8 +8,8 @@ use crate::harness::cluster::wait_until;
 use kafka_protocol::ResponseError::{
     InvalidConfig, InvalidRequest, InvalidTopicException, PolicyViolation, TopicAlreadyExists,
 };
-use quorate::api::RetentionRequest;
 use quorate_protocol::api::brokers::preferred_id;
+use quorate_protocol::retention::RetentionRequest;
 use std::collections::BTreeMap;
 
 #[test]

@@ -11,10 +11,10 @@ use kafka_protocol::ResponseError::{
     CoordinatorLoadInProgress, CoordinatorNotAvailable, MemberIdRequired, PolicyViolation, UnknownServerError,
     UnknownTopicOrPartition,
 };
-use quorate::api::ConsumerRequest;
 use quorate::client::{Client, ConnectOptions};
-use quorate::topics::TopicFilter;
 use quorate_certs::{Identity, Principal, Role, Validity};
+use quorate_protocol::consumers::ConsumerRequest;
+use quorate_protocol::topics::TopicFilter;
 use std::time::Duration;
 use tokio::task::JoinSet;
 

@@ -1,10 +1,10 @@
 //! Tests large key-value stores in checkpoints: restarts, state transfer, and how often retention causes a checkpoint.
 
 use crate::harness::cluster::{Cluster, wait_until};
-use quorate::api::ReadLevel;
 use quorate::client::Kv;
 use quorate::kv::VALUE_BYTES_MAX;
 use quorate::record::Record;
+use quorate_protocol::api::ReadLevel;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;

@@ -5,9 +5,9 @@ use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::small_disk::{DISK_BYTES, SmallDisk, start};
 use crate::keys::checkpoints::{local_keys, put_large, store};
 use crate::support::doctor_report::{finding, json};
-use quorate::api::Code;
 use quorate::client::ClientError;
 use quorate::record::Record;
+use quorate_protocol::api::Code;
 use std::time::Duration;
 
 fn lacks_space<T>(result: &Result<T, ClientError>) -> bool {

@@ -52,7 +52,7 @@ fn single_writes_compare_revisions_through_any_agent() {
         let first = kv.put_builder("once", "1").if_absent().id("deploy-7").send().await.unwrap();
         assert_eq!(other.put_builder("once", "1").if_absent().id("deploy-7").send().await, Ok(first));
         let reused = other.put_builder("twice", "1").id("deploy-7").send().await.unwrap_err();
-        assert_eq!(reused.conflict(), Some(quorate::api::Conflict::ReusedId), "{reused}");
+        assert_eq!(reused.conflict(), Some(quorate_protocol::api::Conflict::ReusedId), "{reused}");
         assert_eq!(kv.get("twice").await, Ok(None));
         assert!(!a.append_once("deploy-7", &[Record::of("v")]).await.unwrap().deduped, "appends have their own ids");
     });

@@ -2,8 +2,8 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::keys::checkpoints::{local_keys, store, trim_all};
-use quorate::api::Start;
 use quorate::client::ClientError;
+use quorate_protocol::api::Start;
 use std::fs;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn restore_brings_back_keys_frees_locks_and_ends_old_watches() {
     cluster.stop("n1");
 
     let restored = cluster.run(&["restore", &full, &incremental, "--data", &data, "--format", "json"]).json();
-    assert_eq!((&restored["keys"], &restored["level"]), (&2.into(), &quorate::node::level::FEATURE_LEVEL.into()));
+    assert_eq!((&restored["keys"], &restored["level"]), (&2.into(), &quorate_node::node::level::FEATURE_LEVEL.into()));
     cluster.start_as("n1", "n1", data.as_ref(), &bind, &[]);
     cluster.start("n2", &["--join", &bind]);
     cluster.wait_log("n2", &["took the state after entry"]);

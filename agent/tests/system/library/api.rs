@@ -1,13 +1,14 @@
 //! Tests the library API as applications use it: embedding, builders, errors, defaults and extreme arguments.
 
 use crate::harness::cluster::{Cluster, wait_until};
-use quorate::api::{AppendOptions, StreamsRequest};
 use quorate::client::{Client, ClientError, Conflict, ConnectOptions, Expect, Start, TailFrom};
 use quorate::config::{AgentOptions, CheckedService, Config};
 use quorate::events::Event;
 use quorate::record::Record;
 use quorate::server::Agent;
 use quorate_certs::{Identity, Role};
+use quorate_protocol::append_options::AppendOptions;
+use quorate_protocol::streams::StreamsRequest;
 use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

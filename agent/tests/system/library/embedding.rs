@@ -29,8 +29,8 @@ async fn development_agent_serves_the_newest_features_at_once_and_deletes_its_di
     client.append(&[Record::of("hello")]).await.unwrap();
     assert_eq!(values(&client).await, ["hello"]);
 
-    let is_this_agent = |found: &quorate::descriptor::Descriptor| found.addr == agent.addr().to_string();
-    let data = quorate::descriptor::find().alive.into_iter().find(is_this_agent).unwrap().data;
+    let is_this_agent = |found: &quorate_server::descriptor::Descriptor| found.addr == agent.addr().to_string();
+    let data = quorate_server::descriptor::find().alive.into_iter().find(is_this_agent).unwrap().data;
     assert!(agent.addr().ip().is_loopback() && data.exists());
     drop(agent);
     assert!(!data.exists());

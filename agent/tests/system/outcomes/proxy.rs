@@ -1,9 +1,9 @@
 //! A proxy between one row's client and the cluster. It reads the frames, so it can aim a fault at the row's write.
 
 use bytes::Bytes;
-use quorate::api::{Code, Effect, Failure, RequestKind, ResponseKind};
-use quorate::wire::rpc::{Request, Response};
 use quorate_certs::{AgentName, Identity};
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind, ResponseKind};
+use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
 use quorate_transport::{Endpoint, Limits, LocalNode, NodeKey, OpenGate, Options, Secrets};
 use std::collections::BTreeMap;

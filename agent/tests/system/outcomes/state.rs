@@ -1,8 +1,8 @@
 //! Reads everything that the rows change.
 
-use quorate::api::StreamsRequest;
 use quorate::client::{Client, ClientError, RetentionRequest};
 use quorate_protocol::api::kafka_lookup::LookupProtocol;
+use quorate_protocol::streams::StreamsRequest;
 use std::collections::BTreeMap;
 
 /// A description of each thing, by the name that the rows use.

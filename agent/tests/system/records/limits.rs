@@ -3,9 +3,9 @@
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::harness::output::CommandOutput;
 use quorate::client::{Client, ClientError, ConnectOptions, TailFrom};
-use quorate::limits::{BATCH_RECORDS_MAX, RECORD_BYTES_MAX_CEILING};
 use quorate::record::Record;
 use quorate_certs::{Identity, Role};
+use quorate_protocol::limits::{BATCH_RECORDS_MAX, RECORD_BYTES_MAX_CEILING};
 
 const MIB: usize = 1 << 20;
 
@@ -56,7 +56,7 @@ fn record_limits_accept_maximum_and_reject_one_byte_more() {
     options.record_bytes_max = 2 * MIB;
     let unchecked_client = cluster.block_on(async { Client::connect(options).await.unwrap() });
     let error = cluster.block_on(unchecked_client.append(&[Record::of(vec![b'x'; MIB + 1])])).unwrap_err();
-    assert_eq!(error.effect(), quorate::api::Effect::NotApplied, "{error}");
+    assert_eq!(error.effect(), quorate_protocol::api::Effect::NotApplied, "{error}");
     let ClientError::Failed(failure) = &error else { panic!("{error:?}") };
     assert!(failure.hint.contains("1048576"), "{failure:?}");
 }

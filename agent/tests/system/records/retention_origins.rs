@@ -3,9 +3,9 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::membership::bootstrap_expect;
 use crate::topics::fixture::{append, cluster_of, create_topic, shard_client};
-use quorate::api::{Policy, RetentionRequest};
 use quorate::client::Client;
 use quorate::record::Record;
+use quorate_protocol::retention::{Policy, RetentionRequest};
 use std::time::{Duration, Instant};
 
 const AGE: Duration = Duration::from_secs(2);

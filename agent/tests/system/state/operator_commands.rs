@@ -113,9 +113,13 @@ fn retention_commands_and_status_name_the_pins() {
     assert!(run(&["log", "trim", "--before", "end"]).one_error(5).contains("view/orders"));
     assert_eq!(run(&["log", "keep", "--format", "json"]).json()["first"], 1);
     cluster.block_on(client.pin("view/orders", 2)).unwrap();
-    let trim =
-        || cluster.block_on(client.keep(quorate::api::RetentionRequest::Trim { before: 3 })).unwrap_err().effect();
-    assert_eq!([trim(), trim()], [quorate::api::Effect::Unknown, quorate::api::Effect::NotApplied]);
+    let trim = || {
+        cluster
+            .block_on(client.keep(quorate_protocol::retention::RetentionRequest::Trim { before: 3 }))
+            .unwrap_err()
+            .effect()
+    };
+    assert_eq!([trim(), trim()], [quorate_protocol::api::Effect::Unknown, quorate_protocol::api::Effect::NotApplied]);
 
     assert!(run(&["log", "unpin", "view/order"]).one_error(8).ends_with("did you mean view/orders?"));
     assert!(run(&["log", "unpin", "ledger"]).one_error(8).contains("that is a machine"));
@@ -145,8 +149,8 @@ fn doctor_reports_a_pin_that_blocks_retention_unless_it_moves() {
 /// Pins are commands of a replicated state machine, so this covers the whole path from a typed command to its result.
 #[test]
 fn pin_commands_return_typed_results_and_survive_a_restart() {
-    use quorate::api::Code;
     use quorate::client::ClientError;
+    use quorate_protocol::api::Code;
     let mut cluster = Cluster::of(1);
     cluster.run_via("n1", &["append", "first"]).ok();
     for before in [None, Some(1)] {

@@ -3,11 +3,12 @@
 //! The check trusts no single agent: it reads every entry from every replica and looks up every acknowledged append.
 
 use crate::harness::cluster::{Cluster, wait_until};
-use quorate::api::Effect;
 use quorate::client::{Client, ClientError, ReadLevel, TailFrom};
 pub(crate) use quorate::history::Outcome;
 use quorate::history::{self, Append, History, Level, Read, Replica, Span};
-use quorate::record::{Record, decode_batch};
+use quorate::record::Record;
+use quorate_protocol::api::Effect;
+use quorate_protocol::record::decode_batch;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -3,13 +3,14 @@
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::topics::bound_stream::{BoundStream, Connection, append_of};
 use crate::topics::fixture::{append, cluster_of, create_topic, shard_client, shard_folders, values, wait_for_level};
-use quorate::api::{AppendOptions, Appended, Code, Idempotency, RequestKind, Start, TailFrom};
 use quorate::config::Config;
 use quorate::record::Record;
 use quorate::server::Agent;
 use quorate::topics::TopicOptions;
-use quorate::wire::rpc::{Request, Response};
 use quorate_certs::Role;
+use quorate_protocol::api::{Appended, Code, RequestKind, Start, TailFrom};
+use quorate_protocol::append_options::{AppendOptions, Idempotency};
+use quorate_protocol::wire::rpc::{Request, Response};
 use serde_json::{Value, json};
 
 #[track_caller]

@@ -1,11 +1,12 @@
 //! A stream that is bound to a shard at one chosen agent, without the routing and the retries of the client library.
 
 use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
-use quorate::api::{Append, Failure, RequestKind, ResponseKind, Status};
-use quorate::record::{Record, encode_batch};
+use quorate::record::Record;
 use quorate::topics::ShardInfo;
-use quorate::wire::rpc::{Request, Response};
 use quorate_certs::{Identity, Role};
+use quorate_protocol::api::{Append, Failure, RequestKind, ResponseKind, Status};
+use quorate_protocol::record::encode_batch;
+use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::Limits;
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! Starts clusters that are ready for topics, and inspects the shards on their agents.
 
 use crate::harness::cluster::{Cluster, wait_until};
-use quorate::api::{ReadLevel, Start, TailFrom};
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate::topics::{TopicInfo, TopicOptions, TopicState};
+use quorate_protocol::api::{ReadLevel, Start, TailFrom};
 use quorate_protocol::levels::LEVEL_MIN;
 use std::collections::BTreeMap;
 use std::fs;

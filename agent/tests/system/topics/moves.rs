@@ -7,9 +7,9 @@ use crate::topics::fixture::{append, create_topic, shard_client, shard_folders, 
 use crate::topics::keyed_load::KeyedLoad;
 use crate::topics::spread::{MoveWatch, is_even, is_whole, share_of};
 use crate::topics::storage::openings;
-use quorate::api::RetentionRequest;
 use quorate::topics::{TopicInfo, TopicState};
 use quorate_certs::Role;
+use quorate_protocol::retention::RetentionRequest;
 use quorate_raft::wal::{self, OsDisk};
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -8,10 +8,10 @@ use crate::harness::prometheus::{HTTP, Prometheus, metrics_addr};
 use crate::harness::small_disk::{self, SmallDisk};
 use crate::harness::terminal::Session;
 use crate::topics::fixture::{create_topic, shard_client, shard_folders, wait_for_level};
-use quorate::api::{Policy, RetentionRequest};
 use quorate::client::{Client, Start};
 use quorate::record::Record;
 use quorate_certs::Role;
+use quorate_protocol::retention::{Policy, RetentionRequest};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

@@ -3,9 +3,10 @@
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::topics::bound_stream::Connection;
 use crate::topics::fixture::{append, cluster_of, create_topic, shard_client, shard_folders, values, wait_for_level};
-use quorate::api::{Code, RetentionRequest};
 use quorate::client::ClientError;
 use quorate::record::Record;
+use quorate_protocol::api::Code;
+use quorate_protocol::retention::RetentionRequest;
 use quorate_raft::wal::{self, OsDisk};
 use serde_json::Value;
 use std::fs;

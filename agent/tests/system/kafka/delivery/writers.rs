@@ -2,8 +2,8 @@
 
 use super::{DEAD, Log, NULL, Series, Subject};
 use crate::kafka::batch::{Batch, Message};
-use quorate::limits::KEY_BYTES_MAX;
 use quorate::state::{Context, StateMachine};
+use quorate_protocol::limits::KEY_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{fs, thread};
