@@ -3,7 +3,6 @@
 use crate::api::progress::Progress;
 use crate::api::{Code, Effect, Failure};
 use crate::consumers::Commit;
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
 /// Returns whether a request of this many `appends` was refused for a reason that may concern only some of them. The client
@@ -14,32 +13,29 @@ pub fn is_resent_singly(failure: &Failure, appends: u32) -> bool {
     appends > 1 && failure.effect != Effect::Unknown && !concerns_all
 }
 
-with_fields!(
-    /// The options of an idempotent or conditional append.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct AppendOptions {
-        /// Identifies the append, so that the log can deduplicate retries: either an idempotency key, or a named
-        /// producer and its record count.
-        #[serde(default)]
-        pub once: Option<Idempotency>,
-        /// The preconditions that must hold when the append is assigned its offsets.
-        #[serde(default)]
-        pub expect: Vec<Expect>,
-        /// The consumer position to commit atomically with this append. Requires a producer.
-        #[serde(default)]
-        pub commit: Option<Commit>,
-        /// The position that the producer will have reached in its input (such as an imported file) after this append.
-        /// Older agents ignore this field, which is possible because fields are encoded by name.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub progress: Option<Progress>,
-        /// The number of plain appends that a client has merged into this request. Only the agent's statistics use it.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub merged: Option<u32>,
-    }
-);
+/// The options of an idempotent or conditional append.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppendOptions {
+    /// Identifies the append, so that the log can deduplicate retries: either an idempotency key, or a named
+    /// producer and its record count.
+    #[serde(default)]
+    pub once: Option<Idempotency>,
+    /// The preconditions that must hold when the append is assigned its offsets.
+    #[serde(default)]
+    pub expect: Vec<Expect>,
+    /// The consumer position to commit atomically with this append. Requires a producer.
+    #[serde(default)]
+    pub commit: Option<Commit>,
+    /// The position that the producer will have reached in its input (such as an imported file) after this append.
+    /// Older agents ignore this field, which is possible because fields are encoded by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub progress: Option<Progress>,
+    /// The number of plain appends that a client has merged into this request. Only the agent's statistics use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub merged: Option<u32>,
+}
 
 impl AppendOptions {
     /// Creates options with the given idempotency setting and preconditions.
@@ -64,7 +60,6 @@ impl AppendOptions {
 
 /// The method by which the log recognises and deduplicates a retried append.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Idempotency {
     /// Deduplicates by an idempotency key: only the first append with this key is written. Keys are scoped to the
     /// client's name.
@@ -88,7 +83,6 @@ pub enum Idempotency {
 
 /// A precondition of an append. The leader evaluates it at the moment at which it assigns the append's offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Expect {
     /// Requires that the append's first record gets this offset.
     Next(u64),
@@ -138,7 +132,6 @@ pub struct OpenProducerRequest {
 
 /// The state of a producer that was just opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OpenProducerResponse {
     /// The fencing token, which is larger than those of all previous owners.
     pub token: u64,

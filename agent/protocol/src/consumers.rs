@@ -3,7 +3,6 @@
 //! A consumer has one owner at a time. Each owner gets a fencing token that is larger than those of all previous
 //! owners.
 
-use crate::has_fields::with_fields;
 use crate::limits::Illegal;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -77,7 +76,6 @@ impl CommitNote {
 
 /// A request to list, open or change consumers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ConsumerRequest {
     /// Lists up to [`CONSUMERS_PAGE_MAX`] consumers, ordered by name.
     List {
@@ -240,42 +238,39 @@ impl RaisedFence {
     }
 }
 
-with_fields!(
-    /// The state of a consumer, as seen by the leader.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct ConsumerInfo {
-        /// The consumer's name.
-        pub name: String,
-        /// The stream that the consumer reads. `None` means all records.
-        pub stream: Option<String>,
-        /// The next offset to read.
-        pub position: u64,
-        /// The number of records that the consumer has not processed yet, if known.
-        pub lag: Option<u64>,
-        /// The fencing token of the most recent owner.
-        pub token: u64,
-        /// Whether the consumer currently has an owner.
-        pub is_owned: bool,
-        /// Whether the consumer's unread records are kept even when the retention policy would delete them.
-        #[serde(default)]
-        pub holds_back: bool,
-        /// The approximate number of bytes that the log retains for this consumer beyond the retention policy.
-        #[serde(default)]
-        pub holds_bytes: u64,
-        /// The name in the current owner's certificate, if there is an owner.
-        #[serde(default)]
-        pub owner: Option<String>,
-        /// The stream sequence number of the next record to read, if the consumer reads one stream and the number is
-        /// known.
-        #[serde(default)]
-        pub number: Option<u64>,
-        /// In a compacted shard, the boundary under which the consumer has begun to read, unless that is 0.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub boundary: Option<u64>,
-    }
-);
+/// The state of a consumer, as seen by the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerInfo {
+    /// The consumer's name.
+    pub name: String,
+    /// The stream that the consumer reads. `None` means all records.
+    pub stream: Option<String>,
+    /// The next offset to read.
+    pub position: u64,
+    /// The number of records that the consumer has not processed yet, if known.
+    pub lag: Option<u64>,
+    /// The fencing token of the most recent owner.
+    pub token: u64,
+    /// Whether the consumer currently has an owner.
+    pub is_owned: bool,
+    /// Whether the consumer's unread records are kept even when the retention policy would delete them.
+    #[serde(default)]
+    pub holds_back: bool,
+    /// The approximate number of bytes that the log retains for this consumer beyond the retention policy.
+    #[serde(default)]
+    pub holds_bytes: u64,
+    /// The name in the current owner's certificate, if there is an owner.
+    #[serde(default)]
+    pub owner: Option<String>,
+    /// The stream sequence number of the next record to read, if the consumer reads one stream and the number is
+    /// known.
+    #[serde(default)]
+    pub number: Option<u64>,
+    /// In a compacted shard, the boundary under which the consumer has begun to read, unless that is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub boundary: Option<u64>,
+}
 
 #[cfg(test)]
 mod tests {

@@ -18,8 +18,6 @@ pub mod diagnosis;
 pub mod diagnostics;
 pub mod duration;
 pub mod events;
-pub mod fields;
-pub mod has_fields;
 pub mod hints;
 pub mod history;
 pub mod kafka_config;

@@ -2,7 +2,6 @@
 //!
 //! By default no records are deleted. The policy applies to the whole log and is stored in the log.
 
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
 /// A retention policy. A record may be deleted as soon as it exceeds any one of the limits that are set. Unset limits
@@ -36,22 +35,20 @@ impl Policy {
     }
 }
 
-with_fields!(
-    /// How long the log remembers idempotency keys and producers for deduplication. Only time during which the log has
-    /// a leader counts.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    #[non_exhaustive]
-    pub struct DedupRetention {
-        /// The minimum time for which an idempotency key is remembered, in seconds. The log remembers at most 1,048,576
-        /// keys at once, so a shorter time allows more new keys per second.
-        pub id_s: u32,
-        /// The minimum time for which a producer is remembered after its last append, in seconds.
-        pub producer_s: u32,
-        /// The maximum number of producers that the log remembers, from 1 to [`PRODUCERS_MAX`](Self::PRODUCERS_MAX).
-        pub producers: u32,
-    }
-);
+/// How long the log remembers idempotency keys and producers for deduplication. Only time during which the log has
+/// a leader counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DedupRetention {
+    /// The minimum time for which an idempotency key is remembered, in seconds. The log remembers at most 1,048,576
+    /// keys at once, so a shorter time allows more new keys per second.
+    pub id_s: u32,
+    /// The minimum time for which a producer is remembered after its last append, in seconds.
+    pub producer_s: u32,
+    /// The maximum number of producers that the log remembers, from 1 to [`PRODUCERS_MAX`](Self::PRODUCERS_MAX).
+    pub producers: u32,
+}
 
 impl DedupRetention {
     /// The upper limit for the number of producers. At this limit, the producers use about 10 MiB on each member.
@@ -66,7 +63,6 @@ impl Default for DedupRetention {
 
 /// A request to the leader to read or change retention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum RetentionRequest {
     /// Returns the retention status without changing it. The read is linearizable if the leader supports feature level
     /// 5 (the cluster-wide format version).
@@ -109,25 +105,21 @@ pub enum RetentionRequest {
     Remember(DedupRetention),
 }
 
-with_fields!(
-    /// A consumer, backup or member that prevents old records from being deleted.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct Holder {
-        /// Whether a consumer, a backup or a member is delaying the deletion.
-        pub kind: HolderKind,
-        /// The name of the consumer, backup or member that is delaying the deletion.
-        pub name: String,
-        /// The first offset that must not be deleted yet. `None` if the holder is a member, because the offset that a
-        /// member needs is unknown.
-        pub from: Option<u64>,
-    }
-);
+/// A consumer, backup or member that prevents old records from being deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    /// Whether a consumer, a backup or a member is delaying the deletion.
+    pub kind: HolderKind,
+    /// The name of the consumer, backup or member that is delaying the deletion.
+    pub name: String,
+    /// The first offset that must not be deleted yet. `None` if the holder is a member, because the offset that a
+    /// member needs is unknown.
+    pub from: Option<u64>,
+}
 
 /// The kind of a [`Holder`], which prevents old records from being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum HolderKind {
     /// A consumer that was opened with the option to delay the deletion of its unread records.
     Consumer,
@@ -149,23 +141,20 @@ impl std::fmt::Display for Holder {
     }
 }
 
-with_fields!(
-    /// The retention status of a log, as seen by its leader.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct RetentionStatus {
-        /// The current retention policy.
-        pub policy: Policy,
-        /// The first readable offset.
-        pub first: u64,
-        /// The offset that the next record will get.
-        pub next: u64,
-        /// The consumers, backups and members that prevent old records from being deleted. If there are many consumers,
-        /// only the slowest are listed.
-        #[serde(default)]
-        pub held_by: Vec<Holder>,
-        /// The deduplication settings for idempotency keys and producers.
-        #[serde(default)]
-        pub memory: DedupRetention,
-    }
-);
+/// The retention status of a log, as seen by its leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionStatus {
+    /// The current retention policy.
+    pub policy: Policy,
+    /// The first readable offset.
+    pub first: u64,
+    /// The offset that the next record will get.
+    pub next: u64,
+    /// The consumers, backups and members that prevent old records from being deleted. If there are many consumers,
+    /// only the slowest are listed.
+    #[serde(default)]
+    pub held_by: Vec<Holder>,
+    /// The deduplication settings for idempotency keys and producers.
+    #[serde(default)]
+    pub memory: DedupRetention,
+}

@@ -1,6 +1,5 @@
 //! Stream metadata: the request that lists streams, and the statistics and retention policy of each stream.
 
-use crate::has_fields::with_fields;
 use crate::retention::Policy;
 use serde::{Deserialize, Serialize};
 
@@ -33,29 +32,26 @@ impl StreamsRequest {
     }
 }
 
-with_fields!(
-    /// The statistics and retention policy of a stream.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct StreamInfo {
-        /// The stream's name.
-        pub name: String,
-        /// The sequence number of the stream's last record. Sequence numbers start at 1.
-        pub records: u64,
-        /// The sequence number of the first record that is readable under the stream's own retention policy.
-        pub first: u64,
-        /// The offset of the stream's last record. This is tracked only from feature level 4 (the cluster-wide format
-        /// version), so it is `None` if the stream's last write was at an earlier level.
-        pub last_offset: Option<u64>,
-        /// The time of the stream's last record, in microseconds since the Unix epoch.
-        pub last_time: Option<i64>,
-        /// The total size of the stream's records, in bytes. Counts only the records written since the log reached
-        /// feature level 4 (the cluster-wide format version).
-        pub bytes: u64,
-        /// The stream's own retention policy.
-        pub policy: Policy,
-    }
-);
+/// The statistics and retention policy of a stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamInfo {
+    /// The stream's name.
+    pub name: String,
+    /// The sequence number of the stream's last record. Sequence numbers start at 1.
+    pub records: u64,
+    /// The sequence number of the first record that is readable under the stream's own retention policy.
+    pub first: u64,
+    /// The offset of the stream's last record. This is tracked only from feature level 4 (the cluster-wide format
+    /// version), so it is `None` if the stream's last write was at an earlier level.
+    pub last_offset: Option<u64>,
+    /// The time of the stream's last record, in microseconds since the Unix epoch.
+    pub last_time: Option<i64>,
+    /// The total size of the stream's records, in bytes. Counts only the records written since the log reached
+    /// feature level 4 (the cluster-wide format version).
+    pub bytes: u64,
+    /// The stream's own retention policy.
+    pub policy: Policy,
+}
 
 impl StreamInfo {
     /// Returns whether all records of the stream are known to be before `offset`.

@@ -5,7 +5,6 @@
 use crate::api::failure::{Code, Effect, Failure};
 use crate::capacity::TableUsage;
 use crate::compaction::{Compaction, CompactionChange, CompactionStatus};
-use crate::has_fields::with_fields;
 use crate::kafka_config::{ConfigChanges, KafkaConfig};
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
@@ -137,34 +136,31 @@ impl KafkaTraits {
     }
 }
 
-with_fields!(
-    /// A topic, as one agent sees it.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct TopicInfo {
-        /// The topic's name.
-        pub name: String,
-        /// The worst state of its shards.
-        pub state: TopicState,
-        /// The number of replicas that each shard should have.
-        pub replicas: u32,
-        /// The shards, in the order of [`shard_index`]. Their numbers are consecutive.
-        pub shards: Vec<ShardInfo>,
-        /// The name by which Kafka clients know the topic, if it differs from `name`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub alias: Option<String>,
-        #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
-        #[doc(hidden)]
-        pub kafka: KafkaTraits,
-        /// The settings of compaction, or `None` if the topic keeps all records.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub compaction: Option<Compaction>,
-        #[serde(default, skip_serializing_if = "KafkaConfig::is_empty")]
-        #[doc(hidden)]
-        pub kafka_config: KafkaConfig,
-    }
-);
+/// A topic, as one agent sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicInfo {
+    /// The topic's name.
+    pub name: String,
+    /// The worst state of its shards.
+    pub state: TopicState,
+    /// The number of replicas that each shard should have.
+    pub replicas: u32,
+    /// The shards, in the order of [`shard_index`]. Their numbers are consecutive.
+    pub shards: Vec<ShardInfo>,
+    /// The name by which Kafka clients know the topic, if it differs from `name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub alias: Option<String>,
+    #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
+    #[doc(hidden)]
+    pub kafka: KafkaTraits,
+    /// The settings of compaction, or `None` if the topic keeps all records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compaction: Option<Compaction>,
+    #[serde(default, skip_serializing_if = "KafkaConfig::is_empty")]
+    #[doc(hidden)]
+    pub kafka_config: KafkaConfig,
+}
 
 impl TopicInfo {
     /// Returns the only name by which Kafka clients know the topic.
@@ -174,60 +170,57 @@ impl TopicInfo {
     }
 }
 
-with_fields!(
-    /// A shard, as one agent sees it. Offsets and sizes come from the leader's last report, which may be two seconds
-    /// old.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct ShardInfo {
-        /// The shard's number, which is unique in the cluster. The main log is shard 0.
-        pub shard: u32,
-        /// The id of the shard's log. It is never used again.
-        #[serde(with = "serde_bytes")]
-        pub log_id: [u8; 16],
-        /// The shard's condition.
-        pub state: TopicState,
-        /// The name of the leader.
-        pub leader: Option<String>,
-        /// The leader's Raft term, or zero if there is no leader.
-        pub term: u64,
-        /// The names of the voters, sorted.
-        pub voters: Vec<String>,
-        /// The names of the learners, sorted.
-        pub learners: Vec<String>,
-        /// The names of the agents that should hold the replicas. The first should lead.
-        pub target: Vec<String>,
-        /// The number of further voters that may fail.
-        pub tolerates: u32,
-        /// The first available offset, or zero if there is no leader.
-        pub first: u64,
-        /// The offset of the next record, or zero if there is no leader.
-        pub next: u64,
-        /// The size of the leader's replica on disk, in bytes.
-        pub bytes: u64,
-        /// The move of replicas that is in progress, if any.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub moving: Option<MoveInfo>,
-        /// The addresses of the agents with a replica, the leader first.
-        #[doc(hidden)]
-        pub addrs: Vec<std::net::SocketAddr>,
-        /// The names of the agents whose replicas do not help to commit: they are down, far behind, full or lost.
-        #[doc(hidden)]
-        pub impaired: Vec<String>,
-        /// The names of the agents that were removed or wiped, and whose replicas therefore never return. An agent that
-        /// now has such a name holds no replica of the shard.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        #[doc(hidden)]
-        pub removed: Vec<String>,
-        /// The pairs of working voters that cannot reach each other.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        #[doc(hidden)]
-        pub broken_links: Vec<[String; 2]>,
-        /// The progress of compaction, if the topic is compacted and the shard has a leader.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub compaction: Option<CompactionStatus>,
-    }
-);
+/// A shard, as one agent sees it. Offsets and sizes come from the leader's last report, which may be two seconds
+/// old.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardInfo {
+    /// The shard's number, which is unique in the cluster. The main log is shard 0.
+    pub shard: u32,
+    /// The id of the shard's log. It is never used again.
+    #[serde(with = "serde_bytes")]
+    pub log_id: [u8; 16],
+    /// The shard's condition.
+    pub state: TopicState,
+    /// The name of the leader.
+    pub leader: Option<String>,
+    /// The leader's Raft term, or zero if there is no leader.
+    pub term: u64,
+    /// The names of the voters, sorted.
+    pub voters: Vec<String>,
+    /// The names of the learners, sorted.
+    pub learners: Vec<String>,
+    /// The names of the agents that should hold the replicas. The first should lead.
+    pub target: Vec<String>,
+    /// The number of further voters that may fail.
+    pub tolerates: u32,
+    /// The first available offset, or zero if there is no leader.
+    pub first: u64,
+    /// The offset of the next record, or zero if there is no leader.
+    pub next: u64,
+    /// The size of the leader's replica on disk, in bytes.
+    pub bytes: u64,
+    /// The move of replicas that is in progress, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving: Option<MoveInfo>,
+    /// The addresses of the agents with a replica, the leader first.
+    #[doc(hidden)]
+    pub addrs: Vec<std::net::SocketAddr>,
+    /// The names of the agents whose replicas do not help to commit: they are down, far behind, full or lost.
+    #[doc(hidden)]
+    pub impaired: Vec<String>,
+    /// The names of the agents that were removed or wiped, and whose replicas therefore never return. An agent that
+    /// now has such a name holds no replica of the shard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub removed: Vec<String>,
+    /// The pairs of working voters that cannot reach each other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub broken_links: Vec<[String; 2]>,
+    /// The progress of compaction, if the topic is compacted and the shard has a leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compaction: Option<CompactionStatus>,
+}
 
 impl ShardInfo {
     /// Returns the number of voters that store new records.
@@ -237,21 +230,18 @@ impl ShardInfo {
     }
 }
 
-with_fields!(
-    /// A move of a shard's replicas to other agents.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct MoveInfo {
-        /// The names of the agents that lose their replicas, sorted. Empty if the shard only gains replicas.
-        pub from: Vec<String>,
-        /// The names of the agents that receive replicas, sorted. Empty if the shard only loses replicas.
-        pub to: Vec<String>,
-        /// The part of the log that the slowest new replica has, from 0 to 99.
-        pub percent: u8,
-        /// The seconds since the move last made progress, or zero if the shard has no leader.
-        pub stalled_secs: u32,
-    }
-);
+/// A move of a shard's replicas to other agents.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveInfo {
+    /// The names of the agents that lose their replicas, sorted. Empty if the shard only gains replicas.
+    pub from: Vec<String>,
+    /// The names of the agents that receive replicas, sorted. Empty if the shard only loses replicas.
+    pub to: Vec<String>,
+    /// The part of the log that the slowest new replica has, from 0 to 99.
+    pub percent: u8,
+    /// The seconds since the move last made progress, or zero if the shard has no leader.
+    pub stalled_secs: u32,
+}
 
 /// A request about topics.
 #[doc(hidden)]

@@ -222,13 +222,8 @@ mod tests {
     #[test]
     fn broken_pair_is_found_if_one_end_is_silent() {
         let report = |(name, peers): (&str, &[&str])| {
-            let mut seen = PathsSeen::default();
-            for peer in peers {
-                let mut to = SeenTo::default();
-                to.name = (*peer).into();
-                seen.to.push(to);
-            }
-            (name.to_owned(), seen)
+            let to = peers.iter().map(|peer| SeenTo { name: (*peer).into(), ..SeenTo::default() }).collect();
+            (name.to_owned(), PathsSeen { to, ..PathsSeen::default() })
         };
         let seen = BTreeMap::from([report(("a", &["c"])), report(("c", &["a", "b"]))]);
         assert_eq!(unconnected_pairs(&["a", "b", "c", "d"].into(), &seen), Pairs::from([["a", "b"]]));

@@ -7,7 +7,6 @@ use super::{Global, confirm};
 use clap::Args;
 use quorate_protocol::api::RetentionRequest;
 use quorate_protocol::duration;
-use quorate_protocol::fields;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -57,7 +56,9 @@ pub(super) async fn run(global: &Global, args: &DedupWindowArgs, ui: &Ui) -> Res
         );
         confirm::proceed(&what, args.yes, ui)?;
     }
-    let memory = fields::DedupRetention { id_s, producer_s, ..current.into() }.build();
+    let mut memory = current;
+    memory.id_s = id_s;
+    memory.producer_s = producer_s;
     if memory != current {
         ui.record_write(client.keep(RetentionRequest::Remember(memory)).await.map_err(find::idempotent_error))?;
     }

@@ -12,7 +12,6 @@ use quorate_client::named_file;
 use quorate_gateway::json::service::ServicesObject;
 use quorate_primitives::text;
 use quorate_protocol::duration;
-use quorate_protocol::fields;
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::registration::{join_address, split_address};
 use quorate_protocol::services::{CheckDefinition, CheckState, Instances, Service, ServiceDefinition};
@@ -179,7 +178,7 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
             if whole_agent {
                 client.set_agent_maintenance(reason.as_deref()).await
             } else {
-                client.set_maintenance(fields::Instances { name, address, id }.build(), reason.as_deref()).await
+                client.set_maintenance(Instances::matching(name, address, id), reason.as_deref()).await
             }
         }
         ServiceCommand::Renew { which: ServiceSelector { check: Some(id), .. }, fail, warn } => match (fail, warn) {
@@ -219,7 +218,7 @@ async fn warn_of_mistakes(client: &Client, definition: &ServiceDefinition, added
 
 impl From<ServiceSelector> for Instances {
     fn from(which: ServiceSelector) -> Self {
-        fields::Instances { name: which.name, address: which.address, id: which.id }.build()
+        Self::matching(which.name, which.address, which.id)
     }
 }
 
@@ -232,21 +231,19 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
         address => format!("{}={}", args.name, address.as_deref().unwrap_or_default()),
     };
     let ca_file = args.ca_file.as_deref().map(std::path::absolute).transpose();
-    let mut definition = fields::ServiceDefinition {
-        ttl: args.ttl.map(duration::written),
-        every: args.every.map(duration::written),
-        timeout: args.check_timeout.map(duration::written),
-        failures: args.failures,
-        ca_file: ca_file.map_err(|error| invalid(format!("--ca-file: {error}")))?,
-        server_name: args.server_name.clone(),
-        tags: args.tag.iter().cloned().collect(),
-        id: args.id.clone(),
-        labels: args.label.clone(),
-        meta: args.meta.iter().cloned().collect(),
-        checks: args.no_check.then(Vec::new),
-        ..split_service(&text).map_err(invalid)?.into()
-    }
-    .build();
+    let ca_file = ca_file.map_err(|error| invalid(format!("--ca-file: {error}")))?;
+    let mut definition = split_service(&text).map_err(invalid)?;
+    definition.ttl = args.ttl.map(duration::written);
+    definition.every = args.every.map(duration::written);
+    definition.timeout = args.check_timeout.map(duration::written);
+    definition.failures = args.failures;
+    definition.ca_file = ca_file;
+    definition.server_name.clone_from(&args.server_name);
+    definition.tags = args.tag.iter().cloned().collect();
+    definition.id.clone_from(&args.id);
+    definition.labels.clone_from(&args.label);
+    definition.meta = args.meta.iter().cloned().collect();
+    definition.checks = args.no_check.then(Vec::new);
     for header in &args.header {
         let lines = header.strip_prefix('@').map_or_else(|| Ok(header.clone()), read_headers)?;
         for line in lines.lines().filter(|line| !line.trim().is_empty()) {

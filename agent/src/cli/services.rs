@@ -84,22 +84,12 @@ fn table(services: &[&Service]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::fields;
 
     #[test]
     fn services_table_matches_documented_format() {
         let service = |state, reason: &str| {
             let (name, address, agent) = ("web".into(), "10.0.0.1:80".into(), "a\u{1b}".into());
-            fields::Service {
-                name,
-                address,
-                agent,
-                state,
-                since: 1_000_000,
-                reason: reason.into(),
-                ..Default::default()
-            }
-            .build()
+            Service { name, address, agent, state, since: 1_000_000, reason: reason.into(), ..Default::default() }
         };
         let services = [service(ServiceState::Healthy, ""), service(ServiceState::Failing, "GET / answers 503")];
         let shown = table(&services.iter().collect::<Vec<_>>());

@@ -89,7 +89,7 @@ pub(super) fn describe_event(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::fields;
+    use quorate_protocol::events::UserEvent;
 
     #[test]
     fn event_type_group_expands_to_its_types() {
@@ -103,8 +103,7 @@ mod tests {
 
     #[test]
     fn event_line_escapes_terminal_control_characters() {
-        let user =
-            fields::UserEvent { name: "a\u{1b}".into(), payload: b"x\ny".to_vec(), ..Default::default() }.build();
+        let user = UserEvent { name: "a\u{1b}".into(), payload: b"x\ny".to_vec(), ..Default::default() };
         assert_eq!(line(0, &Event::User(user)), "1970-01-01T00:00:00.000Z  user  a\\u{1b}  x\\ny");
     }
 }

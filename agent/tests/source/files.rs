@@ -15,3 +15,14 @@ pub(crate) fn rust_files(path: PathBuf) -> Vec<PathBuf> {
     }
     if path.extension().is_some_and(|extension| extension == "rs") { vec![path] } else { Vec::new() }
 }
+
+/// Returns the Rust files at or below `path`, except tests, benchmarks and the simulator's scenarios.
+pub(crate) fn production_files(path: &Path) -> Vec<PathBuf> {
+    if path.file_stem().is_some_and(|name| name == "tests" || name == "benches" || name == "scenarios") {
+        return Vec::new();
+    }
+    if path.is_dir() {
+        return path.read_dir().unwrap().flat_map(|entry| production_files(&entry.unwrap().path())).collect();
+    }
+    path.extension().filter(|extension| *extension == "rs").map(|_| path.to_owned()).into_iter().collect()
+}

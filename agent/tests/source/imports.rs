@@ -31,7 +31,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
     (
         "agent/protocol",
         &[
-            "capacity codec duration has_fields hints history levels limits listing log producer_epoch quorum quotes redaction spelling units api/failure api/log_id api/measures api/progress api/tail",
+            "capacity codec duration hints history levels limits listing log producer_epoch quorum quotes redaction spelling units api/failure api/log_id api/measures api/progress api/tail",
             "address consumers tag_list",
             "append_options retention services shared_facts api/machine api/reason",
             "compaction",
@@ -39,7 +39,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "access",
             "api",
             "cluster_size",
-            "diagnosis fields offsets wire",
+            "diagnosis offsets wire",
         ],
     ),
     ("agent/node", &["bootstrap sizes", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
@@ -105,9 +105,6 @@ impl CrateIndex {
                 syn::Item::Use(import) => {
                     self.import(module, Vec::new(), &import.tree);
                     continue;
-                }
-                syn::Item::Macro(call) if call.mac.path.is_ident("with_fields") => {
-                    self.add_items(module, path, folder, &[call.mac.parse_body().unwrap()]);
                 }
                 syn::Item::Macro(definition) => {
                     let name = definition.ident.as_ref().map(ToString::to_string);

@@ -13,4 +13,3 @@ mod levels;
 mod profiles;
 mod reference_tables;
 mod skipped_tests;
-mod wildcards;

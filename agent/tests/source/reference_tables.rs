@@ -1,6 +1,6 @@
 //! Checks that the manual's tables list exactly the routes, metrics, alerts and warning codes of the source code.
 
-use crate::wildcards::production_files;
+use crate::files::production_files;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

@@ -13,6 +13,7 @@ use quorate_protocol::access::{
 use quorate_protocol::api::pins::{MACHINES_MAX, PINS_MAX};
 use quorate_protocol::api::{Append, RequestKind, Start};
 use quorate_protocol::append_options::{AppendOptions, Idempotency};
+use quorate_protocol::codec;
 use quorate_protocol::kv::request::{
     Action, Body, KeysRequest, KeysResponse, Mutation, Operation, Outcome, Txn, Write,
 };
@@ -24,7 +25,6 @@ use quorate_protocol::services::{SERVICES_MAX, ServiceDefinition};
 use quorate_protocol::shared_facts::FACTS_BYTES_MAX;
 use quorate_protocol::topics::TopicOptions;
 use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_protocol::{codec, fields};
 use quorate_transport::Limits;
 use quorate_transport::rpc::{RpcClient, RpcConnection};
 use serde::{Deserialize, Serialize};
@@ -132,7 +132,9 @@ impl Writer {
 
     /// Lets producers and idempotency keys expire after a second, so that their tables evict.
     pub(super) async fn shorten_deduplication(&self) {
-        let memory = fields::DedupRetention { id_s: 1, producer_s: 1, ..Default::default() }.build();
+        let mut memory = DedupRetention::default();
+        memory.id_s = 1;
+        memory.producer_s = 1;
         self.client.keep(RetentionRequest::Remember(memory)).await.unwrap();
     }
 

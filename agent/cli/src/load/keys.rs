@@ -143,11 +143,10 @@ impl Sink for Getter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::fields;
 
     #[test]
     fn keys_take_at_most_half_of_the_free_space() {
-        let usage = fields::Usage { bytes: 400_000, bytes_max: 1_000_000, ..Default::default() }.build();
+        let usage = Usage { bytes: 400_000, bytes_max: 1_000_000, ..Default::default() };
         let space = KeySpace::within(&usage, 7, u64::MAX, 215, 4).unwrap();
         assert_eq!(space.per_process, 250);
         let range = space.of_process(3);

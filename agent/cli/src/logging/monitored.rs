@@ -3,7 +3,7 @@
 
 use super::fields::TextFields;
 use crate::output;
-use quorate_protocol::fields;
+use quorate_protocol::events::LogLine;
 use quorate_server::server::rpc::monitor::LINES;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
@@ -24,9 +24,7 @@ impl<S: Subscriber> Layer<S> for MonitorLayer {
         // Writing to memory cannot fail.
         let _ = TextFields.format_fields(Writer::new(&mut text), event);
         let time = output::now();
-        LINES.publish(
-            fields::LogLine { time, level: meta.level().to_string(), target: meta.target().to_owned(), text }.build(),
-        );
+        LINES.publish(LogLine { time, level: meta.level().to_string(), target: meta.target().to_owned(), text });
     }
 }
 

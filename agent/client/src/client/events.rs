@@ -10,8 +10,9 @@ use super::tail::Tail;
 use super::{Client, agent_timeout_ms, backoff, error_from_failure, unexpected};
 use futures_core::Stream;
 use quorate_protocol::api::{Code, Overview, RequestKind, Start, TailFrom};
-use quorate_protocol::events::{EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply};
-use quorate_protocol::fields;
+use quorate_protocol::events::{
+    EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply, RecordEvent,
+};
 use quorate_protocol::levels::{LEVEL_FACT_EVENTS, LEVEL_PARTIAL_REPLIES};
 
 use quorate_protocol::record::Record;
@@ -338,9 +339,9 @@ impl Replies {
             return match next(&mut self.recv, Some(self.deadline)).await {
                 Ok(Notification::Reply(reply)) => Some(Ok(reply)),
                 Ok(Notification::PartialReply { reply, error, is_truncated }) => {
-                    let reply = fields::QueryReply { is_truncated, ..reply.into() }.build();
+                    let reply = QueryReply { is_truncated, ..reply };
                     let Some(error) = error else { return Some(Ok(reply)) };
-                    self.failures.push(fields::QueryFailure { reply, error }.build());
+                    self.failures.push(QueryFailure { reply, error });
                     continue;
                 }
                 Ok(Notification::Asked(end)) => {
@@ -411,7 +412,7 @@ pub(super) async fn next(recv: &mut RecvHalf, deadline: Option<Instant>) -> Resu
 pub fn record_event(offset: u64, time: i64, record: Record) -> Event {
     let (key, is_tombstone) = (record.key_text().unwrap_or_default().into(), record.effective_value().is_none());
     let Record { stream, kind, value, .. } = record;
-    Event::Record(fields::RecordEvent { offset, stream, key, kind, time, value: value.into(), is_tombstone }.build())
+    Event::Record(RecordEvent { offset, stream, key, kind, time, value: value.into(), is_tombstone })
 }
 
 /// Forwards the records of a tail to the subscriber as events.

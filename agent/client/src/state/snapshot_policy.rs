@@ -71,13 +71,13 @@ impl SnapshotPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::fields;
+    use quorate_protocol::api::SnapshotInfo;
 
     const LATER: Duration = Duration::from_secs(10);
 
     fn machine(snapshot_bytes: u64) -> MachineInfo {
-        let snapshot = fields::SnapshotInfo { id: 7, bytes: snapshot_bytes, ..Default::default() }.build();
-        fields::MachineInfo { snapshot: Some(snapshot), ..Default::default() }.build()
+        let snapshot = SnapshotInfo { id: 7, bytes: snapshot_bytes, ..Default::default() };
+        MachineInfo { snapshot: Some(snapshot), ..Default::default() }
     }
 
     fn after(command_bytes: u64) -> Counters {

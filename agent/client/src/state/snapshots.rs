@@ -8,7 +8,6 @@ use super::machine::StateMachine;
 use crate::client::{Client, ClientError, Expect, ReadLevel, Start, TailFrom, new_nonce};
 use bytes::Bytes;
 use quorate_protocol::api::{MachineInfo, SnapshotInfo};
-use quorate_protocol::fields;
 use quorate_protocol::record::Record;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -53,7 +52,7 @@ pub(super) async fn write<M: StateMachine>(
     {
         return Ok(None);
     }
-    let mut snapshot = fields::SnapshotInfo {
+    let mut snapshot = SnapshotInfo {
         id: new_nonce()?,
         resume,
         commands: counters.commands,
@@ -63,8 +62,7 @@ pub(super) async fn write<M: StateMachine>(
         checksum,
         output_hash: counters.output_hash,
         ..Default::default()
-    }
-    .build();
+    };
     let (stream, key) = (Streams::of(&info.name).snapshots, key_of(&snapshot));
     let expect = [Expect::Machine { name: info.name.clone(), id: info.id }];
     let mut rest = bytes;

@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn reason_for_an_unavailable_service_claims_only_what_is_known() {
-        let instance = |state| quorate_protocol::fields::Service { state, ..Default::default() }.build();
+        let instance = |state| Service { state, ..Default::default() };
         let [lost, failing] = [ServiceState::Lost, ServiceState::Failing].map(instance);
         let rows = [
             (vec![], Completeness::Complete, "no agent offers it"),

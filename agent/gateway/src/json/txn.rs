@@ -84,13 +84,10 @@ impl<'a> CurrentFields<'a> {
 impl<'a> TxnObject<'a> {
     pub fn new(txn: &'a Transaction, result: &'a TxnResult, values: Values) -> Self {
         let current = |entry: &'a Option<KeyValue>| CurrentFields::new(entry.as_ref(), values);
-        #[deny(clippy::wildcard_enum_match_arm)]
-        let results = txn.operations.iter().zip(&result.results).map_while(|((key, _), result)| match result {
-            OperationResult::Put(revision) => Some(ResultObject::Put { put: key, revision: *revision }),
-            OperationResult::Delete(revision) => Some(ResultObject::Delete { delete: key, revision: *revision }),
-            OperationResult::Get(entry) => Some(ResultObject::Get(ReadObject { get: key, current: current(entry) })),
-            // Skipping only this result would shift the positions of the later ones.
-            _ => None,
+        let results = txn.operations.iter().zip(&result.results).map(|((key, _), result)| match result {
+            OperationResult::Put(revision) => ResultObject::Put { put: key, revision: *revision },
+            OperationResult::Delete(revision) => ResultObject::Delete { delete: key, revision: *revision },
+            OperationResult::Get(entry) => ResultObject::Get(ReadObject { get: key, current: current(entry) }),
         });
         let compared = txn.compares.iter().zip(&result.compared).map(|(compare, compared)| match compare {
             Compare::Held { lock, .. } => ComparedObject::Lock { lock, holds: compared.holds },
@@ -115,11 +112,9 @@ pub fn why_failed(compares: &[Compare], compared: &[Compared]) -> String {
 
 /// Returns the key or lock that `compare` is about.
 pub fn subject(compare: &Compare) -> &str {
-    #[deny(clippy::wildcard_enum_match_arm)]
     match compare {
         Compare::Revision { key, .. } | Compare::Value { key, .. } | Compare::Absent { key } => key,
         Compare::Held { lock, .. } => lock,
-        _ => "unknown",
     }
 }
 

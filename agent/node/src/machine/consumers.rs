@@ -337,7 +337,6 @@ impl Consumers {
     /// effect.
     fn command(&mut self, command: ConsumerRequest, time: i64, lease_clock_us: u64) {
         let chosen_lease_us = command.lease().map(|lease| lease.as_micros() as u64).filter(|us| *us != LEASE_US);
-        #[deny(clippy::wildcard_enum_match_arm)]
         match command {
             ConsumerRequest::Open { name, stream, begin, claim, holds_back, number, who, .. }
             | ConsumerRequest::OpenWithLease { name, stream, begin, claim, holds_back, number, who, .. } => {
@@ -413,8 +412,6 @@ impl Consumers {
             }
             ConsumerRequest::FencedCommit(commit) => self.commit_fenced(commit, time, lease_clock_us),
             ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. } => {}
-            // The leader refuses any other request, and does not propose it.
-            _ => {}
         }
     }
 

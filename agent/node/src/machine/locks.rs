@@ -12,7 +12,6 @@ use super::teams::{TeamCounts, lease_owner};
 use super::traits::{ApplyContext, Machine};
 use bytes::Bytes;
 use quorate_protocol::codec;
-use quorate_protocol::fields;
 use quorate_protocol::kv::locks::{
     LeaseState, LockAction, LockCommand, LockError, LockName, LockProtocol, LockQuery, LockResponse,
 };
@@ -104,8 +103,7 @@ impl Lock {
 
     fn info(&self) -> LockInfo {
         let (name, Lease { client, value, .. }) = (self.name.name.clone(), self.leases[0].clone());
-        fields::LockInfo { name, holder: client, token: self.token, value, waiters: self.leases.len() as u64 - 1 }
-            .build()
+        LockInfo { name, holder: client, token: self.token, value, waiters: self.leases.len() as u64 - 1 }
     }
 }
 

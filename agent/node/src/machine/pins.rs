@@ -17,7 +17,6 @@ use quorate_protocol::api::pins::{
     PinProtocol, PinQuery, PinResponse, SNAPSHOTS, SnapshotInfo, StoppedReplica, check_machine_name, check_pin_name,
 };
 use quorate_protocol::codec;
-use quorate_protocol::fields;
 use quorate_protocol::record;
 use quorate_raft::mutant;
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
@@ -131,8 +130,10 @@ impl Pins {
     #[doc(hidden)]
     pub fn named(&self, state: &StateView<'_>, after: &str) -> impl Iterator<Item = PinInfo> {
         let pins = self.named.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
-        pins.map(move |(name, &offset)| {
-            fields::PinInfo { name: name.clone(), offset, blocks_retention: state.is_expired(offset) }.build()
+        pins.map(move |(name, &offset)| PinInfo {
+            name: name.clone(),
+            offset,
+            blocks_retention: state.is_expired(offset),
         })
     }
 
@@ -144,7 +145,7 @@ impl Pins {
         let last_in = |suffix| state.log.next_in(&[name, suffix].concat()).saturating_sub(1);
         // Snapshots do not count as growth. Otherwise one that exceeds the policy would call for the next, without end.
         let is_worthwhile = self.growth.bytes_since(row.pin) >= row.snapshot.map_or(0, |newest| newest.bytes).max(1);
-        fields::MachineInfo {
+        MachineInfo {
             name: name.into(),
             id: row.id,
             pin: row.pin,
@@ -162,7 +163,6 @@ impl Pins {
             // Both reports together could exceed the size of response that released replicas accept.
             stopped: row.stopped.clone().filter(|_| row.divergence.is_none()),
         }
-        .build()
     }
 
     /// Stores the row of a machine, or with `None` removes it.
@@ -349,13 +349,13 @@ impl CommandMachine for Pins {
             PinCommand::Report { name, offset, detail, .. } => {
                 self.change(&name, |row| {
                     if offset >= row.accepted_before {
-                        row.divergence.get_or_insert(fields::Divergence { offset, client, detail }.build());
+                        row.divergence.get_or_insert(Divergence { offset, client, detail });
                     }
                 });
                 Some(name)
             }
             PinCommand::ReportStop { name, offset, detail, .. } => {
-                self.change(&name, |row| row.stopped = Some(fields::StoppedReplica { offset, client, detail }.build()));
+                self.change(&name, |row| row.stopped = Some(StoppedReplica { offset, client, detail }));
                 Some(name)
             }
             PinCommand::ClearStop { name, offset, .. } => {

@@ -3,7 +3,6 @@
 use super::State;
 use super::hidden::Hidden;
 use super::log::Stream;
-use quorate_protocol::fields;
 use quorate_protocol::streams::{StreamInfo, StreamsRequest};
 use quorate_raft::Wall;
 
@@ -37,17 +36,14 @@ impl StreamsQuery {
             _ => state.log.streams.sorted(prefix, after, &is_listed).take(limit).collect(),
         };
         let hidden = Hidden::of_streams(state, *now, &names);
-        let info = |(name, stream): (&str, &Stream)| {
-            fields::StreamInfo {
-                name: name.into(),
-                records: stream.next - 1,
-                first: hidden.first(name),
-                last_offset: (stream.time != 0).then_some(stream.last),
-                last_time: (stream.time != 0).then_some(stream.time),
-                bytes: stream.bytes,
-                policy: state.keep.streams().get(name).copied().unwrap_or_default(),
-            }
-            .build()
+        let info = |(name, stream): (&str, &Stream)| StreamInfo {
+            name: name.into(),
+            records: stream.next - 1,
+            first: hidden.first(name),
+            last_offset: (stream.time != 0).then_some(stream.last),
+            last_time: (stream.time != 0).then_some(stream.time),
+            bytes: stream.bytes,
+            policy: state.keep.streams().get(name).copied().unwrap_or_default(),
         };
         names.into_iter().filter_map(|name| Some(info((name, state.log.stream(name)?)))).collect()
     }

@@ -10,7 +10,7 @@ use super::replica::PeerRequest;
 use super::signing_io::SigningInput;
 use super::{Node, lineage, namesakes, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
-use quorate_protocol::fields;
+use quorate_protocol::events::UserEvent;
 use quorate_protocol::listing::Listing;
 use quorate_protocol::topics::{TopicFilter, TopicRequest, TopicResponse, TopicState};
 use quorate_raft::{Mono, Now};
@@ -254,7 +254,7 @@ impl Node {
                 self.replica.cx.answer(id, Ok(ResponseKind::Facts(Box::new(diagnostics))));
             }
             RequestKind::Event { name, payload, coalesce } => {
-                let event = fields::UserEvent { name, payload, coalesce, ..Default::default() }.build();
+                let event = UserEvent { name, payload, coalesce, ..Default::default() };
                 self.broadcast.send_event(&self.host, &mut self.replica.cx, now, id, event);
             }
             RequestKind::SharedFacts { change } => {

@@ -35,13 +35,11 @@ impl Store {
 
     /// Returns whether a comparison is true. Locks are not part of this model.
     fn compare(&self, compare: &Compare) -> Option<bool> {
-        #[deny(clippy::wildcard_enum_match_arm)]
         match compare {
             Compare::Absent { key } => Some(!self.keys.contains_key(key)),
             Compare::Revision { key, revision } => Some(self.keys.get(key).is_some_and(|(r, _)| r == revision)),
             Compare::Value { key, value } => Some(self.keys.get(key).is_some_and(|(_, v)| v == value)),
             Compare::Held { .. } => None,
-            _ => Some(false),
         }
     }
 

@@ -9,8 +9,8 @@ use super::pin_request::{MachineAppend, MachineId, PinRequest};
 use super::plan::{MS, SECOND};
 use super::random::Random;
 use super::world::World;
+use quorate_protocol::api::SnapshotInfo;
 use quorate_protocol::api::pins::{COMMANDS, EVENTS, MachineStart, PinCommand, SNAPSHOTS};
-use quorate_protocol::fields;
 use quorate_protocol::retention::Policy;
 
 const MACHINES: [&str; 3] = ["m", "m", "n"];
@@ -73,8 +73,7 @@ impl World {
         let (pins, next) = (self.checker.pins(), self.checker.acked_next());
         let (pin, is_diverged) = pins.machine(name).map_or((0, false), |row| (row.pin, row.is_diverged));
         let commands = pins.count(&[name, COMMANDS].concat());
-        let current =
-            fields::SnapshotInfo { resume: next, commands, bytes: random.below(2_000), ..Default::default() }.build();
+        let current = SnapshotInfo { resume: next, commands, bytes: random.below(2_000), ..Default::default() };
         let snapshot = |snapshot| PinRequest::Append(MachineAppend::completing(machine, snapshot));
         let plain =
             |suffix| PinRequest::Append(MachineAppend { stream: [name, suffix].concat(), ..MachineAppend::default() });
@@ -87,16 +86,11 @@ impl World {
             0..=5 if is_diverged => vec![command(PinCommand::Accept { name: name.into() }), snapshot(current)],
             0..=2 => vec![plain(COMMANDS), event(machine)],
             3..=8 => vec![PinRequest::Append(MachineAppend::of_replica(machine, SNAPSHOTS)), snapshot(current), query],
-            9 | 10 => vec![
-                snapshot(
-                    fields::SnapshotInfo { resume: pin.saturating_sub(random.below(3)), ..current.into() }.build(),
-                ),
-                query,
-            ],
+            9 | 10 => vec![snapshot(SnapshotInfo { resume: pin.saturating_sub(random.below(3)), ..current }), query],
             11 => {
-                vec![snapshot(fields::SnapshotInfo { commands: commands.saturating_sub(2), ..current.into() }.build())]
+                vec![snapshot(SnapshotInfo { commands: commands.saturating_sub(2), ..current })]
             }
-            12 => vec![snapshot(fields::SnapshotInfo { resume: next + random.below(20), ..current.into() }.build())],
+            12 => vec![snapshot(SnapshotInfo { resume: next + random.below(20), ..current })],
             13 => {
                 let (offset, detail) = (random.between(pin.min(next), next), "differs".into());
                 vec![command(PinCommand::Report { name: name.into(), id, offset, detail }), snapshot(current)]

@@ -11,9 +11,9 @@ use crate::machine::dedup::hash_of;
 use crate::node::RequestBody;
 use bytes::BytesMut;
 use quorate_protocol::api::{
-    Append, AppendOptions, Commit, ConsumerRequest, Idempotency, OpenProducerRequest, RequestKind, RetentionRequest,
+    Append, AppendOptions, Commit, ConsumerRequest, DedupRetention, Idempotency, OpenProducerRequest, RequestKind,
+    RetentionRequest,
 };
-use quorate_protocol::fields;
 use quorate_protocol::record::dedup_header::{DedupHeader, DedupSource, join_with_dedup_header};
 
 const PROGRAMS: usize = 3;
@@ -116,7 +116,9 @@ impl Step {
         let who = String::new();
         match self {
             Self::LimitProducers => {
-                let memory = fields::DedupRetention { producers: 2, producer_s: 1, ..Default::default() }.build();
+                let mut memory = DedupRetention::default();
+                memory.producers = 2;
+                memory.producer_s = 1;
                 RequestBody::Ask(RequestKind::Keep { ask: RetentionRequest::Remember(memory), timeout_ms })
             }
             Self::Open { name: name @ Name::Producer(_), claim, .. } => RequestBody::Ask(RequestKind::Open {
@@ -138,8 +140,7 @@ impl Step {
             }
             Self::Produce { value, producer, consumer } => append_with(
                 append(value),
-                fields::AppendOptions { commit: consumer.map(Owned::commit), ..producer.append_options().into() }
-                    .build(),
+                AppendOptions { commit: consumer.map(Owned::commit), ..producer.append_options() },
             ),
             Self::Commit { consumer } => {
                 consume(ConsumerRequest::Commit { commit: consumer.commit(), releases: false })

@@ -1,6 +1,5 @@
 //! Credentials (keys and tokens), and the identities that they prove.
 
-use crate::has_fields::with_fields;
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -36,7 +35,6 @@ impl fmt::Debug for CredentialId {
 
 /// The role of a credential's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum OwnerRole {
     /// A client that may read.
     Read,
@@ -127,7 +125,6 @@ pub fn check_team(team: &str) -> Result<(), String> {
 
 /// The kinds of credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum CredentialKind {
     /// The key of a certificate.
     Key,
@@ -141,7 +138,6 @@ pub enum CredentialKind {
 
 /// The states of a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum CredentialState {
     /// The credential can be used.
     Active,
@@ -155,42 +151,39 @@ pub enum CredentialState {
     Revoked,
 }
 
-with_fields!(
-    /// A credential, as listed by the cluster.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct CredentialInfo {
-        /// The id. `None` for [`CredentialKind::Name`].
-        pub id: Option<CredentialId>,
-        /// The kind.
-        pub kind: CredentialKind,
-        /// The owner's name. Empty in a join token for agents.
-        pub name: String,
-        /// The owner's role. `None` for [`CredentialKind::Name`].
-        pub role: Option<OwnerRole>,
-        /// The state.
-        pub state: CredentialState,
-        /// The last second of validity, in Unix time. `None` for [`CredentialKind::Name`].
-        pub expires: Option<i64>,
-        /// The name that created the credential or, if the credential is revoked, that revoked it. A key inherits this
-        /// from its join token.
-        pub by: String,
-        /// Whether a second renewal of the key was attempted, which suggests that it was copied.
-        pub is_reused: bool,
-        /// The generation of the authority that has certified a key. Released agents do not send it.
-        #[doc(hidden)]
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub generation: Option<u32>,
-        /// Whether this is the key of a client that has missed too many rotations of the authority, and must log in
-        /// again. Agents up to version 0.1.3 do not report it.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        pub is_locked_out: bool,
-        /// Whether this join token is a cluster token, which has unlimited uses and survives rotations. It is `false`
-        /// once the token is revoked.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        pub is_cluster_token: bool,
-        /// Whether this is a cluster token for light agents, or a key that such a token has enrolled.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        pub is_light: bool,
-    }
-);
+/// A credential, as listed by the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CredentialInfo {
+    /// The id. `None` for [`CredentialKind::Name`].
+    pub id: Option<CredentialId>,
+    /// The kind.
+    pub kind: CredentialKind,
+    /// The owner's name. Empty in a join token for agents.
+    pub name: String,
+    /// The owner's role. `None` for [`CredentialKind::Name`].
+    pub role: Option<OwnerRole>,
+    /// The state.
+    pub state: CredentialState,
+    /// The last second of validity, in Unix time. `None` for [`CredentialKind::Name`].
+    pub expires: Option<i64>,
+    /// The name that created the credential or, if the credential is revoked, that revoked it. A key inherits this
+    /// from its join token.
+    pub by: String,
+    /// Whether a second renewal of the key was attempted, which suggests that it was copied.
+    pub is_reused: bool,
+    /// The generation of the authority that has certified a key. Released agents do not send it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u32>,
+    /// Whether this is the key of a client that has missed too many rotations of the authority, and must log in
+    /// again. Agents up to version 0.1.3 do not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_locked_out: bool,
+    /// Whether this join token is a cluster token, which has unlimited uses and survives rotations. It is `false`
+    /// once the token is revoked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cluster_token: bool,
+    /// Whether this is a cluster token for light agents, or a key that such a token has enrolled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_light: bool,
+}

@@ -4,7 +4,6 @@ use super::credential::{CredentialId, CredentialInfo, Owner, check_owner_name};
 use super::dns_names::DnsNameChange;
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -119,7 +118,6 @@ pub struct JoinTerms {
 
 /// What to revoke.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum RevokeTarget {
     /// All keys and tokens of `NAME` or `TEAM/NAME`, and the unused join tokens that it created. With an outside
     /// authority, all certificates with this name.
@@ -196,56 +194,50 @@ pub struct ListPage {
     pub next: Option<RowKey>,
 }
 
-with_fields!(
-    /// The cluster's own certificate authority.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct AuthorityInfo {
-        /// The authority's generation number, which starts at 1 and rises with each rotation.
-        pub generation: u32,
-        /// The self-signed certificate, in DER.
-        #[serde(with = "serde_bytes")]
-        pub certificate: Vec<u8>,
-        /// The names of the agents that have or had the signing key, sorted.
-        pub holders: Vec<String>,
-        /// The agents that have or had the signing key and are no longer members.
-        pub departed_holders: Vec<String>,
-        /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in
-        /// again.
-        pub is_linked: bool,
-        /// Whether the signing key is being copied to the voters, and the loss of one machine could still lose it.
-        #[doc(hidden)]
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        pub awaits_second_copy: bool,
-        /// The oldest generation whose `ca.pem` still verifies the agents. Agents up to version 0.1.3 do not send it.
-        #[doc(hidden)]
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub oldest_generation: Option<u32>,
-    }
-);
+/// The cluster's own certificate authority.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthorityInfo {
+    /// The authority's generation number, which starts at 1 and rises with each rotation.
+    pub generation: u32,
+    /// The self-signed certificate, in DER.
+    #[serde(with = "serde_bytes")]
+    pub certificate: Vec<u8>,
+    /// The names of the agents that have or had the signing key, sorted.
+    pub holders: Vec<String>,
+    /// The agents that have or had the signing key and are no longer members.
+    pub departed_holders: Vec<String>,
+    /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in
+    /// again.
+    pub is_linked: bool,
+    /// Whether the signing key is being copied to the voters, and the loss of one machine could still lose it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_second_copy: bool,
+    /// The oldest generation whose `ca.pem` still verifies the agents. Agents up to version 0.1.3 do not send it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_generation: Option<u32>,
+}
 
-with_fields!(
-    /// The result of a revocation.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct Revoked {
-        /// What is revoked, by this request or an earlier one. At most 1,000 are listed.
-        pub revoked: Vec<CredentialInfo>,
-        /// The agents that have closed the affected connections and stored the revocation, sorted.
-        pub confirmed: Vec<String>,
-        /// The agents that did not confirm within a second, sorted. They apply it when they reach the leader.
-        pub silent: Vec<String>,
-        /// Whether the authority was rotated, because the revoked agent held the signing key.
-        pub rotated: bool,
-        /// Whether the authority must still be rotated, because the revoked agent held the signing key. The rotation
-        /// continues automatically.
-        pub is_rotation_due: bool,
-        /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from,
-        /// and that remain valid. At most 1,000 are listed.
-        pub made: Vec<CredentialInfo>,
-        /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs feature
-        /// level 10, and a key that the cluster's own authority still lists.
-        #[serde(default)]
-        pub covers_renewals: bool,
-    }
-);
+/// The result of a revocation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revoked {
+    /// What is revoked, by this request or an earlier one. At most 1,000 are listed.
+    pub revoked: Vec<CredentialInfo>,
+    /// The agents that have closed the affected connections and stored the revocation, sorted.
+    pub confirmed: Vec<String>,
+    /// The agents that did not confirm within a second, sorted. They apply it when they reach the leader.
+    pub silent: Vec<String>,
+    /// Whether the authority was rotated, because the revoked agent held the signing key.
+    pub rotated: bool,
+    /// Whether the authority must still be rotated, because the revoked agent held the signing key. The rotation
+    /// continues automatically.
+    pub is_rotation_due: bool,
+    /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from,
+    /// and that remain valid. At most 1,000 are listed.
+    pub made: Vec<CredentialInfo>,
+    /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs feature
+    /// level 10, and a key that the cluster's own authority still lists.
+    #[serde(default)]
+    pub covers_renewals: bool,
+}

@@ -5,14 +5,12 @@ use super::members::Member;
 use super::status::Status;
 use crate::capacity::TableUsage;
 use crate::compaction::CompactionStatus;
-use crate::has_fields::with_fields;
 use crate::kv::Usage;
 use crate::services::Service;
 use serde::{Deserialize, Serialize};
 
 /// An agent's status, members, services, counters and latency histograms.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Overview {
     /// The status of the agent and its Raft group.
     pub status: Status,
@@ -109,29 +107,26 @@ pub struct KeyMetrics {
     pub expired_leases: u64,
 }
 
-with_fields!(
-    /// An agent's counters since it started.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct Counts {
-        /// The agent's uptime, in milliseconds.
-        pub up_ms: u64,
-        /// The number of appends from the agent's clients that were committed.
-        pub appends_acked: u64,
-        /// The number of appends from the agent's clients that were certainly not applied.
-        pub appends_refused: u64,
-        /// The number of appends from the agent's clients whose outcome is unknown.
-        pub appends_unknown: u64,
-        /// The number of leader changes that the agent observed.
-        pub leader_changes: u64,
-        /// The number of times the agent suspected a member of having failed.
-        pub suspicions: u64,
-        /// The number of times the agent declared a member failed.
-        pub failures: u64,
-        /// The number of events that the agent received.
-        pub events: u64,
-    }
-);
+/// An agent's counters since it started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    /// The agent's uptime, in milliseconds.
+    pub up_ms: u64,
+    /// The number of appends from the agent's clients that were committed.
+    pub appends_acked: u64,
+    /// The number of appends from the agent's clients that were certainly not applied.
+    pub appends_refused: u64,
+    /// The number of appends from the agent's clients whose outcome is unknown.
+    pub appends_unknown: u64,
+    /// The number of leader changes that the agent observed.
+    pub leader_changes: u64,
+    /// The number of times the agent suspected a member of having failed.
+    pub suspicions: u64,
+    /// The number of times the agent declared a member failed.
+    pub failures: u64,
+    /// The number of events that the agent received.
+    pub events: u64,
+}
 
 impl Overview {
     #[doc(hidden)]

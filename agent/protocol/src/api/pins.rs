@@ -1,7 +1,6 @@
 //! What the agents store about users' state machines, and the pins that protect records from trimming.
 
 use super::machine::{CommandProtocol, MACHINE_BODY_BYTES_MAX, Protocol, QueryProtocol};
-use crate::has_fields::with_fields;
 use crate::limits::{Illegal, STREAM_BYTES_MAX, check_stream, shown};
 use serde::{Deserialize, Serialize};
 
@@ -19,74 +18,68 @@ pub const SNAPSHOTS: &str = "/snapshots";
 /// The type of the record that a machine publishes instead of an event that is too large.
 pub const DROPPED_EVENT: &str = "quorate-dropped";
 
-with_fields!(
-    /// A state machine, as the agents know it.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct MachineInfo {
-        /// The machine's name.
-        pub name: String,
-        /// Distinguishes this machine from a dropped one of the same name.
-        pub id: u64,
-        /// The offset from which a new replica reads. No record at or after it can be trimmed.
-        pub pin: u64,
-        /// The number of the machine's first command in its stream. It is 1 unless the machine was restarted.
-        pub first_command: u64,
-        /// The number of the machine's first event in its stream. It is 1 unless the machine was restarted.
-        pub first_event: u64,
-        /// The number of the last record in the stream of commands, or 0.
-        pub commands: u64,
-        /// The number of the last record in the stream of events, or 0.
-        pub events: u64,
-        /// The offset of the log's next record, when `commands` and `events` were counted.
-        pub log_end: u64,
-        /// The maximum size of an event, in bytes: the log's limit for values when the machine was created.
-        pub event_bytes_max: u64,
-        /// The newest complete snapshot.
-        pub snapshot: Option<SnapshotInfo>,
-        /// Whether retention would delete enough records to justify a new snapshot, if the pin allowed it.
-        pub blocks_retention: bool,
-        /// Whether an operator has asked for a snapshot that has not been written yet.
-        pub is_snapshot_requested: bool,
-        /// The first divergence that a replica has reported. Until an operator accepts it, the pin does not move.
-        pub divergence: Option<Divergence>,
-        /// Replicas do not report differences from the events and snapshots before this offset, and skip the commands
-        /// and activations before it at which they would stop.
-        pub accepted_before: u64,
-        /// The latest report of a replica whose program cannot continue. It is cleared when a replica passes the offset
-        /// in the report, and is `None` while there is a divergence.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub stopped: Option<StoppedReplica>,
-    }
-);
+/// A state machine, as the agents know it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineInfo {
+    /// The machine's name.
+    pub name: String,
+    /// Distinguishes this machine from a dropped one of the same name.
+    pub id: u64,
+    /// The offset from which a new replica reads. No record at or after it can be trimmed.
+    pub pin: u64,
+    /// The number of the machine's first command in its stream. It is 1 unless the machine was restarted.
+    pub first_command: u64,
+    /// The number of the machine's first event in its stream. It is 1 unless the machine was restarted.
+    pub first_event: u64,
+    /// The number of the last record in the stream of commands, or 0.
+    pub commands: u64,
+    /// The number of the last record in the stream of events, or 0.
+    pub events: u64,
+    /// The offset of the log's next record, when `commands` and `events` were counted.
+    pub log_end: u64,
+    /// The maximum size of an event, in bytes: the log's limit for values when the machine was created.
+    pub event_bytes_max: u64,
+    /// The newest complete snapshot.
+    pub snapshot: Option<SnapshotInfo>,
+    /// Whether retention would delete enough records to justify a new snapshot, if the pin allowed it.
+    pub blocks_retention: bool,
+    /// Whether an operator has asked for a snapshot that has not been written yet.
+    pub is_snapshot_requested: bool,
+    /// The first divergence that a replica has reported. Until an operator accepts it, the pin does not move.
+    pub divergence: Option<Divergence>,
+    /// Replicas do not report differences from the events and snapshots before this offset, and skip the commands
+    /// and activations before it at which they would stop.
+    pub accepted_before: u64,
+    /// The latest report of a replica whose program cannot continue. It is cleared when a replica passes the offset
+    /// in the report, and is `None` while there is a divergence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<StoppedReplica>,
+}
 
-with_fields!(
-    /// A complete snapshot of a state machine.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct SnapshotInfo {
-        /// A random number, which is the key of the snapshot's records in hexadecimal.
-        pub id: u64,
-        /// The offset from which a replica reads after it has loaded the snapshot.
-        pub resume: u64,
-        /// The number of the last command that the snapshot includes.
-        pub commands: u64,
-        /// The total size of all commands up to the last one that the snapshot includes, in bytes.
-        pub command_bytes: u64,
-        /// The version of the machine that was active.
-        pub version: u32,
-        /// The snapshot's size, in bytes.
-        pub bytes: u64,
-        /// The XXH3 hash of the snapshot.
-        pub checksum: u64,
-        /// A rolling hash of the outputs of all commands in the snapshot.
-        pub output_hash: u64,
-        /// The offset of the snapshot's last record.
-        pub offset: u64,
-        /// The time at which the snapshot's last record was appended, in microseconds since the Unix epoch.
-        pub time: i64,
-    }
-);
+/// A complete snapshot of a state machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotInfo {
+    /// A random number, which is the key of the snapshot's records in hexadecimal.
+    pub id: u64,
+    /// The offset from which a replica reads after it has loaded the snapshot.
+    pub resume: u64,
+    /// The number of the last command that the snapshot includes.
+    pub commands: u64,
+    /// The total size of all commands up to the last one that the snapshot includes, in bytes.
+    pub command_bytes: u64,
+    /// The version of the machine that was active.
+    pub version: u32,
+    /// The snapshot's size, in bytes.
+    pub bytes: u64,
+    /// The XXH3 hash of the snapshot.
+    pub checksum: u64,
+    /// A rolling hash of the outputs of all commands in the snapshot.
+    pub output_hash: u64,
+    /// The offset of the snapshot's last record.
+    pub offset: u64,
+    /// The time at which the snapshot's last record was appended, in microseconds since the Unix epoch.
+    pub time: i64,
+}
 
 impl SnapshotInfo {
     /// The header that marks a snapshot's last record. Its value is the machine's id and the fields from `id` to
@@ -116,52 +109,43 @@ impl SnapshotInfo {
     }
 }
 
-with_fields!(
-    /// A replica's report that its results differ from the published ones.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct Divergence {
-        /// The offset of the event or snapshot that the replica disagrees with.
-        pub offset: u64,
-        /// The name in the certificate of the replica.
-        pub client: String,
-        /// A description of the difference, of at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
-        pub detail: String,
-    }
-);
+/// A replica's report that its results differ from the published ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Divergence {
+    /// The offset of the event or snapshot that the replica disagrees with.
+    pub offset: u64,
+    /// The name in the certificate of the replica.
+    pub client: String,
+    /// A description of the difference, of at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
+    pub detail: String,
+}
 
 impl Divergence {
     /// The maximum size of [`detail`](Self::detail), in bytes.
     pub const DETAIL_BYTES_MAX: usize = 512;
 }
 
-with_fields!(
-    /// A replica's report that its program cannot continue, for example because it has panicked.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct StoppedReplica {
-        /// The offset of the command, activation or snapshot at which the replica has stopped.
-        pub offset: u64,
-        /// The name in the certificate of the replica.
-        pub client: String,
-        /// The reason why the replica has stopped, in at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
-        pub detail: String,
-    }
-);
+/// A replica's report that its program cannot continue, for example because it has panicked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedReplica {
+    /// The offset of the command, activation or snapshot at which the replica has stopped.
+    pub offset: u64,
+    /// The name in the certificate of the replica.
+    pub client: String,
+    /// The reason why the replica has stopped, in at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
+    pub detail: String,
+}
 
-with_fields!(
-    /// A named pin, which protects the records from an offset on against retention and trims until it is removed.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct PinInfo {
-        /// The pin's name. The pin of a SQL view is `view/NAME`.
-        pub name: String,
-        /// The first protected offset.
-        pub offset: u64,
-        /// Whether retention would delete records if the pin allowed it.
-        pub blocks_retention: bool,
-    }
-);
+/// A named pin, which protects the records from an offset on against retention and trims until it is removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinInfo {
+    /// The pin's name. The pin of a SQL view is `view/NAME`.
+    pub name: String,
+    /// The first protected offset.
+    pub offset: u64,
+    /// Whether retention would delete records if the pin allowed it.
+    pub blocks_retention: bool,
+}
 
 /// The commands and queries for machines and pins.
 pub struct PinProtocol;

@@ -1,38 +1,35 @@
 //! Record filters that a reader can apply in addition to the stream and key.
 
-use crate::has_fields::with_fields;
 use crate::record::{Record, kv};
 use serde::{Deserialize, Serialize};
 
-with_fields!(
-    /// A filter on a record's type, correlation id and headers. Unset fields match every record.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct RecordFilter {
-        /// Matches only records of this type.
-        #[serde(default)]
-        pub kind: Option<String>,
-        /// Matches only records with this correlation id.
-        #[serde(default)]
-        pub correlation: Option<String>,
-        /// Matches only records that have all of these headers.
-        #[serde(default)]
-        pub headers: Vec<(String, String)>,
-        /// Matches only the records of a key-value store that change a key with this prefix.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub key_prefix: Option<String>,
-        /// Requests a placeholder for the last of each run of hidden records in an entry. It has only the record's
-        /// position and stream, and the sequence number 0. Agents that do not support feature level 11 ignore this.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        #[doc(hidden)]
-        pub placeholders: bool,
-        /// Requests a frame that describes the base of a compacted shard, at the start and whenever it changes.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        #[doc(hidden)]
-        pub reports_base: bool,
-    }
-);
+/// A filter on a record's type, correlation id and headers. Unset fields match every record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecordFilter {
+    /// Matches only records of this type.
+    #[serde(default)]
+    pub kind: Option<String>,
+    /// Matches only records with this correlation id.
+    #[serde(default)]
+    pub correlation: Option<String>,
+    /// Matches only records that have all of these headers.
+    #[serde(default)]
+    pub headers: Vec<(String, String)>,
+    /// Matches only the records of a key-value store that change a key with this prefix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub key_prefix: Option<String>,
+    /// Requests a placeholder for the last of each run of hidden records in an entry. It has only the record's
+    /// position and stream, and the sequence number 0. Agents that do not support feature level 11 ignore this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[doc(hidden)]
+    pub placeholders: bool,
+    /// Requests a frame that describes the base of a compacted shard, at the start and whenever it changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[doc(hidden)]
+    pub reports_base: bool,
+}
 
 impl RecordFilter {
     /// Creates a filter from a record type, a correlation id and required headers.
@@ -46,6 +43,13 @@ impl RecordFilter {
     #[must_use]
     pub fn with_placeholders() -> Self {
         Self { placeholders: true, ..Self::default() }
+    }
+
+    /// Returns a filter that selects the changes of the keys with `prefix`, or of all keys if it is empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_key_prefix(prefix: &str) -> Self {
+        Self { key_prefix: (!prefix.is_empty()).then(|| prefix.to_owned()), ..Self::default() }
     }
 
     /// Returns `true` if the filter matches every record.

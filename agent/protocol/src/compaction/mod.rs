@@ -8,7 +8,6 @@ pub use guard::{BaseInfo, BaseVerdict, ReadGuard};
 
 use crate::api::failure::{Code, Failure, not_applied};
 use crate::api::machine::{CommandProtocol, NoError, Protocol, QueryProtocol};
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -126,23 +125,20 @@ impl CompactionChange {
     }
 }
 
-with_fields!(
-    /// The progress of compaction in one shard.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct CompactionStatus {
-        /// The offset before which each key has at most one record.
-        pub boundary: u64,
-        /// The number of records that the last round found live.
-        pub live_records: u64,
-        /// The size of those records.
-        pub live_bytes: u64,
-        /// The number of rounds that have ended, including those that found too little to delete.
-        pub rounds: u64,
-        /// When the last round ended, in microseconds since the Unix epoch.
-        pub last_round: Option<i64>,
-    }
-);
+/// The progress of compaction in one shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompactionStatus {
+    /// The offset before which each key has at most one record.
+    pub boundary: u64,
+    /// The number of records that the last round found live.
+    pub live_records: u64,
+    /// The size of those records.
+    pub live_bytes: u64,
+    /// The number of rounds that have ended, including those that found too little to delete.
+    pub rounds: u64,
+    /// When the last round ended, in microseconds since the Unix epoch.
+    pub last_round: Option<i64>,
+}
 
 /// Requests a round, and asks whether it has ended.
 #[derive(Debug)]

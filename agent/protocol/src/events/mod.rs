@@ -8,8 +8,6 @@ mod object;
 pub use filter::{Filter, KINDS};
 pub use object::{EventObject, PayloadObject, ServiceObject};
 
-use crate::has_fields::with_fields;
-
 use crate::services::Service;
 use crate::shared_facts::Fact;
 use serde::{Deserialize, Serialize};
@@ -70,21 +68,18 @@ pub enum Event {
     Fact(FactEvent),
 }
 
-with_fields!(
-    /// The new state of a fact (a gossiped key-value pair) that has changed.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct FactEvent {
-        /// The key of the gossiped key-value pair that changed.
-        pub key: String,
-        /// The latest value; `None` if the key was deleted.
-        pub value: Option<String>,
-        /// The name of the agent through which the latest value was written.
-        pub writer: String,
-        /// Whether the key also has other values, from concurrent writes.
-        pub is_conflict: bool,
-    }
-);
+/// The new state of a fact (a gossiped key-value pair) that has changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FactEvent {
+    /// The key of the gossiped key-value pair that changed.
+    pub key: String,
+    /// The latest value; `None` if the key was deleted.
+    pub value: Option<String>,
+    /// The name of the agent through which the latest value was written.
+    pub writer: String,
+    /// Whether the key also has other values, from concurrent writes.
+    pub is_conflict: bool,
+}
 
 /// The kind of a membership change. The names follow Serf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -123,96 +118,83 @@ impl ServiceChange {
     }
 }
 
-with_fields!(
-    /// The description of a member in an event.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct EventMember {
-        /// The member's name.
-        pub name: String,
-        /// The member's node id.
-        pub id: u64,
-        /// The member's advertised address, as `HOST:PORT`.
-        pub addr: String,
-        /// The member's software version.
-        pub version: String,
-        /// The member's tags.
-        pub tags: BTreeMap<String, String>,
-    }
-);
+/// The description of a member in an event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventMember {
+    /// The member's name.
+    pub name: String,
+    /// The member's node id.
+    pub id: u64,
+    /// The member's advertised address, as `HOST:PORT`.
+    pub addr: String,
+    /// The member's software version.
+    pub version: String,
+    /// The member's tags.
+    pub tags: BTreeMap<String, String>,
+}
 
-with_fields!(
-    /// An event sent with `quorate event` or by a client.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct UserEvent {
-        /// The event name.
-        pub name: String,
-        /// The event payload.
-        #[serde(with = "serde_bytes")]
-        pub payload: Vec<u8>,
-        /// The event's Lamport time, which is greater than that of every event that its sender had seen.
-        pub ltime: u64,
-        /// The name of the agent through which the event was sent.
-        pub from: String,
-        /// Whether handlers receive only the last of several events with this name that arrive in quick succession.
-        pub coalesce: bool,
-        /// The event's offset in the log, if the event is durable (appended to the log instead of only being
-        /// broadcast).
-        pub offset: Option<u64>,
-    }
-);
+/// An event sent with `quorate event` or by a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserEvent {
+    /// The event name.
+    pub name: String,
+    /// The event payload.
+    #[serde(with = "serde_bytes")]
+    pub payload: Vec<u8>,
+    /// The event's Lamport time, which is greater than that of every event that its sender had seen.
+    pub ltime: u64,
+    /// The name of the agent through which the event was sent.
+    pub from: String,
+    /// Whether handlers receive only the last of several events with this name that arrive in quick succession.
+    pub coalesce: bool,
+    /// The event's offset in the log, if the event is durable (appended to the log instead of only being
+    /// broadcast).
+    pub offset: Option<u64>,
+}
 
-with_fields!(
-    /// A query, as received by a member.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct QueryEvent {
-        /// The query name.
-        pub name: String,
-        /// The query payload.
-        #[serde(with = "serde_bytes")]
-        pub payload: Vec<u8>,
-        /// The query's Lamport time.
-        pub ltime: u64,
-        /// The name of the agent through which the query was sent.
-        pub from: String,
-        /// The time for which the requester waits for replies, in milliseconds.
-        pub timeout_ms: u32,
-    }
-);
+/// A query, as received by a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryEvent {
+    /// The query name.
+    pub name: String,
+    /// The query payload.
+    #[serde(with = "serde_bytes")]
+    pub payload: Vec<u8>,
+    /// The query's Lamport time.
+    pub ltime: u64,
+    /// The name of the agent through which the query was sent.
+    pub from: String,
+    /// The time for which the requester waits for replies, in milliseconds.
+    pub timeout_ms: u32,
+}
 
 /// The stream that stores durable events. Each record's key is the event name, and its value is the payload.
 pub const EVENTS_STREAM: &str = "quorate/events";
 
-with_fields!(
-    /// A record, as delivered to handlers.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct RecordEvent {
-        /// The record's offset.
-        pub offset: u64,
-        /// The record's stream.
-        pub stream: String,
-        /// The record's key, as `Record::key_text` returns it. Empty if it has none.
-        pub key: String,
-        /// The record's type.
-        pub kind: String,
-        /// The timestamp of the record's entry, in microseconds since the Unix epoch.
-        pub time: i64,
-        /// The record's value.
-        #[serde(with = "serde_bytes")]
-        pub value: Vec<u8>,
-        /// Whether a Kafka producer wrote a null value.
-        #[serde(skip)]
-        pub is_tombstone: bool,
-    }
-);
+/// A record, as delivered to handlers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordEvent {
+    /// The record's offset.
+    pub offset: u64,
+    /// The record's stream.
+    pub stream: String,
+    /// The record's key, as `Record::key_text` returns it. Empty if it has none.
+    pub key: String,
+    /// The record's type.
+    pub kind: String,
+    /// The timestamp of the record's entry, in microseconds since the Unix epoch.
+    pub time: i64,
+    /// The record's value.
+    #[serde(with = "serde_bytes")]
+    pub value: Vec<u8>,
+    /// Whether a Kafka producer wrote a null value.
+    #[serde(skip)]
+    pub is_tombstone: bool,
+}
 
 /// A message that an agent sends to a client. It answers a request to send an event or query, to subscribe, or to
 /// access the facts (gossiped key-value pairs). One request may produce several messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Notification {
     /// The event is being broadcast to all members.
     Sent {
@@ -268,105 +250,84 @@ pub enum Notification {
     },
 }
 
-with_fields!(
-    /// One member's reply to a query.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct QueryReply {
-        /// The name of the member that replied.
-        pub from: String,
-        /// The output of the member's handler.
-        #[serde(with = "serde_bytes")]
-        pub payload: Vec<u8>,
-        /// Whether the handler printed more than [`PAYLOAD_BYTES_MAX`] bytes. Agents of version 0.1.0 do not report it.
-        #[serde(skip)]
-        pub is_truncated: bool,
-    }
-);
+/// One member's reply to a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryReply {
+    /// The name of the member that replied.
+    pub from: String,
+    /// The output of the member's handler.
+    #[serde(with = "serde_bytes")]
+    pub payload: Vec<u8>,
+    /// Whether the handler printed more than [`PAYLOAD_BYTES_MAX`] bytes. Agents of version 0.1.0 do not report it.
+    #[serde(skip)]
+    pub is_truncated: bool,
+}
 
-with_fields!(
-    /// A member whose handler failed for a query.
-    #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    #[non_exhaustive]
-    pub struct QueryFailure {
-        /// The member, and the output of its handler.
-        pub reply: QueryReply,
-        /// A description of the failure, such as `exit status: 1`.
-        pub error: String,
-    }
-);
+/// A member whose handler failed for a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueryFailure {
+    /// The member, and the output of its handler.
+    pub reply: QueryReply,
+    /// A description of the failure, such as `exit status: 1`.
+    pub error: String,
+}
 
-with_fields!(
-    /// The summary of a finished query.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct QueryEnd {
-        /// The number of replies received.
-        pub answered: u32,
-        /// The members that did not respond in time.
-        pub silent: Vec<String>,
-        /// Members that have no handler for this query, or whose handler has failed.
-        pub unhandled: Vec<String>,
-    }
-);
+/// The summary of a finished query.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryEnd {
+    /// The number of replies received.
+    pub answered: u32,
+    /// The members that did not respond in time.
+    pub silent: Vec<String>,
+    /// Members that have no handler for this query, or whose handler has failed.
+    pub unhandled: Vec<String>,
+}
 
 /// The name of the built-in query that asks agents to measure their network paths. The query's payload identifies the
 /// measurement.
 pub const PATHS_QUERY: &str = "quorate/paths";
 
-with_fields!(
-    /// One agent's measurements of the network paths to and from its peers.
-    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct PathsSeen {
-        /// The round-trip times to the connected agents.
-        pub to: Vec<SeenTo>,
-        /// The datagram delivery rates from the connected agents.
-        pub from: Vec<SeenFrom>,
-    }
-);
+/// One agent's measurements of the network paths to and from its peers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PathsSeen {
+    /// The round-trip times to the connected agents.
+    pub to: Vec<SeenTo>,
+    /// The datagram delivery rates from the connected agents.
+    pub from: Vec<SeenFrom>,
+}
 
-with_fields!(
-    /// The round-trip time to one peer.
-    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct SeenTo {
-        /// The peer's name.
-        pub name: String,
-        /// The round-trip time, in milliseconds.
-        pub rtt_ms: Option<f64>,
-    }
-);
+/// The round-trip time to one peer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SeenTo {
+    /// The peer's name.
+    pub name: String,
+    /// The round-trip time, in milliseconds.
+    pub rtt_ms: Option<f64>,
+}
 
-with_fields!(
-    /// The fraction of one peer's datagrams that arrived, from 0 to 1.
-    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct SeenFrom {
-        /// The peer's name.
-        pub name: String,
-        /// The delivery rate of small datagrams.
-        pub small: f64,
-        /// The delivery rate of datagrams that fill a packet.
-        pub large: f64,
-    }
-);
+/// The fraction of one peer's datagrams that arrived, from 0 to 1.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SeenFrom {
+    /// The peer's name.
+    pub name: String,
+    /// The delivery rate of small datagrams.
+    pub small: f64,
+    /// The delivery rate of datagrams that fill a packet.
+    pub large: f64,
+}
 
-with_fields!(
-    /// One line of an agent's log output.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct LogLine {
-        /// The timestamp, in microseconds since the Unix epoch.
-        pub time: i64,
-        /// The severity: `ERROR`, `WARN`, `INFO`, `DEBUG` or `TRACE`.
-        pub level: String,
-        /// The module that logged the line.
-        pub target: String,
-        /// The log message.
-        pub text: String,
-    }
-);
+/// One line of an agent's log output.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogLine {
+    /// The timestamp, in microseconds since the Unix epoch.
+    pub time: i64,
+    /// The severity: `ERROR`, `WARN`, `INFO`, `DEBUG` or `TRACE`.
+    pub level: String,
+    /// The module that logged the line.
+    pub target: String,
+    /// The log message.
+    pub text: String,
+}
 
 impl MemberChange {
     /// Returns the event type as Serf names it, such as `member-join`.

@@ -1,7 +1,6 @@
 //! Health checks as objects of their own: their definitions and their results.
 
 use crate::duration::written;
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Not;
@@ -13,85 +12,83 @@ pub const CHECKS_MAX: usize = 64;
 /// The maximum length of a check's output, in bytes. Longer output is truncated.
 pub const OUTPUT_BYTES_MAX: usize = 512;
 
-with_fields!(
-    /// A health check with its own target. The agent validates it.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(default, deny_unknown_fields)]
-    #[non_exhaustive]
-    #[must_use]
-    pub struct CheckDefinition {
-        #[serde(skip_serializing_if = "String::is_empty")]
-        #[doc(hidden)]
-        pub id: String,
-        #[serde(skip_serializing_if = "String::is_empty")]
-        #[doc(hidden)]
-        pub name: String,
-        #[serde(skip_serializing_if = "String::is_empty")]
-        #[doc(hidden)]
-        pub notes: String,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub tcp: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub http: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub command: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub ttl: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub every: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub timeout: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub failures: Option<u32>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub successes: Option<u32>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub initial: Option<CheckState>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub remove_after: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub method: Option<String>,
-        #[serde(skip_serializing_if = "String::is_empty")]
-        #[doc(hidden)]
-        pub body: String,
-        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-        #[doc(hidden)]
-        pub headers: BTreeMap<String, String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub ca_file: Option<PathBuf>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub server_name: Option<String>,
-        #[serde(skip_serializing_if = "Not::not")]
-        #[doc(hidden)]
-        pub follow_redirects: bool,
-        /// Whether the check behaves like Consul's: only 2xx passes, 429 warns, the first result counts at once, a failure is
-        /// not retried before the next interval, and `Host` and redirects follow the URL.
-        #[serde(skip_serializing_if = "Not::not")]
-        #[doc(hidden)]
-        pub consul_rules: bool,
-        /// Whether the check may connect only to other programs on the agent's machine.
-        #[serde(skip_serializing_if = "Not::not")]
-        #[doc(hidden)]
-        pub local_only: bool,
-        /// The team that has registered the check. It is recorded from feature level 13.
-        #[serde(skip_serializing_if = "String::is_empty")]
-        #[doc(hidden)]
-        pub owner: String,
-    }
-);
+/// A health check with its own target. The agent validates it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+#[must_use]
+pub struct CheckDefinition {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub notes: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub tcp: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub http: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub command: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub ttl: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub every: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub timeout: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub failures: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub successes: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub initial: Option<CheckState>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub remove_after: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub method: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub body: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[doc(hidden)]
+    pub headers: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub ca_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub server_name: Option<String>,
+    #[serde(skip_serializing_if = "Not::not")]
+    #[doc(hidden)]
+    pub follow_redirects: bool,
+    /// Whether the check behaves like Consul's: only 2xx passes, 429 warns, the first result counts at once, a failure is
+    /// not retried before the next interval, and `Host` and redirects follow the URL.
+    #[serde(skip_serializing_if = "Not::not")]
+    #[doc(hidden)]
+    pub consul_rules: bool,
+    /// Whether the check may connect only to other programs on the agent's machine.
+    #[serde(skip_serializing_if = "Not::not")]
+    #[doc(hidden)]
+    pub local_only: bool,
+    /// The team that has registered the check. It is recorded from feature level 13.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub owner: String,
+}
 
 impl CheckDefinition {
     /// Passes while `address` accepts connections: `HOST:PORT`, or `:PORT` on the agent's machine.
@@ -176,22 +173,19 @@ pub enum CheckState {
     Failing,
 }
 
-with_fields!(
-    /// The latest result of a check.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct CheckStatus {
-        /// The check's id, which is unique within its agent.
-        pub id: String,
-        /// A name for display, or empty.
-        pub name: String,
-        /// A description for operators, or empty.
-        pub notes: String,
-        /// `tcp`, `http`, `command` or `ttl`.
-        pub kind: String,
-        /// The check's state.
-        pub state: CheckState,
-        /// Why the check does not pass, or the text of the last report to a TTL check.
-        pub output: String,
-    }
-);
+/// The latest result of a check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckStatus {
+    /// The check's id, which is unique within its agent.
+    pub id: String,
+    /// A name for display, or empty.
+    pub name: String,
+    /// A description for operators, or empty.
+    pub notes: String,
+    /// `tcp`, `http`, `command` or `ttl`.
+    pub kind: String,
+    /// The check's state.
+    pub state: CheckState,
+    /// Why the check does not pass, or the text of the last report to a TTL check.
+    pub output: String,
+}

@@ -3,79 +3,76 @@
 use super::check::{CheckDefinition, add_header};
 use super::registration::fits_offer;
 use crate::duration::written;
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-with_fields!(
-    /// A service to register with `Client::add_service`. The agent validates it.
-    ///
-    /// Without [`http`](Self::http), [`https`](Self::https) or [`ttl`](Self::ttl), the service is healthy while its
-    /// port accepts connections.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    #[non_exhaustive]
-    #[must_use]
-    pub struct ServiceDefinition {
-        #[doc(hidden)]
-        pub name: String,
-        #[serde(default)]
-        #[doc(hidden)]
-        pub address: String,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub http: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub https: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub command: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub ttl: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub every: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub timeout: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub failures: Option<u32>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub ca_file: Option<PathBuf>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub server_name: Option<String>,
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        #[doc(hidden)]
-        pub headers: BTreeMap<String, String>,
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        #[doc(hidden)]
-        pub tags: BTreeMap<String, String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub id: Option<String>,
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        #[doc(hidden)]
-        pub labels: Vec<String>,
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        #[doc(hidden)]
-        pub meta: BTreeMap<String, String>,
-        /// If set, these replace the check of `address`.
-        #[serde(default, alias = "check", skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub checks: Option<Vec<CheckDefinition>>,
-        /// A JSON object with the fields that only Consul's clients read, such as `Weights`.
-        #[serde(default, skip_serializing_if = "String::is_empty")]
-        #[doc(hidden)]
-        pub consul_fields: String,
-    }
-);
+/// A service to register with `Client::add_service`. The agent validates it.
+///
+/// Without [`http`](Self::http), [`https`](Self::https) or [`ttl`](Self::ttl), the service is healthy while its
+/// port accepts connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+#[must_use]
+pub struct ServiceDefinition {
+    #[doc(hidden)]
+    pub name: String,
+    #[serde(default)]
+    #[doc(hidden)]
+    pub address: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub http: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub https: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub command: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub ttl: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub every: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub timeout: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub failures: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub ca_file: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub server_name: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[doc(hidden)]
+    pub headers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[doc(hidden)]
+    pub tags: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub id: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub labels: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[doc(hidden)]
+    pub meta: BTreeMap<String, String>,
+    /// If set, these replace the check of `address`.
+    #[serde(default, alias = "check", skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub checks: Option<Vec<CheckDefinition>>,
+    /// A JSON object with the fields that only Consul's clients read, such as `Weights`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[doc(hidden)]
+    pub consul_fields: String,
+}
 
 impl ServiceDefinition {
     /// Defines the service `name` at `address`: `HOST:PORT`, or `:PORT` on the agent's machine. If no check

@@ -1,7 +1,6 @@
 //! A service instance as clients list it, and as agents of all releases announce it.
 
 use super::check::{CheckState, CheckStatus};
-use crate::has_fields::with_fields;
 use crate::limits::{Illegal, check_dns_label};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,32 +14,29 @@ pub const TAGS_BYTES_MAX: usize = 1024;
 /// The maximum length of a service's failure reason, in bytes.
 pub const REASON_BYTES_MAX: usize = 200;
 
-with_fields!(
-    /// A service instance, as seen by any agent in the cluster.
-    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct Service {
-        /// The service's name.
-        pub name: String,
-        /// The service's address: `HOST:PORT`, or `HOST` if it was defined without a port.
-        pub address: String,
-        /// The name of the agent with which the service is registered.
-        pub agent: String,
-        /// The service's health.
-        pub state: ServiceState,
-        /// The time at which the service entered this state, in microseconds since the Unix epoch, by its agent's
-        /// clock.
-        pub since: i64,
-        /// The reason why the service is unhealthy. Empty if it is healthy.
-        pub reason: String,
-        /// The service's tags.
-        pub tags: BTreeMap<String, String>,
-        /// The id, labels, metadata and checks, if the instance was defined with one of them, or a check warns. Events lack
-        /// them, and they are not serialized.
-        #[serde(skip)]
-        pub details: Option<Box<ServiceDetails>>,
-    }
-);
+/// A service instance, as seen by any agent in the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// The service's name.
+    pub name: String,
+    /// The service's address: `HOST:PORT`, or `HOST` if it was defined without a port.
+    pub address: String,
+    /// The name of the agent with which the service is registered.
+    pub agent: String,
+    /// The service's health.
+    pub state: ServiceState,
+    /// The time at which the service entered this state, in microseconds since the Unix epoch, by its agent's
+    /// clock.
+    pub since: i64,
+    /// The reason why the service is unhealthy. Empty if it is healthy.
+    pub reason: String,
+    /// The service's tags.
+    pub tags: BTreeMap<String, String>,
+    /// The id, labels, metadata and checks, if the instance was defined with one of them, or a check warns. Events lack
+    /// them, and they are not serialized.
+    #[serde(skip)]
+    pub details: Option<Box<ServiceDetails>>,
+}
 
 impl Service {
     /// Describes the first check that warns, if the instance is healthy.

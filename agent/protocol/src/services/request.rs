@@ -2,28 +2,32 @@
 
 use super::check::{CheckDefinition, CheckState};
 use super::definition::ServiceDefinition;
-use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
-with_fields!(
-    /// Selects services of one agent.
-    ///
-    /// Converting a name into this type selects all instances with that name. Converting `(name, address)` selects one
-    /// instance.
-    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[non_exhaustive]
-    pub struct Instances {
-        #[doc(hidden)]
-        pub name: Option<String>,
-        #[doc(hidden)]
-        pub address: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[doc(hidden)]
-        pub id: Option<String>,
-    }
-);
+/// Selects services of one agent.
+///
+/// Converting a name into this type selects all instances with that name. Converting `(name, address)` selects one
+/// instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Instances {
+    #[doc(hidden)]
+    pub name: Option<String>,
+    #[doc(hidden)]
+    pub address: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub id: Option<String>,
+}
 
 impl Instances {
+    /// Selects the instances that match all the given values.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn matching(name: Option<String>, address: Option<String>, id: Option<String>) -> Self {
+        Self { name, address, id }
+    }
+
     /// Selects all services of the agent.
     #[must_use]
     pub fn all() -> Self {

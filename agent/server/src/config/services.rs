@@ -5,7 +5,6 @@ use super::checks::{
     Check, FAILURES_DEFAULT, HealthCheck, INTERVAL_DEFAULT, TIMEOUT_DEFAULT, check_address, check_id, is_path,
     suggested_url, with_default_port,
 };
-use quorate_protocol::fields;
 use quorate_protocol::limits::{check_tags, shown};
 use quorate_protocol::quotes::unquoted;
 use quorate_protocol::services::registration::{
@@ -103,11 +102,15 @@ impl CheckedService {
             Check::Https(path) => CheckDefinition::http(format!("https://{address}{path}")),
             Check::Ttl(ttl) => CheckDefinition::ttl(*ttl),
             Check::Command(line) => {
-                fields::CheckDefinition { command: Some(line.clone()), ..Default::default() }.build()
+                let mut target = CheckDefinition::default();
+                target.command = Some(line.clone());
+                target
             }
         };
-        let definition = target.id(default_check_id(&self.id())).every(every).timeout(timeout).failures(failures);
-        let definition = fields::CheckDefinition { headers, ca_file, server_name, ..definition.into() }.build();
+        let mut definition = target.id(default_check_id(&self.id())).every(every).timeout(timeout).failures(failures);
+        definition.headers = headers;
+        definition.ca_file = ca_file;
+        definition.server_name = server_name;
         HealthCheck { definition, address, check, every, timeout, failures, remove_after: None }
     }
 
@@ -172,9 +175,13 @@ impl TryFrom<ServiceDefinition> for CheckedService {
         if checks.is_none() && check.connects() || !is_host(&address) {
             check_address(&address)?;
         }
-        let options =
-            fields::CheckDefinition { every, timeout, failures, ca_file, server_name, headers, ..Default::default() }
-                .build();
+        let mut options = CheckDefinition::default();
+        options.every = every;
+        options.timeout = timeout;
+        options.failures = failures;
+        options.ca_file = ca_file;
+        options.server_name = server_name;
+        options.headers = headers;
         if checks.is_some() && (check != Check::Tcp || options != CheckDefinition::default()) {
             return Err(
                 "a service with a list of checks has options such as http, ttl and every only in that list".into()
@@ -248,22 +255,27 @@ fn path_hint(key: &str, text: &str) -> String {
 
 impl From<CheckedService> for ServiceDefinition {
     fn from(service: CheckedService) -> Self {
-        let CheckedService { name, address, tags, id, labels, meta, consul_fields, .. } = service;
-        let plain =
-            fields::ServiceDefinition { name, address, tags, id, labels, meta, consul_fields, ..Default::default() };
+        let mut definition = Self::new(service.name, service.address);
+        definition.tags = service.tags;
+        definition.id = service.id;
+        definition.labels = service.labels;
+        definition.meta = service.meta;
+        definition.consul_fields = service.consul_fields;
         if let Some(checks) = service.checks {
-            return plain.build().checks(checks.into_iter().map(Into::into));
+            return definition.checks(checks.into_iter().map(Into::into));
         }
-        let CheckedService { check, every, timeout, failures, headers, ca_file, server_name, .. } = service;
-        let definition = fields::ServiceDefinition { ca_file, server_name, headers, ..plain }.build();
-        let definition = definition.every(every).timeout(timeout).failures(failures);
-        match check {
+        definition.ca_file = service.ca_file;
+        definition.server_name = service.server_name;
+        definition.headers = service.headers;
+        definition = definition.every(service.every).timeout(service.timeout).failures(service.failures);
+        match service.check {
             Check::Tcp => definition,
             Check::Http(path) => definition.http(path),
             Check::Https(path) => definition.https(path),
             Check::Ttl(ttl) => definition.ttl(ttl),
             Check::Command(command) => {
-                fields::ServiceDefinition { command: Some(command), ..definition.into() }.build()
+                definition.command = Some(command);
+                definition
             }
         }
     }

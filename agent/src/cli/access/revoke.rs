@@ -14,7 +14,6 @@ use quorate_protocol::access::{
     CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole, RevokeTarget, Revoked,
 };
 use quorate_protocol::api::{Code, Effect, Failure};
-use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -178,8 +177,7 @@ async fn revoke(
             }
             listed.iter_mut().for_each(|info| info.state = CredentialState::Revoked);
             let (confirmed, silent, made, rotated, is_rotation_due, covers_renewals) = Default::default();
-            Ok(fields::Revoked { revoked: listed, confirmed, silent, rotated, is_rotation_due, made, covers_renewals }
-                .build())
+            Ok(Revoked { revoked: listed, confirmed, silent, rotated, is_rotation_due, made, covers_renewals })
         }
         Err(error) => Err(match (find::idempotent_error(error), doubt.and_then(|doubt| doubt.hint)) {
             (error, Some(hint)) if error.exit == Exit::NotFound => CliError { hint, ..error },
@@ -212,23 +210,19 @@ fn is_name(target: &RevokeTarget) -> bool {
 /// Returns whether `target` includes the key of `identity`.
 fn is_identity(target: &RevokeTarget, identity: &Identity) -> bool {
     let own = CredentialId(identity.key_hash().to_bytes());
-    #[deny(clippy::wildcard_enum_match_arm)]
     match target {
         RevokeTarget::Name(name) => *name == identity.principal().name(),
         RevokeTarget::Id(short) => *short == own.short(),
         RevokeTarget::Key { id, .. } => *id == own,
-        _ => true,
     }
 }
 
 fn is_affected(target: &RevokeTarget, info: &CredentialInfo) -> bool {
     let is_unused_token = info.kind == CredentialKind::JoinToken && info.state != CredentialState::Used;
-    #[deny(clippy::wildcard_enum_match_arm)]
     match target {
         RevokeTarget::Name(name) => info.name == *name || is_unused_token && info.by == *name,
         RevokeTarget::Id(short) => info.id.is_some_and(|id| id.short() == *short),
         RevokeTarget::Key { id, .. } => info.id == Some(*id),
-        _ => true,
     }
 }
 
@@ -239,7 +233,6 @@ async fn describe(
     listed: &[CredentialInfo],
     (is_own, may_be_own, is_outside): (bool, bool, bool),
 ) -> String {
-    #[deny(clippy::wildcard_enum_match_arm)]
     let (mut what, agent) = match target {
         RevokeTarget::Name(name) if is_outside => (format!("every certificate and token of {name}"), Some(name)),
         RevokeTarget::Name(name) => (name.clone(), Some(name)),
@@ -250,7 +243,6 @@ async fn describe(
             let of_agent = listed.iter().find(|info| info.role == Some(OwnerRole::Agent));
             (hex::encode(short), of_agent.map(|info| &info.name))
         }
-        _ => (format!("{target:?}"), None),
     };
     let has_renewals = !is_name(target) && !is_outside && listed.iter().all(|info| info.kind == CredentialKind::Key);
     if has_renewals {

@@ -22,7 +22,6 @@ pub(super) struct CredentialObject<'a> {
 }
 
 impl<'a> CredentialObject<'a> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn of(info: &'a CredentialInfo) -> Self {
         Self {
             id: info.id.map(|id| id.to_string()),
@@ -33,7 +32,6 @@ impl<'a> CredentialObject<'a> {
                 CredentialKind::JoinToken => "join_token",
                 CredentialKind::ApiToken => "api_token",
                 CredentialKind::Name => "name",
-                _ => "unknown",
             },
             name: Some(info.name.as_str()).filter(|name| !name.is_empty()),
             role: info.role.map(OwnerRole::as_str),
@@ -43,7 +41,6 @@ impl<'a> CredentialObject<'a> {
                 CredentialState::Used => "used",
                 CredentialState::Expired => "expired",
                 CredentialState::Revoked => "revoked",
-                _ => "unknown",
             },
             expires: info.expires.map(date),
             by: &info.by,

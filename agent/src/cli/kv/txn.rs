@@ -62,12 +62,10 @@ fn with_values<const N: usize>(header: [&str; N], rows: impl Iterator<Item = ([S
 
 fn results_table(txn: &Transaction, results: &[OperationResult]) -> String {
     let rows = txn.operations.iter().zip(results).map(|((key, _), result)| {
-        #[deny(clippy::wildcard_enum_match_arm)]
         let (operation, (revision, value)) = match result {
             OperationResult::Put(revision) => ("put", (Some(*revision), String::new())),
             OperationResult::Delete(revision) => ("delete", (*revision, String::new())),
             OperationResult::Get(entry) => ("get", revision_and_value(entry.as_ref())),
-            _ => ("unknown", (None, String::new())),
         };
         ([operation.into(), printable(key), cell(revision)], value)
     });

@@ -10,7 +10,7 @@ use quorate_client::client::last;
 use quorate_client::client::{Client, ClientError, KeyWatch, ReadLevel, Start, TailFrom};
 use quorate_gateway::json::keys::ChangeObject;
 use quorate_gateway::json::record::Values;
-use quorate_protocol::fields;
+use quorate_protocol::api::RecordFilter;
 use quorate_protocol::kv::{Change, ChangeKind};
 use quorate_protocol::limits::printable;
 use quorate_protocol::offsets::LogPosition;
@@ -90,8 +90,7 @@ async fn open(client: &Client, store: &str, args: &WatchArgs) -> Result<KeyWatch
         Start::BeforeEnd(n) => {
             let stream = Some(format!("{STORE_STREAM}{store}"));
             let from = TailFrom { stream, read: ReadLevel::Linear, ..TailFrom::default() };
-            let key_prefix = Some(args.prefix.clone()).filter(|prefix| !prefix.is_empty());
-            let only = fields::RecordFilter { key_prefix, ..Default::default() }.build();
+            let only = RecordFilter::with_key_prefix(&args.prefix);
             Start::Offset(last::offset_range(client, (&from, &only), n).await?.from)
         }
         start => start,

@@ -8,7 +8,6 @@ use crate::client::session::Expectation;
 use crate::client::{Client, bounded, unexpected};
 use bytes::Bytes;
 use quorate_protocol::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure, Idempotency, WriteEffect};
-use quorate_protocol::fields;
 use quorate_protocol::limits::HEADERS_MAX;
 use quorate_protocol::record::{Record, outlines};
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -178,7 +177,7 @@ impl Client {
     ) -> Result<Appended, ClientError> {
         loop {
             let (options, until) = (
-                fields::AppendOptions { once: Some(generate_key()?), ..options.clone().into() }.build(),
+                AppendOptions { once: Some(generate_key()?), ..options.clone() },
                 deadline.min(Instant::now() + GENERATED_KEY_RETRY_WINDOW),
             );
             let result = self.append_with_options(&options, batch, records, until, WriteEffect::NotApplied).await;

@@ -11,7 +11,6 @@ use quorate_protocol::api::{
     AppendOptions, Appended, Code, Commit, Effect, Expect, Failure, Idempotency, OpenProducerRequest,
     OpenProducerResponse, RequestKind, WriteEffect,
 };
-use quorate_protocol::fields;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
@@ -132,9 +131,7 @@ impl ProducerShared {
             };
             let ProducerRequest { batch, records, commit } = sent;
             let idempotency = Idempotency::Producer { name: self.name.clone(), token: self.token, at };
-            let options =
-                fields::AppendOptions { commit, ..AppendOptions::new(Some(idempotency), self.expect.clone()).into() }
-                    .build();
+            let options = AppendOptions { commit, ..AppendOptions::new(Some(idempotency), self.expect.clone()) };
             let deadline = Instant::now() + client.timeout;
             let result = client.append_with_options(&options, &batch, records, deadline, effect).await;
             let mut state = lock(&self.state);

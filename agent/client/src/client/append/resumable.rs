@@ -11,7 +11,6 @@ use crate::client::{Client, ClientError, unexpected};
 use crate::mutex::lock;
 use quorate_protocol::api::progress::{LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
 use quorate_protocol::api::{AppendOptions, Idempotency, RequestKind, WriteEffect};
-use quorate_protocol::fields;
 use quorate_protocol::record::Record;
 use quorate_protocol::wire::rpc::Response;
 use std::collections::VecDeque;
@@ -138,11 +137,10 @@ impl Client {
                 let options = {
                     let queue = lock(&queue);
                     let idempotency = Idempotency::Producer { name, token, at: queue.appended };
-                    fields::AppendOptions {
+                    AppendOptions {
                         progress: queue.progress_after(records).map(|end| Progress { hash: end.hash ^ salt, ..end }),
-                        ..AppendOptions::new(Some(idempotency), Vec::new()).into()
+                        ..AppendOptions::new(Some(idempotency), Vec::new())
                     }
-                    .build()
                 };
                 let deadline = Instant::now() + client.timeout;
                 let result = match client

@@ -5,7 +5,6 @@ use crate::client::error::ClientError;
 use crate::client::{Client, unexpected};
 use bytes::Bytes;
 use quorate_protocol::api::ReadLevel;
-use quorate_protocol::fields;
 use quorate_protocol::kv::request::{self, Body, Mutation, Operation, Outcome, Query};
 use quorate_protocol::kv::{Compare, OperationResult, PAGE_KEYS_MAX, Page, TxnResult};
 use quorate_protocol::limits::Illegal;
@@ -252,9 +251,9 @@ fn txn_result(outcome: Outcome, deletes: Vec<bool>, has_reads: bool) -> Result<T
         }
         Outcome::Results { revision, results } => (revision, results),
         Outcome::Conflict { revision, compared } => {
-            return Ok(fields::TxnResult { succeeded: false, revision, results: Vec::new(), compared }.build());
+            return Ok(TxnResult { succeeded: false, revision, results: Vec::new(), compared });
         }
         Outcome::Refused(failure) => return Err(ClientError::Failed(failure)),
     };
-    Ok(fields::TxnResult { succeeded: true, revision, results, compared: Vec::new() }.build())
+    Ok(TxnResult { succeeded: true, revision, results, compared: Vec::new() })
 }

@@ -8,7 +8,6 @@ use crate::client::lock::{self, Lock, LockBuilder};
 use crate::client::{Client, unexpected};
 use bytes::Bytes;
 use quorate_protocol::api::{ReadLevel, Start};
-use quorate_protocol::fields;
 use quorate_protocol::kv::locks::LockName;
 use quorate_protocol::kv::request::{self, Body, Mutation, Operation, Outcome, Query};
 use quorate_protocol::kv::{Compare, Deleted, KeyValue, LockInfo, Page, STORE_DEFAULT, Usage};
@@ -170,8 +169,8 @@ impl Kv {
         let txn = request::Txn { compares, operations: vec![Operation::Delete(key.clone())], returns_values: false };
         let outcome = self.client.write_keys(&self.store, Mutation::Txn(txn), id).await?;
         outcome.and_then(|outcome| match outcome {
-            Outcome::Written { revision, .. } => Ok(fields::Deleted { count: 1, revision }.build()),
-            Outcome::Results { revision, .. } => Ok(fields::Deleted { count: 0, revision }.build()),
+            Outcome::Written { revision, .. } => Ok(Deleted { count: 1, revision }),
+            Outcome::Results { revision, .. } => Ok(Deleted { count: 0, revision }),
             outcome => Err(key_conflict(key, &outcome)),
         })
     }
@@ -193,8 +192,8 @@ impl Kv {
     ) -> Result<Deduplicated<Deleted>, ClientError> {
         let outcome = self.client.write_keys(&self.store, Mutation::DeletePrefix(prefix), id);
         outcome.await?.and_then(|outcome| match outcome {
-            Outcome::Written { revision, deleted } => Ok(fields::Deleted { count: deleted, revision }.build()),
-            Outcome::Results { revision, .. } => Ok(fields::Deleted { count: 0, revision }.build()),
+            Outcome::Written { revision, deleted } => Ok(Deleted { count: deleted, revision }),
+            Outcome::Results { revision, .. } => Ok(Deleted { count: 0, revision }),
             _ => Err(unexpected("delete")),
         })
     }

@@ -3,8 +3,7 @@
 use super::builders::ListBuilder;
 use crate::client::error::ClientError;
 use crate::client::{Client, Item, Tail};
-use quorate_protocol::api::{ReadLevel, Start, TailFrom};
-use quorate_protocol::fields;
+use quorate_protocol::api::{ReadLevel, RecordFilter, Start, TailFrom};
 use quorate_protocol::kv::{Change, ChangeKind, KeyValue};
 use quorate_protocol::record::kv::{Kind, STORE_STREAM, WRITE, affects};
 use std::collections::VecDeque;
@@ -44,8 +43,7 @@ impl Watched {
     pub(super) fn tail(&self, start: Start, until: Option<u64>) -> Tail {
         let stream = Some(format!("{STORE_STREAM}{}", self.store));
         let from = TailFrom { start, until, follow: true, stream, ..TailFrom::default() };
-        let key_prefix = (!self.prefix.is_empty()).then(|| self.prefix.clone());
-        self.client.tail_only(from, fields::RecordFilter { key_prefix, ..Default::default() }.build())
+        self.client.tail_only(from, RecordFilter::with_key_prefix(&self.prefix))
     }
 
     /// Returns whether existing keys may remain to be reported.
@@ -63,7 +61,7 @@ impl Watched {
         let Listing { keys, more, .. } = self.listing.as_ref()?;
         let KeyValue { key, value, revision, .. } = keys.front().filter(|_| keys.len() > 1 || !more)?.clone();
         let is_last = keys.len() == 1 && self.consistent_from.is_none();
-        Some(fields::Change { kind: ChangeKind::Put, key, value, revision, is_last }.build())
+        Some(Change { kind: ChangeKind::Put, key, value, revision, is_last })
     }
 
     /// Moves past the key that [`existing`](Self::existing) has returned.
@@ -110,6 +108,6 @@ impl Watched {
         let ends_write = record.headers.iter().any(|(name, _)| name == WRITE)
             || tail.peek().is_none_or(|next| (next.term, next.time) != (item.term, item.time));
         let is_last = ends_write && Some(item.offset) >= self.consistent_from;
-        Some(fields::Change { kind, key: record.key, value: record.value, revision: item.offset, is_last }.build())
+        Some(Change { kind, key: record.key, value: record.value, revision: item.offset, is_last })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate_protocol::api::ConsumerRequest;
-use quorate_protocol::fields;
+use quorate_protocol::consumers::ConsumerInfo;
 
 /// Starts a mock agent that grants every consumer lease, and confirms commits only if `has_leader` is set.
 fn agent(cluster: &MockCluster, name: &str, has_leader: bool) -> MockAgent {
@@ -16,7 +16,7 @@ fn agent(cluster: &MockCluster, name: &str, has_leader: bool) -> MockAgent {
                 response
             }
             Request::Ask(RequestKind::Consume { ask: ConsumerRequest::Open { name, .. }, .. }) => {
-                Response::Consumers(vec![fields::ConsumerInfo { name, token: 1, ..Default::default() }.build()])
+                Response::Consumers(vec![ConsumerInfo { name, token: 1, ..Default::default() }])
             }
             _ if has_leader => Response::Consumers(Vec::new()),
             _ => Response::Failed(Failure {

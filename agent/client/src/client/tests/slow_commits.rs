@@ -2,8 +2,9 @@
 
 use super::*;
 use quorate_protocol::api::ConsumerRequest;
+use quorate_protocol::codec;
+use quorate_protocol::consumers::ConsumerInfo;
 use quorate_protocol::kv::locks::{LeaseState, LockAction, LockCommand, LockError};
-use quorate_protocol::{codec, fields};
 use tokio::sync::mpsc;
 
 /// Returns a client whose agent grants every lock after `delay`, and each command with its timeout in milliseconds.
@@ -68,7 +69,7 @@ async fn attempts_of_a_consumer_grow_until_a_commit_fits() {
             }
             Reaction::Respond(response)
         }
-        _ => Reaction::Respond(Response::Consumers(vec![fields::ConsumerInfo::default().build()])),
+        _ => Reaction::Respond(Response::Consumers(vec![ConsumerInfo::default()])),
     });
     let consumer = cluster.client([&agent]).consumer("c").lease(Duration::from_secs(2)).open().await.unwrap();
     consumer.close().await.unwrap();

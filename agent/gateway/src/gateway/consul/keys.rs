@@ -7,7 +7,6 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::{ClientError, Kv, ReadLevel};
 use quorate_protocol::codec::base64;
-use quorate_protocol::fields;
 use quorate_protocol::kv::{Change, ChangeKind, Compare, KeyValue, STORE_DEFAULT};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +79,7 @@ async fn list(call: &Call, store: &Kv) -> Result<(Keys, u64), Error> {
     }
     // The earlier pages lack the changes up to the last one.
     let mut apply = |Change { kind, key, value, revision, .. }| match kind {
-        ChangeKind::Put => drop(keys.insert(key.clone(), fields::KeyValue { key, value, revision, ttl: None }.build())),
+        ChangeKind::Put => drop(keys.insert(key.clone(), KeyValue { key, value, revision, ttl: None })),
         ChangeKind::DeletePrefix => keys.retain(|other, _| !other.starts_with(&key)),
         _ => drop(keys.remove(&key)),
     };

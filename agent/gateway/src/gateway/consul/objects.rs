@@ -1,7 +1,6 @@
 //! Members, instances and checks in Consul's JSON.
 
 use super::filter::ANY_KEY;
-use quorate_protocol::fields;
 use quorate_protocol::services::consul_names::{GOSSIP_CHECK, NODE_MAINTENANCE, SERVICE_MAINTENANCE};
 use quorate_protocol::services::directory::{AgentEntry, DirectoryMember};
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT, is_agent_host, split_address};
@@ -87,8 +86,7 @@ pub(super) fn checks(member: &DirectoryMember, registration: &Registration) -> V
             id => (format!("{SERVICE_MAINTENANCE}{id}"), "Service Maintenance Mode"),
         };
         let kind = "maintenance".into();
-        fields::CheckStatus { id, name: name.into(), notes, kind, state: CheckState::Failing, output: String::new() }
-            .build()
+        CheckStatus { id, name: name.into(), notes, kind, state: CheckState::Failing, output: String::new() }
     });
     maintenance.iter().chain(&registration.checks).map(|it| check(member, &registration.description, it)).collect()
 }
@@ -100,10 +98,9 @@ pub(super) fn node_checks(agent: &AgentEntry) -> Vec<Value> {
         Some(_) => (CheckState::Failing, "Agent not live or unreachable"),
     };
     let name = "Serf Health Status".into();
-    let gossip =
-        fields::CheckStatus { id: GOSSIP_CHECK.into(), name, state, output: output.into(), ..Default::default() };
+    let gossip = CheckStatus { id: GOSSIP_CHECK.into(), name, state, output: output.into(), ..Default::default() };
     let mut all = agent.get(WHOLE_AGENT).map(|it| checks(&agent.member, it)).unwrap_or_default();
-    all.push(check(&agent.member, &Description::default(), &gossip.build()));
+    all.push(check(&agent.member, &Description::default(), &gossip));
     all
 }
 

@@ -14,7 +14,6 @@ use quorate_certs::Role;
 use quorate_client::client::{Client, ServiceWatch};
 use quorate_primitives::text;
 use quorate_protocol::events::ServiceObject;
-use quorate_protocol::fields;
 use quorate_protocol::limits::shown;
 use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::services::registration::check_service_name;
@@ -88,7 +87,7 @@ impl InstanceParams {
         if (name.is_some() || id.is_some()) == is_other || address.is_some() && name.is_none() {
             return Err(Problem::usage("the request must select one thing", format!("give name, id or {other}")));
         }
-        Ok((!is_other).then(|| fields::Instances { name, address, id }.build()))
+        Ok((!is_other).then(|| Instances::matching(name, address, id)))
     }
 }
 

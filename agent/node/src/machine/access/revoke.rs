@@ -62,7 +62,6 @@ impl AccessTable {
     /// Returns the keys and tokens that revoking `target` covers at the feature level `level`, except the join tokens that
     /// a name has created. Some may be revoked already, or not listed.
     pub(crate) fn covered_by(&self, target: &RevokeTarget, level: u32) -> BTreeSet<CredentialId> {
-        #[deny(clippy::wildcard_enum_match_arm)]
         let named = match target {
             RevokeTarget::Name(name) => return self.credentials_by(Field::Owner(name)).map(|it| it.id).collect(),
             RevokeTarget::Id(short) => self
@@ -71,7 +70,6 @@ impl AccessTable {
                 .chain(self.revocations_of(target).map(|it| it.id))
                 .collect(),
             RevokeTarget::Key { id, .. } => BTreeSet::from([*id]),
-            _ => BTreeSet::new(),
         };
         if old_levels::has_renewal_chains(level) && !mutant!(RenewalsNotRevoked) {
             self.with_renewals(named)
@@ -106,7 +104,6 @@ impl AccessTable {
     }
 
     /// Iterates over the revocations that `target` names, and over the chain of the first, in the order of their ids.
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn revocations_of(&self, target: &RevokeTarget) -> impl Iterator<Item = &Revocation> {
         let named: Vec<&Revocation> = match target {
             RevokeTarget::Name(name) => {
@@ -114,7 +111,6 @@ impl AccessTable {
             }
             RevokeTarget::Id(short) => self.revocations.list(short.to_vec(), None).map(AsRef::as_ref).collect(),
             RevokeTarget::Key { id, .. } => self.revocation(id).into_iter().collect(),
-            _ => Vec::new(),
         };
         let chain = named.iter().min_by_key(|it| it.id).and_then(|it| it.chain);
         let chained = chain.into_iter().flat_map(|chain| self.revocations_by(Field::Chain(chain)));

@@ -2,7 +2,6 @@
 
 use crate::machine::access_command::Authority;
 use quorate_protocol::access::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Grant, Owner, RowKey};
-use quorate_protocol::fields;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +127,7 @@ impl Credential {
             Detail::JoinToken { uses_left: 0, .. } => CredentialState::Used,
             _ => CredentialState::Active,
         };
-        fields::CredentialInfo {
+        CredentialInfo {
             id: Some(self.id),
             kind: self.kind(),
             name: self.owner.name.clone(),
@@ -142,7 +141,6 @@ impl Credential {
             is_cluster_token: self.is_cluster_token(),
             is_light: self.is_light(),
         }
-        .build()
     }
 }
 
@@ -170,7 +168,7 @@ pub struct Revocation {
 
 impl Revocation {
     pub(crate) fn info(&self) -> CredentialInfo {
-        fields::CredentialInfo {
+        CredentialInfo {
             id: Some(self.id),
             kind: self.kind,
             name: self.owner.name.clone(),
@@ -184,7 +182,6 @@ impl Revocation {
             is_cluster_token: self.detail.is_some(),
             is_light: self.detail == Some(Detail::ClusterToken { is_light: true }),
         }
-        .build()
     }
 }
 
@@ -221,23 +218,20 @@ impl Row {
             Self::Grant { .. } => None,
             Self::Credential(credential) => Some(credential.info(now)),
             Self::Revocation(revocation) => Some(revocation.info()),
-            Self::Ban { name, by } => Some(
-                fields::CredentialInfo {
-                    id: None,
-                    kind: CredentialKind::Name,
-                    name: name.clone(),
-                    role: None,
-                    state: CredentialState::Revoked,
-                    expires: None,
-                    by: by.clone(),
-                    is_reused: false,
-                    generation: None,
-                    is_locked_out: false,
-                    is_cluster_token: false,
-                    is_light: false,
-                }
-                .build(),
-            ),
+            Self::Ban { name, by } => Some(CredentialInfo {
+                id: None,
+                kind: CredentialKind::Name,
+                name: name.clone(),
+                role: None,
+                state: CredentialState::Revoked,
+                expires: None,
+                by: by.clone(),
+                is_reused: false,
+                generation: None,
+                is_locked_out: false,
+                is_cluster_token: false,
+                is_light: false,
+            }),
         }
     }
 }

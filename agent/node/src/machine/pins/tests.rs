@@ -6,8 +6,7 @@ use crate::machine::log::InFlight;
 use crate::machine::registry::Command;
 use crate::machine::{Machine, State};
 use bytes::BytesMut;
-use quorate_protocol::api::{Protocol, QueryProtocol};
-use quorate_protocol::fields;
+use quorate_protocol::api::{Divergence, Protocol, QueryProtocol, SnapshotInfo};
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_raft::wal::{CHAIN_GENESIS, EntryFields};
 use quorate_raft::{LogIndex, Term, Wall};
@@ -60,10 +59,7 @@ impl Log {
     }
 
     fn snapshot(&mut self, id: u64, resume: u64, commands: u64) -> u64 {
-        self.append(
-            "m/snapshots",
-            Some(fields::SnapshotInfo { resume, commands, ..Default::default() }.build().to_header(id)),
-        );
+        self.append("m/snapshots", Some(SnapshotInfo { resume, commands, ..Default::default() }.to_header(id)));
         self.info().pin
     }
 
@@ -158,7 +154,7 @@ fn machine_blocks_retention_once_later_records_outweigh_its_snapshot() {
     let mut log = Log::with_machine();
     assert!(log.info().blocks_retention);
     let entry_bytes = log.0.pins.growth.bytes_since(2);
-    let snapshot = fields::SnapshotInfo { resume: 1, bytes: 3 * entry_bytes, ..Default::default() }.build();
+    let snapshot = SnapshotInfo { resume: 1, bytes: 3 * entry_bytes, ..Default::default() };
     log.append("m/snapshots", Some(snapshot.to_header(ID)));
     assert!(!log.info().blocks_retention, "two commands follow the pin");
     log.append("m/commands", None);
@@ -183,7 +179,7 @@ fn full_tables_refuse_more_and_their_responses_fit_the_limits() {
     let (most, mut log) = (u64::MAX, Log::new());
     let (client, detail) = ("\u{10ffff}".repeat(CLIENT_CHARS_MAX), "x".repeat(Divergence::DETAIL_BYTES_MAX));
     let (_, snapshot) = SnapshotInfo::from_header(&["ffffffff"; 9].join("."), most, i64::MIN).unwrap();
-    let (snapshot, divergence) = (Some(snapshot), Some(fields::Divergence { offset: most, client, detail }.build()));
+    let (snapshot, divergence) = (Some(snapshot), Some(Divergence { offset: most, client, detail }));
     let row = Row { id: most, pin: most, accepted_before: most, snapshot, divergence, ..Row::default() };
     let name = |n: usize| format!("{n:0118}");
     (0..MACHINES_MAX).for_each(|n| log.0.pins.set_machine(&name(n), Some(row.clone())));

@@ -4,8 +4,8 @@ use super::trim_points::TrimPoint;
 use crate::machine::round_step::{Carry, Purged, RoundPlan, Size, TombstoneGroup};
 use crate::machine::sections::ExtraSection;
 use crate::sizes;
+use quorate_protocol::codec;
 use quorate_protocol::compaction::{BaseInfo, CompactionStatus};
-use quorate_protocol::{codec, fields};
 use quorate_raft::LogIndex;
 use quorate_raft::wal::EntryHeader;
 use serde::{Deserialize, Serialize};
@@ -121,14 +121,13 @@ pub(crate) struct CompactionState {
 impl CompactionState {
     pub(crate) fn status(&self) -> CompactionStatus {
         let LastRound { number, live, time, .. } = self.last;
-        fields::CompactionStatus {
+        CompactionStatus {
             boundary: self.base.boundary,
             live_records: live.records,
             live_bytes: live.bytes,
             rounds: number,
             last_round: time,
         }
-        .build()
     }
 
     /// Returns whether the records before the request in the entry `request` are compacted.

@@ -4,9 +4,8 @@ use super::verdict::{Pending, Verdict, change, check, rejected, unix_time, write
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Field, Rejection, Revocation};
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
-use quorate_protocol::access::{AccessResponse, RevokeTarget};
+use quorate_protocol::access::{AccessResponse, RevokeTarget, Revoked};
 use quorate_protocol::api::Code;
-use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, NodeId};
 use std::cmp::Reverse;
@@ -46,12 +45,10 @@ pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget
 }
 
 fn describe(target: &RevokeTarget) -> String {
-    #[deny(clippy::wildcard_enum_match_arm)]
     match target {
         RevokeTarget::Name(name) => printable(name),
         RevokeTarget::Id(short) => format!("the id {}", hex::encode(short)),
         RevokeTarget::Key { id, owner, .. } => format!("the key {id} of {}", printable(&owner.name)),
-        _ => "an unknown target".into(),
     }
 }
 
@@ -117,23 +114,20 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
     rows.sort_by_key(|it| Reverse(it.expires));
     let covers_renewals = !matches!(target, RevokeTarget::Name(_)) && rows.iter().any(|it| it.chain.is_some());
     let revoked = ban.into_iter().chain(rows.into_iter().map(Revocation::info));
-    Verdict::Done(AccessResponse::Revoked(
-        fields::Revoked {
-            revoked: revoked.take(LISTED_MAX).collect(),
-            confirmed: Vec::new(),
-            silent: Vec::new(),
-            rotated: closes.is_some() && closes < open,
-            is_rotation_due: closes.is_some() && closes == open,
-            covers_renewals,
-            made: made_by(table, target)
-                .into_iter()
-                .filter(|it| it.expires >= now)
-                .map(|it| table.info_of(it, now))
-                .take(LISTED_MAX)
-                .collect(),
-        }
-        .build(),
-    ))
+    Verdict::Done(AccessResponse::Revoked(Revoked {
+        revoked: revoked.take(LISTED_MAX).collect(),
+        confirmed: Vec::new(),
+        silent: Vec::new(),
+        rotated: closes.is_some() && closes < open,
+        is_rotation_due: closes.is_some() && closes == open,
+        covers_renewals,
+        made: made_by(table, target)
+            .into_iter()
+            .filter(|it| it.expires >= now)
+            .map(|it| table.info_of(it, now))
+            .take(LISTED_MAX)
+            .collect(),
+    }))
 }
 
 /// Returns the credentials that are not revoked, but stem from `target` or precede it.

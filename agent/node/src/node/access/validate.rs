@@ -6,7 +6,6 @@ use crate::machine::access::{AccessCommand, Rejection, Row};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use quorate_protocol::access::{AccessRequest, AccessResponse, AuthorityInfo, CredentialId, Grant, ListPage, RowKey};
-use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use std::collections::BTreeSet;
 
@@ -74,17 +73,14 @@ fn list(group: &Group<'_>, after: Option<&RowKey>) -> ListPage {
 pub(super) fn authority(group: &Group<'_>) -> Option<AuthorityInfo> {
     let table = &group.state.access;
     let holders: BTreeSet<_> = table.head().holders.values().cloned().collect();
-    table.authority().map(|open| {
-        fields::AuthorityInfo {
-            generation: open.generation,
-            certificate: open.certificate.clone(),
-            holders: holders.into_iter().collect(),
-            departed_holders: group.departed_holders(group.host, table).into_iter().collect(),
-            oldest_generation: table.oldest_linked_generation(),
-            is_linked: !open.link.is_empty(),
-            awaits_second_copy: group.leading.signing_key.awaits_second_copy(&group.group(group.host).0),
-        }
-        .build()
+    table.authority().map(|open| AuthorityInfo {
+        generation: open.generation,
+        certificate: open.certificate.clone(),
+        holders: holders.into_iter().collect(),
+        departed_holders: group.departed_holders(group.host, table).into_iter().collect(),
+        oldest_generation: table.oldest_linked_generation(),
+        is_linked: !open.link.is_empty(),
+        awaits_second_copy: group.leading.signing_key.awaits_second_copy(&group.group(group.host).0),
     })
 }
 

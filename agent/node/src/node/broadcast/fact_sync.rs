@@ -11,8 +11,7 @@ use crate::node::io::{Class, Output, Reply};
 use crate::node::message::PeerMessage;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec::encode;
-use quorate_protocol::events::{Event, Notification};
-use quorate_protocol::fields;
+use quorate_protocol::events::{Event, FactEvent, Notification};
 use quorate_protocol::levels::LEVEL_APPENDED_FACTS;
 use quorate_protocol::limits::shown;
 use quorate_protocol::shared_facts::{FACTS_BYTES_MAX, Fact, FactValue, Facts, VALUE_BYTES_MAX, check_key};
@@ -171,9 +170,7 @@ impl FactSync {
     fn report_change(&self, cx: &mut Context, key: &str, before: &[Option<String>]) {
         let Some(fact) = self.facts.get(key).filter(|_| self.values_of(key) != before) else { return };
         let Some(FactValue { value, writer, .. }) = fact.values().first().cloned() else { return };
-        cx.emit_event(Event::Fact(
-            fields::FactEvent { key: key.into(), value, writer, is_conflict: fact.is_conflict() }.build(),
-        ));
+        cx.emit_event(Event::Fact(FactEvent { key: key.into(), value, writer, is_conflict: fact.is_conflict() }));
     }
 
     fn hash(&mut self) -> u64 {

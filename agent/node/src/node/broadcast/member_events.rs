@@ -9,8 +9,7 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Output;
 use quorate_membership::{Event as Gossip, Member, State, Text};
-use quorate_protocol::events::{Event, MemberChange};
-use quorate_protocol::fields;
+use quorate_protocol::events::{Event, EventMember, MemberChange};
 use quorate_raft::mutant;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -190,13 +189,12 @@ fn with_usable_addr(host: &Host, mut member: Member) -> Member {
 }
 
 fn member_event(change: MemberChange, member: Member) -> Event {
-    let member = fields::EventMember {
+    let member = EventMember {
         name: member.name.into(),
         id: member.node,
         addr: member.addr.to_string(),
         version: member.version.into(),
         tags: member.tags.as_map().clone(),
-    }
-    .build();
+    };
     Event::Member { change, member }
 }

@@ -38,8 +38,7 @@ use member_events::MemberEvents;
 use queries::Queries;
 use quorate_membership::Event as Gossip;
 use quorate_protocol::api::Code;
-use quorate_protocol::events::{self, Event, Notification, UserEvent};
-use quorate_protocol::fields;
+use quorate_protocol::events::{self, Event, Notification, QueryEvent, UserEvent};
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
@@ -293,12 +292,12 @@ impl Broadcaster {
             let BroadcastItem { node, boot, seq, ltime, name, payload, kind, .. } = item;
             match kind {
                 BroadcastKind::Event { coalesce } => {
-                    let event = fields::UserEvent { name, payload, ltime, from, coalesce, offset: None }.build();
+                    let event = UserEvent { name, payload, ltime, from, coalesce, offset: None };
                     cx.emit_event(Event::User(event));
                 }
                 BroadcastKind::Query { timeout_ms, only } => {
                     if timeout_ms > 0 && (only.is_empty() || only.contains(&host.me.get())) {
-                        let query = fields::QueryEvent { name, payload, ltime, from, timeout_ms }.build();
+                        let query = QueryEvent { name, payload, ltime, from, timeout_ms };
                         let (id, timeout) = (QueryId { node, boot, seq }, Duration::from_millis(timeout_ms.into()));
                         self.replies.on_query(host, now.mono, id, timeout, only.is_empty());
                         cx.emit(Output::Asked { id, query });

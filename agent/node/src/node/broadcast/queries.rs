@@ -7,8 +7,7 @@ use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Output, Reply};
 use quorate_protocol::api::{Code, Effect, Failure};
-use quorate_protocol::events::Notification;
-use quorate_protocol::fields;
+use quorate_protocol::events::{Notification, QueryEnd, QueryReply};
 use quorate_raft::{Mono, Now};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,7 +117,7 @@ impl Queries {
             return;
         }
         let name = cx.name_of(host, from);
-        let reply = |payload| fields::QueryReply { from: name.clone(), payload, is_truncated: false }.build();
+        let reply = |payload| QueryReply { from: name.clone(), payload, is_truncated: false };
         let notification = match response {
             Response::Partial { output, error, is_truncated } if open.takes_failures => {
                 Some(Notification::PartialReply { reply: reply(output), error, is_truncated })
@@ -151,7 +150,7 @@ impl Queries {
         let mut silent: Vec<String> = silent.into_iter().map(|node| cx.name_of(host, node)).collect();
         silent.sort();
         unhandled.sort();
-        let notification = Notification::Asked(fields::QueryEnd { answered, silent, unhandled }.build());
+        let notification = Notification::Asked(QueryEnd { answered, silent, unhandled });
         cx.emit(Output::Answer { request, result: Ok(Reply::Notification(notification)) });
     }
 }

@@ -8,7 +8,6 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
 use quorate_protocol::events::{Event, ServiceChange};
-use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::services::{Service, ServiceState, is_loopback};
@@ -114,7 +113,7 @@ impl ServiceList {
             let remains = current.get(key).is_some_and(is_same);
             if !remains && is_healthy(before) {
                 let reason = if current.contains_key(key) { "it has another address".into() } else { why_removed(key) };
-                failed.push(fields::Service { reason, ..before.clone().into() }.build());
+                failed.push(Service { reason, ..before.clone() });
             }
             remains
         });

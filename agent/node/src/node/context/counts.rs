@@ -3,7 +3,6 @@
 use quorate_protocol::api::{Appended, Counts, Effect, Failure, KeyMetrics};
 use quorate_protocol::append_options::is_resent_singly;
 use quorate_protocol::events::{Event, MemberChange};
-use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, Outcome};
 use quorate_raft::Mono;
 
@@ -78,7 +77,7 @@ impl Counters {
 
     pub(crate) fn all(&self, now: Mono) -> Counts {
         let up_ms = u64::try_from(now.since(self.started_at).as_millis()).unwrap_or(u64::MAX);
-        fields::Counts { up_ms, ..self.counts.clone().into() }.build()
+        Counts { up_ms, ..self.counts.clone() }
     }
 }
 

@@ -6,12 +6,11 @@ use crate::node::shard_io::{Route, Routes};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::shards::is_notice;
-use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_protocol::quorum;
 use quorate_protocol::spelling::nearest;
 use quorate_protocol::topics::{
-    LogProblem, ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState,
+    LogProblem, MoveInfo, ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState,
 };
 use std::net::SocketAddr;
 
@@ -69,7 +68,7 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
     let shards: Vec<ShardInfo> = topic.shards().map(info).collect();
     let state = shards.iter().map(|shard| shard.state).max().unwrap_or(TopicState::Ready);
     let (replicas, alias) = (topic.options.replicas, topic.alias.clone());
-    fields::TopicInfo {
+    TopicInfo {
         name: name.to_owned(),
         state,
         replicas,
@@ -79,7 +78,6 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
         compaction: topic.options.compaction,
         kafka_config: topic.kafka_config.clone(),
     }
-    .build()
 }
 
 fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard: &Shard) -> ShardInfo {
@@ -113,15 +111,14 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         let current = led.filter(|led| led.placement.version == shard.placed);
         let progress = current.map(|led| led.progress.as_ref().map_or((99, 0), |it| (it.percent, it.stalled_secs)));
         let (percent, stalled_secs) = progress.unwrap_or_default();
-        fields::MoveInfo {
+        MoveInfo {
             from: sorted(&mut shard.previous.iter().filter(|node| !shard.target.contains(node))),
             to: sorted(&mut shard.target.iter().filter(|node| !shard.previous.contains(node))),
             percent: percent.min(99),
             stalled_secs,
         }
-        .build()
     });
-    fields::ShardInfo {
+    ShardInfo {
         shard: number,
         log_id: shard.log_id,
         state,
@@ -141,7 +138,6 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         broken_links: broken.iter().filter_map(|link| sorted(&mut link.iter()).try_into().ok()).collect(),
         removed: sorted(&mut voters.iter().filter(|node| catalog.is_gone(**node))),
     }
-    .build()
 }
 
 /// Adds the problems and counters that this agent and its peers report.

@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 use quorate_protocol::api::{Code, Effect, Failure};
-use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, Mutation, Operation, Outcome, Query, Txn};
-use quorate_protocol::kv::{Compare, Compared, KEY_OVERHEAD_BYTES, KeyValue, OperationResult, TOTAL_BYTES_DEFAULT};
+use quorate_protocol::kv::{
+    Compare, Compared, KEY_OVERHEAD_BYTES, KeyValue, OperationResult, Page, TOTAL_BYTES_DEFAULT,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -68,7 +69,7 @@ impl KeyModel {
 
     fn get(&self, store: &str, key: &str, offset: u64) -> Option<KeyValue> {
         let Version { value, revision, expires_at } = self.version(store, key, offset)?.clone();
-        Some(fields::KeyValue { key: key.into(), value, revision, ttl: expires_at.map(|_| Duration::ZERO) }.build())
+        Some(KeyValue { key: key.into(), value, revision, ttl: expires_at.map(|_| Duration::ZERO) })
     }
 
     pub(super) fn list(&self, store: &str, prefix: &str, offset: u64) -> Vec<KeyValue> {
@@ -109,7 +110,7 @@ impl KeyModel {
                 keys.iter_mut().filter(|_| *keys_only).for_each(|found| found.value.clear());
                 let more = keys.len() > *limit as usize;
                 keys.truncate(*limit as usize);
-                *page == fields::Page { keys, next_revision: offset, more }.build()
+                *page == Page { keys, next_revision: offset, more }
             }
             (Query::Usage, Body::Usage(usage)) => {
                 (usage.bytes, usage.bytes_max, usage.next_revision)
@@ -145,20 +146,18 @@ impl KeyModel {
         };
         let compare = |compare: &Compare| {
             type Predicate<'a> = &'a dyn Fn(Option<&KeyValue>) -> bool;
-            #[deny(clippy::wildcard_enum_match_arm)]
             let (key, holds): (&str, Predicate<'_>) = match compare {
                 Compare::Held { lock, token } => {
-                    return fields::Compared { holds: is_held(lock, *token), current: None }.build();
+                    return Compared { holds: is_held(lock, *token), current: None };
                 }
                 Compare::Absent { key } => (key, &|current| current.is_none()),
                 Compare::Revision { key, revision } => (key, &move |v| v.is_some_and(|v| v.revision == *revision)),
                 Compare::Value { key, value } => (key, &move |v| v.is_some_and(|v| v.value == *value)),
-                _ => return fields::Compared { holds: false, current: None }.build(),
             };
             let mut current = self.get(store, key, offset);
             let holds = holds(current.as_ref());
             current.iter_mut().filter(|_| !txn.returns_values).for_each(|current| current.value.clear());
-            fields::Compared { holds, current }.build()
+            Compared { holds, current }
         };
         let compared: Vec<Compared> = txn.compares.iter().map(compare).collect();
         if compared.iter().all(|compared| compared.holds) {
@@ -181,7 +180,7 @@ impl KeyModel {
                 })),
                 Operation::Put { value, ttl_ms, .. } => {
                     let ttl = ttl_ms.map(|_| Duration::ZERO);
-                    *current = Some(fields::KeyValue { key: key.into(), value: value.clone(), revision, ttl }.build());
+                    *current = Some(KeyValue { key: key.into(), value: value.clone(), revision, ttl });
                     changes.push(Change { kind: "put", key: key.into(), value: value.clone(), ttl_ms: *ttl_ms });
                     OperationResult::Put(revision)
                 }

@@ -7,9 +7,8 @@ use crate::sim::pin_request::{MachineAppend, MachineId, PinRequest};
 use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::pins::{COMMANDS, EVENTS, MachineStart, PinCommand, PinError, PinResponse, SNAPSHOTS};
-use quorate_protocol::api::{Code, Conflict, Effect, Failure, MachineInfo};
+use quorate_protocol::api::{Code, Conflict, Effect, Failure, MachineInfo, SnapshotInfo};
 use quorate_protocol::codec;
-use quorate_protocol::fields;
 use quorate_protocol::retention::Policy;
 use serde::de::DeserializeOwned;
 
@@ -97,8 +96,7 @@ impl World {
     /// Writes a snapshot of `chunks` records, which includes everything that was appended.
     fn write_snapshot(&mut self, machine: MachineId, chunks: usize) -> Result<(), Failure> {
         let (resume, bytes) = (self.checker.acked_next(), (chunks * CHUNK_BYTES) as u64);
-        let last =
-            MachineAppend::completing(machine, fields::SnapshotInfo { resume, bytes, ..Default::default() }.build());
+        let last = MachineAppend::completing(machine, SnapshotInfo { resume, bytes, ..Default::default() });
         for append in vec![MachineAppend::of_replica(machine, SNAPSHOTS); chunks - 1].into_iter().chain([last]) {
             self.pin_call(PinRequest::Append(MachineAppend { bytes: CHUNK_BYTES, ..append }))?;
         }

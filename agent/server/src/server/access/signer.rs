@@ -140,7 +140,6 @@ fn backdated(validity: &RangeInclusive<i64>) -> Validity {
 }
 
 fn principal(cluster: ClusterId, owner: &Owner) -> Result<Principal, String> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     let role = match owner.role {
         OwnerRole::Read => Role::Read,
         OwnerRole::Append => Role::Append,
@@ -149,7 +148,6 @@ fn principal(cluster: ClusterId, owner: &Owner) -> Result<Principal, String> {
             let name = AgentName::new(&owner.name).map_err(|error| error.to_string())?;
             return Ok(Subject::agent(cluster, name).into());
         }
-        _ => return Err("this agent cannot issue a certificate with this role".into()),
     };
     Principal::client(cluster, role, &owner.name).map_err(|error| error.to_string())
 }

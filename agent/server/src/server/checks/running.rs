@@ -5,7 +5,6 @@ use super::monitor::{Monitor, Shared};
 use super::tls::TrustCache;
 use crate::config::checks::{Check, HealthCheck};
 use quorate_protocol::duration::{DURATION_MAX, written};
-use quorate_protocol::fields;
 use quorate_protocol::services::{CheckDefinition, CheckState, CheckStatus, OUTPUT_BYTES_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -235,7 +234,7 @@ impl RunningChecks {
         let Running { check, state, output, .. } = self.checks.get(key)?;
         let CheckDefinition { id, name, notes, .. } = check.definition.clone();
         let kind = check.check.kind().into();
-        Some(fields::CheckStatus { id, name, notes, kind, state: *state, output: output.clone() }.build())
+        Some(CheckStatus { id, name, notes, kind, state: *state, output: output.clone() })
     }
 
     /// Sets the state of a TTL check for its TTL, or for `limit` if that is shorter. A failure lasts until the next renewal.

@@ -198,7 +198,6 @@ fn variable_name(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::fields;
 
     fn member(name: &str, addr: &str, tags: &[(&str, &str)]) -> EventMember {
         let mut member = EventMember::default();
@@ -223,7 +222,7 @@ mod tests {
     fn handler_receives_only_services_matching_its_filter() {
         let service = |name: &str| {
             let (address, agent, reason) = ("10.0.0.1:80".into(), "a1".into(), "it\tis down".into());
-            fields::Service { name: name.into(), address, agent, reason, ..Default::default() }.build()
+            Service { name: name.into(), address, agent, reason, ..Default::default() }
         };
         let services = vec![service("web"), service("db")];
         let call = Arc::new(HandlerCall::Services { change: ServiceChange::Failed, services });
@@ -238,8 +237,7 @@ mod tests {
 
     #[test]
     fn handler_env_vars_have_serf_and_quorate_prefixes_and_valid_names() {
-        let user = fields::UserEvent { name: "deploy".into(), payload: b"v2".to_vec(), ltime: 4, ..Default::default() }
-            .build();
+        let user = UserEvent { name: "deploy".into(), payload: b"v2".to_vec(), ltime: 4, ..Default::default() };
         let call = HandlerCall::Event(Event::User(user));
         let me = LocalAgent { name: "a1".into(), tags: [("data-center.1".to_owned(), "x".to_owned())].into() };
         let all: BTreeMap<String, String> = call.variables(&me).into_iter().collect();

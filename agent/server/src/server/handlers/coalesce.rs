@@ -110,24 +110,18 @@ impl Coalescer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::events::{MemberChange, ServiceChange};
-    use quorate_protocol::fields;
+    use quorate_protocol::events::{EventMember, MemberChange, ServiceChange};
+    use quorate_protocol::services::Service;
 
     fn member(id: u64, change: MemberChange) -> Event {
         Event::Member {
             change,
-            member: fields::EventMember {
-                id,
-                name: format!("a{id}"),
-                addr: format!("10.0.0.{id}:7373"),
-                ..Default::default()
-            }
-            .build(),
+            member: EventMember { id, name: format!("a{id}"), addr: format!("10.0.0.{id}:7373"), ..Default::default() },
         }
     }
 
     fn user(name: &str, ltime: u64, coalesce: bool) -> Event {
-        Event::User(fields::UserEvent { name: name.into(), ltime, coalesce, ..Default::default() }.build())
+        Event::User(UserEvent { name: name.into(), ltime, coalesce, ..Default::default() })
     }
 
     fn summarize(calls: Vec<HandlerCall>) -> Vec<(&'static str, Vec<u64>)> {
@@ -174,7 +168,7 @@ mod tests {
         let (mut coalescer, start) = (Coalescer::default(), Instant::now());
         let instance = |since: i64| {
             let (agent, address) = (format!("n{since}"), format!("h:{since}"));
-            fields::Service { agent, address, since, ..Default::default() }.build()
+            Service { agent, address, since, ..Default::default() }
         };
         let mut service = |change, since: i64| {
             assert_eq!(coalescer.push(start, Event::Service { change, service: instance(since) }), None);
@@ -198,7 +192,7 @@ mod tests {
         let mut after = |events: &[(u64, MemberChange, u8)]| {
             for (id, change, host) in events.iter().copied() {
                 let addr = format!("10.0.0.{host}:7373");
-                let member = fields::EventMember { id, name: "web".into(), addr, ..Default::default() }.build();
+                let member = EventMember { id, name: "web".into(), addr, ..Default::default() };
                 coalescer.push(now, Event::Member { change, member });
             }
             summarize(coalescer.flush_due(now + QUIET_PERIOD))
@@ -246,12 +240,12 @@ mod tests {
             };
             let [name, addr] = departed.unwrap_or_else(|| present.entry(id).or_insert(new).clone());
             let (agent, address) = (name.clone(), addr.clone());
-            let member = fields::EventMember { id, name, addr, ..Default::default() }.build();
+            let member = EventMember { id, name, addr, ..Default::default() };
             coalescer.push(now, Event::Member { change: member_change, member });
             // Two nodes with one name and address offer the same instance, which the node then reports as back again.
             let is_offered = present.values().any(|other| *other == keys(&agent, &address));
             let change = if is_offered { ServiceChange::Back } else { service_change };
-            let service = fields::Service { agent, address, ..Default::default() }.build();
+            let service = Service { agent, address, ..Default::default() };
             coalescer.push(now, Event::Service { change, service });
             if !(random >> 16).is_multiple_of(3) {
                 continue;

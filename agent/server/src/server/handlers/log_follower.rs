@@ -13,8 +13,7 @@ use crate::server::rpc::context::{Context, TimedEvent, stopped};
 use crate::server::rpc::tail::catch_up;
 use crate::server::wall_clock::now_us;
 use quorate_protocol::api::{Code, RequestKind, ResponseKind, Start, TailFrom};
-use quorate_protocol::events::{EVENTS_STREAM, Event};
-use quorate_protocol::fields;
+use quorate_protocol::events::{EVENTS_STREAM, Event, UserEvent};
 use quorate_protocol::log;
 use quorate_protocol::record::{Stored, decode_batch};
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -353,9 +352,7 @@ fn event(offset: u64, ltime: u64, time: i64, stored: Stored) -> Event {
     let record = stored.record;
     if record.stream == EVENTS_STREAM {
         let (name, payload, from) = (record.key, record.value.to_vec(), record.correlation);
-        return Event::User(
-            fields::UserEvent { name, payload, ltime, from, coalesce: false, offset: Some(offset) }.build(),
-        );
+        return Event::User(UserEvent { name, payload, ltime, from, coalesce: false, offset: Some(offset) });
     }
     quorate_client::client::record_event(offset, time, record)
 }

@@ -11,7 +11,6 @@ use crate::config::Handler;
 use crate::server::data_dir::checksummed_json::ChecksummedFile;
 use quorate_protocol::api::Member;
 use quorate_protocol::events::{Event, EventMember, MemberChange, ServiceChange};
-use quorate_protocol::fields;
 use quorate_protocol::log;
 use quorate_protocol::services::{Service, ServiceState};
 use serde::{Deserialize, Serialize};
@@ -124,7 +123,7 @@ impl ReportedSet {
     fn service_departure(&self, (name, address): (String, String), agent: String) -> Option<Event> {
         let reported = self.services.get(&(name, agent, address))?.clone();
         let reason = "it has not been healthy since this agent started".into();
-        let service = fields::Service { state: ServiceState::Lost, reason, ..reported.into() }.build();
+        let service = Service { state: ServiceState::Lost, reason, ..reported };
         Some(Event::Service { change: ServiceChange::Failed, service })
     }
 

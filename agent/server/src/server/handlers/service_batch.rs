@@ -97,14 +97,13 @@ fn calls(change: ServiceChange, services: Vec<Service>) -> Vec<HandlerCall> {
 mod tests {
     use super::super::call::LocalAgent;
     use super::*;
-    use quorate_protocol::fields;
 
     #[test]
     fn call_is_split_before_a_variable_exceeds_64_kib() {
         let mut batch = ServiceBatch::default();
         for number in 0..1_000 {
             let (name, address) = (format!("{number:0255}"), format!("h:{number}"));
-            batch.push(ServiceChange::Back, fields::Service { name, address, ..Default::default() }.build());
+            batch.push(ServiceChange::Back, Service { name, address, ..Default::default() });
         }
         for calls in [batch.flush(), batch.current()] {
             let variables = calls.iter().flat_map(|call| call.variables(&LocalAgent::default()));

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::config::Handler;
-use quorate_protocol::events::{MemberChange, PAYLOAD_BYTES_MAX, ServiceChange, UserEvent};
-use quorate_protocol::fields;
+use quorate_protocol::events::{EventMember, MemberChange, PAYLOAD_BYTES_MAX, QueryEvent, ServiceChange, UserEvent};
+use quorate_protocol::services::Service;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -28,8 +28,7 @@ impl<'a> Fixture<'a> {
 
     fn send_query(&self, name: &str, timeout_ms: u32) -> mpsc::UnboundedReceiver<Input> {
         let (node, answers) = mpsc::unbounded_channel();
-        let query =
-            fields::QueryEvent { name: name.into(), payload: b"?".to_vec(), timeout_ms, ..Default::default() }.build();
+        let query = QueryEvent { name: name.into(), payload: b"?".to_vec(), timeout_ms, ..Default::default() };
         self.dispatch.handle_query(QueryId { node: 1, boot: 1, seq: 1 }, query, node);
         answers
     }
@@ -72,7 +71,7 @@ fn handler(dir: &Path, on: &str, command: &str) -> Handler {
 }
 
 fn user(name: &str, payload: &str) -> UserEvent {
-    fields::UserEvent { name: name.into(), payload: payload.into(), ..Default::default() }.build()
+    UserEvent { name: name.into(), payload: payload.into(), ..Default::default() }
 }
 
 fn joined(id: u64) -> Event {
@@ -81,7 +80,7 @@ fn joined(id: u64) -> Event {
 
 fn joined_at(id: u64, host: u64) -> Event {
     let (name, addr) = (format!("a{id}"), format!("10.0.0.{host}:7373"));
-    let member = fields::EventMember { id, name, addr, ..Default::default() }.build();
+    let member = EventMember { id, name, addr, ..Default::default() };
     Event::Member { change: MemberChange::Joined, member }
 }
 
@@ -91,7 +90,7 @@ fn service_back(name: &str) -> Event {
 
 fn service_back_at(name: &str, agent: &str) -> Event {
     let (name, address, agent) = (name.into(), format!("{name}:80"), agent.into());
-    let service = fields::Service { name, address, agent, ..Default::default() }.build();
+    let service = Service { name, address, agent, ..Default::default() };
     Event::Service { change: ServiceChange::Back, service }
 }
 
@@ -164,9 +163,7 @@ async fn handler_interrupted_by_shutdown_leaves_event_unhandled_even_with_exit_c
     let dir = tempfile::tempdir().unwrap();
     let command = format!("trap 'echo trap >> runs; exit 0' TERM; echo begin >> runs; {BLOCK}");
     let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "user", &command)]);
-    let handled = fixture
-        .dispatch
-        .handle_durable(Event::User(fields::UserEvent { offset: Some(1), ..user("bill", "").into() }.build()));
+    let handled = fixture.dispatch.handle_durable(Event::User(UserEvent { offset: Some(1), ..user("bill", "") }));
     let stopped = async {
         fixture.runs(1).await;
         fixture.dispatch.stop().await;

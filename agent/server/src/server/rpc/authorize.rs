@@ -32,7 +32,6 @@ use quorate_protocol::codec::{self, Malformed};
 use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::consumers::{CONSUMERS_PAGE_MAX, FencedCommit};
 use quorate_protocol::events::EVENTS_STREAM;
-use quorate_protocol::fields;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol, LockQuery};
 use quorate_protocol::kv::request::{Action, KeysRequest, Mutation, Operation, Query, Txn, Write};
 use quorate_protocol::kv::{Compare, STORE_DEFAULT, VALUE_BYTES_MAX};
@@ -290,10 +289,8 @@ fn check_batch(team: &mut Team, batch: &[u8]) -> Result<(), Failure> {
 
 fn check_options(rights: &Rights, options: &AppendOptions) -> Result<Verdict, Failure> {
     // Fails to compile if there is a new option, which may need a right.
-    let _ = |fields::AppendOptions { once: _, expect: _, commit: _, progress: _, merged: _ }| ();
-    let AppendOptions { expect, commit, .. } = options;
+    let AppendOptions { once: _, expect, commit, progress: _, merged: _ } = options;
     for expect in expect {
-        #[deny(clippy::wildcard_enum_match_arm)]
         match expect {
             Expect::Next(_) => {}
             Expect::NextIn { stream, .. } | Expect::Untouched { stream, .. } => {
@@ -302,7 +299,6 @@ fn check_options(rights: &Rights, options: &AppendOptions) -> Result<Verdict, Fa
             Expect::Held { lock, .. } => require(rights, Right::Read, Namespace::Locks, lock)?,
             // This condition opens the machine's reserved streams, and a snapshot in them moves its pin.
             Expect::Machine { name, .. } => require(rights, Right::Write, Namespace::Streams, name)?,
-            _ => return Err(unlisted_variant()),
         }
     }
     commit.as_ref().map_or(Ok(Verdict::Allowed), |commit| change_consumer(rights, &commit.consumer, Some(commit.token)))
@@ -310,7 +306,6 @@ fn check_options(rights: &Rights, options: &AppendOptions) -> Result<Verdict, Fa
 
 fn check_consumer(rights: &Rights, request: &ConsumerRequest) -> Result<Verdict, Failure> {
     let list = |from: &str, limit| filtered(rights, List::Consumers { from: from.into(), limit });
-    #[deny(clippy::wildcard_enum_match_arm)]
     match request {
         ConsumerRequest::List { from } => Ok(list(from, CONSUMERS_PAGE_MAX)),
         ConsumerRequest::ListUpTo { from, limit } => Ok(list(from, CONSUMERS_PAGE_MAX.min(*limit))),
@@ -327,7 +322,6 @@ fn check_consumer(rights: &Rights, request: &ConsumerRequest) -> Result<Verdict,
         | ConsumerRequest::FencedCommit(FencedCommit { name, stream, .. }) => {
             require_consumer_of(rights, name, stream.as_deref()).map(|()| Verdict::Allowed)
         }
-        _ => Err(unlisted_variant()),
     }
 }
 
@@ -419,14 +413,12 @@ fn check_keys(rights: &Rights, request: &KeysRequest) -> Result<Verdict, Failure
     Ok(Verdict::Allowed)
 }
 
-#[deny(clippy::wildcard_enum_match_arm)]
 fn check_txn(rights: &Rights, keys: Namespace<'_>, txn: &Txn) -> Result<(), Failure> {
     txn.compares.iter().try_for_each(|compare| match compare {
         Compare::Revision { key, .. } | Compare::Value { key, .. } | Compare::Absent { key } => {
             require(rights, Right::Read, keys, key)
         }
         Compare::Held { lock, .. } => require(rights, Right::Read, Namespace::Locks, lock),
-        _ => Err(unlisted_variant()),
     })?;
     txn.operations.iter().try_for_each(|operation| match operation {
         Operation::Get(key) => require(rights, Right::Read, keys, key),
@@ -612,9 +604,4 @@ fn revoked(caller: &Caller) -> Failure {
         format!("the certificate of {} was revoked", caller.description),
         "ask an admin for a new one".into(),
     )
-}
-
-/// Refuses a variant of a `#[non_exhaustive]` enum that no rule covers.
-fn unlisted_variant() -> Failure {
-    not_authorised("this agent has no rule that allows the request".into(), "report this as a bug".into())
 }

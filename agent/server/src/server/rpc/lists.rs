@@ -13,8 +13,8 @@ use quorate_protocol::api::{
     RequestKind, StreamsRequest, WorkerRequest, read_failed,
 };
 use quorate_protocol::codec;
-use quorate_protocol::fields;
 use quorate_protocol::kv::PAGE_KEYS_MAX;
+use quorate_protocol::kv::Page;
 use quorate_protocol::kv::locks::{LockProtocol, LockQuery, LockResponse};
 use quorate_protocol::kv::request::{Action, Body, KeysRequest, KeysResponse, Query, RESPONSE_BYTES_MAX};
 use quorate_protocol::wire::rpc::Response;
@@ -122,11 +122,7 @@ impl Lister {
         let is_own = team_of(&consumer.name) == Some(self.rights.team());
         let is_readable =
             consumer.stream.as_ref().is_none_or(|stream| self.rights.can_read(Namespace::Streams, stream));
-        Some(if is_own && !is_readable {
-            fields::ConsumerInfo { lag: None, number: None, ..consumer.into() }.build()
-        } else {
-            consumer
-        })
+        Some(if is_own && !is_readable { ConsumerInfo { lag: None, number: None, ..consumer } } else { consumer })
     }
 
     /// Returns the owners of the team's consumers. The others are left out, because the list has their fencing tokens.
@@ -154,7 +150,7 @@ impl Lister {
             return Err(unexpected_response());
         };
         let level = usage.next_revision.checked_sub(1).map_or(ReadLevel::Committed, ReadLevel::After);
-        let mut page = fields::Page { keys: Vec::new(), next_revision: usage.next_revision, more: false }.build();
+        let mut page = Page { keys: Vec::new(), next_revision: usage.next_revision, more: false };
         let (mut bytes, mut snapshot) = (0, None);
         for (prefix, after) in self.remaining(Namespace::Keys(&store), &prefix, after.as_deref()) {
             let limit = limit.min(PAGE_KEYS_MAX).saturating_sub(page.keys.len() as u32);
@@ -163,7 +159,7 @@ impl Lister {
                 Body::Page(part) if part.keys.is_empty() && !part.more => continue,
                 Body::Page(part) => part,
                 _ if page.keys.is_empty() => return Ok(response),
-                _ => fields::Page { keys: Vec::new(), more: true, next_revision: page.next_revision }.build(),
+                _ => Page { keys: Vec::new(), more: true, next_revision: page.next_revision },
             };
             bytes += part_bytes;
             let fits = page.keys.is_empty() || bytes <= response_bytes_max.min(RESPONSE_BYTES_MAX) as usize;

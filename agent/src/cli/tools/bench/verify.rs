@@ -225,7 +225,6 @@ impl Checker {
 mod tests {
     use super::*;
     use Outcome::{Acked, NotApplied, Unknown};
-    use quorate_protocol::fields;
 
     const SIZE: usize = 64;
 
@@ -308,9 +307,7 @@ mod tests {
                 let stream = format!("{STORE_STREAM}{STORE}");
                 checker.observe(100 + n, &Record { stream, key: range.key(n), ..payload().record(n) });
             }
-            let key = |&(n, revision)| {
-                fields::KeyValue { key: range.key(n), value: payload().value(n), revision, ttl: None }.build()
-            };
+            let key = |&(n, revision)| KeyValue { key: range.key(n), value: payload().value(n), revision, ttl: None };
             checker.compare_keys(stored.iter().map(key).collect());
             let result = checker.finish();
             (result.lost, result.altered, result.uncalled)

@@ -1,9 +1,9 @@
 //! Tests that render the whole `quorate top` screen as text.
 
 use super::*;
-use quorate_protocol::api::{Overview, Status};
-use quorate_protocol::events::{Event, MemberChange, ServiceChange};
-use quorate_protocol::fields;
+use quorate_protocol::api::{Counts, Overview, Status};
+use quorate_protocol::events::{Event, EventMember, MemberChange, ServiceChange, UserEvent};
+use quorate_protocol::services::Service;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use std::time::{Duration, Instant};
@@ -44,7 +44,7 @@ fn overview(name: &str, next: u64, acked: u64) -> Overview {
     ];
     let service = |name: &str, address: &str, state, reason: &str| {
         let (name, address, agent) = (name.to_owned(), address.to_owned(), "a1".to_owned());
-        fields::Service { name, address, agent, state, since: 0, reason: reason.into(), ..Default::default() }.build()
+        Service { name, address, agent, state, since: 0, reason: reason.into(), ..Default::default() }
     };
     let services = vec![
         service("db", "10.0.0.1:5432", ServiceState::Healthy, ""),
@@ -53,7 +53,7 @@ fn overview(name: &str, next: u64, acked: u64) -> Overview {
         service("web", "10.0.0.2:8080", ServiceState::Failing, "GET /health answers 503 Service Unavailable"),
         service("web", "10.0.0.3:8080", ServiceState::Lost, "agent a3 has failed"),
     ];
-    let counts = fields::Counts { appends_acked: acked, ..Default::default() }.build();
+    let counts = Counts { appends_acked: acked, ..Default::default() };
     Overview::new(status, members, services, counts)
 }
 
@@ -71,9 +71,9 @@ fn view() -> View {
         view.update(Some(own), others.into(), begun + Duration::from_secs(second));
     }
     let at = |seconds: i64| (1_766_577_600 + seconds) * MICROS;
-    let user = fields::UserEvent { name: "deploy".into(), payload: b"v42".to_vec(), ..Default::default() }.build();
+    let user = UserEvent { name: "deploy".into(), payload: b"v42".to_vec(), ..Default::default() };
     view.push_event(at(1), &Event::User(user));
-    let member = fields::EventMember { name: "a3".into(), addr: "10.0.0.3:7373".into(), ..Default::default() }.build();
+    let member = EventMember { name: "a3".into(), addr: "10.0.0.3:7373".into(), ..Default::default() };
     view.push_event(at(61), &Event::Member { change: MemberChange::Failed, member });
     let service = view.cluster.services[4].clone();
     view.push_event(at(61), &Event::Service { change: ServiceChange::Failed, service });

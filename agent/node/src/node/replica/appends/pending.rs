@@ -4,7 +4,7 @@ use crate::machine::consumers::id_of;
 use crate::machine::dedup::{Epoch, hash_of};
 use crate::machine::kafka_names::KafkaNames;
 use crate::machine::pins::reserved_for;
-use crate::node::failures::{not_applied, unlisted_variant};
+use crate::node::failures::not_applied;
 use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure, Idempotency};
 use quorate_protocol::limits;
 use quorate_protocol::record;
@@ -116,7 +116,6 @@ impl Pending {
     pub(super) fn build_dedup_header(&mut self, count: u32, lease_clock_us: u64) {
         let Some(on) = &mut self.options else { return };
         let Some(once) = &on.options.once else { return };
-        #[deny(clippy::wildcard_enum_match_arm)]
         let by = match once {
             Idempotency::Id { id, is_brief } => {
                 DedupSource::Id { id: hash_of(&self.append.on_behalf_of, id), is_brief: *is_brief }
@@ -124,8 +123,6 @@ impl Pending {
             Idempotency::Producer { name, token, at } => {
                 DedupSource::Producer { id: hash_of(&self.append.on_behalf_of, name), token: *token, at: *at }
             }
-            // `check_options` has refused the append.
-            _ => return,
         };
         let consumer_commit = on.options.commit.as_ref().map(|Commit { consumer, token, position, number }| {
             ConsumerCommit { id: id_of(consumer), token: *token, position: *position, number: *number }
@@ -144,11 +141,9 @@ impl Pending {
 pub(super) fn check_options(options: &AppendOptions, batch: &[u8]) -> Result<(), Failure> {
     let invalid = |what: String, hint: &str| Err(not_applied(Code::Invalid, what, hint));
     if let Some(once) = &options.once {
-        #[deny(clippy::wildcard_enum_match_arm)]
         let checked = match once {
             Idempotency::Id { id, .. } => limits::check_id("id", id),
             Idempotency::Producer { name, .. } => limits::check_id("producer name", name),
-            _ => return Err(unlisted_variant()),
         };
         if let Err(illegal) = checked {
             return invalid(illegal.to_string(), "");

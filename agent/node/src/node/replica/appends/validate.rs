@@ -15,7 +15,7 @@ use crate::machine::dedup::{AppendPosition, SHORT_LIVED_WINDOW_S};
 use crate::machine::log::{AssignedNumbers, InFlight, LogMachine, Refused};
 use crate::node::context::Context;
 use crate::node::context::leases::LockStatus;
-use crate::node::failures::{not_applied, older_epoch, unlisted_variant};
+use crate::node::failures::{not_applied, older_epoch};
 use crate::node::host::Host;
 use crate::node::replica::shares::{CountCache, RetainedIds, Scope, Share, TableVersion};
 use crate::node::replica::verdict;
@@ -277,7 +277,6 @@ impl AppendValidator {
     fn check_precondition(&mut self, cx: &Context, expect: &Expect) -> Verdict {
         let applied = cx.state.log.next_offset();
         let end = self.next_offset(cx);
-        #[deny(clippy::wildcard_enum_match_arm)]
         let (expected, next, committed, what) = match expect {
             Expect::Next(offset) => (*offset, end, applied, Conflict::next(*offset, applied)),
             Expect::NextIn { stream, number } => {
@@ -312,7 +311,6 @@ impl AppendValidator {
                 let what = Conflict::touched(key.clone(), *since, Some(end_of_key));
                 return Verdict::Refused(conflict(what));
             }
-            _ => return Verdict::Refused(unlisted_variant()),
         };
         if expected == next {
             Verdict::Write(())

@@ -7,12 +7,11 @@ use crate::machine::commit_fences::{Admission, Fence};
 use crate::machine::consumers::{CONSUMERS_MAX, Consumer, id_of};
 use crate::machine::internal_command::{Committed, InternalCommand};
 use crate::node::context::Context;
-use crate::node::failures::{not_applied, unlisted_variant};
+use crate::node::failures::not_applied;
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::access::team_of;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
 use quorate_protocol::consumers::{CommitNote, FencedCommit, RaisedFence, SHORT_RENEWAL_TIMEOUT, check_lease};
-use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
 use quorate_raft::mutant;
@@ -137,7 +136,7 @@ fn page(validator: &Validator<'_>, from: &str, limit: usize) -> Vec<ConsumerInfo
     let describe = |consumer: &Consumer| {
         let holds = consumer.holds_back && !consumer.is_idle(&cx.state.log);
         let holds_bytes = if holds { retention.bytes_between(consumer.position, by_policy) } else { 0 };
-        fields::ConsumerInfo { holds_bytes, ..info(validator, consumer).into() }.build()
+        ConsumerInfo { holds_bytes, ..info(validator, consumer) }
     };
     cx.state.consumers.starting_at(from).take(limit.min(CONSUMERS_PAGE_MAX)).map(describe).collect()
 }
@@ -145,7 +144,7 @@ fn page(validator: &Validator<'_>, from: &str, limit: usize) -> Vec<ConsumerInfo
 fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
     let (log, is_owned) = (&validator.cx.state.log, validator.is_owned(consumer));
     let number = Some(consumer.number).filter(|number| *number > 0 && consumer.stream.is_some());
-    fields::ConsumerInfo {
+    ConsumerInfo {
         name: consumer.name.to_string(),
         stream: consumer.stream.as_deref().map(str::to_owned),
         position: consumer.position,
@@ -158,7 +157,6 @@ fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
         number,
         boundary: Some(consumer.boundary).filter(|boundary| *boundary > 0),
     }
-    .build()
 }
 
 /// Checks `request` against the consumer's current owner and position.
@@ -191,7 +189,6 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
     };
     let fence = |name: &str| all.fences.get(id_of(name));
     let admits_commits = |name: &str| fence(name).epoch.is_some() && !mutant!(SeekKeepsCommitFence);
-    #[deny(clippy::wildcard_enum_match_arm)]
     match request {
         // Not reached: a `List` request is answered before it is queued.
         ConsumerRequest::List { .. } | ConsumerRequest::ListUpTo { .. } => Verdict::Done(Vec::new()),
@@ -286,7 +283,6 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
             Admission::Admitted if !all.has_offset(name) && all.len() >= CONSUMERS_MAX => full(),
             Admission::Admitted => Verdict::Write(()),
         },
-        _ => Verdict::Refused(unlisted_variant()),
     }
 }
 

@@ -5,7 +5,7 @@ use super::validator::Validator;
 use crate::machine::internal_command::{Hold, InternalCommand, StreamRetention};
 use crate::machine::pins::PinOwner;
 use crate::machine::retention::{HOLDS_MAX, STREAM_POLICIES_MAX};
-use crate::node::failures::{not_applied, unlisted_variant};
+use crate::node::failures::not_applied;
 use crate::node::replica::log::oldest_record::is_deleted_by;
 use crate::node::replica::log::{RetentionChange, retention_status};
 use crate::node::replica::verdict::Verdict;
@@ -20,7 +20,6 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
     let done = || Verdict::Done(retention_status(host, cx));
     let refused = |code, what: String, hint: &str| Verdict::Refused(not_applied(code, what, hint));
     let write = |object, command| Verdict::Write(Write::Command(object, command));
-    #[deny(clippy::wildcard_enum_match_arm)]
     match request {
         // Clients choose trim offsets based on the retention status, so the status must not come from a deposed leader.
         RetentionRequest::Show => Verdict::IfLeading(Ok(retention_status(host, cx))),
@@ -112,7 +111,6 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
         }
         RetentionRequest::Release { name } if retention.holds().all(|hold| hold.name != *name) => done(),
         RetentionRequest::Release { name } => write(Object::Hold(name.clone()), InternalCommand::Release(name.clone())),
-        _ => Verdict::Refused(unlisted_variant()),
     }
 }
 

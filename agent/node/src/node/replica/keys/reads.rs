@@ -6,9 +6,8 @@ use crate::node::context::{Context, Requester};
 use crate::node::failures::not_applied;
 use crate::node::message::LeaderResponse;
 use quorate_protocol::api::{Code, Effect, Failure, ReadLevel};
-use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, Query};
-use quorate_protocol::kv::{PAGE_KEYS_MAX, Usage};
+use quorate_protocol::kv::{PAGE_KEYS_MAX, Page, Usage};
 use quorate_raft::{Mono, Now, mutant};
 use std::collections::BTreeMap;
 
@@ -122,10 +121,7 @@ impl Read {
                 {
                     keys.push(key_value(version, clock_us));
                 }
-                Body::Page(
-                    fields::Page { keys, next_revision: cx.state.log.next_offset(), more: matching.peek().is_some() }
-                        .build(),
-                )
+                Body::Page(Page { keys, next_revision: cx.state.log.next_offset(), more: matching.peek().is_some() })
             }
             Query::Usage => Body::Usage(usage(cx)),
         }
@@ -135,7 +131,7 @@ impl Read {
 /// Returns the size of all stores in this agent's applied state.
 pub(crate) fn usage(cx: &Context) -> Usage {
     let state = &cx.state;
-    fields::Usage {
+    Usage {
         keys: state.keys.len() as u64,
         bytes: state.keys.bytes(),
         bytes_max: state.keys.bytes_max(),
@@ -143,5 +139,4 @@ pub(crate) fn usage(cx: &Context) -> Usage {
         waiters: state.locks.waiters(),
         next_revision: state.log.next_offset(),
     }
-    .build()
 }

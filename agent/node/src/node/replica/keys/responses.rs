@@ -6,7 +6,6 @@ use crate::node::message::LeaderResponse;
 use bytes::Bytes;
 use quorate_protocol::api::Failure;
 use quorate_protocol::codec;
-use quorate_protocol::fields;
 use quorate_protocol::kv::KeyValue;
 use quorate_protocol::kv::request::{Body, KeysResponse, RESPONSE_BYTES_MAX};
 use quorate_raft::Mono;
@@ -57,5 +56,5 @@ impl Caller {
 pub(super) fn key_value(version: Version<'_>, clock_us: u64) -> KeyValue {
     let Version { key, value, revision, deadline_us } = version;
     let ttl = deadline_us.map(|deadline_us| Duration::from_micros(deadline_us.saturating_sub(clock_us)));
-    fields::KeyValue { key: key.into(), value: Bytes::copy_from_slice(value), revision, ttl }.build()
+    KeyValue { key: key.into(), value: Bytes::copy_from_slice(value), revision, ttl }
 }

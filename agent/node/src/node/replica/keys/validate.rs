@@ -9,9 +9,8 @@ use crate::node::failures::not_applied;
 use crate::node::replica::verdict;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec;
-use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, IdempotencyKey, Mutation, Operation, Outcome, Txn, Write};
-use quorate_protocol::kv::{Compare, KeyValue, OperationResult, TXN_BYTES_MAX};
+use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
 use quorate_protocol::record::kv::Kind;
 use quorate_protocol::record::kv_codec::{Ttl, WriteId};
 use quorate_raft::mutant;
@@ -145,7 +144,6 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     }
 
     /// Returns whether a comparison is true, or `None` if that depends on a command in flight.
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn compare(&self, store: &str, compare: &'s Compare) -> Option<bool> {
         Some(match compare {
             Compare::Revision { key, revision } => self.state.get(store, key).is_some_and(|v| v.revision == *revision),
@@ -156,8 +154,6 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
                 LockStatus::NotHeld => false,
                 LockStatus::Releasing => return None,
             },
-            // A false comparison makes the transaction fail without a write.
-            _ => false,
         })
     }
 
@@ -170,16 +166,14 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     ) -> Result<Outcome, Failure> {
         let mut compared = Vec::new();
         for (compare, holds) in txn.compares.iter().zip(holds) {
-            #[deny(clippy::wildcard_enum_match_arm)]
             let current = match compare {
                 Compare::Revision { key, .. } | Compare::Value { key, .. } | Compare::Absent { key } => {
                     self.state.get(store, key)
                 }
                 Compare::Held { .. } => None,
-                _ => None,
             };
             let current = current.map(|v| if txn.returns_values { v } else { Version { value: &[], ..v } });
-            compared.push(fields::Compared { holds, current: reader.read(current)? }.build());
+            compared.push(Compared { holds, current: reader.read(current)? });
         }
         Ok(Outcome::Conflict { revision: self.revision(), compared })
     }

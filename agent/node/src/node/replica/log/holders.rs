@@ -6,7 +6,6 @@
 
 use crate::node::context::Context;
 use crate::node::host::Host;
-use quorate_protocol::fields;
 use quorate_protocol::retention::{Holder, HolderKind, RetentionStatus};
 use quorate_raft::{LogIndex, Now};
 use std::time::Duration;
@@ -21,14 +20,12 @@ const CONSUMERS_NAMED_MAX: usize = 8;
 /// this `kind` still needs them.
 pub(super) fn is_overridden(cx: &Context, now: Now, kind: HolderKind) -> bool {
     let full_for = cx.leading.no_space_since.map(|since| now.mono.since(since));
-    #[deny(clippy::wildcard_enum_match_arm)]
     match kind {
         // Only the leader retains entries for a lagging member, so only the leader's disk matters. If those entries are
         // deleted, the member loses nothing: it resets its log and then receives all readable records.
         HolderKind::Member => cx.disk.is_low(),
         HolderKind::Consumer => full_for.is_some(),
         HolderKind::Backup => full_for >= Some(BACKUP_OVERRIDE_DELAY),
-        _ => false,
     }
 }
 
@@ -37,13 +34,13 @@ pub(super) fn is_overridden(cx: &Context, now: Now, kind: HolderKind) -> bool {
 pub(crate) fn retention_status(host: &Host, cx: &Context) -> RetentionStatus {
     let (retention, next) = (&cx.state.keep, cx.state.log.next_offset());
     let (held_by, memory) = (holders(host, cx), cx.state.once.memory);
-    fields::RetentionStatus { policy: retention.policy(), first: retention.first(), next, held_by, memory }.build()
+    RetentionStatus { policy: retention.policy(), first: retention.first(), next, held_by, memory }
 }
 
 /// Returns the consumers, backups and lagging members that currently hold back retention.
 pub(super) fn holders(host: &Host, cx: &Context) -> Vec<Holder> {
     let (state, retention) = (&cx.state, &cx.state.keep);
-    let holder = |kind, name: &str, from| fields::Holder { kind, name: name.into(), from }.build();
+    let holder = |kind, name: &str, from| Holder { kind, name: name.into(), from };
     let mut slowest: Vec<_> = state.consumers.blocking_retention(&state.log).collect();
     slowest.sort_unstable_by_key(|consumer| (consumer.position, &consumer.name));
     slowest.truncate(CONSUMERS_NAMED_MAX);

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 use quorate_protocol::codec::{decode, encode};
-use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PathsSeen};
-use quorate_protocol::fields;
+use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PathsSeen, SeenFrom, SeenTo};
 use quorate_transport::Endpoint;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -94,14 +93,13 @@ impl PathProber {
         let share = |count: u32| f64::from(count.min(ROUNDS)) / f64::from(ROUNDS);
         let to = |peer: &quorate_transport::PeerInfo| {
             let rtt_ms = endpoint.rtt(peer.node).map(|rtt| rtt.as_secs_f64() * 1e3);
-            fields::SeenTo { name: peer.name.to_string(), rtt_ms }.build()
+            SeenTo { name: peer.name.to_string(), rtt_ms }
         };
         let from = |peer: &quorate_transport::PeerInfo| {
             let [small, large] = received.get(&peer.node).copied().unwrap_or_default();
-            fields::SeenFrom { name: peer.name.to_string(), small: share(small), large: share(large) }.build()
+            SeenFrom { name: peer.name.to_string(), small: share(small), large: share(large) }
         };
-        let result =
-            fields::PathsSeen { to: peers.iter().map(to).collect(), from: peers.iter().map(from).collect() }.build();
+        let result = PathsSeen { to: peers.iter().map(to).collect(), from: peers.iter().map(from).collect() };
         Some(encode_within_limit(result))
     }
 }
@@ -148,11 +146,9 @@ mod tests {
 
     #[test]
     fn response_for_a_thousand_peers_fits_and_keeps_broken_paths() {
-        let to = |n: u32| fields::SeenTo { name: format!("{n:040}"), rtt_ms: Some(0.5) }.build();
-        let from = |n: u32| {
-            fields::SeenFrom { name: format!("{n:040}"), small: 1.0, large: f64::from(u8::from(n != 999)) }.build()
-        };
-        let seen = fields::PathsSeen { to: (0..1_000).map(to).collect(), from: (0..1_000).map(from).collect() }.build();
+        let to = |n: u32| SeenTo { name: format!("{n:040}"), rtt_ms: Some(0.5) };
+        let from = |n: u32| SeenFrom { name: format!("{n:040}"), small: 1.0, large: f64::from(u8::from(n != 999)) };
+        let seen = PathsSeen { to: (0..1_000).map(to).collect(), from: (0..1_000).map(from).collect() };
         let sent: PathsSeen = decode(&encode_within_limit(seen), "paths").unwrap();
         assert_eq!((sent.to.len(), sent.from), (1_000, vec![from(999)]));
     }

@@ -5,8 +5,7 @@ use crate::server::rpc::backlog::{Backlog, CLIENT_BYTES_MAX};
 use crate::server::rpc::context::Replies;
 use crate::server::rpc::pipeline::write_responses;
 use quorate_protocol::api::Commit;
-use quorate_protocol::events::PAYLOAD_BYTES_MAX;
-use quorate_protocol::fields;
+use quorate_protocol::events::{PAYLOAD_BYTES_MAX, QueryReply};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use tokio::sync::Semaphore;
@@ -73,7 +72,7 @@ async fn replies_to_a_query_count_until_they_are_sent() {
     let quota = Arc::new(Backlog::default().quota(&admin()));
     let (replies, queued) = Replies::new(Some(quota.clone()));
     let payload = vec![0; PAYLOAD_BYTES_MAX];
-    let reply = Notification::Reply(fields::QueryReply { from: "n2".into(), payload, is_truncated: false }.build());
+    let reply = Notification::Reply(QueryReply { from: "n2".into(), payload, is_truncated: false });
     let fitting = CLIENT_BYTES_MAX / PAYLOAD_BYTES_MAX;
     for _ in 0..2 * fitting {
         let _ = replies.send_part(1, Response::Notification(reply.clone()));

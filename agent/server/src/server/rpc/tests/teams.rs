@@ -6,9 +6,8 @@ use quorate_node::machine::access::{AccessTable, Row};
 use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::idle::{Candidate, DropIdle, IdleProtocol, IdleQuery};
 use quorate_protocol::api::pins::{MachineStart, PinCommand, PinProtocol, PinQuery};
-use quorate_protocol::api::{AppendOptions, Commit, Expect};
-use quorate_protocol::consumers::FencedCommit;
-use quorate_protocol::fields;
+use quorate_protocol::api::{AppendOptions, Commit, Expect, RecordFilter};
+use quorate_protocol::consumers::{ConsumerInfo, FencedCommit};
 use quorate_protocol::kv::Compare;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName, LockProtocol, LockQuery};
 
@@ -46,9 +45,7 @@ fn stub_node_with_consumers(context: &mut Context) -> mpsc::UnboundedReceiver<Re
                 let response = match request.operation {
                     RequestBody::Ask(RequestKind::Consume { ask: ConsumerRequest::ListUpTo { from, .. }, .. }) => {
                         let stream = Some(from.strip_prefix(READER_OF).unwrap_or("red/x").to_owned());
-                        Response::Consumers(vec![
-                            fields::ConsumerInfo { name: from, stream, token: 1, ..Default::default() }.build(),
-                        ])
+                        Response::Consumers(vec![ConsumerInfo { name: from, stream, token: 1, ..Default::default() }])
                     }
                     operation => {
                         let _ = log.send(operation);
@@ -106,7 +103,7 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
         Request::Records(TailFrom { stream: Some(stream.into()), ..TailFrom::default() }, filter)
     };
     // A watch of a shorter prefix would be allowed for the keys within it that the team may read.
-    let watch = Box::new(fields::RecordFilter { key_prefix: Some(format!("{name}-")), ..Default::default() }.build());
+    let watch = Box::new(RecordFilter::with_key_prefix(&format!("{name}-")));
     let consume = |ask| Request::Ask(RequestKind::Consume { ask, timeout_ms });
     let drop_idle = |consumers, groups| {
         machine(MachineRequest::command::<IdleProtocol>(&DropIdle { idle_us: 1, consumers, groups }))
