@@ -5,7 +5,7 @@
 
 pub use quorate_protocol::kafka_settings::KafkaTopics;
 pub use quorate_server::config::{
-    AgentHooks, AgentOptions, CONFIG_BYTES_MAX, Check, CheckedService, Config, ConfigError, DISK_RESERVE_BYTES_MAX,
-    ELECTION_TIMEOUT_MS_MAX, GossipProfile, HEARTBEAT_MS, HEARTBEATS_PER_ELECTION_MIN, Handler, HandlerFormat,
-    LogFormat, PORT_DEFAULT, SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port, is_loopback,
+    CONFIG_BYTES_MAX, Check, CheckedService, Config, ConfigError, DISK_RESERVE_BYTES_MAX, ELECTION_TIMEOUT_MS_MAX,
+    GossipProfile, HEARTBEAT_MS, HEARTBEATS_PER_ELECTION_MIN, Handler, HandlerFormat, LogFormat, PORT_DEFAULT,
+    SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port, is_loopback,
 };

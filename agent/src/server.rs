@@ -1,9 +1,5 @@
-//! The I/O layer: sockets, threads, files and signals around one [`Node`](crate::node::Node). All decisions are made by
-//! the node.
+//! An agent inside your own program.
 //!
-//! [`Agent::from_config`] embeds an agent in a program, and [`Agent::dev`] starts one without configuration. [`run`]
-//! implements `quorate agent`.
+//! [`Agent::from_config`] starts a member of a cluster, and [`Agent::dev`] starts an agent without configuration.
 
-pub use quorate_server::server::{
-    Agent, Changeable, CheckedServices, Error, Events, Extras, Handlers, ServiceLists, run,
-};
+pub use quorate_server::server::{Agent, Error, Events, ServiceLists};

@@ -24,7 +24,7 @@ pub use checks::Check;
 pub use handlers::{Handler, HandlerFormat};
 pub use options::host_name;
 pub use options::reject_wrong_certs_path;
-pub use options::{AgentHooks, AgentOptions, is_loopback};
+pub use options::{AgentOptions, is_loopback};
 pub use quorate_protocol::address::{PORT_DEFAULT, host_and_port};
 pub use services::CheckedService;
 pub use services::split_service;

@@ -22,7 +22,7 @@ use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
 use quorate_server::config::{
     AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, interface, keys, paths,
 };
-use quorate_server::server::{self, Error, Extras};
+use quorate_server::server::{self, Error, ProcessState};
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -263,8 +263,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     }
     let reload_args = (global.clone(), args.clone());
     let applied = RefCell::new(initial.clone());
-    let extras = Extras::from_config(&config, &token);
-    let (handlers, services) = (extras.handlers.clone(), extras.services.clone());
+    let process = ProcessState::new(&config, &token);
+    let (handlers, services) = (process.handlers.clone(), process.services.clone());
     let reload = move || {
         let (config, warnings) = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -301,16 +301,16 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
             next_machine::announce(agent, data.clone());
         }
     };
-    let shared_extras = extras.clone();
+    let shared = process.clone();
     let options = move || {
         let bind = port.as_ref().map_or(config.bind, |port| dev::recheck_bind_addr(port, config.bind));
-        let prepared = server::prepare(Config { bind, ..config.clone() }, &token, &shared_extras)?;
+        let prepared = server::prepare(Config { bind, ..config.clone() }, &token, &shared)?;
         is_new_cluster.store(prepared.is_new_cluster, Ordering::Release);
-        let options = AgentOptions::resolve_as::<Error>(&prepared.config)?;
+        let options = AgentOptions::resolve::<Error>(&prepared.config)?;
         logging::set_agent_name(&options.name);
         Ok(options)
     };
-    let result = server::run_resolved(Arc::new(options), &reload, &extras, |reason| describe(Some(reason)), started);
+    let result = server::run(Arc::new(options), &reload, &process, |reason| describe(Some(reason)), started);
     drop(home);
     result.map_err(|error| agent_error(&error))
 }

@@ -14,7 +14,6 @@ mod disk;
 mod endpoints;
 mod error;
 mod event_loop;
-mod extras;
 mod feed;
 mod handlers;
 mod init_probe;
@@ -25,6 +24,7 @@ pub mod offline;
 mod open_files;
 mod overload;
 mod port_kind;
+mod process_state;
 mod reload_refusals;
 mod reload_requests;
 mod replica;
@@ -39,11 +39,10 @@ pub use data_dir::archive::FORMATION;
 pub use disk::fatal::set_flush_hook;
 pub use error::Error;
 pub use error::needs_operator;
-pub use extras::{Changeable, CheckedServices, Extras, Handlers};
 pub use lifecycle::preflight::check;
 pub use lifecycle::process::run;
-pub use lifecycle::process::run_resolved;
 pub use offline::stopped_dir::{OfflineDataDir, is_in_use};
+pub use process_state::{Changeable, CheckedServices, Handlers, ProcessState};
 pub use rpc::services::ServiceLists;
 pub use rpc::watch::Events;
 
@@ -77,8 +76,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent like [`start`](Self::start), with all settings in `config`, including handlers, services, the HTTP,
-    /// DNS and API ports, and the maximum feature level.
+    /// Starts an agent on its own thread and returns once it is listening. The agent then bootstraps or joins its
+    /// cluster in the background.
     ///
     /// The `log` and `log_format` settings are ignored: logging applies to the whole process, so it is left to the
     /// program's `tracing` subscriber. The `data` setting is required even if `dev` is set, and so is `certs` unless
@@ -91,27 +90,13 @@ impl Agent {
     /// left running.
     pub fn from_config(config: &Config) -> Result<Self, Error> {
         let token = Arc::new(TokenSource::new(config.token_file.clone(), None));
-        let extras = Extras::from_config(config, &token);
-        let prepared = prepare(config.clone(), &token, &extras)?;
-        Self::start_with(AgentOptions::resolve_as::<Error>(&prepared.config)?, &extras)
+        let process = ProcessState::new(config, &token);
+        let prepared = prepare(config.clone(), &token, &process)?;
+        Self::start(AgentOptions::resolve::<Error>(&prepared.config)?, process)
     }
 
-    /// Starts an agent on its own thread and returns once it is listening. The agent then bootstraps or joins its
-    /// cluster in the background.
-    ///
-    /// # Errors
-    /// Fails if the agent cannot start listening; see [`Error`]. Nothing is left running.
-    pub fn start(options: AgentOptions) -> Result<Self, Error> {
-        Self::start_with(options, &Extras::default())
-    }
-
-    /// Starts an agent like [`start`](Self::start), with optional features: event handlers, service checks and metrics.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`start`](Self::start).
-    pub fn start_with(options: AgentOptions, extras: &Extras) -> Result<Self, Error> {
-        options.check_timing()?;
-        let mut extras = extras.clone().follow_token_kind();
+    fn start(mut options: AgentOptions, process: ProcessState) -> Result<Self, Error> {
+        options.config.light |= process.has_light_token();
         let (stop, stopped) = watch::channel(false);
         let identity = watch::Sender::new(None);
         let identities = identity.clone();
@@ -121,17 +106,17 @@ impl Agent {
         let body = move || {
             let mut across_boots = AcrossBoots::new(stopped.clone(), identities);
             let first =
-                run_one_boot(options.clone(), &extras, &mut across_boots, |handles| drop(started.send(Ok(handles))));
+                run_one_boot(options.clone(), &process, &mut across_boots, |handles| drop(started.send(Ok(handles))));
             let (handles, mut outcome) = match first {
                 Ok(first) => first,
                 Err((error, true)) => return drop(exit_sender.send(Err(error))),
                 Err((error, false)) => return drop(started.send(Err(error))),
             };
             // Restart on the same ports, so that peers and clients can still reach the agent.
-            let mut options = AgentOptions { bind: handles.addr, ..options };
-            extras.keep_ports(&handles.ports);
+            options.config.bind = handles.addr;
+            options.config.keep_ports(&handles.ports);
             let ended = loop {
-                let restarts = match (outcome, &extras.token) {
+                let restarts = match (outcome, &process.token) {
                     (BootOutcome::RestartAfterReset, _) => Ok(true),
                     (BootOutcome::JoinInstead(join_as), Some(tokens)) => {
                         cluster_token::join_instead(&mut options, join_as, tokens, &stopped)
@@ -141,7 +126,7 @@ impl Agent {
                 if !matches!(restarts, Ok(true)) {
                     break restarts.map(drop);
                 }
-                match run_one_boot(options.clone(), &extras, &mut across_boots, |_| {}) {
+                match run_one_boot(options.clone(), &process, &mut across_boots, |_| {}) {
                     Ok((_, next)) => outcome = next,
                     Err((error, _)) => break Err(error),
                 }
@@ -295,12 +280,16 @@ impl Drop for Agent {
 }
 
 /// Obtains the agent's certificate if its cluster has its own authority, and completes `config` with it. The agent must then
-/// be started with `extras`, which may hold its port.
-pub fn prepare(config: Config, token: &TokenSource, extras: &Extras) -> Result<access::identity::Prepared, Error> {
+/// be started with `process`, which may hold its port.
+pub fn prepare(
+    config: Config,
+    token: &TokenSource,
+    process: &ProcessState,
+) -> Result<access::identity::Prepared, Error> {
     config.check()?;
     let config = config.with_addresses().map_err(Error::NoAddress)?;
     let data = config.data.clone().unwrap_or_default();
-    access::identity::prepare(config, token, &extras.init_responder).map_err(|error| blame_owner(error, &data))
+    access::identity::prepare(config, token, &process.init_responder).map_err(|error| blame_owner(error, &data))
 }
 
 /// Returns `error` unchanged. On Unix this function checks whether file ownership caused the error, but this platform
@@ -317,7 +306,7 @@ fn blame_owner(error: Error, _data: &Path) -> Error {
 /// started listening before it failed.
 fn run_one_boot(
     options: AgentOptions,
-    extras: &Extras,
+    process: &ProcessState,
     across_boots: &mut AcrossBoots,
     started: impl FnOnce(AgentHandles),
 ) -> Result<(AgentHandles, BootOutcome), (Error, bool)> {
@@ -327,7 +316,7 @@ fn run_one_boot(
     let ended = runtime.block_on(async {
         data_dir::files::ignore_sigxfsz().map_err(system("a signal handler"))?;
         let (running, handles) =
-            RunningAgent::start(options, extras, across_boots).map_err(|error| (blame_owner(error, &data), false))?;
+            RunningAgent::start(options, process, across_boots).map_err(|error| (blame_owner(error, &data), false))?;
         started(handles.clone());
         running.run().await.map(|ending| (handles, ending)).map_err(|error| (error, true))
     });

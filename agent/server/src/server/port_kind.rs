@@ -1,7 +1,6 @@
 //! The optional ports of an agent.
 
-use super::extras::Extras;
-use crate::config::ConfigError;
+use crate::config::{Config, ConfigError};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -61,7 +60,7 @@ const GATEWAY_PORTS: &[GatewayPort] = &[
     },
 ];
 
-impl Extras {
+impl Config {
     fn port_mut(&mut self, kind: PortKind) -> &mut Option<SocketAddr> {
         match kind {
             PortKind::Http => &mut self.http,
@@ -83,6 +82,12 @@ impl Extras {
     pub(super) fn gateway_ports(&self) -> Vec<(&'static GatewayPort, SocketAddr)> {
         let mut settings = self.clone();
         GATEWAY_PORTS.iter().filter_map(|port| Some((port, (*settings.port_mut(port.kind))?))).collect()
+    }
+
+    /// Returns the name of the datacenter in lower case.
+    pub(super) fn datacenter_name(&self) -> Result<String, ConfigError> {
+        let name = crate::config::api::datacenter(self.datacenter.as_deref());
+        name.map_err(|why| ConfigError::new("--datacenter", why, "correct it"))
     }
 
     /// Fails if a port is enabled that this program was built without.

@@ -2,15 +2,13 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use quorate::client::{Client, ClientError, Conflict, ConnectOptions, Expect, Start, TailFrom};
-use quorate::config::{AgentOptions, CheckedService, Config};
+use quorate::config::{CheckedService, Config};
 use quorate::events::Event;
 use quorate::record::Record;
 use quorate::server::Agent;
 use quorate_certs::{Identity, Role};
 use quorate_protocol::append_options::AppendOptions;
 use quorate_protocol::streams::StreamsRequest;
-use std::io::Write;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 fn record(stream: &str) -> [Record; 1] {
@@ -27,8 +25,8 @@ async fn connect(cluster: &Cluster, agent: &Agent, timeout: Duration) -> Client 
     Client::connect(ConnectOptions::new([agent.addr().to_string()], identity).timeout(timeout)).await.unwrap()
 }
 
-/// Returns a `Config` that sets the five fields that `AgentOptions` lacks: `http`, `dns`, `service`, `handler` and
-/// `feature_level_max`. The configured event handler creates the file `handled`.
+/// Returns a `Config` that sets `http`, `dns`, `service`, `handler` and `feature_level_max`. The event handler
+/// creates the file `handled`.
 fn full_config(cluster: &Cluster) -> Config {
     let mut service: CheckedService = "web=127.0.0.1:1".parse().unwrap();
     service.check = quorate::config::Check::Command("true".into());
@@ -63,43 +61,12 @@ fn embedded_agent_refuses_a_feature_level_max_below_13_before_any_write() {
     assert!(!cluster.data("n1").exists());
 }
 
-#[derive(Clone, Default)]
-struct Captured(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Captured {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-#[test]
-fn resolving_agent_options_warns_about_ignored_config_fields() {
-    let cluster = Cluster::new();
-    let logged = |config: &Config| {
-        let captured = Captured::default();
-        let writer = captured.clone();
-        let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
-        tracing::subscriber::with_default(subscriber, || AgentOptions::resolve(config)).unwrap();
-        String::from_utf8(captured.0.lock().unwrap().clone()).unwrap()
-    };
-    assert_eq!(logged(&config(&cluster)), "");
-    let warning = logged(&full_config(&cluster));
-    for word in ["WARN", "`http`", "`dns`", "`service`", "`handler`", "`feature_level_max`", "from_config"] {
-        assert!(warning.contains(word), "{warning}");
-    }
-}
-
 #[test]
 fn client_handles_maximum_timeouts_and_default_constructed_requests() {
     let cluster = Cluster::new();
-    let options = AgentOptions::resolve(&config(&cluster)).unwrap();
-    let refused = Agent::start(AgentOptions { heartbeat: Duration::MAX, ..options.clone() }).unwrap_err();
+    let refused = Agent::from_config(&Config { heartbeat_ms: u64::MAX, ..config(&cluster) }).unwrap_err();
     assert!(refused.to_string().contains("heartbeat"), "{refused}");
-    let agent = Agent::start(options).unwrap();
+    let agent = Agent::from_config(&config(&cluster)).unwrap();
     cluster.block_on(async {
         let client = connect(&cluster, &agent, Duration::MAX).await;
         client.append_builder(&record("a")).id("first").timeout(Duration::MAX).send().await.unwrap();

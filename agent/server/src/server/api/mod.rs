@@ -10,11 +10,10 @@ mod kafka;
 mod token;
 
 use super::error::Error;
-use super::extras::Extras;
 use super::open_files::reserve_connections;
 use super::port_kind::{GatewayPort, PortAddrs, PortKind};
 use super::rpc::context::Context;
-use crate::config::{self, AgentOptions, ConfigError};
+use crate::config::{self, AgentOptions, Config, ConfigError};
 use backend::AgentBackend;
 pub(super) use certificate_files::CertificateFiles;
 use issued_certificate::{Advertised, IssuedCertificate};
@@ -74,37 +73,36 @@ impl ApiPorts {
     /// Validates the settings, and loads the certificate of `--api-certs` unless `files` has it. `identity` is `None` if
     /// the agent's certificate is yet to be issued.
     pub(super) fn validate(
-        extras: &Extras,
-        is_dev: bool,
+        config: &Config,
         identity: Option<&Identity>,
         files: &mut Option<CertificateFiles>,
     ) -> Result<(), Error> {
-        let enabled = extras.gateway_ports();
-        if extras.api_certs.is_some() && enabled.is_empty()
-            || !extras.api_origins.is_empty() && extras.api.or(extras.consul).is_none()
+        let enabled = config.gateway_ports();
+        if config.api_certs.is_some() && enabled.is_empty()
+            || !config.api_origin.is_empty() && config.api.or(config.consul).is_none()
         {
             log::warn!("--api-certs and --api-origin have no effect without --api");
         }
-        if extras.kafka_advertise.is_some() && extras.kafka.is_none() {
+        if config.kafka_advertise.is_some() && config.kafka.is_none() {
             log::warn!("--kafka-advertise has no effect without --kafka");
         }
-        match &extras.consul_token_file {
-            Some(file) if extras.consul.is_some() => consul::check_token_file(file),
+        match &config.consul_token_file {
+            Some(file) if config.consul.is_some() => consul::check_token_file(file),
             Some(_) => log::warn!("--consul-token-file has no effect without --consul"),
             None => {}
         }
         if enabled.is_empty() {
             return Ok(());
         }
-        let advertise = extras.kafka_advertise.as_deref().map_or(Ok(()), config::api::check_advertised);
+        let advertise = config.kafka_advertise.as_deref().map_or(Ok(()), config::api::check_advertised);
         advertise.map_err(|why| ConfigError::new("--kafka-advertise", why, "correct it"))?;
-        if let (Some(dir), None) = (&extras.api_certs, &*files) {
+        if let (Some(dir), None) = (&config.api_certs, &*files) {
             *files = Some(CertificateFiles::load(dir)?);
         }
         let outside = identity.filter(|identity| identity.renews_at().is_none());
         for (about, addr) in enabled.into_iter().filter(|(_, addr)| !addr.ip().to_canonical().is_loopback()) {
             let flag = about.flag;
-            if is_dev {
+            if config.dev {
                 let why = "--dev listens on loopback only";
                 let next = format!("give only a port, such as {}", addr.port());
                 return Err(ConfigError::new(format!("{flag} {addr}"), why, next).into());
@@ -119,18 +117,17 @@ impl ApiPorts {
     /// Validates the settings and binds the enabled ports, if there are any. `files` keeps the certificate of
     /// `--api-certs` for the next boot.
     pub(super) fn bind(
-        extras: &Extras,
-        options: &AgentOptions,
+        config: &Config,
         identity: &Identity,
         replicas_max: u32,
         files: &mut Option<CertificateFiles>,
     ) -> Result<Option<Self>, Error> {
-        Self::validate(extras, options.dev, Some(identity), files)?;
-        let enabled = extras.gateway_ports();
+        Self::validate(config, Some(identity), files)?;
+        let enabled = config.gateway_ports();
         if enabled.is_empty() {
             return Ok(None);
         }
-        let origins = extras.api_origins.iter().map(|text| config::api::origin(text)).collect::<Result<_, _>>();
+        let origins = config.api_origin.iter().map(|text| config::api::origin(text)).collect::<Result<_, _>>();
         let origins = origins.map_err(|why| ConfigError::new("--api-origin", why, "correct it"))?;
         let connections_max = reserve_connections(replicas_max, enabled.len(), CONNECTIONS_MAX);
         let bind = |(about, addr): (&'static GatewayPort, SocketAddr)| -> Result<Port, Error> {
@@ -145,13 +142,13 @@ impl ApiPorts {
             connections_max,
             origins,
             files: files.clone(),
-            kafka_advertise: extras.kafka_advertise.clone(),
+            kafka_advertise: config.kafka_advertise.clone(),
             consul: consul::Options {
-                token_file: extras.consul_token_file.clone(),
-                datacenter: extras.datacenter_name()?,
+                token_file: config.consul_token_file.clone(),
+                datacenter: config.datacenter_name()?,
             },
             #[cfg(feature = "kafka")]
-            kafka_topics: extras.kafka_topics,
+            kafka_topics: config.kafka_topics,
         }))
     }
 
@@ -204,13 +201,14 @@ impl ApiPorts {
     fn spawn(mut self, mut agent: ServedAgent<'_>) -> io::Result<Vec<JoinHandle<()>>> {
         let tls = self.maintain_certificate(&agent);
         let cluster = agent.identity.cluster();
-        let backend = Arc::new(AgentBackend::new(agent.context.clone(), agent.endpoint, cluster, agent.options.dev));
+        let backend =
+            Arc::new(AgentBackend::new(agent.context.clone(), agent.endpoint, cluster, agent.options.config.dev));
         let mut tasks = Vec::new();
         for port in std::mem::take(&mut self.ports) {
             let GatewayPort { title, dev_rights, .. } = port.about;
             let tls = tls.clone().filter(|_| port.uses_tls);
             tasks.push(self.spawn_port(port, tls, Arc::clone(&backend), &mut agent)?);
-            if agent.options.dev {
+            if agent.options.config.dev {
                 log::warn!("with --dev the {title} needs no token: all users of this machine can {dev_rights}");
             }
             if let count @ ..CONNECTIONS_MAX = self.connections_max {

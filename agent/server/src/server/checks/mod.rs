@@ -16,7 +16,7 @@ mod running;
 mod store;
 mod tls;
 
-use super::extras::CheckedServices;
+use super::process_state::CheckedServices;
 use crate::config::CheckedService;
 use quorate_node::node::Input;
 use registry::{Message, Registry};

@@ -8,9 +8,8 @@ mod http;
 mod metrics;
 
 use super::error::Error;
-use super::extras::Extras;
 use super::rpc::context::{Context, stopped};
-use crate::config::{self, ConfigError};
+use crate::config::{self, Config, ConfigError};
 use quorate_protocol::log;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -26,16 +25,16 @@ pub(super) struct EndpointSockets {
 }
 
 impl EndpointSockets {
-    pub(super) fn bind(extras: &Extras) -> Result<Self, Error> {
+    pub(super) fn bind(config: &Config) -> Result<Self, Error> {
         let listen_error = |flag, addr| move |source| Error::Listen { flag, addr, source };
-        let http = extras.http.map(|addr| listen(addr).map_err(listen_error("--http", addr))).transpose()?;
-        let dns = extras.dns.map(|addr| bind_udp_and_tcp(addr).map_err(listen_error("--dns", addr))).transpose()?;
-        let dns_domain = extras.dns_domain.as_deref().map(config::api::dns_domain).transpose();
+        let http = config.http.map(|addr| listen(addr).map_err(listen_error("--http", addr))).transpose()?;
+        let dns = config.dns.map(|addr| bind_udp_and_tcp(addr).map_err(listen_error("--dns", addr))).transpose()?;
+        let dns_domain = config.dns_domain.as_deref().map(config::api::dns_domain).transpose();
         let dns_domain = dns_domain.map_err(|why| ConfigError::new("--dns-domain", why, "correct it"))?;
         if dns_domain.is_some() && dns.is_none() {
             log::warn!("--dns-domain has no effect without --dns");
         }
-        Ok(Self { http, dns, dns_domain, datacenter: extras.datacenter_name()? })
+        Ok(Self { http, dns, dns_domain, datacenter: config.datacenter_name()? })
     }
 
     pub(super) fn http(&self) -> Option<SocketAddr> {

@@ -6,9 +6,9 @@
 
 use crate::config::Handler;
 use crate::server::data_dir::files;
-use crate::server::extras::Handlers;
 use crate::server::feed::Fed;
 use crate::server::handlers::DispatchHandle;
+use crate::server::process_state::Handlers;
 use crate::server::rpc::context::{Context, TimedEvent, stopped};
 use crate::server::rpc::tail::catch_up;
 use crate::server::wall_clock::now_us;

@@ -13,7 +13,7 @@ mod reported;
 mod run;
 mod service_batch;
 
-use super::extras::Handlers;
+use super::process_state::Handlers;
 use call::LocalAgent;
 use dispatcher::{Dispatcher, Message};
 use quorate_node::node::{Input, QueryId};

@@ -9,7 +9,6 @@ use quorate_certs::{ClusterToken, Identity};
 use quorate_node::bootstrap::{Keys, Record};
 use quorate_node::machine::settings::Settings;
 use quorate_node::node::{self, Formation};
-use quorate_protocol::kafka_settings::KafkaTopics;
 use quorate_protocol::log;
 use quorate_raft::BootId;
 use std::net::SocketAddr;
@@ -24,8 +23,6 @@ pub(super) struct Boot {
     pub(super) advertise: Option<SocketAddr>,
     /// The highest feature level that the agent offers.
     pub(super) feature_level: u32,
-    pub(super) is_light: bool,
-    pub(super) kafka_topics: Option<KafkaTopics>,
     pub(super) entropy: Entropy,
     pub(super) tokens: Option<Arc<TokenSource>>,
     /// The token with which the agent founds a cluster, and the lifetime of certificates in that cluster.
@@ -75,43 +72,43 @@ pub(super) fn load_identity(options: &AgentOptions, latest: Option<Arc<Identity>
 
 /// Returns the feature bits that this agent sends in its handshake.
 pub(super) fn features(boot: &Boot, record: &Record) -> u64 {
-    let expects = if boot.options.expect > 0 || !record.is_empty() { node::level::EXPECTS } else { 0 };
-    node::level::features(boot.options.bootstrap, boot.feature_level) | node::level::HEARS_NEWS | expects
+    let expects = if boot.options.config.expect > 0 || !record.is_empty() { node::level::EXPECTS } else { 0 };
+    node::level::features(boot.options.config.bootstrap, boot.feature_level) | node::level::HEARS_NEWS | expects
 }
 
 pub(super) fn node_options(boot: &Boot, advertise: SocketAddr, keys: Arc<dyn Keys>) -> node::Options {
-    let options = &boot.options;
-    let membership = match options.gossip_profile {
+    let AgentOptions { name, data, config, .. } = &boot.options;
+    let membership = match config.profile {
         GossipProfile::Local => quorate_membership::Options::local(),
         GossipProfile::Lan => quorate_membership::Options::lan(),
         GossipProfile::Wan => quorate_membership::Options::wan(),
     };
     node::Options {
-        name: options.name.clone(),
+        name: name.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
-        tags: options.tags.clone(),
+        tags: config.tags.clone(),
         advertise,
         formation: Formation {
-            bootstrap: options.bootstrap,
-            seeds: options.join.clone(),
+            bootstrap: config.bootstrap,
+            seeds: config.join.clone(),
             // No other agent can have a log under the authority that `--init` has just created.
-            look_for: if options.data.join(INIT).exists() { Duration::ZERO } else { node::LOOK_FOR_DEFAULT },
-            expect: options.expect as usize,
+            look_for: if data.join(INIT).exists() { Duration::ZERO } else { node::LOOK_FOR_DEFAULT },
+            expect: config.expect as usize,
         },
         keys,
         fresh_log_id: boot.entropy.fresh_log_id,
         boot: BootId(boot.entropy.boot_id),
         seed: boot.entropy.node_seed,
         raft: quorate_raft::Options {
-            heartbeat: options.heartbeat,
-            election_timeout_min: options.election_timeout_min,
-            election_timeout_max: options.election_timeout_max,
+            heartbeat: Duration::from_millis(config.heartbeat_ms),
+            election_timeout_min: Duration::from_millis(config.election_timeout_ms_min),
+            election_timeout_max: Duration::from_millis(config.election_timeout_ms_max),
             window_bytes: node::WINDOW_BYTES_MAX,
             ..quorate_raft::Options::default()
         },
         membership,
-        record_bytes_max: options.record_bytes_max,
-        voters_target: options.voters_target as usize,
+        record_bytes_max: config.record_bytes_max,
+        voters_target: config.voters_target as usize,
         replicas_max: node::REPLICAS_MAX_DEFAULT,
         name_hold: node::NAME_HOLD_DEFAULT,
         growth_patience: node::GROWTH_DELAY_DEFAULT,
@@ -119,6 +116,6 @@ pub(super) fn node_options(boot: &Boot, advertise: SocketAddr, keys: Arc<dyn Key
         feature_level: boot.feature_level,
         checkpoint_entries: node::CHECKPOINT_ENTRIES_DEFAULT,
         checkpoint_bytes: node::CHECKPOINT_BYTES_DEFAULT,
-        disk_reserve_bytes: options.disk_reserve_bytes,
+        disk_reserve_bytes: config.disk_reserve_bytes,
     }
 }

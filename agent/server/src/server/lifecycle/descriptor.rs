@@ -95,7 +95,7 @@ pub(super) fn descriptor(
         data: absolute(&options.data),
         certs: absolute(&options.certs),
         pid: std::process::id(),
-        dev: options.dev,
+        dev: options.config.dev,
     }
 }
 

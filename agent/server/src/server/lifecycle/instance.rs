@@ -17,12 +17,12 @@ use crate::server::access::{cluster_token, signing_key};
 use crate::server::data_dir::DataDir;
 use crate::server::error::Error;
 use crate::server::event_loop::{self, EventLoop, LoopExit, Sources};
-use crate::server::extras::Extras;
 use crate::server::handlers::DispatchHandle;
 use crate::server::handlers::log_follower::RecordFollower;
 use crate::server::network;
 use crate::server::overload::Overload;
 use crate::server::port_kind::PortAddrs;
+use crate::server::process_state::ProcessState;
 use crate::server::replica::Replica;
 use crate::server::round_trips::RoundTrips;
 use crate::server::rpc::backlog;
@@ -38,7 +38,6 @@ use quorate_protocol::listing::Completeness;
 use quorate_protocol::log;
 use quorate_protocol::services::Service;
 use quorate_protocol::services::directory::Directory;
-use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
 use quorate_protocol::wire::rpc::Response;
 use quorate_transport::{Code, Endpoint, Refused};
 use std::collections::BTreeMap;
@@ -107,8 +106,8 @@ impl AcrossBoots {
     }
 
     /// Returns the thread for handlers and checks, which the first boot starts.
-    fn supervisor(&mut self, options: &AgentOptions, extras: &Extras) -> Result<&Supervisor, Error> {
-        let supervisor = self.supervisor.take().map_or_else(|| Supervisor::start(options, extras, &self.stop), Ok);
+    fn supervisor(&mut self, options: &AgentOptions, process: &ProcessState) -> Result<&Supervisor, Error> {
+        let supervisor = self.supervisor.take().map_or_else(|| Supervisor::start(options, process, &self.stop), Ok);
         Ok(self.supervisor.insert(supervisor.map_err(thread_failed)?))
     }
 
@@ -154,41 +153,39 @@ impl RunningAgent {
     /// Opens the data directory, binds the ports and restores the node.
     pub(in crate::server) fn start(
         mut options: AgentOptions,
-        extras: &Extras,
+        process: &ProcessState,
         across_boots: &mut AcrossBoots,
     ) -> Result<(Self, AgentHandles), Error> {
         let mut identities = across_boots.identity.subscribe();
         let identity = boot::load_identity(&options, identities.borrow_and_update().clone())?;
         let data = DataDir::open(&options.data)?;
-        light::check(data.path(), extras)?;
+        light::check(data.path(), &options.config)?;
 
-        let founding = cluster_token::founding_token(data.path(), &identity, extras.token.as_deref())?;
+        let founding = cluster_token::founding_token(data.path(), &identity, process.token.as_deref())?;
 
         // Check for transient failures before opening the log, because each open increments the node's persistent count
         // of starts (its boot epoch).
-        let advertise = network::resolve_advertised(options.advertise.as_deref())?;
-        if !extras.init_responder.has_port() {
-            network::check_bindable(options.bind)?;
+        let advertise = network::resolve_advertised(options.config.advertise.as_deref())?;
+        if !process.init_responder.has_port() {
+            network::check_bindable(options.config.bind)?;
         }
-        let replicas_max = extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT);
-        let replicas_max = if extras.light { 0 } else { replicas_max.min(SHARD_REPLICAS_MAX_CEILING) };
-        let ports = Ports::bind(extras, &options, &identity, replicas_max, &mut across_boots.port_state)?;
-        options.tags.extend(ports.tags.iter().cloned());
+        let replicas_max = if options.config.light { 0 } else { options.config.shard_replicas_max };
+        let ports = Ports::bind(&options.config, &identity, replicas_max, &mut across_boots.port_state)?;
+        options.config.tags.extend(ports.tags.iter().cloned());
 
-        let feature_level = extras.feature_level_max.map_or(FEATURE_LEVEL, |max| max.min(FEATURE_LEVEL));
+        let feature_level = options.config.feature_level_max.map_or(FEATURE_LEVEL, |max| max.min(FEATURE_LEVEL));
+        let cert_ttl = options.config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT);
         let boot = Boot {
             options,
             identity,
             advertise,
             feature_level,
-            is_light: extras.light,
-            kafka_topics: extras.kafka_topics,
             entropy: Entropy::new()?,
-            tokens: extras.token.clone(),
-            founding: founding.map(|token| (token, extras.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))),
+            tokens: process.token.clone(),
+            founding: founding.map(|token| (token, cert_ttl)),
         };
         let stored = StoredState::open(&data, &boot, replicas_max, ports.gateway_files)?;
-        let wired = wire(&boot, &data, stored, extras, across_boots)?;
+        let wired = wire(&boot, &data, stored, process, across_boots)?;
         let Wired { event_loop, mut sources, stopping, descriptor, mut threads } = wired;
 
         let stop_relay = relay_stop(&mut sources.stop, token_watch(&boot, &event_loop));
@@ -211,10 +208,10 @@ impl RunningAgent {
         let running = Self {
             descriptor,
             advertise: address_watch::Advertised::new(
-                boot.options.advertise.as_ref(),
-                extras.advertise_interface.as_ref(),
+                boot.options.config.advertise.as_ref(),
+                process.advertise_interface.as_ref(),
             ),
-            follower: record_follower(&event_loop, extras),
+            follower: record_follower(&event_loop, process),
             renewal: renewal(&boot, &event_loop, across_boots),
             stop_relay,
             data,
@@ -316,12 +313,12 @@ fn wire(
     boot: &Boot,
     data: &DataDir,
     stored: StoredState,
-    extras: &Extras,
+    process: &ProcessState,
     across_boots: &mut AcrossBoots,
 ) -> Result<Wired, Error> {
     let log_id = watch::Sender::new(stored.log_id);
     let (inputs, input_queue) = mpsc::unbounded_channel();
-    extras.init_responder.release_port();
+    process.init_responder.release_port();
     let network = Network::bind(boot, data, &stored, inputs.clone())?;
     let Core { node, clock, disks } = Core::restore(boot, data, stored, &network)?;
     let Network { endpoint, events, gate, access } = network;
@@ -329,7 +326,7 @@ fn wire(
     let descriptor = publish_descriptor(boot, &endpoint, *log_id.borrow());
     log_start(boot, data, &endpoint);
 
-    let supervisor = across_boots.supervisor(&boot.options, extras)?;
+    let supervisor = across_boots.supervisor(&boot.options, process)?;
     let handlers = supervisor.handlers.clone();
     let checks = supervisor.checks.clone();
     handlers.node_started();
@@ -366,7 +363,7 @@ fn wire(
         stopped_services: watch::Sender::default(),
         name: boot.options.name.as_str().into(),
         checks,
-        reload_requests: extras.reload_requests.clone(),
+        reload_requests: process.reload_requests.clone(),
         watchers_changed: Arc::default(),
         #[cfg(feature = "kafka")]
         kafka: Arc::default(),
@@ -398,7 +395,7 @@ fn wire(
         inputs,
         context,
         streams: tokio::task::JoinSet::new(),
-        diagnostics: diagnostics_recorder(boot, extras),
+        diagnostics: diagnostics_recorder(boot, process),
         diagnostics_fanouts: Arc::new(tokio::sync::Semaphore::new(event_loop::DIAGNOSTICS_FANOUTS_MAX)),
         exit: None,
     };
@@ -417,12 +414,12 @@ fn log_start(boot: &Boot, data: &DataDir, endpoint: &Endpoint) {
     log::info!(%node, %cluster, %addr, "agent {name} (node {node}, cluster {cluster}) listens on {addr}");
 }
 
-fn diagnostics_recorder(boot: &Boot, extras: &Extras) -> DiagnosticsRecorder {
-    let diagnostics = DiagnosticsRecorder::new(extras.reload_refusals.clone());
+fn diagnostics_recorder(boot: &Boot, process: &ProcessState) -> DiagnosticsRecorder {
+    let diagnostics = DiagnosticsRecorder::new(process.reload_refusals.clone());
     let certs = &boot.options.certs;
     diagnostics.set_identity(&boot.identity, &std::path::absolute(certs).unwrap_or_else(|_| certs.clone()));
-    diagnostics.set_has_join_addresses(!boot.options.join.is_empty());
-    if let Some(token) = &extras.token {
+    diagnostics.set_has_join_addresses(!boot.options.config.join.is_empty());
+    if let Some(token) = &process.token {
         diagnostics.set_token(token);
     }
     diagnostics
@@ -434,16 +431,16 @@ fn publish_descriptor(boot: &Boot, endpoint: &Endpoint, log_id: Option<[u8; 16]>
     DescriptorPublisher::new(descriptor::descriptor(options, identity, addr, *advertise, endpoint.node(), log_id))
 }
 
-fn record_follower(event_loop: &EventLoop, extras: &Extras) -> RecordFollower {
+fn record_follower(event_loop: &EventLoop, process: &ProcessState) -> RecordFollower {
     let EventLoop { context, handlers, log_id, data, .. } = event_loop;
-    RecordFollower::new(context.clone(), handlers.clone(), &extras.handlers, log_id.subscribe(), data.clone())
+    RecordFollower::new(context.clone(), handlers.clone(), &process.handlers, log_id.subscribe(), data.clone())
 }
 
 fn token_watch(boot: &Boot, event_loop: &EventLoop) -> Option<cluster_token::Watch> {
     Some(cluster_token::Watch {
         data: event_loop.data.clone(),
         cluster: event_loop.cluster,
-        hosts: boot.options.join.clone(),
+        hosts: boot.options.config.join.clone(),
         tokens: boot.tokens.clone().filter(|tokens| tokens.is_given() && tokens.get().is_none())?,
         endpoint: event_loop.endpoint.clone(),
         is_founding: boot.founding.is_some(),
@@ -478,7 +475,7 @@ fn renewal(boot: &Boot, event_loop: &EventLoop, across_boots: &AcrossBoots) -> R
         data: event_loop.data.clone(),
         certs: boot.options.certs.clone(),
         addr: descriptor::local_addr(event_loop.endpoint.local_addr()),
-        seeds: boot.options.join.clone(),
+        seeds: boot.options.config.join.clone(),
         tokens: boot.tokens.clone(),
         table: event_loop.context.access.clone(),
         authority_rejections: event_loop.endpoint.authority_rejections(),

@@ -1,17 +1,16 @@
 //! Refuses to start an agent as a light one if its data directory rules that out.
 
-use crate::config::ConfigError;
+use crate::config::{Config, ConfigError};
 use crate::server::access::signing_key;
 use crate::server::data_dir::archive::LOG;
 use crate::server::data_dir::shard_folders;
 use crate::server::error::Error;
-use crate::server::extras::Extras;
 use quorate_raft::wal::{self, OsDisk};
 use std::path::Path;
 
-/// Fails if `extras` make the agent light, and it cannot be. Changes nothing in the data directory `data`.
-pub(super) fn check(data: &Path, extras: &Extras) -> Result<(), Error> {
-    if !extras.light {
+/// Fails if `config` makes the agent light, and it cannot be. Changes nothing in the data directory `data`.
+pub(super) fn check(data: &Path, config: &Config) -> Result<(), Error> {
+    if !config.light {
         return Ok(());
     }
     let Some(stored) = stored_data(data)? else { return Ok(()) };

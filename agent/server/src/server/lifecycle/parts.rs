@@ -46,7 +46,7 @@ impl Network {
             features: boot::features(boot, &stored.persisted.record),
         };
         let transport = TransportOptions {
-            bind: boot.options.bind,
+            bind: boot.options.config.bind,
             identity: Arc::clone(&boot.identity),
             secrets: data.secrets,
             local,
@@ -100,7 +100,7 @@ impl Core {
         let (streams, paths) = (log_folder::stream_index(data.path()), log_folder::paths(data.path(), data.path()));
         let files = LogFiles { writer, reader, store: checkpoints, streams, paths };
         let (events, completions) = mpsc::unbounded_channel();
-        let pace = Pace::new(boot.options.scrub_bytes_per_second);
+        let pace = Pace::new(u64::from(boot.options.config.scrub_mib_per_second) << 20);
         let (main, threads) = start_main_disk(files, &pace, events.clone()).map_err(thread_failed)?;
         let shards = Shards::new(shard_folders, catalog, main.clone(), pace, events);
         Ok(Self { node, clock, disks: Disks { main, shards, completions, threads } })

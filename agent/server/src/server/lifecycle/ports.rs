@@ -1,12 +1,11 @@
 //! Binds the optional ports of an agent early in its startup, and serves them once it runs.
 
-use crate::config::AgentOptions;
+use crate::config::{AgentOptions, Config};
 #[cfg(feature = "gateway")]
 use crate::server::api::{ApiPorts, CertificateFiles, ServedAgent};
 use crate::server::endpoints::EndpointSockets;
 use crate::server::error::Error;
 use crate::server::event_loop::EventLoop;
-use crate::server::extras::Extras;
 use crate::server::port_kind::{PortAddrs, PortKind};
 use quorate_certs::Identity;
 use std::thread::JoinHandle;
@@ -42,13 +41,12 @@ pub(super) struct PortThreads {
 impl Ports {
     /// Binds the enabled ports. The gateway leaves enough open files for `replicas_max` replicas of shards.
     pub(super) fn bind(
-        extras: &Extras,
-        options: &AgentOptions,
+        config: &Config,
         identity: &Identity,
         replicas_max: u32,
         state: &mut PortState,
     ) -> Result<Self, Error> {
-        let endpoints = EndpointSockets::bind(extras)?;
+        let endpoints = EndpointSockets::bind(config)?;
         let addrs = [(PortKind::Http, endpoints.http()), (PortKind::Dns, endpoints.dns())];
         let mut ports = Self {
             addrs: addrs.into_iter().filter_map(|(kind, addr)| Some((kind, addr?))).collect(),
@@ -58,9 +56,9 @@ impl Ports {
             tags: Vec::new(),
             gateway_files: 0,
         };
-        extras.refuse_missing_features()?;
+        config.refuse_missing_features()?;
         #[cfg(feature = "gateway")]
-        if let Some(gateway) = ApiPorts::bind(extras, options, identity, replicas_max, &mut state.api_certs)? {
+        if let Some(gateway) = ApiPorts::bind(config, identity, replicas_max, &mut state.api_certs)? {
             ports.addrs.extend(gateway.addrs());
             ports.tags = gateway.tags();
             ports.gateway_files = gateway.open_files_max();

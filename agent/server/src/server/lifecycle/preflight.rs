@@ -6,7 +6,7 @@ use crate::config::{AgentOptions, Config, ConfigError, Handler};
 use crate::server::access::identity;
 use crate::server::data_dir::archive::{IDENTITY, LOG};
 use crate::server::error::Error;
-use crate::server::extras::Extras;
+use crate::server::process_state::ProcessState;
 use crate::server::{blame_owner, checks, data_dir, network};
 use quorate_certs::ClusterId;
 use quorate_protocol::log;
@@ -21,26 +21,26 @@ use std::sync::Arc;
 /// Validates `config` and the files that it names, and logs warnings. It writes nothing, takes no lock and binds none of
 /// the configured ports, so the agent may be running.
 pub fn check(config: &Config, token: &Arc<TokenSource>) -> Result<(), Error> {
-    let config = &config.with_addresses().map_err(Error::NoAddress)?;
+    let mut config = config.with_addresses().map_err(Error::NoAddress)?;
     if let Some(data) = &config.data {
         check_readable(data).map_err(|error| blame_owner(error, data))?;
     }
     let prepared = if config.dev { None } else { identity::preview(config.clone(), token)? };
-    let options = prepared.as_ref().map(AgentOptions::resolve_as::<Error>).transpose()?;
+    let options = prepared.as_ref().map(AgentOptions::resolve::<Error>).transpose()?;
     let identity = options.map(|options| boot::load_identity(&options, None)).transpose()?;
     if let (Some(data), Some(identity)) = (&config.data, &identity) {
         check_cluster(data, identity.cluster())?;
     }
     config.reject_loopback_advertise()?;
     network::resolve_advertised(config.advertise.as_deref())?;
-    let extras = Extras::from_config(config, token).follow_token_kind();
-    extras.refuse_missing_features()?;
+    config.light |= ProcessState::new(&config, token).has_light_token();
+    config.refuse_missing_features()?;
     if let Some(data) = &config.data {
-        light::check(data, &extras)?;
+        light::check(data, &config)?;
     }
     #[cfg(feature = "gateway")]
-    crate::server::api::ApiPorts::validate(&extras, config.dev, identity.as_deref(), &mut None)?;
-    check_ports(config.bind, &extras)?;
+    crate::server::api::ApiPorts::validate(&config, identity.as_deref(), &mut None)?;
+    check_ports(&config)?;
     for warning in config.handler.iter().flat_map(Handler::warnings).chain(checks::unusable_ca_files(&config.service)) {
         log::warn!("{warning}");
     }
@@ -77,13 +77,14 @@ fn check_cluster(data: &Path, cluster: ClusterId) -> Result<(), Error> {
 }
 
 /// Fails if an address is not one of this machine, or if two settings need the same port.
-fn check_ports(bind: SocketAddr, extras: &Extras) -> Result<(), Error> {
+fn check_ports(config: &Config) -> Result<(), Error> {
+    let bind = config.bind;
     if unavailable(bind).is_some() {
         return Err(BindError::NotOurs { addr: bind }.into());
     }
-    let endpoints = [("--http", extras.http), ("--dns", extras.dns)];
+    let endpoints = [("--http", config.http), ("--dns", config.dns)];
     let mut tcp: Vec<_> = endpoints.into_iter().filter_map(|(flag, addr)| Some((flag, addr?))).collect();
-    tcp.extend(extras.gateway_ports().into_iter().map(|(port, addr)| (port.flag, addr)));
+    tcp.extend(config.gateway_ports().into_iter().map(|(port, addr)| (port.flag, addr)));
     for (index, &(flag, addr)) in tcp.iter().enumerate() {
         if let Some(source) = unavailable(addr) {
             return Err(Error::Listen { flag, addr, source });

@@ -2,43 +2,36 @@
 
 use super::signals::{self, ReloadHook};
 use super::start_retry;
-use crate::config::{AgentHooks, AgentOptions};
 use crate::server::reload_refusals::ReloadRefusals;
 use crate::server::reload_requests::ReloadRequests;
-use crate::server::{Agent, Error, Extras};
-use quorate_protocol::api::control::ReloadReport;
-use std::sync::Arc;
+use crate::server::{Agent, Error, ProcessState};
 
 /// Runs an agent until a signal, `quorate leave` or an error stops it. This implements `quorate agent`. Transient
 /// startup errors ([`Error::is_passing`]) are retried.
 ///
+/// The options are resolved again for each start attempt, because the certificates may have become valid. `waiting`
+/// receives the reason for a retry. `started` is called inside a tokio runtime once the agent listens.
+///
 /// # Errors
 /// Returns the reason why the agent failed to start or had to stop. [`Error::exit_code`] gives the matching exit code.
-pub fn run(options: AgentOptions, hooks: AgentHooks) -> Result<(), Error> {
-    let reload = || (hooks.reload)().map(|done| (done, ReloadReport::default()));
-    run_resolved(Arc::new(move || Ok(options.clone())), &reload, &Extras::default(), |_| {}, |_| {})
-}
-
-/// Like [`run`], but resolves the options again for each start attempt, because the certificates may have become valid.
-/// `waiting` receives the reason for a retry. `started` is called inside a tokio runtime once the agent listens.
-pub fn run_resolved(
+pub fn run(
     options: start_retry::OptionsResolver,
     reload: ReloadHook<'_>,
-    extras: &Extras,
+    process: &ProcessState,
     waiting: impl Fn(&str),
     started: impl FnOnce(&Agent),
 ) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| Error::System { what: "a runtime", source })?;
     let (reload_requests, requests) = ReloadRequests::channel();
-    let extras = &Extras { reload_requests, reload_refusals: ReloadRefusals::enabled(), ..extras.clone() };
+    let process = &ProcessState { reload_requests, reload_refusals: ReloadRefusals::enabled(), ..process.clone() };
     let result = runtime.block_on(async {
         let mut signals =
             signals::Signals::new().map_err(|source| Error::System { what: "signal handlers", source })?;
-        match start_retry::start(&mut signals, options, reload, extras, waiting).await? {
+        match start_retry::start(&mut signals, options, reload, process, waiting).await? {
             Some((mut agent, certs)) => {
                 started(&agent);
-                signals::watch(&mut agent, &mut signals, &certs, reload, &extras.reload_refusals, requests).await
+                signals::watch(&mut agent, &mut signals, &certs, reload, &process.reload_refusals, requests).await
             }
             None => Ok(()),
         }

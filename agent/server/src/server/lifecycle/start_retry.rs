@@ -7,7 +7,7 @@ use super::signals::{ReloadHook, SignalAction, Signals, reload_configuration};
 use super::wait_log::WaitLog;
 use crate::config::AgentOptions;
 use crate::server::reload_refusals::ReloadRefusals;
-use crate::server::{Agent, Error, Extras};
+use crate::server::{Agent, Error, ProcessState};
 use quorate_certs::CertsError;
 use quorate_primitives::Backoff;
 use quorate_protocol::log;
@@ -35,18 +35,18 @@ pub(super) async fn start(
     signals: &mut Signals,
     options: OptionsResolver,
     hook: ReloadHook<'_>,
-    extras: &Extras,
+    process: &ProcessState,
     waiting: impl Fn(&str),
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
-    let refusals = &extras.reload_refusals;
+    let refusals = &process.reload_refusals;
     let started_at = Instant::now();
     let (mut backoff, mut log) = (RETRY, WaitLog::default());
     loop {
-        let (options, extras) = (Arc::clone(&options), extras.clone());
+        let (options, process) = (Arc::clone(&options), process.clone());
         let attempt = move || {
             let options = options()?;
             let certs = options.certs.clone();
-            Agent::start_with(options, &extras).map(|agent| (agent, certs))
+            Agent::start(options, process).map(|agent| (agent, certs))
         };
         let mut attempt = tokio::task::spawn_blocking(attempt);
         let outcome = loop {

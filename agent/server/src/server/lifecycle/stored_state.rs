@@ -69,7 +69,7 @@ impl StoredState {
             replicas_max,
             set_aside: recovered_shards::list_superseded(data.path()),
             rejoins: rejoin_file::read(data.path())?,
-            wants_own_kafka_topics: boot.kafka_topics == Some(KafkaTopics::Own),
+            wants_own_kafka_topics: boot.options.config.kafka_topics == Some(KafkaTopics::Own),
         };
         let start = Start { epoch: boot_epoch, boot: boot.entropy.boot_id };
         let persisted = PersistedState {
@@ -80,7 +80,7 @@ impl StoredState {
             record,
             facts: gossip_state::read_facts(data.path()),
             shards,
-            is_light: boot.is_light,
+            is_light: boot.options.config.light,
         };
         let checkpoints = checkpoints.map_err(|rejected| rejected.why);
         let stores = Stores { checkpoints, catalog: catalog_store, shard_folders };

@@ -5,8 +5,8 @@
 
 use crate::config::AgentOptions;
 use crate::server::checks::{self, Checks};
-use crate::server::extras::Extras;
 use crate::server::handlers::{self, DispatchHandle};
+use crate::server::process_state::ProcessState;
 use std::io;
 use std::thread;
 use tokio::sync::watch;
@@ -27,14 +27,14 @@ impl Supervisor {
     /// Starts the thread, which ends when `stop` becomes true. The data directory must be locked.
     pub(in crate::server) fn start(
         options: &AgentOptions,
-        extras: &Extras,
+        process: &ProcessState,
         stop: &watch::Receiver<bool>,
     ) -> io::Result<Self> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.max_blocking_threads(LOOKUP_THREADS_MAX).enable_all().build()?;
-        let (name, tags) = (options.name.clone(), options.tags.clone());
-        let (handlers, dispatcher) = handlers::start(&extras.handlers, name, tags, &options.data, stop.clone());
-        let (checks, registry) = checks::start(&extras.services, &options.data, stop.clone());
+        let (name, tags) = (options.name.clone(), options.config.tags.clone());
+        let (handlers, dispatcher) = handlers::start(&process.handlers, name, tags, &options.data, stop.clone());
+        let (checks, registry) = checks::start(&process.services, &options.data, stop.clone());
         let thread = thread::Builder::new().name("supervisor".into()).spawn(move || {
             runtime.block_on(async { tokio::join!(dispatcher, registry) });
             // Don't wait for a DNS lookup that may still be blocked on a name server.

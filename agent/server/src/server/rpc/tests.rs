@@ -10,8 +10,9 @@ use super::context::{Context, RequestBatch, TimedEvent};
 use super::dispatcher;
 use super::sink::{Closed, ResponseSink};
 use super::source::{DecodedRequest, RequestSource};
-use crate::config::{AgentOptions, Config};
-use crate::server::Extras;
+use crate::config::token::TokenSource;
+use crate::config::{AgentOptions, Config, ConfigError};
+use crate::server::ProcessState;
 use crate::server::lifecycle::instance::{AcrossBoots, RunningAgent};
 use quorate_certs::{AgentName, Authority, ClusterId, Principal, Role, Subject, Validity};
 use quorate_node::node::RequestBody;
@@ -129,8 +130,9 @@ async fn with_agent(test: impl AsyncFnOnce(Context)) {
     let config = Config { data, certs: Some(certs), bind, bootstrap: true, ..Config::default() };
     let (stop, stopped) = watch::channel(false);
     let mut across_boots = AcrossBoots::new(stopped, watch::Sender::new(None));
-    let (running, _) =
-        RunningAgent::start(AgentOptions::resolve(&config).unwrap(), &Extras::default(), &mut across_boots).unwrap();
+    let options = AgentOptions::resolve::<ConfigError>(&config).unwrap();
+    let process = ProcessState::new(&config, &Arc::new(TokenSource::new(None, None)));
+    let (running, _) = RunningAgent::start(options, &process, &mut across_boots).unwrap();
     let mut context = running.context();
     let test = async move {
         context.published.wait_for(|published| published.has_log && published.current).await.map(drop).unwrap();

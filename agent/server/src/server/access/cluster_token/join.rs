@@ -64,10 +64,10 @@ pub(in crate::server) fn join_instead(
     }
     drop(dir);
     let (dir, name) = (DataDir::open(&options.data)?, AgentName::new(&options.name).map_err(CertsError::from)?);
-    options.expect = 0;
+    options.config.expect = 0;
     let mut log = WaitLog::default();
     while !*stop.borrow() {
-        match join(&dir, &options.join, &name, tokens) {
+        match join(&dir, &options.config.join, &name, tokens) {
             Err(error) if error.is_passing() => drop(log.report(&error.to_string())),
             result => return result.map(|()| true),
         }
