@@ -89,14 +89,8 @@ pub use quorate_protocol::api::{
     Transferred, Verb,
 };
 pub use quorate_protocol::append_options::{AppendOptions, Expect, Idempotency};
-pub use quorate_protocol::consumers::ConsumerInfo;
+pub use quorate_protocol::consumers::{Commit, ConsumerInfo};
 pub use quorate_protocol::listing::{Completeness, Listing};
 pub use quorate_protocol::retention::{DedupRetention, Holder, HolderKind, Policy, RetentionRequest, RetentionStatus};
-pub use quorate_protocol::streams::StreamInfo;
-
-// The names of earlier releases.
-#[doc(hidden)]
-pub use self::{
-    AppendOptions as Terms, Idempotency as Once, RecordFilter as Only, RetentionRequest as KeepAsk,
-    RetentionStatus as Kept,
-};
+pub use quorate_protocol::shared_facts::{Fact, FactValue};
+pub use quorate_protocol::streams::{StreamInfo, StreamsRequest};

@@ -4,10 +4,6 @@
 
 pub use quorate_protocol::events::{
     EVENTS_STREAM, Event, EventMember, EventObject, FactEvent, Filter, KINDS, LogLine, MemberChange, NAME_BYTES_MAX,
-    Notification, PATHS_QUERY, PAYLOAD_BYTES_MAX, PathsSeen, PayloadObject, QueryEnd, QueryEvent, QueryFailure,
+    PATHS_QUERY, PAYLOAD_BYTES_MAX, PathsSeen, PayloadObject, QueryEnd, QueryEvent, QueryFailure,
     QueryReply, RecordEvent, SeenFrom, SeenTo, ServiceChange, ServiceObject, UserEvent, check,
 };
-
-// The names of earlier releases.
-#[doc(hidden)]
-pub use self::Notification as Told;

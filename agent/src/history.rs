@@ -12,7 +12,3 @@ pub use quorate_protocol::history::{
     Anomaly, Append, History, Kind, Level, ObservedRead, Outcome, Read, Replica, Span, Tail, Verdict, check,
     check_from, longest_silence,
 };
-
-// The names of earlier releases.
-#[doc(hidden)]
-pub use self::ObservedRead as Seen;

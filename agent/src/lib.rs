@@ -103,94 +103,43 @@
 //! | let an embedded agent serve the HTTP API and the web console (includes the agent) | `gateway` |
 //! | let it serve Kafka clients (includes the gateway) | `kafka` |
 //! | keep tables in PostgreSQL or SQLite up to date with the log (includes the client) | `postgres`, `sqlite` |
-//! | use the agent's core without sockets, threads, clocks or files | `node` |
 //! | build the `quorate` binary | the default features, with `cargo install --path agent` |
 //!
-//! `sim` enables a cluster simulator for this crate's tests. `mutants` adds deliberate bugs that the simulator must
-//! catch.
+//! The features `node`, `sim` and `mutants` serve this crate's own benchmarks and simulations, and add nothing to its API.
 //!
-//! # Internals
+//! # Stability
 //!
-//! The agent's sans-I/O core, its wire formats and the command line are public too, but hidden from this documentation:
-//! see `ARCHITECTURE.md` in the repository. Do not depend directly on the internal crates, such as `quorate-client`.
+//! Only the items in this documentation are public API. Do not depend directly on the internal crates, such as
+//! `quorate-client`: any version may change them.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-// The hidden modules are the agent's internals, and types that other modules re-export. They are as stable as the others,
-// unless their own documentation says otherwise.
 pub mod access;
-#[doc(hidden)]
-pub mod api;
-#[doc(hidden)]
-pub mod append_options;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod bootstrap;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod checkpoint;
+// Public only for the program `quorate`.
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
 #[cfg(feature = "client")]
 pub mod client;
-#[doc(hidden)]
-pub mod codec;
 #[cfg(feature = "agent")]
 pub mod config;
-#[doc(hidden)]
-pub mod consumers;
-#[cfg(feature = "agent")]
-#[doc(hidden)]
-pub mod descriptor;
-#[doc(hidden)]
-pub mod diagnosis;
-#[doc(hidden)]
 pub mod diagnostics;
-#[doc(hidden)]
-pub mod duration;
 pub mod events;
-#[doc(hidden)]
 pub mod history;
 pub mod kv;
-#[doc(hidden)]
-pub mod limits;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod machine;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub mod node;
-#[doc(hidden)]
-pub mod offsets;
-#[doc(hidden)]
 pub mod record;
-#[doc(hidden)]
-pub mod retention;
 #[cfg(feature = "agent")]
 pub mod server;
 pub mod services;
-#[doc(hidden)]
-pub mod shared_facts;
-#[cfg(feature = "sim")]
-#[doc(hidden)]
-pub mod sim;
 #[cfg(feature = "client")]
 pub mod state;
-#[doc(hidden)]
-pub mod streams;
 pub mod topics;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub mod view;
-#[doc(hidden)]
-pub mod wire;
 
 #[cfg(feature = "client")]
 pub use quorate_certs as certs;
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub use quorate_membership as membership;
-#[doc(hidden)]
+/// Has the types of log entries and of storage errors.
 pub use quorate_raft as raft;
 
 #[cfg(feature = "client")]
@@ -220,10 +169,3 @@ pub struct Readme;
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../../docs/views.md")]
 pub struct ViewsManual;
-
-// Aliases that keep the module names of earlier releases working.
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub use self::bootstrap as pledge;
-#[doc(hidden)]
-pub use self::{append_options as terms, diagnostics as facts};

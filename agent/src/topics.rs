@@ -3,8 +3,6 @@
 //! A record's key selects its shard, so the records of one key are ordered.
 
 pub use quorate_protocol::compaction::{Compaction, CompactionChange, CompactionStatus};
-#[doc(hidden)]
-pub use quorate_protocol::topics::{Bind, TopicFilter, TopicRequest, TopicResponse};
 pub use quorate_protocol::topics::{
     CLUSTER_SHARDS_MAX, HOLDERS_MAX, MoveInfo, SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT, ShardInfo,
     TOPIC_SHARDS_MAX, TopicInfo, TopicOptions, TopicState, check_topic_name, shard_index,

@@ -111,7 +111,3 @@ pub use subject::{Subject, SubjectError, Who};
 pub use tls::{Tls, client_config, server_config};
 pub use token::{ApiToken, JoinToken, TokenError};
 pub use verdict::Verdict;
-
-// A name from an earlier release, kept so that existing code still compiles.
-#[doc(hidden)]
-pub use self::ExpiryWarning as Ending;

@@ -154,7 +154,3 @@ pub use text::Text;
 pub use topology::Topology;
 pub use types::{Mono, Now};
 pub use violation::ProtocolViolation;
-
-// Aliases for the names that these items had in earlier releases, kept for compatibility.
-#[doc(hidden)]
-pub use self::{ProtocolViolation as Lie, is_pure_gossip as is_only_news};

@@ -83,10 +83,6 @@ mod view;
 mod walk;
 mod writer;
 
-// Aliases that keep the type names of earlier releases working.
-#[doc(hidden)]
-pub use self::{RepairProgress as Given, VerifyEvent as Seen, WriteBlocked as Held};
-
 #[cfg(test)]
 mod tests;
 

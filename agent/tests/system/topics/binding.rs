@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 #[track_caller]
 fn append_once(stream: &mut BoundStream<'_>, id: &str) -> Result<Appended, Code> {
-    let mut options = AppendOptions::default();
-    options.once = Some(Idempotency::Id { id: id.into(), is_brief: false });
+    let once = Some(Idempotency::Id { id: id.into(), is_brief: false });
+    let options = AppendOptions { once, ..AppendOptions::default() };
     match stream.request(&Request::OnTerms(append_of("value"), Box::new(options))) {
         Response::Appended(appended) => Ok(appended),
         Response::Failed(failure) => Err(failure.code),
