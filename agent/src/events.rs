@@ -4,6 +4,6 @@
 
 pub use quorate_protocol::events::{
     EVENTS_STREAM, Event, EventMember, EventObject, FactEvent, Filter, KINDS, LogLine, MemberChange, NAME_BYTES_MAX,
-    PATHS_QUERY, PAYLOAD_BYTES_MAX, PathsSeen, PayloadObject, QueryEnd, QueryEvent, QueryFailure,
-    QueryReply, RecordEvent, SeenFrom, SeenTo, ServiceChange, ServiceObject, UserEvent, check,
+    PATHS_QUERY, PAYLOAD_BYTES_MAX, PathsSeen, PayloadObject, QueryEnd, QueryEvent, QueryFailure, QueryReply,
+    RecordEvent, SeenFrom, SeenTo, ServiceChange, ServiceObject, UserEvent, check,
 };

@@ -66,15 +66,8 @@ impl Endpoint {
     ///
     /// Must be called inside a tokio runtime. The endpoint's tasks run on that runtime until [`close`](Self::close) is
     /// called, even if all handles are dropped.
-    ///
-    /// Until it gets a policy, the endpoint knows no revocations, and refuses teams' members and requests to join.
     pub fn bind(options: Options) -> Result<(Self, Events), BindError> {
-        Self::bind_with_policy(options, None)
-    }
-
-    /// Like [`bind`](Self::bind), but `policy`, if given, applies from the first handshake on.
-    pub fn bind_with_policy(options: Options, policy: Option<Arc<dyn Policy>>) -> Result<(Self, Events), BindError> {
-        let Options { bind, identity, secrets, local, gate, limits } = options;
+        let Options { bind, identity, secrets, local, gate, policy, limits } = options;
         validate_options(&identity, &local, &limits)?;
         let sessions = Sessions::new(&identity, policy)?;
         let unusable = |e: &dyn fmt::Display| CertsError::Crypto { doing: "prepare QUIC", why: e.to_string() };

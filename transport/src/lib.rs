@@ -23,6 +23,7 @@
 //!         secrets,
 //!         local,
 //!         gate: Arc::new(OpenGate),
+//!         policy: None,
 //!         limits: Limits::default(),
 //!     })?)
 //! }
@@ -62,7 +63,6 @@
 //! endpoint.local_addr() -> SocketAddr         endpoint.node() -> u64
 //! endpoint.set_log_id(LogId)                  applies from the next handshake on
 //! endpoint.set_identity(&Identity) -> Result<(), BindError>             open connections to agents adopt it too
-//! Endpoint::bind_with_policy(Options, policy) consults a policy from the first handshake on
 //! endpoint.set_policy(policy)                 also closes the connections that it rejects
 //! endpoint.dial(addr, expected: Option<u64>).await -> Result<PeerInfo, DialError>     one attempt, <= 3 s
 //! endpoint.keep(node, addr)                   maintain one connection, reconnecting indefinitely with backoff

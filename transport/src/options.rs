@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_certs::{AgentName, Identity};
+use quorate_certs::{AgentName, Identity, Policy};
 
 use crate::{NodeKey, Refused};
 
@@ -26,6 +26,9 @@ pub struct Options {
     pub local: LocalNode,
     /// The admission policy for peers.
     pub gate: Arc<dyn Gate>,
+    /// The policy for credentials. Until it gets one, the endpoint knows no revocations, and refuses teams' members and
+    /// requests to join.
+    pub policy: Option<Arc<dyn Policy>>,
     /// Resource limits and timeouts.
     pub limits: Limits,
 }

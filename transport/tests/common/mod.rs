@@ -90,6 +90,7 @@ pub fn options(identity: Arc<Identity>, disk: &mut PersistentState, bind: Socket
             features: 0,
         },
         gate: Arc::new(OpenGate),
+        policy: None,
         // Do not suppress repeated refusal events, so that tests can wait for each one.
         limits: Limits { refusals_quiet: Duration::ZERO, ..Limits::default() },
     }

@@ -88,7 +88,7 @@ impl OwnCluster {
     }
 
     fn bind(&self, options: Options) -> Agent {
-        let (endpoint, events) = Endpoint::bind_with_policy(options, Some(self.policy())).unwrap();
+        let (endpoint, events) = Endpoint::bind(Options { policy: Some(self.policy()), ..options }).unwrap();
         Agent { addr: endpoint.local_addr(), node: endpoint.node(), endpoint, events }
     }
 

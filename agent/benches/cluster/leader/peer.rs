@@ -44,7 +44,8 @@ pub(super) fn start(cluster: &Cluster, number: usize, version: &str, seen: Arc<O
     let bind = SocketAddr::from(([127, 1, (number / 250) as u8, (number % 250 + 1) as u8], 0));
     let (identity, limits) = (Arc::new(Identity::from_issued(&issued).unwrap()), Limits::default());
     let (endpoint, events) =
-        Endpoint::bind(Options { bind, identity, secrets, local, gate: Arc::new(OpenGate), limits }).unwrap();
+        Endpoint::bind(Options { bind, identity, secrets, local, gate: Arc::new(OpenGate), policy: None, limits })
+            .unwrap();
     let gossip = Responder::new(name, version.into());
     let peer = Peer { endpoint: endpoint.clone(), gossip, seen, is_served: false, heartbeat_at: None };
     tokio::spawn(peer.run(events));

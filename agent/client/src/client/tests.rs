@@ -105,6 +105,7 @@ impl MockCluster {
             secrets,
             local,
             gate: Arc::new(OpenGate),
+            policy: None,
             limits: Limits::default(),
         })
         .unwrap()

@@ -57,6 +57,7 @@ impl MaliciousPeer {
             secrets: Secrets { reset: [6; 32], connection_id: 6 },
             local,
             gate: Arc::new(OpenGate),
+            policy: None,
             limits: Limits::default(),
         })
         .unwrap();

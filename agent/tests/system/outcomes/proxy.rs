@@ -136,7 +136,8 @@ impl Proxy {
         };
         let (bind, limits) = ((Ipv4Addr::LOCALHOST, 0).into(), Limits::default());
         let (endpoint, mut events) =
-            Endpoint::bind(Options { bind, identity, secrets, local, gate: Arc::new(OpenGate), limits }).unwrap();
+            Endpoint::bind(Options { bind, identity, secrets, local, gate: Arc::new(OpenGate), policy: None, limits })
+                .unwrap();
         let (addr, phase, upstream) = (endpoint.local_addr(), Phase::Setup.into(), Some(Arc::new(upstream)).into());
         let proxy = Arc::new(Self { addr, phase, write, gate, own, upstream, endpoint });
         let served = Arc::downgrade(&proxy);

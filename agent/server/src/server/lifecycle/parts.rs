@@ -45,18 +45,19 @@ impl Network {
             version: env!("CARGO_PKG_VERSION").into(),
             features: boot::features(boot, &stored.persisted.record),
         };
+        let table = stored.access_table();
+        // Without a policy, a team's member would be rejected for good. The dispatcher holds its requests instead.
+        let policy = policy::of(&table.clone().unwrap_or_default(), boot.tokens.clone());
         let transport = TransportOptions {
             bind: boot.options.config.bind,
             identity: Arc::clone(&boot.identity),
             secrets: data.secrets,
             local,
             gate: Arc::clone(&gate) as Arc<dyn quorate_transport::Gate>,
+            policy: Some(policy),
             limits: Limits::default(),
         };
-        let table = stored.access_table();
-        // Without a policy, a team's member would be rejected for good. The dispatcher holds its requests instead.
-        let policy = policy::of(&table.clone().unwrap_or_default(), boot.tokens.clone());
-        let (endpoint, events) = Endpoint::bind_with_policy(transport, Some(policy))?;
+        let (endpoint, events) = Endpoint::bind(transport)?;
         let access = Access::new(
             data.path().to_path_buf(),
             endpoint.clone(),

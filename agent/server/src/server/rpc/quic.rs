@@ -126,6 +126,7 @@ mod tests {
                 features: 0,
             },
             gate: Arc::new(OpenGate),
+            policy: None,
             limits: Limits::default(),
         })
         .unwrap();
