@@ -2,7 +2,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
-use crate::museum::commands::{fixture_path, is_recording};
+use crate::museum::commands::{fixture_path, recording_path};
 use crate::museum::kafka::{KAFKA, served_versions};
 use crate::museum::programs::{Program, current_build, released};
 use serde_json::Value;
@@ -20,10 +20,10 @@ pub(crate) fn url(cluster: &Cluster, name: &str, words: &str) -> String {
 #[track_caller]
 fn assert_nothing_removed(file: &str, surface: fn(&mut Cluster, &Program) -> BTreeSet<String>) {
     let mut cluster = Cluster::new();
-    if is_recording() {
+    if let Some(path) = recording_path(file) {
         let program = released(&cluster).unwrap();
         let text: String = surface(&mut cluster, &program).into_iter().map(|line| line + "\n").collect();
-        return fs::write(fixture_path(file), text).unwrap();
+        return fs::write(path, text).unwrap();
     }
     let program = current_build(&cluster);
     let current = surface(&mut cluster, &program);

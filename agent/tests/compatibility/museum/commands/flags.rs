@@ -1,6 +1,6 @@
 //! Checks that no command, argument, flag, allowed value or default that the latest release's `--help` listed has been removed.
 
-use super::{fixture_path, is_recording};
+use super::{fixture_path, recording_path};
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use crate::museum::programs::{Program, current_build, released};
@@ -94,9 +94,9 @@ fn flag(command: &str, first: &str, description: &str) -> Vec<String> {
 #[test]
 fn no_released_cli_flag_was_removed() {
     let cluster = Cluster::new();
-    if is_recording() {
+    if let Some(path) = recording_path("flags.txt") {
         let all: String = cli_surface(&released(&cluster).unwrap()).into_iter().map(|line| line + "\n").collect();
-        return fs::write(fixture_path("flags.txt"), all).unwrap();
+        return fs::write(path, all).unwrap();
     }
     let current = cli_surface(&current_build(&cluster));
     let released_flags = fs::read_to_string(fixture_path("flags.txt")).unwrap();

@@ -6,6 +6,7 @@ mod compaction;
 mod flags;
 mod leases;
 mod names;
+mod provisioning;
 mod records;
 mod stores;
 
@@ -214,9 +215,9 @@ pub(crate) fn fixture_path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/museum/commands/recorded").join(file)
 }
 
-/// Returns whether the script `make-commands` is writing the fixtures.
-pub(crate) fn is_recording() -> bool {
-    std::env::var_os("QUORATE_MUSEUM").is_some_and(|mode| mode == "write")
+/// Returns the path to which the script `make-commands` wants the fixture `file` written, or `None` in a normal test run.
+pub(crate) fn recording_path(file: &str) -> Option<PathBuf> {
+    std::env::var_os("QUORATE_MUSEUM_OUT").map(|dir| Path::new(&dir).join(file))
 }
 
 fn recorded_results(file: &str) -> Vec<CommandResult> {
@@ -233,12 +234,12 @@ type Scenario = fn(&mut Cluster, &Program) -> Vec<CommandResult>;
 #[track_caller]
 fn assert_compatible(file: &str, scenario: Scenario) {
     let mut cluster = Cluster::new();
-    if is_recording() {
+    if let Some(path) = recording_path(file) {
         let program = released(&cluster).unwrap();
         let recorded = scenario(&mut cluster, &program);
         let text: String = recorded.iter().map(|recorded| format!("{}\n", recorded.as_json())).collect();
         let text = text.replace(cluster.path("").to_str().unwrap(), "DIR/");
-        return fs::write(fixture_path(file), text).unwrap();
+        return fs::write(path, text).unwrap();
     }
     let program = current_build(&cluster);
     let mismatches = differences(&recorded_results(file), &scenario(&mut cluster, &program));
@@ -307,6 +308,11 @@ fn commands_for_names_keep_their_json_and_exit_codes() {
 #[test]
 fn commands_for_compaction_keep_their_json_and_exit_codes() {
     assert_compatible("compaction.ndjson", compaction::commands);
+}
+
+#[test]
+fn commands_for_provisioning_keep_their_json_and_exit_codes() {
+    assert_compatible("provisioning.ndjson", provisioning::commands);
 }
 
 /// Every released command has a recorded output fixture.
