@@ -223,7 +223,7 @@ fn bootstrap_report() -> Report {
         record_bytes_max: 1 << 20,
         floor: 1,
         log: Some([8; 16]),
-        pledge: proposal.map(|proposal| (proposal, StatementSet::default())),
+        bootstrap_vote: proposal.map(|proposal| (proposal, StatementSet::default())),
         never: Some(([7; 16], [6; 64])),
     }
 }
