@@ -4,5 +4,5 @@
 
 pub use quorate_protocol::services::{
     ADDRESS_BYTES_MAX, CheckDefinition, CheckState, CheckStatus, Instances, REASON_BYTES_MAX, SERVICES_MAX, Service,
-    ServiceDefinition, ServiceDetails, ServiceState, TAGS_BYTES_MAX, check_name, tags_bytes,
+    ServiceDefinition, ServiceDetails, ServiceState, TAGS_BYTES_MAX, tags_bytes,
 };

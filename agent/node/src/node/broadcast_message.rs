@@ -4,7 +4,7 @@
 use quorate_membership::NAME_BYTES_MAX;
 use quorate_protocol::codec::Malformed;
 use quorate_protocol::events;
-use quorate_protocol::services::Offer;
+use quorate_protocol::services::ServiceState;
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::shared_facts::{self, Fact};
 use serde::{Deserialize, Serialize};
@@ -59,25 +59,22 @@ pub enum BroadcastMessage {
         /// Whether a recipient must relay facts that are new to it.
         pass_on: bool,
     },
-    /// Reports a single hash that covers, for every agent, the version of that agent's service list that the sender
-    /// has. The recipient uses the hash to detect differences.
+    /// Sent by 0.1.5, which replicates a second map of offers: the hash of its versions.
     ServicesHash {
-        /// The hash of all service list versions.
+        /// The hash of all versions.
         hash: u64,
     },
-    /// Lists the version of each agent's service list, as known to the sender. Sent when a `ServicesHash` has shown a
-    /// difference.
+    /// Sent by 0.1.5: the version of each agent's offers.
     ServicesHeld {
         /// Whether the sender requests any newer changes that the recipient has.
         asks: bool,
-        /// For each agent: its node id, the boot epoch and boot id of its process, and the number of its last known
-        /// service change.
+        /// For each agent: its node id, its process, and the number of its last known change.
         next: Vec<(u64, ProcessRun, u64)>,
     },
-    /// Delivers changes to the services of one agent.
+    /// Sent by 0.1.5: changes to the offers of one agent. They repeat its registrations, and are discarded.
     Services {
-        /// The changed services.
-        changes: Changes,
+        /// The changed offers.
+        changes: Changes<Offer>,
         /// Whether a recipient must relay changes that are new to it.
         pass_on: bool,
     },
@@ -118,19 +115,40 @@ pub enum BroadcastMessage {
         /// In a response, the clock of the request.
         request: Option<ClockReading>,
     },
-    /// Replicates instances with their details. Requires feature level 12.
-    #[doc(hidden)]
-    Registrations(SyncMessage<Registration>),
+    /// Replicates the agents' service instances.
+    Registrations(SyncMessage),
 }
 
-/// A message that replicates the agents' maps of `T`. The variants correspond to `ServicesHash`, `ServicesHeld` and
-/// `Services` of [`BroadcastMessage`].
+/// A message that replicates the agents' maps of registrations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
-pub enum SyncMessage<T> {
+pub enum SyncMessage {
+    /// A hash of the versions of all maps that the sender has. A recipient with other versions replies with them.
     Hash(u64),
-    Versions { asks: bool, next: Vec<(u64, ProcessRun, u64)> },
-    Changes { changes: Changes<T>, pass_on: bool },
+    /// The version of each map that the sender has.
+    Versions {
+        /// Whether the sender requests the recipient's versions, if the recipient lacks changes.
+        asks: bool,
+        /// For each agent: its node id, its process, and the number of its last known change.
+        next: Vec<(u64, ProcessRun, u64)>,
+    },
+    /// Changes to the map of one agent.
+    Changes {
+        /// The changed instances.
+        changes: Changes,
+        /// Whether a recipient must relay changes that are new to it.
+        pass_on: bool,
+    },
+}
+
+/// The short form of a registration, which 0.1.5 sends too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    name: String,
+    address: String,
+    tags: BTreeMap<String, String>,
+    state: Option<ServiceState>,
+    since: i64,
+    reason: String,
 }
 
 /// A time on the monotonic clock of one process, in microseconds since its start. Earlier times are negative.
@@ -188,7 +206,7 @@ pub type ProcessRun = (u64, u64);
 
 /// A range of changes to the services of one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changes<T = Offer> {
+pub struct Changes<T = Registration> {
     /// The agent's node id.
     pub node: u64,
     /// Identifies the agent process that made the changes, by its boot epoch (start count) and random boot id.
@@ -201,10 +219,10 @@ pub struct Changes<T = Offer> {
     pub offers: Vec<(u64, T)>,
 }
 
-impl<T> Changes<T> {
-    fn is_valid(&self, is_legal: fn(&T) -> bool) -> bool {
+impl Changes {
+    fn is_valid(&self) -> bool {
         let is_new = |at: u64| at > self.after && at <= self.version;
-        self.node != 0 && self.after <= self.version && self.offers.iter().all(|(at, it)| is_new(*at) && is_legal(it))
+        self.node != 0 && self.after <= self.version && self.offers.iter().all(|(at, it)| is_new(*at) && it.is_legal())
     }
 }
 
@@ -290,8 +308,7 @@ impl BroadcastMessage {
                 output.len().max(error.as_ref().map_or(0, String::len)) <= events::PAYLOAD_BYTES_MAX
             }
             Self::Facts { facts, .. } => facts.iter().all(|(key, fact)| shared_facts::is_legal(key, fact)),
-            Self::Services { changes, .. } => changes.is_valid(Offer::is_legal),
-            Self::Registrations(SyncMessage::Changes { changes, .. }) => changes.is_valid(Registration::is_legal),
+            Self::Registrations(SyncMessage::Changes { changes, .. }) => changes.is_valid(),
             Self::ServicesHeld { next, .. } | Self::Registrations(SyncMessage::Versions { next, .. }) => {
                 next.iter().all(|(node, ..)| *node != 0)
             }
@@ -299,6 +316,7 @@ impl BroadcastMessage {
             | Self::FactsHeld { .. }
             | Self::FactsWanted { .. }
             | Self::ServicesHash { .. }
+            | Self::Services { .. }
             | Self::Registrations(SyncMessage::Hash(_))
             | Self::Clock { .. } => true,
         };

@@ -26,9 +26,9 @@ use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::events::{Event, Notification, QueryEvent};
 use quorate_protocol::listing::Completeness;
+use quorate_protocol::services::Service;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::services::registration::Registration;
-use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -185,8 +185,6 @@ pub enum Input {
     /// An address of this agent or of a connection may have changed.
     #[doc(hidden)]
     Address(super::address_io::AddressInput),
-    /// The current definition and health of a service that this agent offers.
-    Offered(Offer),
     /// The instances of this agent that have changed, with their details. The first such input has all of them.
     #[doc(hidden)]
     Registered {

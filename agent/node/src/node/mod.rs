@@ -287,14 +287,13 @@ impl Node {
                     self.broadcast.addresses_changed();
                 }
             }
-            Input::Offered(offer) => self.broadcast.register_offer(host, cx, now, &offer),
-            Input::Registered { sequence, changed } => self.broadcast.register(host, cx, now, sequence, changed),
+            Input::Registered { sequence, changed } => self.broadcast.register(host, cx, sequence, changed),
             Input::Request(LogRef::Main, request) => self.request(now, request),
             Input::Request(LogRef::Shard(seed), request) => self.shard_request(now, seed, request),
             Input::DialFailed { node } => self.links.dial_failed(now, node),
             Input::TagsSaved { id, result } => self.operations.tags_saved(cx, id, result),
             Input::Stop => {
-                self.broadcast.withdraw_services(host, now);
+                self.broadcast.withdraw_services(host);
                 self.operations.stop(host, cx, now);
                 self.shards.stopping(host, now);
             }

@@ -1,7 +1,8 @@
 //! The definition of a service, as used in the configuration, in requests and in `services.json`.
 
 use super::check::{CheckDefinition, add_header};
-use super::registration::fits_offer;
+use super::instance::check_name;
+use super::registration::split_address;
 use crate::duration::written;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -156,11 +157,12 @@ impl ServiceDefinition {
         Self { checks: Some(checks.into_iter().collect()), ..self }
     }
 
-    /// Returns whether agents below feature level 12 accept the definition.
+    /// Returns whether the definition has a DNS label as its name, a port, and no id, labels, metadata or list of checks.
     #[doc(hidden)]
     #[must_use]
     pub fn is_basic(&self) -> bool {
         let has_details = !self.labels.is_empty() || !self.meta.is_empty() || !self.consul_fields.is_empty();
-        self.id.is_none() && self.checks.is_none() && !has_details && fits_offer(&self.name, &self.address)
+        let is_endpoint = check_name(&self.name).is_ok() && split_address(&self.address).1.is_some();
+        self.id.is_none() && self.checks.is_none() && !has_details && is_endpoint
     }
 }

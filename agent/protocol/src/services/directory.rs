@@ -33,16 +33,13 @@ pub struct DirectoryStatus {
     pub leader: Option<u64>,
     /// Without a leader: the time of the last contact with one, in microseconds since the Unix epoch.
     pub leader_lost_at: Option<i64>,
-    /// Whether the cluster is known to have reached feature level 12.
+    /// Unused, but clients of 0.1.5 cannot decode a status without it.
     pub accepts_details: bool,
     /// The number of the last change of the agent's own instances that the directory has.
     pub sequence: u64,
     /// The `sequence` up to which events were emitted. It stays in the agent's process.
     #[serde(skip)]
     pub reported_sequence: u64,
-    /// Whether the cluster is known to have reached feature level 13. It stays in the agent's process.
-    #[serde(skip)]
-    pub accepts_owners: bool,
 }
 
 /// A member with its instances.
@@ -236,5 +233,42 @@ impl AgentEntry {
             None => (state.unwrap_or_default(), *since, reason.clone()),
         };
         Service { name, address, agent, state, since, reason, tags, details: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_show_the_healthiest_instance_of_an_address_with_the_labels_that_are_tags() {
+        let instance = |id: &str, address: &str, state, labels: &[&str]| {
+            let labels = labels.iter().map(ToString::to_string).collect();
+            let description = Description {
+                id: id.into(),
+                name: "web".into(),
+                address: address.into(),
+                labels,
+                ..Default::default()
+            };
+            Arc::new(Registration { description, state: Some(state), ..Registration::default() })
+        };
+        let registrations = vec![
+            instance("a", ":80", ServiceState::Failing, &[]),
+            instance("b", ":80", ServiceState::Healthy, &["v=2", "urlprefix-/x"]),
+            instance("c", "host", ServiceState::Healthy, &[]),
+        ];
+        let member = DirectoryMember {
+            node: 1,
+            name: "n1".into(),
+            addr: ([192, 0, 2, 1], 7373).into(),
+            tags: BTreeMap::new(),
+            epoch: 1,
+            failed_at: None,
+            is_failure_confirmed: false,
+        };
+        let agent = AgentEntry { member: Arc::new(member), registrations };
+        let shown = Vec::from_iter(agent.endpoints().map(|(address, service)| (address, service.state, service.tags)));
+        assert_eq!(shown, [(":80", ServiceState::Healthy, BTreeMap::from([("v".into(), "2".into())]))]);
     }
 }

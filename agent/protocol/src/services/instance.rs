@@ -1,4 +1,4 @@
-//! A service instance as clients list it, and as agents of all releases announce it.
+//! A service instance as clients list it.
 
 use super::check::{CheckState, CheckStatus};
 use crate::limits::{Illegal, check_dns_label};
@@ -91,41 +91,6 @@ impl ServiceState {
     }
 }
 
-/// An agent's announcement of one of its own services.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
-    /// The service's name.
-    pub name: String,
-    /// The service's address: `HOST:PORT`, or `:PORT` for a port at the agent's own address.
-    pub address: String,
-    /// The service's tags. See [`Service::tags`].
-    pub tags: BTreeMap<String, String>,
-    /// The service's health. `None` if the service was removed.
-    pub state: Option<ServiceState>,
-    /// The time at which the service entered its current state. See [`Service::since`].
-    pub since: i64,
-    /// The reason why the service is unhealthy, or empty. See [`Service::reason`].
-    pub reason: String,
-}
-
-impl Offer {
-    /// Returns `true` if all fields are within their limits.
-    #[must_use]
-    pub fn is_legal(&self) -> bool {
-        check_name(&self.name).is_ok()
-            && self.address.len() <= ADDRESS_BYTES_MAX
-            && self.address.contains(':')
-            && self.reason.len() <= REASON_BYTES_MAX
-            && tags_bytes(&self.tags) <= TAGS_BYTES_MAX
-    }
-
-    /// Returns the approximate size of the announcement, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        64 + self.name.len() + self.address.len() + self.reason.len() + tags_bytes(&self.tags)
-    }
-}
-
 /// Returns the port if `address` refers to the agent's own machine, that is, if it is `:PORT`, `0.0.0.0:PORT` or
 /// `[::]:PORT`.
 pub fn own_port(address: &str) -> Option<u16> {
@@ -149,11 +114,11 @@ pub fn tags_bytes(tags: &BTreeMap<String, String>) -> usize {
     tags.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
 
-/// Validates that a service name is a DNS label. Only such services appear at agents below feature level 12.
+/// Validates that a service name is a DNS label.
 ///
 /// # Errors
 /// Returns the rule that the name violates.
-pub fn check_name(name: &str) -> Result<(), Illegal> {
+pub(super) fn check_name(name: &str) -> Result<(), Illegal> {
     check_dns_label("service name", name)
 }
 

@@ -1,9 +1,7 @@
-//! An instance with all its details, as agents of feature level 12 announce it.
+//! An instance with all its details, as its agent announces it.
 
-use super::check::{CHECKS_MAX, CheckState, CheckStatus, OUTPUT_BYTES_MAX};
-use super::instance::{
-    ADDRESS_BYTES_MAX, Offer, REASON_BYTES_MAX, ServiceState, TAGS_BYTES_MAX, check_name, tags_bytes,
-};
+use super::check::{CHECKS_MAX, CheckStatus, OUTPUT_BYTES_MAX};
+use super::instance::{ADDRESS_BYTES_MAX, REASON_BYTES_MAX, ServiceState, TAGS_BYTES_MAX, tags_bytes};
 use crate::limits::{Illegal, check_tags, shown};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,7 +26,7 @@ pub struct Description {
     pub labels: Vec<String>,
     pub meta: BTreeMap<String, String>,
     pub consul_fields: String,
-    /// Whether the definition has only what agents below feature level 12 accept.
+    /// See [`ServiceDefinition::is_basic`](super::ServiceDefinition::is_basic). Lists show the details of other instances.
     pub is_basic: bool,
 }
 
@@ -40,7 +38,7 @@ impl Description {
         self.id.len() + tags_bytes(&self.tags) + labels + tags_bytes(&self.meta) + self.consul_fields.len()
     }
 
-    /// Returns the tags, and as many of the labels and metadata as fit into an event or an [`Offer`].
+    /// Returns the tags, and as many of the labels and metadata as fit into an event.
     pub(super) fn flat_tags(&self) -> BTreeMap<String, String> {
         let labels = self.labels.iter().map(|label| label.split_once('=').unwrap_or((label, "")));
         let meta = self.meta.iter().map(|(key, value)| (key.as_str(), value.as_str()));
@@ -105,43 +103,10 @@ impl Registration {
         let checks = self.checks.iter().map(|it| 32 + it.id.len() + it.name.len() + it.notes.len() + it.output.len());
         64 + name.len() + address.len() + self.description.bytes() + self.reason.len() + checks.sum::<usize>()
     }
-
-    /// Returns the instance as agents below feature level 12 see it, if they can.
-    #[must_use]
-    pub fn to_offer(&self) -> Option<Offer> {
-        let Description { name, address, .. } = &self.description;
-        fits_offer(name, address).then(|| Offer {
-            name: name.clone(),
-            address: address.clone(),
-            tags: self.description.flat_tags(),
-            state: self.state,
-            since: self.since,
-            reason: self.reason.clone(),
-        })
-    }
-
-    /// Converts the announcement of an agent below feature level 12.
-    #[must_use]
-    pub fn from_offer(offer: &Offer) -> Self {
-        let Offer { name, address, tags, state, since, reason } = offer.clone();
-        let id = default_id(&name, &address);
-        let check = CheckStatus {
-            id: default_check_id(&id),
-            state: match state {
-                Some(ServiceState::Healthy) => CheckState::Passing,
-                Some(ServiceState::Starting) => CheckState::Starting,
-                _ => CheckState::Failing,
-            },
-            output: reason.clone(),
-            ..CheckStatus::default()
-        };
-        let description = Description { id, name, address, tags, is_basic: true, ..Description::default() };
-        Self { description, checks: vec![check], maintenance: None, state, since, reason }
-    }
 }
 
 /// Returns the instance that represents several with one agent, name and address: any healthy one, or else the first.
-pub fn representative<'a>(instances: impl IntoIterator<Item = &'a Registration>) -> Option<&'a Registration> {
+pub(super) fn representative<'a>(instances: impl IntoIterator<Item = &'a Registration>) -> Option<&'a Registration> {
     instances.into_iter().min_by_key(|it| it.state != Some(ServiceState::Healthy))
 }
 
@@ -155,12 +120,6 @@ pub fn default_id(name: &str, address: &str) -> String {
 #[must_use]
 pub fn default_check_id(instance: &str) -> String {
     format!("service:{instance}")
-}
-
-/// Returns whether an [`Offer`] can have this name and address.
-#[must_use]
-pub fn fits_offer(name: &str, address: &str) -> bool {
-    check_name(name).is_ok() && split_address(address).1.is_some()
 }
 
 /// Splits an address into its host, without brackets, and its port.

@@ -90,7 +90,7 @@ pub enum ServiceRequest {
 }
 
 impl ServiceRequest {
-    /// Returns whether agents below feature level 12 understand the request.
+    /// Returns whether the request adds a basic definition, or selects instances without an id.
     #[must_use]
     pub fn is_basic(&self) -> bool {
         match self {
@@ -99,16 +99,6 @@ impl ServiceRequest {
                 instances.id.is_none()
             }
             _ => false,
-        }
-    }
-
-    /// Returns whether the agent would store something that a release below feature level 12 cannot read.
-    #[must_use]
-    pub fn stores_details(&self) -> bool {
-        match self {
-            Self::Add(definition) => !definition.is_basic(),
-            Self::Merge(_) | Self::AddCheck { .. } | Self::RemoveCheck { .. } | Self::AgentMaintenance { .. } => true,
-            Self::Remove(_) | Self::Maintenance { .. } | Self::Renew { .. } | Self::ReportCheck { .. } => false,
         }
     }
 }

@@ -69,35 +69,6 @@ fn instance_is_healthy_while_its_checks_and_those_of_its_agent_pass() {
 }
 
 #[test]
-fn older_agent_sees_the_healthiest_instance_of_an_address_with_the_tags_that_fit() {
-    let mut cluster = Cluster::new();
-    let config = cluster.path("n2.toml");
-    let instances = [
-        "name = 'web'\naddress = ':80'\nid = 'a'\nttl = '1h'",
-        "name = 'web'\naddress = ':80'\nid = 'b'\nchecks = []\nlabels = ['v=2', 'urlprefix-/x']",
-        "name = 'my_app'\naddress = ':81'\nchecks = []",
-    ];
-    fs::write(&config, instances.map(|it| format!("[[service]]\n{it}\n")).concat()).unwrap();
-    cluster.start("n1", &["--bootstrap", "--feature-level-max", "11"]);
-    cluster.start("n2", &["--join", &cluster.addr("n1").to_string(), "--config", config.to_str().unwrap()]);
-    cluster.wait_group(1, 1);
-    cluster.run_via("n1", &["service", "add", "old", ":82", "--ttl", "1h"]).ok();
-    let listed = |agent, count| {
-        wait_until("the agent lists all", || {
-            cluster.block_on(cluster.pinned(agent).services(None)).ok().filter(|it| it.len() == count)
-        })
-    };
-    let web = &listed("n1", 2)[1];
-    assert_eq!((web.state.word(), json!(web.tags)), ("healthy", json!({"v": "2"})));
-    assert_eq!(listed("n2", 4)[1].name, "old");
-    for agent in ["n1", "n2"] {
-        assert!(
-            cluster.run_via(agent, &["service", "add", "new", "--no-check"]).one_error(10).contains("feature level")
-        );
-    }
-}
-
-#[test]
 fn http_follower_gets_only_the_changed_instances() {
     let cluster = cluster_of(1);
     let api = Api::at(&cluster, "n1", &api::token(&cluster, "app", &["--role", "admin"]));

@@ -1,13 +1,12 @@
 //! Builds the directory of members and instances from gossip and the replicated maps.
 
-use super::map_sync::{MapSync, is_understood};
-use super::owners::{has_restarted_since, is_superseded, names_in_use, published_ip};
-use crate::node::broadcast_message::ProcessRun;
+use super::map_sync::MapSync;
+use super::owners::{is_superseded, names_in_use, published_ip};
+use super::service_map::ServiceMap;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Output;
 use quorate_membership::{Member, State};
-use quorate_protocol::services::Offer;
 use quorate_protocol::services::directory::{AgentEntry, Directory, DirectoryMember, DirectoryStatus, differences};
 use quorate_protocol::services::registration::Registration;
 use quorate_raft::{Mono, Now};
@@ -18,73 +17,6 @@ use std::time::Duration;
 
 /// In a large cluster, the shortest interval between two passes over the members, for each of them.
 const PASS_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(2);
-
-/// Both kinds of announcements of all agents.
-#[derive(Debug, Default)]
-pub(super) struct Maps {
-    pub(super) offers: MapSync<Offer>,
-    pub(super) registrations: MapSync<Registration>,
-}
-
-impl Maps {
-    pub(super) fn is_empty(&self) -> bool {
-        self.offers.maps.is_empty() && self.registrations.maps.is_empty()
-    }
-
-    /// Iterates over the agents that have announced anything. Some appear twice.
-    pub(super) fn owners(&self) -> impl Iterator<Item = u64> {
-        self.offers.maps.keys().chain(self.registrations.maps.keys()).copied()
-    }
-
-    pub(super) fn has_announced(&self, node: u64) -> bool {
-        self.offers.maps.contains_key(&node) || self.registrations.maps.contains_key(&node)
-    }
-
-    /// Returns whether all announcements of `node` are from an earlier process.
-    pub(super) fn has_restarted(&self, host: &Host, cx: &Context, node: u64) -> bool {
-        let runs = [self.offers.maps.get(&node).map(|it| it.run), self.registrations.maps.get(&node).map(|it| it.run)];
-        runs.into_iter().flatten().all(|run| has_restarted_since(host, cx, node, run))
-    }
-
-    /// Returns the name, the address and the stated reason of each instance that `node` has withdrawn because it stops.
-    /// Version 0.1.4 states that only in its offers.
-    pub(super) fn withdrawn_by_stop(&self, host: &Host, cx: &Context, node: u64) -> Vec<(&str, &str, &str)> {
-        let is_current = |run| !has_restarted_since(host, cx, node, run);
-        let offers =
-            self.offers.maps.get(&node).filter(|map| is_current(map.run)).into_iter().flat_map(|it| it.offers());
-        let offers = offers.filter(|it| it.state.is_none()).map(|it| (&*it.name, &*it.address, &*it.reason));
-        let registrations = self.registrations.maps.get(&node).filter(|map| is_current(map.run));
-        let removed = registrations.into_iter().flat_map(|it| it.offers()).filter(|it| it.state.is_none());
-        let removed = removed.map(|it| (&*it.description.name, &*it.description.address, &*it.reason));
-        offers.chain(removed).filter(|(name, _, reason)| !name.is_empty() && !reason.is_empty()).collect()
-    }
-
-    /// Returns the instances of the running process of `node`, sorted by id. `converted` has the process of each agent that is
-    /// shown by its offers.
-    fn instances_of(
-        &self,
-        host: &Host,
-        cx: &Context,
-        node: u64,
-        converted: &mut BTreeMap<u64, ProcessRun>,
-    ) -> Vec<Arc<Registration>> {
-        let converted_run = converted.remove(&node);
-        let is_current = |run| !has_restarted_since(host, cx, node, run);
-        let offers = self.offers.maps.get(&node).filter(|map| is_current(map.run));
-        let registrations = self.registrations.maps.get(&node).filter(|map| is_current(map.run));
-        if let Some(map) = registrations.filter(|map| offers.is_none_or(|offers| offers.run.0 <= map.run.0)) {
-            return map.offers().filter(|it| it.state.is_some()).cloned().collect();
-        }
-        // The offers of a newer agent may overtake its registrations, and would show other ids and tags. Offers that are
-        // already shown stay until the registrations arrive.
-        let offers = offers.filter(|map| !is_understood::<Registration>(host, node) || converted_run == Some(map.run));
-        converted.extend(offers.map(|map| (node, map.run)));
-        let live = offers.into_iter().flat_map(|map| map.offers()).filter(|offer| offer.state.is_some());
-        let mut instances = Vec::from_iter(live.map(|offer| Arc::new(Registration::from_offer(offer))));
-        instances.sort_by(|a, b| a.id().cmp(b.id()));
-        instances
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct DirectoryBuilder {
@@ -101,8 +33,6 @@ pub(super) struct DirectoryBuilder {
     are_members_current: bool,
     /// Whether this agent was in the Raft group at the last tick. Only then does its registry decide who has a name.
     was_in_raft: bool,
-    /// The process of each agent whose instances are shown by its offers.
-    converted: BTreeMap<u64, ProcessRun>,
     pass_at: Mono,
     leader_heard_at: Mono,
     /// The time of the oldest failure after which no leader was heard.
@@ -127,8 +57,6 @@ impl DirectoryBuilder {
         status.leader = cx.leader(host);
         let lost_at = now.wall.0.saturating_sub_unsigned(now.mono.0.saturating_sub(self.leader_heard_at.0));
         status.leader_lost_at = status.leader.is_none().then(|| status.leader_lost_at.unwrap_or(lost_at));
-        status.accepts_details = true;
-        status.accepts_owners = true;
 
         let is_confirmed = self.unconfirmed_since.is_some_and(|since| self.leader_heard_at > since);
         let is_due =
@@ -179,7 +107,7 @@ impl DirectoryBuilder {
     }
 
     /// Publishes the directory if it has changed.
-    pub(super) fn publish(&mut self, host: &Host, cx: &mut Context, maps: &Maps) {
+    pub(super) fn publish(&mut self, host: &Host, cx: &mut Context, maps: &MapSync) {
         self.status.completeness = Some(host.completeness);
         if self.members.is_empty() || self.outdated.is_empty() && self.status == self.published.status {
             return;
@@ -192,11 +120,12 @@ impl DirectoryBuilder {
         let mut next = Directory { status: self.status.clone(), agents: self.published.agents.clone() };
         for node in std::mem::take(&mut self.outdated) {
             let Some(member) = self.members.get(&node).cloned() else {
-                self.converted.remove(&node);
                 self.has_new_instances |= next.agents.remove(&node).is_some() && maps.has_announced(node);
                 continue;
             };
-            let entry = AgentEntry { member, registrations: maps.instances_of(host, cx, node, &mut self.converted) };
+            let announced = maps.current(host, cx, node).into_iter().flat_map(ServiceMap::entries);
+            let registrations = announced.filter(|it| it.state.is_some()).cloned().collect();
+            let entry = AgentEntry { member, registrations };
             if next.agents.get(&node).is_none_or(|known| **known != entry) {
                 let entry = Arc::new(entry);
                 let before = next.agents.insert(node, Arc::clone(&entry));

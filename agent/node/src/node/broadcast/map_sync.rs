@@ -1,17 +1,18 @@
-//! Replicates one map of announcements for each agent.
+//! Replicates one map of registrations for each agent.
 //!
 //! Each agent numbers the changes to its own map and broadcasts them. A peer that has missed a change receives all
 //! changes after the last one that it has.
 
 use super::disseminator::Disseminator;
 use super::owners::has_restarted_since;
-use super::service_map::{Announcement, ServiceMap, TOMBSTONE_CHANGES};
-use crate::node::broadcast_message::{Changes, ProcessRun, SyncMessage};
+use super::service_map::{ServiceMap, TOMBSTONE_CHANGES};
+use crate::node::broadcast_message::{BroadcastMessage, Changes, ProcessRun, SyncMessage};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use quorate_protocol::codec::encode;
+use quorate_protocol::services::registration::Registration;
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +23,8 @@ const SERVICE_MAPS_MAX: usize = 10_000;
 
 /// This agent's replica of all agents' maps, and the state of its synchronization with peers.
 #[derive(Debug, Default)]
-pub(super) struct MapSync<T: Announcement> {
-    pub(super) maps: BTreeMap<u64, ServiceMap<T>>,
+pub(super) struct MapSync {
+    pub(super) maps: BTreeMap<u64, ServiceMap>,
     /// The cached hash of all maps' versions.
     hash: Option<u64>,
     /// The changes to broadcast at the next flush. The key is a pair: the peer that sent the changes (`None` if they are
@@ -48,26 +49,34 @@ struct FirstList {
     announced: BTreeMap<u64, (ProcessRun, u64)>,
 }
 
-impl<T: Announcement> MapSync<T> {
+impl MapSync {
+    pub(super) fn is_empty(&self) -> bool {
+        self.maps.is_empty()
+    }
+
+    pub(super) fn has_announced(&self, node: u64) -> bool {
+        self.maps.contains_key(&node)
+    }
+
+    /// Returns the map of `node`, unless that is from an earlier process.
+    pub(super) fn current(&self, host: &Host, cx: &Context, node: u64) -> Option<&ServiceMap> {
+        self.maps.get(&node).filter(|map| !has_restarted_since(host, cx, node, map.run))
+    }
+
     /// Changes this agent's own map.
-    pub(super) fn update_local(&mut self, host: &Host, announcement: T) {
+    pub(super) fn update_local(&mut self, host: &Host, registration: Registration) {
         let map = self.maps.entry(host.me.get()).or_default();
         map.run = (host.epoch, host.boot());
         let before = map.version;
-        if map.change(announcement) {
+        if map.change(registration) {
             self.queue_changes(None, host.me.get(), before);
         }
     }
 
-    /// Iterates over this agent's own announcements, without tombstones.
-    pub(super) fn own(&self, host: &Host) -> impl Iterator<Item = &T> {
-        let all = self.maps.get(&host.me.get()).into_iter().flat_map(ServiceMap::offers);
-        all.map(|it| &**it).filter(|it| !it.is_tombstone())
-    }
-
-    /// Returns this agent's own announcement with `key`, which may be a tombstone.
-    pub(super) fn own_entry(&self, host: &Host, key: &T::Key) -> Option<&T> {
-        self.maps.get(&host.me.get())?.get(key)
+    /// Iterates over this agent's own registrations, without tombstones.
+    pub(super) fn own(&self, host: &Host) -> impl Iterator<Item = &Registration> {
+        let all = self.maps.get(&host.me.get()).into_iter().flat_map(ServiceMap::entries);
+        all.map(|it| &**it).filter(|it| it.state.is_some())
     }
 
     /// Returns whether the owner of a map has failed or returned since the last call.
@@ -111,14 +120,14 @@ impl<T: Announcement> MapSync<T> {
         })
     }
 
-    fn send_versions(&self, host: &Host, cx: &mut Context, peer: u64, wants_reply: bool) {
+    fn send_versions(&self, cx: &mut Context, peer: u64, wants_reply: bool) {
         let next = self.maps.iter().map(|(node, map)| (*node, map.run, map.version)).collect();
-        send::<T>(host, cx, peer, Class::Peer, SyncMessage::Versions { asks: wants_reply, next });
+        send(cx, peer, Class::Peer, SyncMessage::Versions { asks: wants_reply, next });
     }
 
     /// Starts a comparison with `node`.
-    pub(super) fn send_hash(&mut self, host: &Host, cx: &mut Context, node: u64) {
-        send::<T>(host, cx, node, Class::Peer, SyncMessage::Hash(self.hash()));
+    pub(super) fn send_hash(&mut self, cx: &mut Context, node: u64) {
+        send(cx, node, Class::Peer, SyncMessage::Hash(self.hash()));
     }
 
     /// Drops the map of `node` if it is that of a copy. The higher epoch would otherwise hide the map of the connected
@@ -132,10 +141,10 @@ impl<T: Announcement> MapSync<T> {
         }
     }
 
-    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage<T>) {
+    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage) {
         self.drop_map_of_copy(host, cx, from);
         match message {
-            SyncMessage::Hash(hash) => self.on_hash(host, cx, from, hash),
+            SyncMessage::Hash(hash) => self.on_hash(cx, from, hash),
             SyncMessage::Versions { asks, next } => self.on_versions(host, cx, from, asks, &next),
             SyncMessage::Changes { changes, pass_on } => self.on_changes(host, cx, from, changes, pass_on),
         }
@@ -143,11 +152,11 @@ impl<T: Announcement> MapSync<T> {
 
     /// Handles a peer's hash of its service versions. If the hash differs from the local one, replies with this agent's
     /// versions.
-    fn on_hash(&mut self, host: &Host, cx: &mut Context, node: u64, hash: u64) {
+    fn on_hash(&mut self, cx: &mut Context, node: u64, hash: u64) {
         if self.hash() == hash {
             self.first_list.uncompared.remove(&node);
         } else if !mutant!(ServicesStayApart) {
-            self.send_versions(host, cx, node, true);
+            self.send_versions(cx, node, true);
         }
     }
 
@@ -171,11 +180,11 @@ impl<T: Announcement> MapSync<T> {
                 // dropped. In that case do not ask the peer to forward the map, because the peer could not forward it
                 // as a delta.
                 let is_too_old = after > 0 && map.version - after >= TOMBSTONE_CHANGES;
-                send_changes(host, cx, &[peer], *node, map, if is_too_old { 0 } else { after }, !is_too_old);
+                send_changes(cx, &[peer], *node, map, if is_too_old { 0 } else { after }, !is_too_old);
             }
         }
         if wants_reply && theirs.iter().any(|(node, state)| self.lacks(host, cx, *node, *state)) {
-            self.send_versions(host, cx, peer, false);
+            self.send_versions(cx, peer, false);
         }
         if !self.is_startup_over {
             let FirstList { uncompared, announced, .. } = &mut self.first_list;
@@ -208,18 +217,20 @@ impl<T: Announcement> MapSync<T> {
     }
 
     /// Requests the versions of `node`, and awaits them during the startup.
-    pub(super) fn request_versions(&mut self, host: &Host, cx: &mut Context, node: u64) {
-        if is_understood::<T>(host, node) {
-            self.await_versions(node);
-            // Agents of every release respond to a hash that differs from theirs.
-            send::<T>(host, cx, node, Class::Peer, SyncMessage::Hash(0));
-        }
-    }
-
-    /// Awaits the hash or the versions of `node` during the startup.
-    pub(super) fn await_versions(&mut self, node: u64) {
+    pub(super) fn request_versions(&mut self, cx: &mut Context, node: u64) {
         if !self.is_startup_over {
             self.first_list.uncompared.insert(node);
+        }
+        // A peer responds only to a hash that differs from its own.
+        send(cx, node, Class::Peer, SyncMessage::Hash(0));
+    }
+
+    /// Starts a comparison with a newly connected peer. A peer that has services starts one too.
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
+        if !self.is_startup_over {
+            self.request_versions(cx, node);
+        } else if !self.is_empty() {
+            self.send_hash(cx, node);
         }
     }
 
@@ -229,7 +240,7 @@ impl<T: Announcement> MapSync<T> {
     }
 
     /// Handles a batch of service changes from a peer.
-    fn on_changes(&mut self, host: &Host, cx: &mut Context, from: u64, changes: Changes<T>, pass_on: bool) {
+    fn on_changes(&mut self, host: &Host, cx: &mut Context, from: u64, changes: Changes, pass_on: bool) {
         let Changes { node, life: run, after, version, offers } = changes;
         if node == host.me.get() || has_restarted_since(host, cx, node, run) {
             return;
@@ -249,7 +260,7 @@ impl<T: Announcement> MapSync<T> {
             // The changes cannot be applied. Either earlier changes are missing, or the received changes and the local
             // copy come from different processes of the owning agent.
             if is_next || run == map.run {
-                self.send_versions(host, cx, from, false);
+                self.send_versions(cx, from, false);
             }
             return;
         }
@@ -273,7 +284,7 @@ impl<T: Announcement> MapSync<T> {
             let (to, pass_on) = disseminator.recipients(host, from);
             let to: Vec<u64> = to.into_iter().filter(|to| *to != node).collect();
             if let Some(map) = self.maps.get(&node) {
-                send_changes(host, cx, &to, node, map, after, pass_on);
+                send_changes(cx, &to, node, map, after, pass_on);
             }
         }
     }
@@ -291,28 +302,20 @@ fn is_later_run(cx: &Context, node: u64, run: ProcessRun, other: ProcessRun) -> 
 
 /// Sends the peers in `to` all changes to this service map after version `after`, in frames small enough not to delay
 /// other traffic.
-fn send_changes<T: Announcement>(
-    host: &Host,
-    cx: &mut Context,
-    to: &[u64],
-    node: u64,
-    map: &ServiceMap<T>,
-    mut after: u64,
-    pass_on: bool,
-) {
+fn send_changes(cx: &mut Context, to: &[u64], node: u64, map: &ServiceMap, mut after: u64, pass_on: bool) {
     let mut changed = map.changes_after(after).into_iter().peekable();
     loop {
         let (mut bytes, mut offers) = (0, Vec::new());
-        while let Some((at, offer)) = changed.next_if(|(_, offer)| bytes == 0 || bytes + offer.size() <= FRAME_BYTES) {
-            bytes += offer.size();
-            offers.push((*at, T::clone(offer)));
+        while let Some((at, entry)) = changed.next_if(|(_, entry)| bytes == 0 || bytes + entry.bytes() <= FRAME_BYTES) {
+            bytes += entry.bytes();
+            offers.push((*at, Registration::clone(entry)));
         }
         let is_last = changed.peek().is_none();
         let version = if is_last { map.version } else { offers.last().map_or(after, |(at, _)| *at) };
         let class = Class::for_size(bytes);
         let changes = Changes { node, life: map.run, after, version, offers };
         for to in to {
-            send(host, cx, *to, class, SyncMessage::Changes { changes: changes.clone(), pass_on });
+            send(cx, *to, class, SyncMessage::Changes { changes: changes.clone(), pass_on });
         }
         if is_last {
             return;
@@ -321,13 +324,6 @@ fn send_changes<T: Announcement>(
     }
 }
 
-/// Returns whether this agent and the peer `node` replicate `T` with each other.
-pub(super) fn is_understood<T: Announcement>(host: &Host, node: u64) -> bool {
-    host.supports(node).map(|level| level.min(host.options.feature_level)) >= T::LEVEL
-}
-
-fn send<T: Announcement>(host: &Host, cx: &mut Context, node: u64, class: Class, message: SyncMessage<T>) {
-    if is_understood::<T>(host, node) {
-        cx.send(node, class, PeerMessage::News(Box::new(T::wrap(message))));
-    }
+fn send(cx: &mut Context, node: u64, class: Class, message: SyncMessage) {
+    cx.send(node, class, PeerMessage::News(Box::new(BroadcastMessage::Registrations(message))));
 }

@@ -9,7 +9,7 @@ mod leader_events;
 mod list_keys;
 mod map_sync;
 mod member_events;
-mod offers;
+mod offer_echo;
 mod origins;
 mod owners;
 mod peer_clocks;
@@ -26,7 +26,7 @@ mod unsaved_facts;
 pub use list_keys::{MemberKeys, members_to_restore, services_to_restore};
 pub(crate) use queries::{ClientQuery, Response};
 
-use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, SyncMessage};
+use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage};
 use super::context::Context;
 use super::failures::not_applied;
 use super::io::{Output, QueryId, Reply};
@@ -39,8 +39,8 @@ use queries::Queries;
 use quorate_membership::Event as Gossip;
 use quorate_protocol::api::Code;
 use quorate_protocol::events::{self, Event, Notification, QueryEvent, UserEvent};
+use quorate_protocol::services::Service;
 use quorate_protocol::services::registration::Registration;
-use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::{Mono, Now};
 use replies::Replies;
@@ -90,7 +90,7 @@ impl Broadcaster {
             // Connections on demand are frequent in a large cluster, and no sign that this agent has missed anything.
             let is_on_demand = host.members.is_sparse() && !host.members.neighbours().contains(&node);
             self.fact_sync.peer_up(cx, node, is_on_demand);
-            self.services.peer_up(host, cx, node, is_on_demand);
+            self.services.peer_up(cx, node, is_on_demand);
         }
     }
 
@@ -140,14 +140,12 @@ impl Broadcaster {
             BroadcastMessage::FactsHeld { keys } => self.fact_sync.on_key_hashes(cx, from, &keys),
             BroadcastMessage::FactsWanted { keys } => self.fact_sync.send_facts(cx, &[from], keys, true),
             BroadcastMessage::Facts { facts, pass_on } => self.fact_sync.on_facts(cx, from, facts, pass_on),
-            BroadcastMessage::ServicesHash { hash } => self.services.on_offers(host, cx, from, SyncMessage::Hash(hash)),
-            BroadcastMessage::ServicesHeld { asks, next } => {
-                self.services.on_offers(host, cx, from, SyncMessage::Versions { asks, next })
+            BroadcastMessage::ServicesHash { .. } => offer_echo::send(host, cx, from, message),
+            BroadcastMessage::ServicesHeld { asks: true, next } => {
+                offer_echo::send(host, cx, from, BroadcastMessage::ServicesHeld { asks: false, next })
             }
-            BroadcastMessage::Services { changes, pass_on } => {
-                self.services.on_offers(host, cx, from, SyncMessage::Changes { changes, pass_on })
-            }
-            BroadcastMessage::Registrations(message) => self.services.on_registrations(host, cx, from, message),
+            BroadcastMessage::ServicesHeld { asks: false, .. } | BroadcastMessage::Services { .. } => {}
+            BroadcastMessage::Registrations(message) => self.services.on_message(host, cx, from, message),
         }
     }
 
@@ -201,23 +199,8 @@ impl Broadcaster {
         self.fact_sync.facts()
     }
 
-    /// Registers an instance that the I/O layer has reported in the released form.
-    pub(crate) fn register_offer(&mut self, host: &Host, cx: &mut Context, now: Now, offer: &Offer) {
-        if offer.is_legal() {
-            let sequence = self.services.directory.as_ref().map_or(0, |it| it.status.sequence) + 1;
-            self.register(host, cx, now, sequence, vec![Registration::from_offer(offer)]);
-        }
-    }
-
-    pub(crate) fn register(
-        &mut self,
-        host: &Host,
-        cx: &mut Context,
-        now: Now,
-        sequence: u64,
-        changed: Vec<Registration>,
-    ) {
-        self.services.register(host, cx, now, sequence, changed);
+    pub(crate) fn register(&mut self, host: &Host, cx: &mut Context, sequence: u64, changed: Vec<Registration>) {
+        self.services.register(host, cx, sequence, changed);
     }
 
     /// Returns the number of this agent's own instances.
@@ -236,8 +219,8 @@ impl Broadcaster {
     }
 
     /// Withdraws the services of this agent, which is stopping.
-    pub(crate) fn withdraw_services(&mut self, host: &Host, now: Now) {
-        self.services.withdraw_all(host, now);
+    pub(crate) fn withdraw_services(&mut self, host: &Host) {
+        self.services.withdraw_all(host);
     }
 
     /// Returns whether the service list has all that the connected peers have announced since this agent started.

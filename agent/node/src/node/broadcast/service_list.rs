@@ -1,15 +1,17 @@
 //! Derives the list of services with a port from the directory, and emits an event for each change.
 
-use super::directory::Maps;
 use super::list_keys::services_to_restore;
+use super::map_sync::MapSync;
 use super::member_events::MemberEvents;
 use super::owners::published_ip;
+use super::service_map::ServiceMap;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
 use quorate_protocol::events::{Event, ServiceChange};
 use quorate_protocol::limits::printable;
 use quorate_protocol::services::directory::Directory;
+use quorate_protocol::services::registration::Description;
 use quorate_protocol::services::{Service, ServiceState, is_loopback};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -53,16 +55,17 @@ impl ServiceList {
         host: &Host,
         cx: &mut Context,
         directory: &Directory,
-        maps: &Maps,
+        maps: &MapSync,
         members: &MemberEvents,
     ) -> bool {
         let (mut current, mut at_loopback, mut stopped) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let has_remote_peer = host.peers.up().any(|peer| !peer.addr.ip().to_canonical().is_loopback());
         let (mut withheld, mut withdrawn) = (BTreeSet::new(), BTreeMap::new());
         for (node, agent) in directory.agents.iter().filter(|(node, _)| maps.has_announced(**node)) {
-            for (name, address, reason) in maps.withdrawn_by_stop(host, cx, *node) {
-                stopped.insert(name.to_owned());
-                withdrawn.insert((name.to_owned(), *node, address.to_owned()), reason);
+            for tombstone in maps.current(host, cx, *node).into_iter().flat_map(ServiceMap::withdrawn_by_stop) {
+                let Description { name, address, .. } = &tombstone.description;
+                stopped.insert(name.clone());
+                withdrawn.insert((name.clone(), *node, address.clone()), tombstone.reason.as_str());
             }
             let has_remote_readers =
                 !agent.member.addr.ip().is_loopback() || (*node == host.me.get() && has_remote_peer);
@@ -100,7 +103,7 @@ impl ServiceList {
     }
 
     /// Returns events for failed services, and then for recovered ones. A service that moves is reported as failed at its
-    /// old address. A healthy service with new tags is reported as back, an event that all released clients can decode.
+    /// old address. A healthy service with new tags is reported as back.
     fn changes(
         &mut self,
         current: &BTreeMap<ServiceKey, Service>,
@@ -167,12 +170,12 @@ fn is_healthy(service: &Service) -> bool {
 }
 
 /// Returns the reason why a service of `node` is no longer listed. `stated` is the one that its agent has given.
-fn removal_reason(host: &Host, cx: &Context, maps: &Maps, node: u64, stated: Option<&str>) -> String {
+fn removal_reason(host: &Host, cx: &Context, maps: &MapSync, node: u64, stated: Option<&str>) -> String {
     let is_present = host.members.member(node).is_some_and(|member| member.state.is_present());
     match stated {
         _ if !is_present => format!("agent {} has left", cx.name_of(host, node)),
         Some(reason) => reason.into(),
-        None if maps.has_restarted(host, cx, node) => format!("agent {} has started again", cx.name_of(host, node)),
+        None if maps.current(host, cx, node).is_none() => format!("agent {} has started again", cx.name_of(host, node)),
         None => "it is not offered any more".into(),
     }
 }

@@ -1,19 +1,19 @@
 //! Replicates which services run on which agent, and decides when the lists of them are published.
 //!
 //! Each instance is announced as a [`Registration`], from which the directory is built. All lists and events derive from
-//! the directory. An [`Offer`] is only the form in which agents below feature level 12 send and receive an instance.
+//! the directory.
 
-use super::directory::{DirectoryBuilder, Maps};
+use super::directory::DirectoryBuilder;
 use super::disseminator::Disseminator;
+use super::map_sync::MapSync;
 use super::member_events::MemberEvents;
-use super::offers::OwnOffers;
 use super::service_list::ServiceList;
 use crate::node::broadcast_message::SyncMessage;
 use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::listing::Completeness;
+use quorate_protocol::services::Service;
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT};
-use quorate_protocol::services::{Offer, Service};
 use quorate_raft::{Mono, Now};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,9 +33,8 @@ const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// This agent's replica of all agents' services.
 #[derive(Debug, Default)]
 pub(super) struct ServiceSync {
-    maps: Maps,
+    maps: MapSync,
     pub(super) list: ServiceList,
-    own_offers: OwnOffers,
     /// `None` until the I/O layer has reported this agent's own instances, or a peer has announced one.
     pub(super) directory: Option<DirectoryBuilder>,
     first_list_deadline: Option<Mono>,
@@ -61,7 +60,7 @@ impl ServiceSync {
     }
 
     pub(super) fn own_count(&self, host: &Host) -> usize {
-        self.maps.registrations.own(host).filter(|it| it.id() != WHOLE_AGENT).count()
+        self.maps.own(host).filter(|it| it.id() != WHOLE_AGENT).count()
     }
 
     /// Marks the lists as outdated, because a change of members or names may affect where services are.
@@ -71,26 +70,20 @@ impl ServiceSync {
     }
 
     /// Updates this agent's instances. The first call has all of them.
-    pub(super) fn register(
-        &mut self,
-        host: &Host,
-        cx: &mut Context,
-        now: Now,
-        sequence: u64,
-        mut changed: Vec<Registration>,
-    ) {
+    pub(super) fn register(&mut self, host: &Host, cx: &mut Context, sequence: u64, changed: Vec<Registration>) {
         let directory = self.directory.get_or_insert_default();
         directory.status.sequence = sequence;
         if !std::mem::replace(&mut directory.has_own_instances, true) {
-            host.peers.up().for_each(|peer| self.maps.registrations.request_versions(host, cx, peer.node));
+            host.peers.up().for_each(|peer| self.maps.request_versions(cx, peer.node));
         }
-        changed.retain(|it| !self.is_withdrawn && it.is_legal());
-        self.own_offers.register(host, &mut self.maps, changed, now.wall.0);
+        for registration in changed.into_iter().filter(|it| !self.is_withdrawn && it.is_legal()) {
+            self.maps.update_local(host, registration);
+        }
         self.note_changes();
     }
 
     /// Permanently withdraws all of this agent's services.
-    pub(super) fn withdraw_all(&mut self, host: &Host, now: Now) {
+    pub(super) fn withdraw_all(&mut self, host: &Host) {
         let tombstone = |it: &Registration| {
             let Description { id, name, address, .. } = it.description.clone();
             let description = Description { id, name, address, ..Description::default() };
@@ -100,61 +93,40 @@ impl ServiceSync {
                 ..Registration::default()
             }
         };
-        let tombstones = self.maps.registrations.own(host).map(tombstone).collect();
-        self.own_offers.register(host, &mut self.maps, tombstones, now.wall.0);
+        let tombstones: Vec<_> = self.maps.own(host).map(tombstone).collect();
+        tombstones.into_iter().for_each(|it| self.maps.update_local(host, it));
         self.note_changes();
         self.is_withdrawn = true;
     }
 
-    /// Marks the lists as outdated that depend on the maps which have changed.
+    /// Marks the entries of the directory as outdated whose maps have changed.
     fn note_changes(&mut self) {
-        let mut changed = std::mem::take(&mut self.maps.offers.changed);
-        // A tombstone that arrives as an offer may be the only one that says that its agent has stopped.
-        self.is_changed |= !changed.is_empty();
-        self.compares_soon |= !self.maps.registrations.changed.is_empty();
-        changed.append(&mut self.maps.registrations.changed);
-        if !changed.is_empty() {
-            let directory = self.directory.get_or_insert_default();
-            self.is_changed |= directory.published.agents.is_empty();
-            directory.outdated.append(&mut changed);
+        let mut changed = std::mem::take(&mut self.maps.changed);
+        if changed.is_empty() {
+            return;
         }
+        self.compares_soon = true;
+        // The directory has no tombstones, so it does not show that an agent has withdrawn instances that it never listed.
+        let mut maps = changed.iter().filter_map(|node| self.maps.maps.get(node));
+        self.is_changed |= maps.any(|map| map.withdrawn_by_stop().next().is_some());
+        let directory = self.directory.get_or_insert_default();
+        self.is_changed |= directory.published.agents.is_empty();
+        directory.outdated.append(&mut changed);
     }
 
     /// Starts comparing service versions with a newly connected peer.
-    pub(super) fn peer_up(&mut self, host: &Host, cx: &mut Context, node: u64, is_on_demand: bool) {
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64, is_on_demand: bool) {
         if !is_on_demand {
             self.members_changed();
         }
         // If both agents dialed each other, the other connection may replace this one. The hash sent below may then be
         // lost, so schedule another comparison soon.
         self.compares_soon |= !is_on_demand;
-        if self.is_synchronizing() {
-            self.maps.registrations.request_versions(host, cx, node);
-        }
-        self.maps.offers.await_versions(node);
-        self.send_hashes(host, cx, node);
+        self.maps.peer_up(cx, node);
     }
 
-    fn send_hashes(&mut self, host: &Host, cx: &mut Context, node: u64) {
-        if !self.maps.registrations.maps.is_empty() {
-            self.maps.registrations.send_hash(host, cx, node);
-        }
-        self.maps.offers.send_hash(host, cx, node);
-    }
-
-    pub(super) fn on_offers(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage<Offer>) {
-        self.maps.offers.on_message(host, cx, from, message);
-        self.note_changes();
-    }
-
-    pub(super) fn on_registrations(
-        &mut self,
-        host: &Host,
-        cx: &mut Context,
-        from: u64,
-        message: SyncMessage<Registration>,
-    ) {
-        self.maps.registrations.on_message(host, cx, from, message);
+    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage) {
+        self.maps.on_message(host, cx, from, message);
         self.note_changes();
     }
 
@@ -166,16 +138,12 @@ impl ServiceSync {
             return self.list.services().is_some();
         }
         let deadline = *self.first_list_deadline.get_or_insert(now.after(FIRST_LIST_TIMEOUT));
-        let knows_owners = self.maps.owners().all(|node| host.members.member(node).is_some());
-        now >= deadline || knows_owners && self.awaited_agents(host, cx).next().is_none()
+        let knows_owners = self.maps.maps.keys().all(|node| host.members.member(*node).is_some());
+        now >= deadline || knows_owners && self.maps.awaited_agents(host, cx).next().is_none()
     }
 
     fn is_synchronizing(&self) -> bool {
         self.directory.as_ref().is_some_and(|it| it.has_own_instances && !it.status.is_synchronized)
-    }
-
-    fn awaited_agents(&self, host: &Host, cx: &Context) -> impl Iterator<Item = u64> {
-        self.maps.offers.awaited_agents(host, cx).chain(self.maps.registrations.awaited_agents(host, cx))
     }
 
     /// Returns whether the list, or else the first one to be published, has the services that peers have announced for
@@ -183,7 +151,7 @@ impl ServiceSync {
     pub(super) fn has_services_of_peers(&self, host: &Host, cx: &Context) -> bool {
         let is_pending = self.directory.as_ref().is_some_and(|it| it.has_new_instances || !it.outdated.is_empty());
         let is_outdated = (self.is_changed || is_pending) && self.list.services().is_some();
-        !is_outdated && self.awaited_agents(host, cx).all(|node| host.members.state_of(node).is_none())
+        !is_outdated && self.maps.awaited_agents(host, cx).all(|node| host.members.state_of(node).is_none())
     }
 
     /// Ends the startup once nothing is missing. Until then, repeats the requests that may have been lost.
@@ -192,20 +160,19 @@ impl ServiceSync {
             return;
         }
         if self.is_synchronizing() && host.completeness == Completeness::Complete {
-            let awaited = Vec::from_iter(self.awaited_agents(host, cx).filter(|node| host.members.is_alive(*node)));
+            let awaited =
+                Vec::from_iter(self.maps.awaited_agents(host, cx).filter(|node| host.members.is_alive(*node)));
             if awaited.is_empty() {
                 self.directory.iter_mut().for_each(|directory| directory.status.is_synchronized = true);
             } else if now >= self.request_at {
                 self.request_at = now.after(COMPARE_SOON);
                 for node in awaited.into_iter().filter(|node| host.peers.is_up(*node)) {
-                    self.maps.registrations.request_versions(host, cx, node);
-                    self.maps.offers.request_versions(host, cx, node);
+                    self.maps.request_versions(cx, node);
                 }
             }
         }
         if self.list.services().is_some() && !self.is_synchronizing() {
-            self.maps.offers.end_startup();
-            self.maps.registrations.end_startup();
+            self.maps.end_startup();
         }
     }
 
@@ -219,7 +186,7 @@ impl ServiceSync {
         now: Now,
     ) {
         if std::mem::replace(&mut self.members_version, host.members.version()) != host.members.version() {
-            self.is_changed |= self.maps.offers.has_new_liveness(host) | self.maps.registrations.has_new_liveness(host);
+            self.is_changed |= self.maps.has_new_liveness(host);
             self.directory.iter_mut().for_each(DirectoryBuilder::members_changed);
         }
         if self.maps.has_announced(host.me.get()) && self.list.update_own_address(host, cx) {
@@ -239,7 +206,7 @@ impl ServiceSync {
         if must_list {
             self.is_changed = false;
             if host.members.is_sparse() {
-                let owners = self.maps.offers.maps.len().max(self.maps.registrations.maps.len());
+                let owners = self.maps.maps.len();
                 self.list_at = now.mono.after(LIST_INTERVAL_PER_AGENT * owners as u32);
             }
             let directory = self.directory.as_ref().map(|it| Arc::clone(&it.published)).unwrap_or_default();
@@ -260,18 +227,16 @@ impl ServiceSync {
         }
         let changed_recently = now.since(self.changed_at) < COMPARE_IDLE;
         self.compare_at = now.after(if changed_recently { COMPARE_SOON } else { COMPARE_IDLE });
-        self.maps.offers.drop_forgotten(host);
-        self.maps.registrations.drop_forgotten(host);
+        self.maps.drop_forgotten(host);
         self.note_changes();
         for node in disseminator.random_peers(host, 1) {
-            self.send_hashes(host, cx, node);
+            self.maps.send_hash(cx, node);
         }
     }
 
     /// Sends the queued changes to peers, and publishes them locally.
     pub(super) fn flush(&mut self, host: &Host, cx: &mut Context, disseminator: &mut Disseminator) {
-        self.maps.registrations.flush(host, cx, disseminator);
-        self.maps.offers.flush(host, cx, disseminator);
+        self.maps.flush(host, cx, disseminator);
         if let Some(directory) = &mut self.directory {
             directory.publish(host, cx, &self.maps);
         }

@@ -42,6 +42,7 @@ mod majority_progress;
 mod message_storms;
 mod missing_members;
 mod namesakes;
+mod offer_echo;
 mod old_logs;
 mod operator_commands;
 mod overload;

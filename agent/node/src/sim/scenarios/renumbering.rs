@@ -2,10 +2,11 @@
 
 use super::plan;
 use crate::node::{AddressInput, Input};
+use crate::sim::broadcast::registration;
 use crate::sim::machine::address;
 use crate::sim::plan::{Action, Plan, SECOND};
 use crate::sim::world::World;
-use quorate_protocol::services::{Offer, ServiceState};
+use quorate_protocol::services::ServiceState;
 use std::net::{IpAddr, SocketAddr};
 
 const DOCKER_BRIDGE: [u8; 4] = [172, 17, 0, 1];
@@ -56,13 +57,11 @@ impl World {
 
 #[test]
 fn renumbered_agents_are_listed_at_their_new_addresses_and_serve() {
-    let web =
-        Offer { name: "web".into(), address: ":80".into(), state: Some(ServiceState::Healthy), ..Offer::default() };
     for learns_address in [true, false] {
         for (agents, renumbered) in [(1, 0..1), (3, 0..1), (3, 2..3), (3, 1..3), (3, 0..3), (5, 0..5)] {
             println!("{renumbered:?} of {agents}, learns_address: {learns_address}");
             let mut w = cluster(plan(agents), learns_address);
-            (0..agents).for_each(|agent| w.feed(agent, Input::Offered(web.clone())));
+            (0..agents).for_each(|agent| w.feed(agent, registration("web", ":80", ServiceState::Healthy)));
             w.wait_for("all list the services", 10 * SECOND, |w| w.are_services_true());
             for _ in 0..2 {
                 renumbered.clone().for_each(|agent| w.act(&Action::Renumber { agent }));

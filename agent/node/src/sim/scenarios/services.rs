@@ -1,6 +1,7 @@
 //! Propagation of each agent's services to the other agents.
 
 use super::plan;
+use crate::sim::broadcast::registration;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::services::ServiceState;
@@ -119,25 +120,17 @@ fn stopping_agent_withdraws_its_services() {
 #[test]
 #[ignore = "`.ci/full-tests` runs it"]
 fn partitioned_agent_learns_of_service_removal_after_tombstone_is_gone() {
+    use quorate_protocol::services::SERVICES_MAX;
     use quorate_protocol::services::registration::Registration;
-    use quorate_protocol::services::{Offer, SERVICES_MAX};
     let mut w = World::formed(3);
     w.run_to(w.at + 5 * SECOND);
-    let offer = |port: usize, state| {
-        crate::node::Input::Offered(Offer {
-            name: "web".into(),
-            address: format!("h:{port}"),
-            state,
-            ..Offer::default()
-        })
-    };
-    w.feed(0, offer(0, Some(ServiceState::Healthy)));
+    w.feed(0, registration("web", "h:0", ServiceState::Healthy));
     w.wait_for("all list it", SECOND, |w| all_see(w, &[0, 1, 2], "web", 0, ServiceState::Healthy));
     w.act(&Action::Halves { left: vec![0] });
     w.run_to(w.at + 15 * SECOND);
     let changed = (0..=3 * SERVICES_MAX).map(|port| Registration::tombstone(&format!("web@h:{port}"))).collect();
     w.feed(0, crate::node::Input::Registered { sequence: 2, changed });
-    w.feed(0, offer(1, Some(ServiceState::Failing)));
+    w.feed(0, registration("web", "h:1", ServiceState::Failing));
     w.act(&Action::Heal);
     w.wait_for("all list only the new one", 30 * SECOND, |w| all_see(w, &[0, 1, 2], "web", 0, ServiceState::Failing));
 }

@@ -20,7 +20,7 @@ use super::process_state::CheckedServices;
 use crate::config::CheckedService;
 use quorate_node::node::Input;
 use registry::{Message, Registry};
-use request::{Affected, ChangeRequest, Refusal};
+use request::{Affected, ChangeRequest};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -65,7 +65,7 @@ impl Checks {
     }
 
     /// Executes a request to change services, and returns the affected ones. Returns `None` if the agent is stopping.
-    pub(super) async fn request(&self, request: ChangeRequest) -> Option<Result<Affected, Refusal>> {
+    pub(super) async fn request(&self, request: ChangeRequest) -> Option<Result<Affected, Failure>> {
         let (reply, result) = oneshot::channel();
         let _ = self.0.send(Message::Request(request, reply));
         result.await.ok()

@@ -6,13 +6,14 @@ use super::announcer::Announcer;
 use super::monitor::health_of;
 use super::probe::AgentAddresses;
 use super::renewals::{self, Renewal};
-use super::request::{Affected, ChangeRequest, Refusal};
+use super::request::{Affected, ChangeRequest};
 use super::running::{CheckEvent, CheckKey, RunningChecks, Start, truncated};
 use super::store::{Change, Store};
 use crate::config::CheckedService;
 use crate::server::lifecycle::shutdown::stopped;
 use crate::server::wall_clock::now_us;
 use quorate_node::node::Input;
+use quorate_protocol::api::Failure;
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT};
@@ -29,7 +30,7 @@ pub(super) enum Message {
     NodeStarted(mpsc::UnboundedSender<Input>),
     Listeners(Vec<SocketAddr>),
     Address(IpAddr),
-    Request(ChangeRequest, oneshot::Sender<Result<Affected, Refusal>>),
+    Request(ChangeRequest, oneshot::Sender<Result<Affected, Failure>>),
     Stop,
 }
 

@@ -10,7 +10,7 @@ pub(in crate::server) type NameGuard = Box<dyn Fn(&str) -> Result<(), Failure> +
 /// A caller that is not an admin.
 pub(in crate::server) struct Restricted {
     pub(in crate::server) guard: NameGuard,
-    /// The name of its team, or an empty string if that must not be stored yet.
+    /// The name of its team, or an empty string if it has none.
     pub(in crate::server) team: String,
 }
 
@@ -18,8 +18,6 @@ pub(in crate::server) struct ChangeRequest {
     pub(in crate::server) request: ServiceRequest,
     /// `None` for an admin.
     pub(in crate::server) guard: Option<Restricted>,
-    /// Whether the cluster is known to have feature level 12.
-    pub(in crate::server) accepts_details: bool,
 }
 
 /// The instances that a request has affected.
@@ -27,16 +25,4 @@ pub(in crate::server) struct Affected {
     pub(in crate::server) ids: BTreeSet<String>,
     /// A directory with at least this `sequence` has the change.
     pub(in crate::server) sequence: u64,
-}
-
-pub(in crate::server) enum Refusal {
-    /// The request may succeed once the agent has learned the cluster's feature level.
-    LevelUnknown,
-    Failed(Failure),
-}
-
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
 }

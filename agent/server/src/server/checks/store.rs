@@ -1,7 +1,7 @@
 //! Persists run-time changes to services in `services.json`.
 //!
-//! Version 1 is one checksummed [`Content`]. Version 2, from feature level 12, has a checksummed list of [`Change`]s on
-//! each line. A request appends one line, and the file is rewritten once it has doubled.
+//! Version 2 has a checksummed list of [`Change`]s on each line. A request appends one line, and the file is rewritten
+//! once it has doubled. Version 1, which is only read, is one checksummed [`Content`].
 
 use crate::config::CheckedService;
 use crate::config::checks::HealthCheck;
@@ -86,14 +86,8 @@ impl Stored {
         }
     }
 
-    fn encode_version_1(self) -> Result<Vec<u8>, Error> {
-        let added = self.added.into_values().filter(|service| service.name != WHOLE_AGENT).collect();
-        let maintenance = self.maintenance.into_iter().map(|(id, reason)| (key_of(&id), reason)).collect();
-        encode(1, &Content { added, maintenance })
-    }
-
     /// Writes a line for each instance, so that damage affects only that one.
-    fn encode_version_2(self) -> Result<Vec<u8>, Error> {
+    fn encode(self) -> Result<Vec<u8>, Error> {
         let maintenance = self.maintenance.into_iter().map(|(id, reason)| Change::Maintenance(id, Some(reason)));
         let lines = self.added.into_values().map(Change::put).chain(maintenance).map(|change| line(&[change]));
         Ok(lines.collect::<Result<Vec<_>, _>>()?.concat())
@@ -108,8 +102,6 @@ fn line(changes: &[Change]) -> Result<Vec<u8>, Error> {
 pub(super) struct Store {
     data: PathBuf,
     saved: Stored,
-    /// Whether the cluster has the feature level of version 2.
-    pub(super) may_append: bool,
     /// The bytes that may be appended before the file is rewritten.
     appendable_bytes: usize,
 }
@@ -117,8 +109,9 @@ pub(super) struct Store {
 impl Store {
     /// Reads the file. Damage does not prevent startup: the file is renamed, and its intact lines are kept.
     pub(super) fn open(data: &Path) -> Self {
-        let mut store = Self { data: data.into(), saved: Stored::default(), may_append: false, appendable_bytes: 0 };
+        let mut store = Self { data: data.into(), saved: Stored::default(), appendable_bytes: 0 };
         store.saved.apply(vec![Change::AgentChecks(Vec::new())]);
+        let empty = store.saved.clone();
         let file = ChecksummedFile::new(data, SERVICES);
         let why = match file.read_bytes() {
             Ok(Some(bytes)) if !store.load(&bytes) => file.damaged(),
@@ -128,7 +121,7 @@ impl Store {
         let backup = file.path().with_extension("json.damaged");
         let _ = std::fs::rename(file.path(), &backup);
         log::error!("{why}; it was moved to {}; repeat `quorate service add` and `maintenance`", backup.display());
-        if store.may_append
+        if store.saved != empty
             && let Err(error) = store.rewrite(store.saved.clone())
         {
             log::error!("cannot store the intact services again: {error}");
@@ -144,10 +137,11 @@ impl Store {
             return true;
         }
         let mut is_intact = true;
+        let mut has_lines = false;
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             match decode(2, line) {
                 Some(changes) => {
-                    self.may_append = true;
+                    has_lines = true;
                     self.saved.apply(changes);
                 }
                 // A crash has interrupted the last append, which was not acknowledged.
@@ -155,7 +149,7 @@ impl Store {
                 None => is_intact = false,
             }
         }
-        is_intact && self.may_append
+        is_intact && has_lines
     }
 
     pub(super) fn get(&self) -> &Stored {
@@ -182,9 +176,9 @@ impl Store {
     }
 
     fn rewrite(&mut self, next: Stored) -> Result<(), Error> {
-        let bytes = if self.may_append { next.clone().encode_version_2() } else { next.clone().encode_version_1() }?;
+        let bytes = next.clone().encode()?;
         files::write(&self.data, SERVICES, &bytes)?;
-        self.appendable_bytes = if self.may_append { bytes.len().max(REWRITE_BYTES_MIN) } else { 0 };
+        self.appendable_bytes = bytes.len().max(REWRITE_BYTES_MIN);
         self.saved = next;
         Ok(())
     }
@@ -200,16 +194,16 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_kept_until_the_level_allows_appends() {
+    fn version_1_is_read_and_replaced_by_a_file_that_is_appended_to() {
         let dir = tempfile::tempdir().unwrap();
         let read = || fs::read(dir.path().join(SERVICES)).unwrap();
-        let mut store = Store::open(dir.path());
-        store.update((1..=1000).flat_map(put).collect()).unwrap();
-        store.update(vec![Change::Maintenance("web@:7".into(), Some("why".into()))]).unwrap();
-        assert_eq!(decode::<Content>(1, &read()).unwrap().maintenance, [(("web".into(), ":7".into()), "why".into())]);
+        let added = (1..=1000).map(|port| format!("web=:{port}").parse().unwrap()).collect();
+        let maintenance = vec![(("web".into(), ":7".into()), "why".into())];
+        fs::write(dir.path().join(SERVICES), encode(1, &Content { added, maintenance }).unwrap()).unwrap();
 
-        let mut upgraded = Store { may_append: true, ..Store::open(dir.path()) };
-        assert_eq!(upgraded.get(), store.get());
+        let mut upgraded = Store::open(dir.path());
+        assert_eq!(upgraded.get().added.keys().filter(|id| id.starts_with("web@")).count(), 1000);
+        assert_eq!(upgraded.get().maintenance, BTreeMap::from([("web@:7".into(), "why".into())]));
         upgraded.update(put(2000)).unwrap();
         let before = read();
         upgraded.update(put(2001)).unwrap();

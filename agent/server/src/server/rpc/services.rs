@@ -7,12 +7,11 @@ use super::released_services;
 use super::sink::{Closed, ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
 use crate::server::access::rights::Rights;
-use crate::server::checks::request::{Affected, ChangeRequest, Refusal, Restricted};
+use crate::server::checks::request::{Affected, ChangeRequest, Restricted};
 use futures_core::Stream;
-use quorate_protocol::api::{Code, Effect, Failure, not_applied};
+use quorate_protocol::api::{Effect, Failure};
 use quorate_protocol::codec::encode_named;
 use quorate_protocol::events::Notification;
-use quorate_protocol::levels::LEVEL_SERVICE_DETAILS;
 use quorate_protocol::listing::{Completeness, Listing};
 use quorate_protocol::services::directory::{Directory, DirectoryChange, DirectoryStatus};
 use quorate_protocol::services::{Service, ServiceRequest, tags_bytes};
@@ -148,7 +147,7 @@ pub(super) async fn change(
     // Scripts rely on an event for each of their commands. Consul's clients, which give ids, do not wait for it.
     let awaits_event =
         change.request.is_basic() || matches!(&change.request, ServiceRequest::Add(it) if it.id.is_none());
-    let _ = match submit(change.request, &caller, rights, &mut context).await {
+    let _ = match submit(change.request, &caller, rights, &context).await {
         Ok(Affected { ids, sequence }) => {
             let shown =
                 |status: &DirectoryStatus| if awaits_event { status.reported_sequence } else { status.sequence };
@@ -166,36 +165,17 @@ pub(super) async fn change(
     finish_stream(&mut send).await;
 }
 
-/// Passes a request to the registry. An agent that has just started gets some time to learn the feature level.
+/// Passes a request to the registry.
 async fn submit(
     request: ServiceRequest,
     caller: &Caller,
     rights: Option<Rights>,
-    context: &mut Context,
+    context: &Context,
 ) -> Result<Affected, Failure> {
-    let mut accepts_details = context.directory.borrow().as_ref().is_some_and(|it| it.status.accepts_details);
-    loop {
-        let accepts_owners = context.directory.borrow().as_ref().is_some_and(|it| it.status.accepts_owners);
-        let team = caller.team().filter(|_| accepts_owners).unwrap_or_default().to_owned();
-        let guard = service_guard(caller, rights.clone()).map(|guard| Restricted { guard, team });
-        match context.checks.request(ChangeRequest { request: request.clone(), guard, accepts_details }).await {
-            Some(Ok(affected)) => return Ok(affected),
-            Some(Err(Refusal::Failed(failure))) => return Err(failure),
-            Some(Err(Refusal::LevelUnknown)) => {}
-            None => return Err(stopping(Effect::NotApplied)),
-        }
-        let directory = await_status(&mut context.directory, &|status| status.accepts_details).await;
-        accepts_details = directory.status.accepts_details;
-        if !accepts_details {
-            let what = format!("this registration needs feature level {LEVEL_SERVICE_DETAILS}");
-            return Err(match directory.status.leader {
-                Some(_) => {
-                    not_applied(Code::Refused, what, "upgrade all agents, and start them without `feature_level_max`")
-                }
-                None => not_applied(Code::NoQuorum, what + ", which no leader has confirmed yet", "retry later"),
-            });
-        }
-    }
+    let team = caller.team().unwrap_or_default().to_owned();
+    let guard = service_guard(caller, rights).map(|guard| Restricted { guard, team });
+    let result = context.checks.request(ChangeRequest { request, guard }).await;
+    result.unwrap_or_else(|| Err(stopping(Effect::NotApplied)))
 }
 
 /// Returns the directory once its status fulfils `condition`, or after a timeout.

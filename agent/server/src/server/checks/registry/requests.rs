@@ -4,7 +4,7 @@ use super::{Registry, sanitize_reason, subject};
 use crate::config::checks::HealthCheck;
 use crate::config::{Check, CheckedService};
 use crate::server::checks::local_only;
-use crate::server::checks::request::{Affected, ChangeRequest, Refusal, Restricted};
+use crate::server::checks::request::{Affected, ChangeRequest, Restricted};
 use crate::server::checks::running::{CheckKey, Start};
 use crate::server::checks::store::Change;
 use quorate_protocol::api::{Code, Failure, not_applied};
@@ -24,14 +24,8 @@ const EDIT_THE_CONFIGURATION: &str = "change it there and send SIGHUP, or use `q
 type Guard<'a> = Option<&'a Restricted>;
 
 impl Registry {
-    pub(super) fn request(&mut self, request: ChangeRequest) -> Result<Affected, Refusal> {
-        let ChangeRequest { request, guard, accepts_details } = request;
-        self.store.may_append |= accepts_details;
-        // A released agent would not restrict the stored check.
-        let is_restricted = guard.is_some() && matches!(request, ServiceRequest::Add(_));
-        if (request.stores_details() || is_restricted) && !self.store.may_append {
-            return Err(Refusal::LevelUnknown);
-        }
+    pub(super) fn request(&mut self, request: ChangeRequest) -> Result<Affected, Failure> {
+        let ChangeRequest { request, guard } = request;
         let affected = self.execute(request, guard.as_ref())?;
         self.announcer.flush();
         Ok(Affected { ids: affected.into_iter().map(|it| it.id).collect(), sequence: self.announcer.sequence })
