@@ -429,8 +429,6 @@ mutants! {
     EarlierEventDiscarded,
     /// An event is dated by its arrival, although its frame was delayed.
     DelayedEventLooksNew,
-    /// An agent's summary omits the events that it has skipped.
-    SummaryOmitsSkippedEvents,
     /// An agent that was cut off keeps waiting for an event that its peers have evicted.
     EvictedEventAwaited,
     /// A service event is emitted before the name of its agent is known.

@@ -14,14 +14,6 @@ use std::time::Duration;
 /// A message of the broadcast protocol for events, queries, facts and services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BroadcastMessage {
-    /// Delivers events and queries, in the sender's order.
-    Carry {
-        /// The events and queries, each with its origin.
-        items: Vec<BroadcastItem>,
-        /// Whether a recipient must relay the items that it has not seen before. Relaying is needed if the agent that
-        /// first sent the items is not connected to all members.
-        pass_on: bool,
-    },
     /// Reports which events and queries the sender has received, so that each side can resend what the other has
     /// missed.
     Compare(Progress),
@@ -78,8 +70,7 @@ pub enum BroadcastMessage {
         /// Whether a recipient must relay changes that are new to it.
         pass_on: bool,
     },
-    /// A [`Reply`](Self::Reply) from a handler that failed or exceeded the output limit. Sent only to agents that
-    /// support feature level 5 (a cluster-wide format version).
+    /// A [`Reply`](Self::Reply) from a handler that failed or exceeded the output limit.
     PartialReply {
         /// The recipient's boot id at the time of the query.
         boot: u64,
@@ -93,20 +84,19 @@ pub enum BroadcastMessage {
         /// Whether the output was truncated.
         is_truncated: bool,
     },
-    /// A [`Carry`](Self::Carry) with the time of each item. Requires feature level 12.
-    #[doc(hidden)]
+    /// Delivers events and queries with their times, in the sender's order.
     CarryDated {
         /// The events and queries.
         items: Vec<DatedItem>,
-        /// Whether a recipient must relay the items that it has not seen before.
+        /// Whether a recipient must relay the items that it has not seen before. Relaying is needed if the agent that
+        /// first sent the items is not connected to all members.
         pass_on: bool,
         /// The sender's clock.
         clock: ClockReading,
         /// The recipient's boot id, and the time of its start on the sender's clock, if the sender knows that.
         recipient_start: Option<ClockReading>,
     },
-    /// Reports the sender's clock. Requires feature level 12.
-    #[doc(hidden)]
+    /// Reports the sender's clock.
     Clock {
         /// The sender's clock.
         clock: ClockReading,
@@ -274,8 +264,7 @@ pub struct Progress {
     pub ltime: u64,
     /// The highest Lamport timestamp of any known query.
     pub query_ltime: u64,
-    /// Whether the sender knows which broadcasts were sent before it started. If so, the sender wants any later items
-    /// that it has missed.
+    /// Whether the sender has received a peer's summary since it started, or has stopped waiting for one.
     pub is_settled: bool,
     /// Whether the sender requests the recipient's progress in return.
     pub asks: bool,
@@ -298,7 +287,6 @@ impl BroadcastMessage {
         };
         let fits = |answer: &Option<Vec<u8>>| answer.as_ref().is_none_or(|a| a.len() <= events::PAYLOAD_BYTES_MAX);
         let is_valid = match &self {
-            Self::Carry { items, .. } => items.iter().all(is_legal),
             Self::CarryDated { items, .. } => {
                 items.iter().all(|dated| is_legal(&dated.item) && dated.origin_name.len() <= NAME_BYTES_MAX)
             }

@@ -280,7 +280,6 @@ pub fn harness(mutant: Mutant) -> Harness {
         // The following bugs need an exact order of restarts, agents of an earlier release, or large events.
         Mutant::EarlierEventDiscarded => Harness::Tales("events_and_restarts::member_that_is_cut_off"),
         Mutant::DelayedEventLooksNew => Harness::Tales("events_and_restarts::event_that_waited_for_a_paused_agent"),
-        Mutant::SummaryOmitsSkippedEvents => Harness::Tales("events_and_restarts::rolling_upgrade"),
         Mutant::EvictedEventAwaited => Harness::Tales("events_and_restarts::backlog_beyond_the_size_limit"),
         // The simulator has no threads.
         Mutant::BusyLogKeepsWriter => Harness::Tales("disk::tests::more_busy_logs_than_threads"),

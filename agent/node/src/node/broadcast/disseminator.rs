@@ -8,8 +8,7 @@
 //!
 //! Each event carries the time at which it was sent (see `peer_clocks`). An agent delivers only those that were sent
 //! after its start. It retains earlier ones too, so that a member that is cut off can get them after all others have
-//! restarted. Peers below feature level 12 send no times. With them, the events in the first summary that an agent
-//! receives count as earlier ones.
+//! restarted.
 
 use super::origins::{OriginId, Origins};
 use super::peer_clocks::PeerClocks;
@@ -23,7 +22,6 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Peer};
 use crate::node::message::PeerMessage;
 use quorate_membership::NAME_BYTES_MAX;
-use quorate_protocol::levels::LEVEL_DATED_EVENTS;
 use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, Now, mutant};
 use std::collections::BTreeMap;
@@ -80,8 +78,6 @@ pub(super) struct Disseminator {
     started_at: Mono,
     clocks: PeerClocks,
     clock_sent_at: Mono,
-    /// The first summary of a peer. Its events are skipped once this agent meets a peer that sends no times.
-    earlier: Vec<(u64, u64, u64)>,
     /// The Lamport clock for events and for writes of key-value facts. Queries use `query_ltime`.
     ltime: u64,
     query_ltime: u64,
@@ -109,7 +105,6 @@ impl Disseminator {
             started_at: now,
             clocks: PeerClocks::default(),
             clock_sent_at: now,
-            earlier: Vec::new(),
             ltime: 0,
             query_ltime: 0,
             next: 0,
@@ -141,7 +136,7 @@ impl Disseminator {
         let oldest = seq - self.retained.count_of((node, boot)) as u64;
         let item = BroadcastItem { node, boot, seq, oldest, ltime, name, payload, kind };
         let sent = self.uptime(now);
-        self.origins.insert(&item, 0, sent);
+        self.origins.insert(&item, sent);
         self.origins.learn_name(item.origin(), || host.options.name.clone());
         self.retain_event(now, item.clone(), sent);
         self.own.push(self.dated(item.clone(), sent));
@@ -199,12 +194,8 @@ impl Disseminator {
     /// Sends a newly connected peer this agent's clock and a summary of the events received here, and requests the
     /// peer's summary in return.
     pub(super) fn peer_up(&mut self, host: &Host, cx: &mut Context, now: Now, peer: &Peer) {
-        if sends_times(host, peer.node) {
-            self.clocks.peer_up(peer.node, peer.boot, self.uptime(now));
-            self.send_clock(host, cx, now, peer.node, false);
-        } else {
-            self.skip_earlier_events(now);
-        }
+        self.clocks.peer_up(peer.node, peer.boot, self.uptime(now));
+        self.send_clock(host, cx, now, peer.node, false);
         send_message(cx, peer.node, BroadcastMessage::Compare(self.progress(now, true)));
     }
 
@@ -250,42 +241,15 @@ impl Disseminator {
     }
 
     fn progress(&self, now: Now, wants_reply: bool) -> Progress {
-        let is_listed = |origin: OriginId| self.retained.count_of(origin) > 0 || !mutant!(SummaryOmitsSkippedEvents);
-        let summary = self.origins.summary(self.uptime(now)).filter(|(origin, _)| is_listed(*origin));
+        let summary = self.origins.summary(self.uptime(now));
         let next = summary.map(|((node, boot), next)| (node, boot, next)).collect();
         let (ltime, query_ltime) = (self.ltime, self.query_ltime);
         Progress { ltime, query_ltime, is_settled: self.startup != StartupSync::Unknown, asks: wants_reply, next }
     }
 
-    /// Handles events without times that a peer has sent or forwarded. Returns those that can now be delivered.
-    pub(super) fn on_undated_events(
-        &mut self,
-        host: &Host,
-        cx: &Context,
-        now: Now,
-        relay: Relay,
-        items: Vec<BroadcastItem>,
-    ) -> Vec<BroadcastItem> {
-        let mut deliverable = Vec::new();
-        for item in items {
-            // An event that this agent sent before it restarted cannot be dated.
-            if item.node == host.me.get() {
-                self.witness(&item);
-                continue;
-            }
-            let first = if self.startup == StartupSync::Unknown { item.seq } else { item.oldest };
-            let dated = DatedItem { item, sent: self.uptime(now), origin_name: String::new() };
-            if let Some(item) = self.accept(host, cx, now, relay, dated, first) {
-                let complete = self.origins.next(item.origin());
-                deliverable.extend(self.reorder.push(now.mono, item, complete));
-            }
-        }
-        in_lamport_order(deliverable)
-    }
-
     /// Handles events that a peer has sent or forwarded, whose times are on the peer's `clock`. `own_start` is the start
     /// of this agent on that clock, if the peer knows it. Returns the events that can now be delivered.
-    pub(super) fn on_dated_events(
+    pub(super) fn on_events(
         &mut self,
         host: &Host,
         cx: &mut Context,
@@ -312,8 +276,8 @@ impl Disseminator {
             if dated.item.origin() == (host.me.get(), host.boot()) || is_earlier && mutant!(EarlierEventDiscarded) {
                 continue;
             }
-            let (sent, first) = (dated.sent.min(clock.uptime).plus(origin), dated.item.oldest);
-            let Some(item) = self.accept(host, cx, now, relay, DatedItem { sent, ..dated }, first) else { continue };
+            let sent = dated.sent.min(clock.uptime).plus(origin);
+            let Some(item) = self.accept(host, cx, now, relay, DatedItem { sent, ..dated }) else { continue };
             let complete = self.origins.next(item.origin());
             if is_due {
                 deliverable.extend(self.reorder.push(now.mono, item, complete));
@@ -329,14 +293,7 @@ impl Disseminator {
         in_lamport_order(deliverable)
     }
 
-    /// Advances the Lamport clock to the time of `item`.
-    fn witness(&mut self, item: &BroadcastItem) {
-        let clock = self.clock(&item.kind);
-        *clock = (*clock).max(item.ltime);
-    }
-
-    /// Retains and forwards a received event whose time is on this agent's clock, and returns it if it is new. If it is
-    /// the first of its origin, sequence numbers below `first` are skipped.
+    /// Retains and forwards a received event whose time is on this agent's clock, and returns it if it is new.
     fn accept(
         &mut self,
         host: &Host,
@@ -344,10 +301,10 @@ impl Disseminator {
         now: Now,
         relay: Relay,
         DatedItem { item, sent, origin_name }: DatedItem,
-        first: u64,
     ) -> Option<BroadcastItem> {
-        self.witness(&item);
-        if !self.origins.insert(&item, first, self.uptime(now)) && !mutant!(EventDeliveredTwice) {
+        let clock = self.clock(&item.kind);
+        *clock = item.ltime.max(*clock);
+        if !self.origins.insert(&item, self.uptime(now)) && !mutant!(EventDeliveredTwice) {
             return None;
         }
         let known_name = || cx.known_name(host, item.node).filter(|name| name.len() <= NAME_BYTES_MAX);
@@ -365,38 +322,16 @@ impl Disseminator {
     pub(super) fn on_progress(&mut self, host: &Host, cx: &mut Context, now: Now, peer: u64, theirs: &Progress) {
         self.ltime = self.ltime.max(theirs.ltime);
         self.query_ltime = self.query_ltime.max(theirs.query_ltime);
-        if self.startup != StartupSync::Known && theirs.is_settled {
-            self.earlier.clone_from(&theirs.next);
+        if theirs.is_settled {
             self.startup = StartupSync::Known;
         }
-        let sends_times = sends_times(host, peer);
-        if !sends_times {
-            self.skip_earlier_events(now);
-        }
         let next: BTreeMap<OriginId, u64> = theirs.next.iter().map(|(n, boot, next)| ((*n, *boot), *next)).collect();
-        // A peer that starts together with this agent has sent only the events that it lists. The summary of a third
-        // agent may overtake its later events, which must not count as earlier ones then.
-        if self.startup != StartupSync::Known
-            && !theirs.is_settled
-            && let Some(origin) = host.peers.get(peer).map(|it| (peer, it.boot)).filter(|it| !next.contains_key(it))
-        {
-            self.origins.await_all(origin);
-        }
-        if (sends_times || theirs.is_settled) && !mutant!(LostEventsStayLost) {
+        if !mutant!(LostEventsStayLost) {
             self.resend_missed(host, cx, now, peer, &next);
         }
-        let lacks = |(origin, next): (&OriginId, &u64)| {
-            (sends_times || origin.0 != host.me.get()) && self.origins.next(*origin) < *next
-        };
+        let lacks = |(origin, next): (&OriginId, &u64)| self.origins.next(*origin) < *next;
         if theirs.asks && (next.iter().any(lacks) || !theirs.is_settled) {
             send_message(cx, peer, BroadcastMessage::Compare(self.progress(now, false)));
-        }
-    }
-
-    /// Treats the events in the first summary of a peer as sent before this agent started.
-    fn skip_earlier_events(&mut self, now: Now) {
-        for (node, boot, next) in std::mem::take(&mut self.earlier) {
-            self.origins.skip_earlier((node, boot), next, self.uptime(now));
         }
     }
 
@@ -404,8 +339,8 @@ impl Disseminator {
     fn resend_missed(&mut self, host: &Host, cx: &mut Context, now: Now, to: u64, next: &BTreeMap<OriginId, u64>) {
         let uptime = self.uptime(now);
         self.retained.evict(uptime);
-        // A peer that is sent times also retains the events of its earlier processes.
-        let boot = host.peers.get(to).filter(|_| sends_times(host, to)).map(|peer| peer.boot);
+        // A peer also retains the events of its earlier processes.
+        let boot = host.peers.get(to).map(|peer| peer.boot);
         let is_missed = |Retained { item, arrived, .. }: &&Retained| {
             let is_own = item.node == to && boot.is_none_or(|boot| boot == item.boot);
             let is_in_flight = uptime.since(*arrived) < IN_FLIGHT_TIME;
@@ -437,7 +372,7 @@ impl Disseminator {
         self.ltime
     }
 
-    /// Returns up to `count` random connected peers that support broadcasts.
+    /// Returns up to `count` random connected peers.
     pub(super) fn random_peers(&mut self, host: &Host, count: usize) -> Vec<u64> {
         self.choose(&partners(host), count)
     }
@@ -475,12 +410,8 @@ impl Disseminator {
         let clock = self.reading(host, now);
         for (bytes, items) in frames(items) {
             for node in to {
-                let message = if sends_times(host, *node) {
-                    let recipient_start = self.clocks.start_of(*node);
-                    BroadcastMessage::CarryDated { items: items.clone(), pass_on, clock, recipient_start }
-                } else {
-                    BroadcastMessage::Carry { items: items.iter().map(|dated| dated.item.clone()).collect(), pass_on }
-                };
+                let recipient_start = self.clocks.start_of(*node);
+                let message = BroadcastMessage::CarryDated { items: items.clone(), pass_on, clock, recipient_start };
                 cx.send(*node, Class::for_size(bytes), PeerMessage::News(Box::new(message)));
             }
         }
@@ -516,7 +447,7 @@ impl Disseminator {
         if now.mono.since(self.clock_sent_at) >= CLOCK_INTERVAL {
             self.clock_sent_at = now.mono;
             self.forget_departed(host, now);
-            for peer in host.peers.up().filter(|peer| sends_times(host, peer.node)) {
+            for peer in host.peers.up() {
                 self.send_clock(host, cx, now, peer.node, false);
             }
         }
@@ -553,20 +484,14 @@ impl Disseminator {
     }
 }
 
-/// Returns whether this agent and the connected peer `node` send each other the times of events.
-fn sends_times(host: &Host, node: u64) -> bool {
-    host.supports(node).is_some_and(|level| level.min(host.options.feature_level) >= LEVEL_DATED_EVENTS)
-}
-
 fn in_lamport_order(mut items: Vec<BroadcastItem>) -> Vec<BroadcastItem> {
     items.sort_by_key(|item| (item.ltime, item.node, item.seq));
     items
 }
 
-/// Returns the connected neighbours. If there are none, as in a mesh, returns all peers.
+/// Returns the connected neighbours. If there are none, as in a mesh, returns all connected peers.
 fn partners(host: &Host) -> Vec<u64> {
-    let neighbours = host.members.neighbours().iter().copied().filter(|node| host.peers.is_up(*node));
-    let neighbours: Vec<u64> = neighbours.collect();
+    let neighbours = Vec::from_iter(host.members.neighbours().iter().copied().filter(|node| host.peers.is_up(*node)));
     if neighbours.is_empty() { host.peers.up().map(|peer| peer.node).collect() } else { neighbours }
 }
 

@@ -12,7 +12,6 @@ use crate::node::message::PeerMessage;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec::encode;
 use quorate_protocol::events::{Event, FactEvent, Notification};
-use quorate_protocol::levels::LEVEL_APPENDED_FACTS;
 use quorate_protocol::limits::shown;
 use quorate_protocol::shared_facts::{FACTS_BYTES_MAX, Fact, FactValue, Facts, VALUE_BYTES_MAX, check_key};
 use quorate_raft::{Mono, Now, mutant};
@@ -307,9 +306,7 @@ impl FactSync {
             self.send_facts(cx, &to, keys.into_iter().collect(), pass_on);
         }
         if !self.unsaved.is_empty() && self.saving.is_none() {
-            // An agent without the main log has the level from the catalog, if topics are enabled.
-            let level = cx.state.registry.level().max(host.shards.content().level);
-            let (facts, is_partial) = self.unsaved.take(&self.facts, level >= LEVEL_APPENDED_FACTS);
+            let (facts, is_partial) = self.unsaved.take(&self.facts);
             let id = cx.token();
             self.saving = Some(Save { id, is_partial, waiting: std::mem::take(&mut self.waiting) });
             let facts = Box::new(facts);

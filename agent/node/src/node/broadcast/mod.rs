@@ -113,13 +113,9 @@ impl Broadcaster {
 
     pub(crate) fn on_message(&mut self, host: &Host, cx: &mut Context, now: Now, from: u64, message: BroadcastMessage) {
         match message {
-            BroadcastMessage::Carry { items, pass_on } => {
-                let items = self.disseminator.on_undated_events(host, cx, now, Relay { from, pass_on }, items);
-                self.deliver_locally(host, cx, now, items);
-            }
             BroadcastMessage::CarryDated { items, pass_on, clock, recipient_start } => {
                 let relay = Relay { from, pass_on };
-                let items = self.disseminator.on_dated_events(host, cx, now, relay, (clock, recipient_start), items);
+                let items = self.disseminator.on_events(host, cx, now, relay, (clock, recipient_start), items);
                 self.deliver_locally(host, cx, now, items);
             }
             BroadcastMessage::Clock { clock, asks, request } => {

@@ -1,4 +1,4 @@
-//! Records what this agent has received from each process that sends events, and which events it skips.
+//! Records what this agent has received from each process that sends events.
 
 use super::replay_buffer::RETENTION;
 use super::seen::SeenSet;
@@ -13,10 +13,10 @@ const REMEMBER_FOR: Duration = Duration::from_secs(3600);
 /// Identifies a process that sends events, as `(node id, boot id)`.
 pub(super) type OriginId = (u64, u64);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Origin {
     seen: SeenSet,
-    /// When an event was last received or skipped, or `None` if there was none.
+    /// When an event was last received, or `None` if there was none.
     heard_at: Option<Uptime>,
     /// The name of the agent, or empty if unknown. Gossip may not know an agent whose events arrive.
     name: String,
@@ -26,14 +26,9 @@ struct Origin {
 pub(super) struct Origins(BTreeMap<OriginId, Origin>);
 
 impl Origins {
-    fn get_or_insert(&mut self, id: OriginId, seen: impl FnOnce() -> SeenSet) -> &mut Origin {
-        self.0.entry(id).or_insert_with(|| Origin { seen: seen(), heard_at: None, name: String::new() })
-    }
-
-    /// Records `item`, and returns whether it is new. If it is the first of its origin, sequence numbers below `first`
-    /// are skipped.
-    pub(super) fn insert(&mut self, item: &BroadcastItem, first: u64, now: Uptime) -> bool {
-        let origin = self.get_or_insert(item.origin(), || SeenSet::from(first));
+    /// Records `item`, and returns whether it is new.
+    pub(super) fn insert(&mut self, item: &BroadcastItem, now: Uptime) -> bool {
+        let origin = self.0.entry(item.origin()).or_default();
         origin.seen.skip_before(item.oldest);
         let is_new = origin.seen.insert(item.seq);
         if is_new {
@@ -42,25 +37,12 @@ impl Origins {
         is_new
     }
 
-    /// Records that the process `id` had sent nothing when this agent started, unless more is known of it.
-    pub(super) fn await_all(&mut self, id: OriginId) {
-        self.get_or_insert(id, SeenSet::awaiting_all);
-    }
-
-    /// Skips the events of `id` below `next`, which count as sent before this agent started.
-    pub(super) fn skip_earlier(&mut self, id: OriginId, next: u64, now: Uptime) {
-        let origin = self.get_or_insert(id, SeenSet::default);
-        origin.seen.skip_past(next);
-        origin.heard_at = Some(now);
-    }
-
     /// Returns the lowest sequence number that is still awaited from `id`.
     pub(super) fn next(&self, id: OriginId) -> u64 {
         self.0.get(&id).map_or(0, |origin| origin.seen.next())
     }
 
-    /// Returns the lowest awaited sequence number of each origin whose events a peer may still retain. It includes the
-    /// events that this agent has skipped, so that no peer resends them or takes them for new.
+    /// Returns the lowest awaited sequence number of each origin whose events a peer may still retain.
     pub(super) fn summary(&self, now: Uptime) -> impl Iterator<Item = (OriginId, u64)> {
         let is_recent = move |origin: &Origin| origin.heard_at.is_some_and(|at| now.since(at) < RETENTION);
         self.0.iter().filter(move |(_, origin)| is_recent(origin)).map(|(id, origin)| (*id, origin.seen.next()))

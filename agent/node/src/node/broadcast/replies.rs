@@ -6,7 +6,6 @@ use crate::node::broadcast_message::BroadcastMessage;
 use crate::node::context::{Context, NodeSignal, Timer};
 use crate::node::host::Host;
 use crate::node::io::QueryId;
-use quorate_protocol::levels::LEVEL_PARTIAL_REPLIES;
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +40,7 @@ impl Replies {
     pub(super) fn respond(&mut self, host: &Host, cx: &mut Context, id: QueryId, response: Response) {
         if host.peers.is_up(id.node) {
             self.0.remove(&id);
-            send(host, cx, id, response);
+            send(cx, id, response);
         } else if let Some(pending) = self.0.get_mut(&id) {
             pending.response = Some(response);
             cx.timers.wake(Timer::Queries, pending.dial_at);
@@ -52,7 +51,7 @@ impl Replies {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono) {
         self.0.retain(|id, pending| {
             if let Some(response) = pending.response.take_if(|_| host.peers.is_up(id.node)) {
-                send(host, cx, *id, response);
+                send(cx, *id, response);
                 return false;
             }
             if pending.response.is_some() {
@@ -68,12 +67,12 @@ impl Replies {
     }
 }
 
-fn send(host: &Host, cx: &mut Context, QueryId { node, boot, seq }: QueryId, response: Response) {
+fn send(cx: &mut Context, QueryId { node, boot, seq }: QueryId, response: Response) {
     let message = match response {
-        Response::Partial { output, error, is_truncated } if host.supports(node) >= Some(LEVEL_PARTIAL_REPLIES) => {
+        Response::Partial { output, error, is_truncated } => {
             BroadcastMessage::PartialReply { boot, seq, output, error, is_truncated }
         }
-        response => BroadcastMessage::Reply { boot, seq, answer: response.into_answer() },
+        Response::Complete(answer) => BroadcastMessage::Reply { boot, seq, answer },
     };
     cx.signal(NodeSignal::Connect { node });
     send_message(cx, node, message);

@@ -12,20 +12,9 @@ pub(super) struct SeenSet {
     /// The lowest sequence number that is still awaited. All lower ones have been received or skipped.
     next: u64,
     above: BTreeSet<u64>,
-    /// The first sequence number that was received, or is known to have been sent after this agent started.
-    first: Option<u64>,
 }
 
 impl SeenSet {
-    pub(super) fn from(next: u64) -> Self {
-        Self { next, ..Self::default() }
-    }
-
-    /// Returns the set for an origin that had sent nothing when this agent started.
-    pub(super) fn awaiting_all() -> Self {
-        Self { first: Some(0), ..Self::default() }
-    }
-
     pub(super) fn next(&self) -> u64 {
         self.next
     }
@@ -43,18 +32,11 @@ impl SeenSet {
         }
     }
 
-    /// Skips the sequence numbers below `next`. A peer has already received those events, so they count as sent before
-    /// this agent started. Never skips past the first number that this agent itself received.
-    pub(super) fn skip_past(&mut self, next: u64) {
-        self.skip_before(self.first.map_or(next, |first| first.min(next)));
-    }
-
     /// Records `seq`, and returns whether it is new.
     pub(super) fn insert(&mut self, seq: u64) -> bool {
         if self.contains(seq) {
             return false;
         }
-        self.first.get_or_insert(seq);
         self.above.insert(seq);
         let oldest = if self.above.len() > ABOVE_MAX { self.above.first().copied().unwrap_or(0) } else { 0 };
         self.skip_before(oldest);
@@ -65,14 +47,6 @@ impl SeenSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn summary_that_overtakes_first_event_of_known_origin_skips_nothing() {
-        for (mut seen, is_delivered) in [(SeenSet::awaiting_all(), true), (SeenSet::default(), false)] {
-            seen.skip_past(1);
-            assert_eq!(seen.insert(0), is_delivered);
-        }
-    }
 
     #[test]
     fn sequence_numbers_are_deduplicated_in_any_order() {

@@ -36,18 +36,16 @@ impl UnsavedFacts {
     }
 
     /// Returns the part of `all` to save, and whether it must be appended.
-    pub(super) fn take(&mut self, all: &Facts, may_append: bool) -> (Facts, bool) {
+    pub(super) fn take(&mut self, all: &Facts) -> (Facts, bool) {
         let Self { keys, is_replacement_due, appendable_bytes } = std::mem::take(self);
-        if may_append && !is_replacement_due {
+        if !is_replacement_due {
             let changes = all.select(keys);
             if let Some(rest) = appendable_bytes.checked_sub(encode(&changes).len()) {
                 self.appendable_bytes = rest;
                 return (changes, true);
             }
         }
-        if may_append {
-            self.appendable_bytes = Some(encode(all).len()).filter(|it| *it >= APPENDABLE_BYTES_MIN).unwrap_or(0);
-        }
+        self.appendable_bytes = Some(encode(all).len()).filter(|it| *it >= APPENDABLE_BYTES_MIN).unwrap_or(0);
         (all.clone(), false)
     }
 }
@@ -64,19 +62,18 @@ mod tests {
         all.write("large", value(10_000));
         all.write("small", value(1));
         let mut unsaved = UnsavedFacts::default();
-        let appends = |unsaved: &mut UnsavedFacts, key: &str, may_append| {
+        let appends = |unsaved: &mut UnsavedFacts, key: &str| {
             unsaved.insert(key.into());
-            let (facts, is_partial) = unsaved.take(&all, may_append);
+            let (facts, is_partial) = unsaved.take(&all);
             assert_eq!(facts, if is_partial { all.select([key.into()]) } else { all.clone() });
             assert!(unsaved.is_empty());
             is_partial
         };
         let keys = ["small", "large", "large", "small"];
-        assert_eq!(keys.map(|key| appends(&mut unsaved, key, true)), [false, true, false, true]);
+        assert_eq!(keys.map(|key| appends(&mut unsaved, key)), [false, true, false, true]);
         for event in [UnsavedFacts::on_failure, UnsavedFacts::replace_file] {
             event(&mut unsaved);
-            assert_eq!([(); 2].map(|()| appends(&mut unsaved, "small", true)), [false, true]);
+            assert_eq!([(); 2].map(|()| appends(&mut unsaved, "small")), [false, true]);
         }
-        assert!(!appends(&mut unsaved, "small", false));
     }
 }
