@@ -18,22 +18,6 @@ pub const LEVEL_MIN: u32 = 13;
 /// The level of a new log, and that of an agent that reports none.
 pub const LEVEL_BASE: u32 = 1;
 
-/// Agents report a query handler that failed or exceeded the output limit.
-pub const LEVEL_PARTIAL_REPLIES: u32 = 5;
-/// Agents report changes of facts as events.
-pub const LEVEL_FACT_EVENTS: u32 = 5;
-/// Clients can change an agent's services at run time.
-pub const LEVEL_SERVICE_REQUESTS: u32 = 5;
-
-/// Agents report whether their lists of members and services are complete.
-pub const LEVEL_COMPLETENESS: u32 = 12;
-/// Services have ids, labels, metadata and several checks.
-pub const LEVEL_SERVICE_DETAILS: u32 = 12;
-/// Agents send the time of each event along with it.
-pub const LEVEL_DATED_EVENTS: u32 = 12;
-/// Agents append changes to the file `facts.json`.
-pub const LEVEL_APPENDED_FACTS: u32 = 12;
-
 /// The position of the level within the feature bits of a handshake.
 const SHIFT: u32 = 8;
 const MASK: u64 = 0xff;

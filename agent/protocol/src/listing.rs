@@ -13,7 +13,7 @@ pub enum Completeness {
     Incomplete,
     /// The agent is cut off from its cluster, or was until a moment ago. What it lists as failed may be running.
     Stale,
-    /// The agent supports no feature level above 11, and so does not report this.
+    /// No agent has reported this yet.
     Unknown,
 }
 

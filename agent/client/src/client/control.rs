@@ -29,11 +29,11 @@ impl Client {
 
     async fn control<T: DeserializeOwned>(&self, request: ControlRequest) -> Result<T, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let kind = |_| {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            Ok(RequestKind::Control { request, timeout_ms: remaining.as_millis().try_into().unwrap_or(u32::MAX) })
-        };
-        let (mut recv, _send) = self.open_stream_for_level(kind, deadline).await?;
+        // The agent gets only the time that remains after connecting.
+        self.main_log().shared.session(deadline).await?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let kind = RequestKind::Control { request, timeout_ms: remaining.as_millis().try_into().unwrap_or(u32::MAX) };
+        let (mut recv, _send) = self.open_stream(kind, deadline).await?;
         let unknown = |why: &str| ClientError::Unknown { why: why.into() };
         let frame =
             timeout_at(deadline, recv.recv()).await.map_err(|_| unknown("the agent has not responded in time"))?;

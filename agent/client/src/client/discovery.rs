@@ -8,8 +8,7 @@ use futures_core::Stream;
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec::decode;
 use quorate_protocol::events::Notification;
-use quorate_protocol::levels::LEVEL_COMPLETENESS;
-use quorate_protocol::listing::{Completeness, Listing};
+use quorate_protocol::listing::Listing;
 use quorate_protocol::services::Service;
 use quorate_protocol::services::directory::{Directory, DirectoryChange};
 use std::pin::Pin;
@@ -58,16 +57,10 @@ impl Client {
         follow: bool,
         deadline: Instant,
     ) -> Result<(Listing<Service>, ServiceStream), ClientError> {
-        let request = |level| {
-            let name = name.map(str::to_owned);
-            Ok(match level {
-                LEVEL_COMPLETENESS.. => RequestKind::ServiceListing { name, follow, is_whole: false },
-                _ => RequestKind::Services { name, follow },
-            })
-        };
+        let request = RequestKind::ServiceListing { name: name.map(str::to_owned), follow, is_whole: false };
         loop {
             let attempt = async {
-                let mut stream = ServiceStream::new(self.open_stream_for_level(request, deadline).await?);
+                let mut stream = ServiceStream::new(self.open_stream(request.clone(), deadline).await?);
                 Ok((stream.next_listing(Some(deadline)).await?, stream))
             };
             match attempt.await {
@@ -80,8 +73,8 @@ impl Client {
     /// Follows the whole directory of the agent in this process.
     #[doc(hidden)]
     pub async fn follow_directory(&self) -> Result<ServiceStream, ClientError> {
-        let request = |_| Ok(RequestKind::ServiceListing { name: None, follow: true, is_whole: true });
-        self.open_stream_for_level(request, Instant::now() + self.timeout).await.map(ServiceStream::new)
+        let request = RequestKind::ServiceListing { name: None, follow: true, is_whole: true };
+        self.open_stream(request, Instant::now() + self.timeout).await.map(ServiceStream::new)
     }
 }
 
@@ -147,35 +140,23 @@ impl ServiceStream {
     /// Receives the next version of the directory.
     #[doc(hidden)]
     pub async fn next_directory(&mut self, deadline: Option<Instant>) -> Result<Directory, ClientError> {
-        self.receive(deadline).await.map(|_| self.directory.clone())
+        self.receive(deadline).await.map(|()| self.directory.clone())
     }
 
     pub(super) async fn next_listing(&mut self, deadline: Option<Instant>) -> Result<Listing<Service>, ClientError> {
-        Ok(match self.receive(deadline).await? {
-            Some(services) => Listing::new(services, Completeness::Unknown),
-            None => self.directory.listing(),
-        })
+        self.receive(deadline).await.map(|()| self.directory.listing())
     }
 
-    /// Receives the frames of one version. Returns the list if the agent is below feature level 12, and so sends that.
-    async fn receive(&mut self, deadline: Option<Instant>) -> Result<Option<Vec<Service>>, ClientError> {
-        let mut list: Option<Vec<Service>> = None;
+    /// Receives the frames of one version.
+    async fn receive(&mut self, deadline: Option<Instant>) -> Result<(), ClientError> {
         loop {
-            let is_last = match next(&mut self.recv, deadline).await? {
-                Notification::Directory { changes, is_last } => {
-                    let changes: Vec<DirectoryChange> =
-                        decode(&changes, "directory").map_err(|_| unexpected("services"))?;
-                    changes.into_iter().for_each(|change| self.directory.apply(change));
-                    is_last
-                }
-                Notification::Services { services, is_last } => {
-                    list.get_or_insert_default().extend(services);
-                    is_last
-                }
-                _ => return Err(unexpected("services")),
+            let Notification::Directory { changes, is_last } = next(&mut self.recv, deadline).await? else {
+                return Err(unexpected("services"));
             };
+            let changes: Vec<DirectoryChange> = decode(&changes, "directory").map_err(|_| unexpected("services"))?;
+            changes.into_iter().for_each(|change| self.directory.apply(change));
             if is_last {
-                return Ok(list);
+                return Ok(());
             }
         }
     }

@@ -3,7 +3,6 @@
 use super::connection::{RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::item::Item;
-use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::selection::Selection;
 use super::tail::Tail;
@@ -11,12 +10,9 @@ use super::{Client, agent_timeout_ms, backoff, error_from_failure, unexpected};
 use futures_core::Stream;
 use quorate_protocol::api::{Code, Overview, RequestKind, Start, TailFrom};
 use quorate_protocol::events::{
-    EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply, RecordEvent,
+    EVENTS_STREAM, Event, LogLine, Notification, QueryEnd, QueryFailure, QueryReply, RecordEvent,
 };
-use quorate_protocol::levels::{LEVEL_FACT_EVENTS, LEVEL_PARTIAL_REPLIES};
-
 use quorate_protocol::record::Record;
-
 use quorate_protocol::shared_facts::Fact;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::panic::AssertUnwindSafe;
@@ -99,11 +95,8 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         let Query { name, payload, members } = query;
         let timeout_ms = agent_timeout_ms(self.timeout);
-        let request = |level| match level {
-            LEVEL_PARTIAL_REPLIES.. => Ok(RequestKind::QueryWithFailures { name, payload, members, timeout_ms }),
-            _ => Ok(RequestKind::Query { name, payload, members, timeout_ms }),
-        };
-        let (recv, send) = self.open_stream_for_level(request, deadline).await?;
+        let request = RequestKind::Query { name, payload, members, timeout_ms };
+        let (recv, send) = self.open_stream(request, deadline).await?;
         Ok(Replies { recv, _send: send, deadline, end: None, failures: Vec::new() })
     }
 
@@ -206,25 +199,12 @@ impl Client {
     }
 
     /// Opens a dedicated stream and sends the request on it.
-    async fn open_stream(&self, request: RequestKind, deadline: Instant) -> Result<(RecvHalf, SendHalf), ClientError> {
-        let checked = |level| {
-            if matches!(&request, RequestKind::Watch { kinds } if kinds.iter().any(|kind| kind == FACT)) {
-                RequiredLevel { level: LEVEL_FACT_EVENTS, what: "report changes of facts" }.check(level)?;
-            }
-            Ok(request)
-        };
-        self.open_stream_for_level(checked, deadline).await
-    }
-
-    /// Opens a dedicated stream and sends a request on it. The callback `request` builds the request, given the highest
-    /// feature level (cluster-wide format version) that the agent supports.
-    pub(super) async fn open_stream_for_level(
+    pub(super) async fn open_stream(
         &self,
-        request: impl FnOnce(u32) -> Result<RequestKind, ClientError>,
+        request: RequestKind,
         deadline: Instant,
     ) -> Result<(RecvHalf, SendHalf), ClientError> {
         let session = self.main_log().shared.session(deadline).await?;
-        let request = request(session.level())?;
         let lost = |why: String| ClientError::TimedOut { why };
         let opened = timeout_at(deadline, session.connection().open()).await;
         let opened = opened.map_err(|_| lost("the agent accepts no more streams".into()))?;

@@ -30,7 +30,6 @@ mod item;
 mod kv;
 pub mod last;
 mod lease;
-mod level;
 mod listing;
 pub mod local;
 mod lock;

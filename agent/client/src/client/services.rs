@@ -3,10 +3,8 @@
 use super::Client;
 use super::discovery::ServiceStream;
 use super::error::ClientError;
-use super::level::RequiredLevel;
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec::encode_named;
-use quorate_protocol::levels::{LEVEL_SERVICE_DETAILS, LEVEL_SERVICE_REQUESTS};
 use quorate_protocol::services::{CheckDefinition, CheckState, Instances, Service, ServiceDefinition, ServiceRequest};
 use std::path::PathBuf;
 use tokio::time::Instant;
@@ -105,6 +103,11 @@ impl Client {
 
     #[doc(hidden)]
     pub async fn change_services(&self, request: ServiceRequest) -> Result<Vec<Service>, ClientError> {
+        if !self.shared.pinned {
+            return Err(ClientError::Invalid {
+                why: "services belong to one agent, so the client must be pinned".into(),
+            });
+        }
         let deadline = Instant::now() + self.timeout;
         let listing = self.send_change(&request, deadline).await?.next_listing(Some(deadline)).await;
         listing.map(|listing| listing.items).map_err(unknown_if_timed_out)
@@ -114,30 +117,13 @@ impl Client {
     #[doc(hidden)]
     pub async fn change_directory(&self, request: &ServiceRequest) -> Result<u64, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let ask = |_| Ok(RequestKind::ChangeInstances { request: encode_named(request) });
-        let mut stream = ServiceStream::new(self.open_stream_for_level(ask, deadline).await?);
+        let mut stream = self.send_change(request, deadline).await?;
         Ok(stream.next_directory(Some(deadline)).await.map_err(unknown_if_timed_out)?.status.sequence)
     }
 
     async fn send_change(&self, request: &ServiceRequest, deadline: Instant) -> Result<ServiceStream, ClientError> {
-        if !self.shared.pinned {
-            return Err(ClientError::Invalid {
-                why: "services belong to one agent, so the client must be pinned".into(),
-            });
-        }
-        let needed = match request.is_basic() {
-            true => RequiredLevel { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" },
-            false => RequiredLevel { level: LEVEL_SERVICE_DETAILS, what: "use such names, ids, labels or checks" },
-        };
-        let ask = |level| {
-            needed.check(level)?;
-            let request = encode_named(request);
-            Ok(match level >= LEVEL_SERVICE_DETAILS {
-                true => RequestKind::ChangeInstances { request },
-                false => RequestKind::ChangeServices { request },
-            })
-        };
-        self.open_stream_for_level(ask, deadline).await.map(ServiceStream::new)
+        let request = RequestKind::ChangeInstances { request: encode_named(request) };
+        self.open_stream(request, deadline).await.map(ServiceStream::new)
     }
 }
 

@@ -8,7 +8,6 @@ use super::agent_speed::AgentSpeed;
 use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
-use super::level::level_of;
 use super::pool::{Lane, Link, StreamSlot};
 use super::shard_stream::{BoundStream, ShardTarget};
 use super::tail_connections::TailConnections;
@@ -16,6 +15,7 @@ use crate::id_map::IdMap;
 use crate::mutex::lock;
 use bytes::Bytes;
 use quorate_protocol::api::{RequestKind, ResponseKind, Status};
+use quorate_protocol::levels;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -306,7 +306,7 @@ impl Session {
 
     /// Returns the highest feature level (cluster-wide format version) that the agent supports.
     pub(super) fn level(&self) -> u32 {
-        level_of(&self.connection)
+        levels::from_features(self.connection.welcome().features)
     }
 
     /// Returns `true` if the session is open and its agent is responsive.

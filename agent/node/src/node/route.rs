@@ -272,9 +272,7 @@ impl Node {
             RequestKind::Watch { .. }
             | RequestKind::Monitor { .. }
             | RequestKind::Control { .. }
-            | RequestKind::Services { .. }
             | RequestKind::ServiceListing { .. }
-            | RequestKind::ChangeServices { .. }
             | RequestKind::ChangeInstances { .. } => {
                 let body = "watching needs a stream of its own";
                 self.replica.cx.answer(id, Err(not_applied(Code::Invalid, body, "")));
@@ -285,16 +283,7 @@ impl Node {
                     &mut self.replica.cx,
                     now,
                     (id, deadline),
-                    ClientQuery { name, payload, members, takes_failures: false },
-                );
-            }
-            RequestKind::QueryWithFailures { name, payload, members, .. } => {
-                self.broadcast.send_query(
-                    &self.host,
-                    &mut self.replica.cx,
-                    now,
-                    (id, deadline),
-                    ClientQuery { name, payload, members, takes_failures: true },
+                    ClientQuery { name, payload, members },
                 );
             }
             RequestKind::Leave { .. } => self.operations.leave(&mut self.host, &mut self.replica.cx, now, id, deadline),

@@ -96,8 +96,9 @@ pub enum RequestKind {
         /// Whether handlers receive only the last of several events with this name that arrive in quick succession.
         coalesce: bool,
     },
-    /// Sends a query to members. Each reply arrives as a [`Notification::Reply`](crate::events::Notification), and
-    /// `Notification::Asked` ends the query.
+    /// Sends a query to members. Each reply arrives as a [`Notification::Reply`](crate::events::Notification) or a
+    /// `Notification::PartialReply`, and `Notification::Asked` ends the query.
+    #[serde(rename = "QueryWithFailures")]
     Query {
         /// The query name.
         name: String,
@@ -126,14 +127,6 @@ pub enum RequestKind {
     Watch {
         /// The event kinds to receive, as named by [`Event::kind`](crate::events::Event::kind). Empty means all kinds.
         kinds: Vec<String>,
-    },
-    /// Lists service instances on a dedicated stream. The response is
-    /// [`Notification::Services`](crate::events::Notification).
-    Services {
-        /// If set, lists only the instances of the service with this name.
-        name: Option<String>,
-        /// Whether to send the list again whenever it changes.
-        follow: bool,
     },
     /// Returns the agent's status, counters and latency histograms as an [`Overview`].
     Overview,
@@ -170,29 +163,6 @@ pub enum RequestKind {
         lookup: ProducerLookup,
         /// The requester's timeout, in milliseconds.
         timeout_ms: u32,
-    },
-    /// Like [`Query`](Self::Query), but the replies also report failed handlers. Requires an agent that supports
-    /// feature level 5 (the cluster-wide format version).
-    #[doc(hidden)]
-    QueryWithFailures {
-        /// The query name.
-        name: String,
-        /// The query payload.
-        #[serde(with = "serde_bytes")]
-        payload: Vec<u8>,
-        /// The names of the members to query. Empty means all members.
-        members: Vec<String>,
-        /// The requester's timeout, in milliseconds.
-        timeout_ms: u32,
-    },
-    /// Changes the services that are registered with the receiving agent. The request uses a dedicated stream, and the
-    /// response is [`Notification::Services`](crate::events::Notification). Requires an agent that supports feature
-    /// level 5 (the cluster-wide format version).
-    #[doc(hidden)]
-    ChangeServices {
-        /// A `ServiceRequest`, encoded as MessagePack with field names.
-        #[serde(with = "serde_bytes")]
-        request: Vec<u8>,
     },
     /// A command or query for a replicated state machine. Sent only to agents that support the feature level
     /// (cluster-wide format version) that introduced this state machine.
@@ -239,9 +209,7 @@ pub enum RequestKind {
     /// supports feature level 12.
     #[doc(hidden)]
     MemberListing,
-    /// Like [`Services`](Self::Services), but answered with `Notification::Directory`. Requires an agent that supports
-    /// feature level 12.
-    #[doc(hidden)]
+    /// Lists service instances on a dedicated stream. The response is `Notification::Directory`.
     ServiceListing {
         /// If set, lists only the instances of the service with this name.
         name: Option<String>,
@@ -250,9 +218,8 @@ pub enum RequestKind {
         /// Whether to send the whole directory, with the members that have no instances.
         is_whole: bool,
     },
-    /// Like [`ChangeServices`](Self::ChangeServices), but answered with `Notification::Directory`. Requires an agent that
-    /// supports feature level 12.
-    #[doc(hidden)]
+    /// Changes the services that are registered with the receiving agent. The request uses a dedicated stream, and the
+    /// response is `Notification::Directory`.
     ChangeInstances {
         /// A `ServiceRequest`, encoded as MessagePack with field names.
         #[serde(with = "serde_bytes")]

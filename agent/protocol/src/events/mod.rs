@@ -205,13 +205,6 @@ pub enum Notification {
     Reply(QueryReply),
     /// The query has finished.
     Asked(QueryEnd),
-    /// The requested service list, or a part of it.
-    Services {
-        /// The services in this part of the list.
-        services: Vec<Service>,
-        /// Whether this is the last part of the list.
-        is_last: bool,
-    },
     /// All of the cluster's gossiped key-value facts, or only the one that the request wrote.
     Facts(Vec<(String, Fact)>),
     /// A log line of a monitored agent.
@@ -228,9 +221,7 @@ pub enum Notification {
         /// The event that the agent observed or received.
         event: Event,
     },
-    /// A reply from a member whose handler failed or produced so much output that it was truncated. Sent only for
-    /// `RequestKind::QueryWithFailures`.
-    #[doc(hidden)]
+    /// A reply from a member whose handler failed or produced so much output that it was truncated.
     PartialReply {
         /// The member, and the output of its handler.
         reply: QueryReply,
@@ -239,8 +230,7 @@ pub enum Notification {
         /// Whether the output was truncated.
         is_truncated: bool,
     },
-    /// Changes of the directory of services. Sent only for the requests that say so.
-    #[doc(hidden)]
+    /// Changes of the directory of services.
     Directory {
         /// A list of `DirectoryChange`, encoded as MessagePack with field names.
         #[serde(with = "serde_bytes")]

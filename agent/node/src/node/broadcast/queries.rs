@@ -21,8 +21,6 @@ pub(crate) struct ClientQuery {
     pub(crate) payload: Vec<u8>,
     /// The names of the members to query. If empty, all members are queried.
     pub(crate) members: Vec<String>,
-    /// Whether the client understands replies from failed or truncated handlers (`Notification::PartialReply`).
-    pub(crate) takes_failures: bool,
 }
 
 /// A member's response to a query.
@@ -40,17 +38,6 @@ impl From<Option<Vec<u8>>> for Response {
     }
 }
 
-impl Response {
-    /// Converts the response to the form that version 0.1.0 understands. In that form, the output of a failed handler
-    /// is dropped and the result is `None`.
-    pub(super) fn into_answer(self) -> Option<Vec<u8>> {
-        match self {
-            Self::Complete(answer) => answer,
-            Self::Partial { output, error, .. } => error.is_none().then_some(output),
-        }
-    }
-}
-
 #[derive(Debug)]
 struct OpenQuery {
     request: u64,
@@ -59,7 +46,6 @@ struct OpenQuery {
     silent: BTreeSet<u64>,
     unhandled: Vec<String>,
     answered: u32,
-    takes_failures: bool,
 }
 
 /// The queries in progress on this agent.
@@ -95,14 +81,7 @@ impl Queries {
                 let only = if query.members.is_empty() { Vec::new() } else { silent.iter().copied().collect() };
                 let kind = BroadcastKind::Query { timeout_ms, only };
                 let item = disseminator.send(host, now, query.name, query.payload, kind);
-                let open = OpenQuery {
-                    request,
-                    deadline,
-                    silent,
-                    unhandled: Vec::new(),
-                    answered: 0,
-                    takes_failures: query.takes_failures,
-                };
+                let open = OpenQuery { request, deadline, silent, unhandled: Vec::new(), answered: 0 };
                 self.open.insert(item.seq, open);
                 cx.timers.wake(Timer::Queries, deadline);
                 Some(item)
@@ -119,10 +98,10 @@ impl Queries {
         let name = cx.name_of(host, from);
         let reply = |payload| QueryReply { from: name.clone(), payload, is_truncated: false };
         let notification = match response {
-            Response::Partial { output, error, is_truncated } if open.takes_failures => {
+            Response::Partial { output, error, is_truncated } => {
                 Some(Notification::PartialReply { reply: reply(output), error, is_truncated })
             }
-            response => response.into_answer().map(|payload| Notification::Reply(reply(payload))),
+            Response::Complete(answer) => answer.map(|payload| Notification::Reply(reply(payload))),
         };
         match notification {
             None | Some(Notification::PartialReply { error: Some(_), .. }) => open.unhandled.push(name),

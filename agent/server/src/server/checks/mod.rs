@@ -19,6 +19,7 @@ mod tls;
 use super::process_state::CheckedServices;
 use crate::config::CheckedService;
 use quorate_node::node::Input;
+use quorate_protocol::api::Failure;
 use registry::{Message, Registry};
 use request::{Affected, ChangeRequest};
 use std::net::{IpAddr, SocketAddr};

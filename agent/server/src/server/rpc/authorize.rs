@@ -146,7 +146,6 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             | RequestKind::Status
             | RequestKind::Barrier
             | RequestKind::Await { .. }
-            | RequestKind::Services { .. }
             | RequestKind::ServiceListing { .. } => (Role::Read, Target::Public),
             RequestKind::Facts { .. }
             | RequestKind::Overview
@@ -199,21 +198,16 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 | TopicRequest::Kafka(_)
                 | TopicRequest::Rebuild { .. } => (Role::Admin, Target::Cluster),
             },
-            RequestKind::ChangeServices { request } | RequestKind::ChangeInstances { request } => {
-                match decode_service_request(request)? {
-                    _ if caller.team().is_some() => (Role::Append, Target::Services),
-                    ServiceRequest::Renew { .. } | ServiceRequest::ReportCheck { .. } => {
-                        (Role::Append, Target::Cluster)
-                    }
-                    _ => (Role::Admin, Target::Cluster),
-                }
-            }
+            RequestKind::ChangeInstances { request } => match decode_service_request(request)? {
+                _ if caller.team().is_some() => (Role::Append, Target::Services),
+                ServiceRequest::Renew { .. } | ServiceRequest::ReportCheck { .. } => (Role::Append, Target::Cluster),
+                _ => (Role::Admin, Target::Cluster),
+            },
             RequestKind::Event { .. }
             | RequestKind::Monitor { .. }
             | RequestKind::Control { .. }
             | RequestKind::Autopilot { .. }
             | RequestKind::Query { .. }
-            | RequestKind::QueryWithFailures { .. }
             | RequestKind::Leave { .. }
             | RequestKind::Transfer { .. }
             | RequestKind::Forget { .. }
@@ -541,7 +535,7 @@ pub(super) fn authorize_relay(caller: &Caller, permissions: &Permissions) -> Res
     }
 }
 
-/// Decodes the body of [`RequestKind::ChangeServices`].
+/// Decodes the body of [`RequestKind::ChangeInstances`].
 pub(super) fn decode_service_request(bytes: &[u8]) -> Result<ServiceRequest, Failure> {
     codec::decode(bytes, "request about services").map_err(malformed)
 }

@@ -8,13 +8,14 @@ use super::bind::{self, Target};
 use super::caller::Caller;
 use super::context::{Context, stopped};
 use super::permissions::{Permissions, PermissionsWatch};
-use super::services::{ClientChange, Selection};
+use super::services::Selection;
 use super::sink::{ResponseSink, refuse};
 use super::source::{DecodedRequest, RequestSource};
 use super::tail::request::TailRequest;
-use super::{control, hold, monitor, pipeline, relay, released_services, saved_state, services, tail, watch};
+use super::{control, hold, monitor, pipeline, relay, saved_state, services, tail, watch};
 use quorate_protocol::api::control::ControlRequest;
 use quorate_protocol::api::{Failure, RequestKind};
+use quorate_protocol::services::ServiceRequest;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::Pin;
@@ -25,9 +26,8 @@ use tokio::time::{Instant, sleep_until};
 enum Exclusive {
     Tail(Box<TailRequest>),
     Watch { kinds: Vec<String> },
-    ReleasedServices { name: Option<String>, follow: bool },
     Services { selection: Selection, follow: bool },
-    ChangeServices(ClientChange),
+    ChangeServices(ServiceRequest),
     SavedState,
     Monitor { level: String },
     Control { request: ControlRequest, timeout: Duration },
@@ -39,18 +39,12 @@ impl Exclusive {
     fn of(request: &Request) -> Result<Option<Self>, Failure> {
         Ok(match request {
             Request::Ask(RequestKind::Watch { kinds }) => Some(Self::Watch { kinds: kinds.clone() }),
-            Request::Ask(RequestKind::Services { name, follow }) => {
-                Some(Self::ReleasedServices { name: name.clone(), follow: *follow })
-            }
             Request::Ask(RequestKind::ServiceListing { name, follow, is_whole }) => {
                 let selection = if *is_whole { Selection::Whole } else { Selection::Services(name.clone()) };
                 Some(Self::Services { selection, follow: *follow })
             }
-            Request::Ask(
-                kind @ (RequestKind::ChangeServices { request } | RequestKind::ChangeInstances { request }),
-            ) => {
-                let is_released = matches!(kind, RequestKind::ChangeServices { .. });
-                Some(Self::ChangeServices(ClientChange { request: decode_service_request(request)?, is_released }))
+            Request::Ask(RequestKind::ChangeInstances { request }) => {
+                Some(Self::ChangeServices(decode_service_request(request)?))
             }
             Request::Ask(RequestKind::SavedState) => Some(Self::SavedState),
             Request::Ask(RequestKind::Monitor { level }) => Some(Self::Monitor { level: level.clone() }),
@@ -177,9 +171,6 @@ async fn route_requests(
     let serving: Serving = match request {
         Exclusive::Tail(request) => Box::pin(tail::serve(id, request, client, rights, send, context)),
         Exclusive::Watch { kinds } => Box::pin(watch::serve(id, kinds, send, context)),
-        Exclusive::ReleasedServices { name, follow } => {
-            Box::pin(released_services::serve(id, name, follow, send, context))
-        }
         Exclusive::Services { selection, follow } => Box::pin(services::serve(id, selection, follow, send, context)),
         Exclusive::ChangeServices(request) => Box::pin(services::change(id, request, client, rights, send, context)),
         Exclusive::SavedState => {

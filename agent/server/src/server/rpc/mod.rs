@@ -31,7 +31,6 @@ mod pipeline;
 pub(super) mod quic;
 mod relay;
 pub(super) mod relay_pool;
-mod released_services;
 pub(super) mod remote_streams;
 pub(super) mod saved_state;
 pub(super) mod services;

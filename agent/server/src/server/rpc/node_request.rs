@@ -23,9 +23,7 @@ const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn check_pipelined(request: &Request) -> Result<(), Failure> {
     match request {
         Request::Ask(RequestKind::SavedState) => Err(needs_own_stream("a state")),
-        Request::Ask(RequestKind::ChangeServices { .. } | RequestKind::ChangeInstances { .. }) => {
-            Err(needs_own_stream("a change of services"))
-        }
+        Request::Ask(RequestKind::ChangeInstances { .. }) => Err(needs_own_stream("a change of services")),
         Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => Err(needs_own_stream("a tail")),
         Request::Ask(RequestKind::Control { .. }) => Err(needs_own_stream("a join or a reload")),
         Request::Bind(_) => Err(needs_own_stream("a binding to a shard")),
@@ -140,7 +138,6 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Barrier
         | RequestKind::Await { .. }
         | RequestKind::Facts { .. }
-        | RequestKind::Services { .. }
         | RequestKind::ServiceListing { .. }
         | RequestKind::Overview
         | RequestKind::Streams(_)
@@ -148,7 +145,6 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Event { .. }
         | RequestKind::Monitor { .. }
         | RequestKind::SavedState
-        | RequestKind::ChangeServices { .. }
         | RequestKind::ChangeInstances { .. }
         | RequestKind::SharedFacts { .. } => None,
         RequestKind::Autopilot { timeout_ms, .. }
@@ -163,7 +159,6 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Access { timeout_ms, .. }
         | RequestKind::Workers { timeout_ms, .. }
         | RequestKind::Query { timeout_ms, .. }
-        | RequestKind::QueryWithFailures { timeout_ms, .. }
         | RequestKind::Leave { timeout_ms }
         | RequestKind::Transfer { timeout_ms, .. }
         | RequestKind::Forget { timeout_ms, .. }

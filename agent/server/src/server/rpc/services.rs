@@ -3,7 +3,6 @@
 use super::authorize::service_guard;
 use super::caller::Caller;
 use super::context::{Context, stopped, stopping};
-use super::released_services;
 use super::sink::{Closed, ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
 use crate::server::access::rights::Rights;
@@ -128,37 +127,24 @@ async fn send_changes(id: u64, old: &Directory, new: &Directory, send: &mut impl
     }
 }
 
-/// A client's request to change this agent's services.
-pub(super) struct ClientChange {
-    pub(super) request: ServiceRequest,
-    /// Whether the client expects the frames of a release below feature level 12.
-    pub(super) is_released: bool,
-}
-
 /// Changes this agent's services, and responds with the affected ones once the lists reflect the change.
 pub(super) async fn change(
     id: u64,
-    change: ClientChange,
+    request: ServiceRequest,
     caller: Caller,
     rights: Option<Rights>,
     mut send: impl ResponseSink,
     mut context: Context,
 ) {
     // Scripts rely on an event for each of their commands. Consul's clients, which give ids, do not wait for it.
-    let awaits_event =
-        change.request.is_basic() || matches!(&change.request, ServiceRequest::Add(it) if it.id.is_none());
-    let _ = match submit(change.request, &caller, rights, &context).await {
+    let awaits_event = request.is_basic() || matches!(&request, ServiceRequest::Add(it) if it.id.is_none());
+    let _ = match submit(request, &caller, rights, &context).await {
         Ok(Affected { ids, sequence }) => {
             let shown =
                 |status: &DirectoryStatus| if awaits_event { status.reported_sequence } else { status.sequence };
             let whole = await_status(&mut context.directory, &|status| shown(status) >= sequence).await;
             let affected = whole.select(&|node, it| node == whole.status.node && ids.contains(it.id()));
-            if change.is_released {
-                let listed = released_services::listed(&affected.listing().items, &context);
-                released_services::send_list(id, &listed, &mut send).await
-            } else {
-                send_changes(id, &Directory::default(), &affected, &mut send).await
-            }
+            send_changes(id, &Directory::default(), &affected, &mut send).await
         }
         Err(failure) => send.send(id, Response::Failed(failure)).await,
     };

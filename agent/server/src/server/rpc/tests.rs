@@ -188,7 +188,7 @@ fn key_write(mutation: Mutation) -> RequestKind {
 }
 
 fn change_services(request: &ServiceRequest) -> RequestKind {
-    RequestKind::ChangeServices { request: quorate_protocol::codec::encode(request) }
+    RequestKind::ChangeInstances { request: quorate_protocol::codec::encode(request) }
 }
 
 fn failure_code(response: &Response) -> Option<Code> {
@@ -239,7 +239,6 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         RequestKind::Facts { others: false },
         RequestKind::Streams(StreamsRequest::named("orders")),
         RequestKind::Watch { kinds: Vec::new() },
-        RequestKind::Services { name: None, follow: false },
         RequestKind::SharedFacts { change: None },
         RequestKind::Keep { ask: RetentionRequest::Show, timeout_ms },
         RequestKind::Consume { ask: ConsumerRequest::List { from: String::new() }, timeout_ms },
@@ -288,7 +287,6 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         key_write(Mutation::SetLimit { bytes_max: 1 << 20, result_bytes_max: None }),
         RequestKind::Event { name: name(), payload: Vec::new(), coalesce: false },
         RequestKind::Query { name: name(), payload: Vec::new(), members: Vec::new(), timeout_ms },
-        RequestKind::QueryWithFailures { name: name(), payload: Vec::new(), members: Vec::new(), timeout_ms },
         RequestKind::Monitor { level: "off".into() },
         RequestKind::Control { request: ControlRequest::Join(Vec::new()), timeout_ms },
         RequestKind::Control { request: ControlRequest::Reload, timeout_ms },

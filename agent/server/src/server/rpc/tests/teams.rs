@@ -278,7 +278,6 @@ async fn no_grant_opens_the_other_requests_to_a_team() {
                 ask,
                 RequestKind::Members
                     | RequestKind::Status
-                    | RequestKind::Services { .. }
                     | RequestKind::MemberListing
                     | RequestKind::ServiceListing { .. }
                     | RequestKind::Barrier
