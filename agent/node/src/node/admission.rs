@@ -128,14 +128,10 @@ impl Gate {
         Some((answer, input))
     }
 
-    /// Checks whether `caller` may connect.
-    pub fn admit(&self, caller: &Caller<'_>) -> Result<(), Denied> {
-        self.admit_answer(caller, &Answer::unknown(Start { epoch: caller.epoch, boot: caller.boot }))
-    }
-
-    /// Checks whether `caller` may connect, after it has answered the [question](Self::question).
-    #[doc(hidden)]
-    pub fn admit_answer(&self, caller: &Caller<'_>, answer: &Answer) -> Result<(), Denied> {
+    /// Checks whether `caller` may connect. `answer` is its answer to the [question](Self::question), if it was asked.
+    pub fn admit(&self, caller: &Caller<'_>, answer: Option<&Answer>) -> Result<(), Denied> {
+        let unknown = Answer::unknown(Start { epoch: caller.epoch, boot: caller.boot });
+        let answer = answer.unwrap_or(&unknown);
         let AdmissionState { known, namesakes, held, superseded, forgotten, own, level, .. } = &*self.0;
         let node = caller.node;
         if forgotten.contains(&node) {
@@ -213,7 +209,7 @@ mod tests {
             |_| false,
             Default::default(),
         );
-        let admit = |node, name, epoch, boot| gate.admit(&caller(node, name, epoch, boot));
+        let admit = |node, name, epoch, boot| gate.admit(&caller(node, name, epoch, boot), None);
         assert_eq!(admit(2, "b", 4, 40), Err(Denied::Stale { got: 4, known: 5 }));
         assert_eq!(admit(2, "b", 5, 50), Ok(()));
         assert_eq!(admit(2, "b", 5, 51), Err(Denied::Copy { epoch: 5 }));
@@ -235,23 +231,23 @@ mod tests {
             Gate::build(("a".into(), 1), &boots, registry, |_| None, |_| false, Default::default())
         };
         let old = caller(2, "b", 5, 50);
-        assert_eq!(draw(&registry).admit(&old), Ok(()));
+        assert_eq!(draw(&registry).admit(&old, None), Ok(()));
         registry.command(Command::RaiseLevel { level: 14 });
-        let why = draw(&registry).admit(&old).unwrap_err();
+        let why = draw(&registry).admit(&old, None).unwrap_err();
         assert_eq!(why, Denied::Level { needed: 14, supports: 13 });
         assert!(why.to_string().contains("feature level 14") && why.to_string().contains("upgrade it"), "{why}");
-        assert_eq!(draw(&registry).admit(&Caller { supports: 14, ..old }), Ok(()));
+        assert_eq!(draw(&registry).admit(&Caller { supports: 14, ..old }, None), Ok(()));
     }
 
     #[test]
     fn agent_below_minimum_level_is_rejected_whatever_the_level_of_the_log() {
         let (mut registry, boots) = registry(&[(2, "b")]);
         let (old, refused) = (Caller { supports: 12, ..caller(2, "b", 5, 50) }, Denied::Unsupported { supports: 12 });
-        assert_eq!(Gate::default().admit(&old), Err(refused.clone()));
+        assert_eq!(Gate::default().admit(&old, None), Err(refused.clone()));
         for level in [1, 12, 13, 14] {
             registry.command(Command::RaiseLevel { level });
             let gate = Gate::build(("a".into(), 1), &boots, &registry, |_| None, |_| false, Default::default());
-            assert_eq!(gate.admit(&old), Err(refused.clone()), "level {level}");
+            assert_eq!(gate.admit(&old, None), Err(refused.clone()), "level {level}");
         }
     }
 
@@ -263,8 +259,8 @@ mod tests {
         registry.command(Command::Remove { node: 2, name: "b".into(), heir: None });
         let draw =
             |needed| Gate::build(("a".into(), 1), &boots, &registry, |_| None, move |_| needed, Default::default());
-        assert_eq!(draw(true).admit(&caller(2, "b", 5, 50)), Ok(()));
-        assert_eq!(draw(false).admit(&caller(2, "b", 5, 50)), Err(Denied::Forgotten));
+        assert_eq!(draw(true).admit(&caller(2, "b", 5, 50), None), Ok(()));
+        assert_eq!(draw(false).admit(&caller(2, "b", 5, 50), None), Err(Denied::Forgotten));
     }
 
     /// A node can take over the member name of another node. An out-of-date member registry must not lock out a current
@@ -277,12 +273,16 @@ mod tests {
         let draw =
             |registry: &Registry| Gate::build(("a".into(), 1), &boots, registry, alive, |_| false, Default::default());
         let new = Caller { log_id: Some(LOG), ..caller(9, "b", 1, 9) };
-        assert_eq!(draw(&registry).admit(&new), Ok(()));
-        assert_eq!(draw(&registry).admit(&Caller { log_id: Some([8; 16]), ..new }), Ok(()), "a history of its own");
-        assert_eq!(draw(&registry).admit(&Caller { log_id: None, ..new }), Err(Denied::NameHeld { holder: 2 }));
+        assert_eq!(draw(&registry).admit(&new, None), Ok(()));
+        assert_eq!(
+            draw(&registry).admit(&Caller { log_id: Some([8; 16]), ..new }, None),
+            Ok(()),
+            "a history of its own"
+        );
+        assert_eq!(draw(&registry).admit(&Caller { log_id: None, ..new }, None), Err(Denied::NameHeld { holder: 2 }));
         registry.command(Command::Register(Registration { node: 9, name: "b".into(), epoch: 1, boot: 9 }));
         let old = Caller { log_id: Some(LOG), ..caller(2, "b", 6, 60) };
-        assert_eq!(draw(&registry).admit(&old), Err(Denied::Superseded { holder: 9 }));
-        assert_eq!(draw(&registry).admit(&new), Ok(()));
+        assert_eq!(draw(&registry).admit(&old, None), Err(Denied::Superseded { holder: 9 }));
+        assert_eq!(draw(&registry).admit(&new, None), Ok(()));
     }
 }

@@ -296,10 +296,8 @@ impl World {
             log_id: process.log_id,
             supports: other.feature_level,
         };
-        match self.answer(at, who) {
-            Some((answer, _)) => gate.gate.admit_answer(&caller, &answer),
-            None => gate.gate.admit(&caller),
-        }
+        let answer = self.answer(at, who).map(|(answer, _)| answer);
+        gate.gate.admit(&caller, answer.as_ref())
     }
 
     /// Counts the unresponsive connections from machine `at` to processes that have the same node ID as `end` but

@@ -63,7 +63,7 @@ pub(super) fn is_reported_by_node(code: Code) -> bool {
 
 impl Gate for SharedGate {
     fn admit(&self, peer: &PeerHello, _from: SocketAddr) -> Result<(), Refused> {
-        self.rules().admit(&caller(peer)).map_err(refused)
+        self.rules().admit(&caller(peer), None).map_err(refused)
     }
 
     fn lineage(&self) -> Option<&dyn LineageGate> {
@@ -95,7 +95,7 @@ impl LineageGate for SharedGate {
     fn admit_answer(&self, peer: &PeerHello, answer: &[u8]) -> Result<(), Refused> {
         let start = Start { epoch: peer.boot_epoch, boot: peer.boot_id };
         let answer = decode_answer(answer).ok().filter(|answer| answer.start == start).ok_or(Code::Malformed)?;
-        self.rules().admit_answer(&caller(peer), &answer).map_err(refused)
+        self.rules().admit(&caller(peer), Some(&answer)).map_err(refused)
     }
 
     fn duplicate(&self, node: u64, epoch: u64, boot: u64, answer: &[u8]) {
