@@ -73,8 +73,8 @@ async fn send_updates(conn: &Connection, sessions: &Sessions, mut presented: [u8
 ///
 /// All agents renew within seconds then, and each update costs its receiver several signature checks. The voters of a
 /// large cluster are connected to every agent, and sending all their updates at once can delay heartbeats until an
-/// election begins. An update is needed only before the `expiry` of the old certificate: from feature level 10 on, a
-/// revocation covers both keys.
+/// election begins. An update is needed only before the `expiry` of the old certificate, because a revocation covers
+/// both keys.
 fn spread_window(connections: usize, expiry: Date, now: Date) -> Duration {
     if connections <= UNSPREAD_CONNECTIONS_MAX {
         return Duration::ZERO;

@@ -27,7 +27,6 @@ pub struct AppendOptions {
     #[serde(default)]
     pub commit: Option<Commit>,
     /// The position that the producer will have reached in its input (such as an imported file) after this append.
-    /// Older agents ignore this field, which is possible because fields are encoded by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub progress: Option<Progress>,

@@ -11,8 +11,8 @@ use std::time::Duration;
 pub const CONSUMERS_PAGE_MAX: usize = 500;
 /// The duration of a lease, unless its owner has chosen another.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(10);
-/// A renewal with a shorter timeout lasts only four fifths of the lease while commits are too slow for it. Released
-/// clients rely on no more than that, and never wait longer, so they could not commit at all on slow disks otherwise.
+/// A renewal with a shorter timeout lasts only four fifths of the lease while commits are too slow for it. Clients
+/// of 0.1.5 rely on no more than that, and never wait longer, so they could not commit at all on slow disks otherwise.
 #[doc(hidden)]
 pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,7 +56,7 @@ pub struct FencedCommit {
     pub number: u64,
     /// The name in the client's certificate. The agent fills it in.
     pub who: String,
-    /// Needs feature level 12. Without it, the commit has the encoding that older agents accept.
+    /// What a Kafka client has committed along with the position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<Box<CommitNote>>,
 }
@@ -164,7 +164,7 @@ pub enum ConsumerRequest {
     /// or an owner, and with `NotFound` if the epoch has ended.
     #[doc(hidden)]
     FencedCommit(FencedCommit),
-    /// Like [`List`](Self::List), for at most `limit` consumers. An older agent or leader answers `Refused`.
+    /// Like [`List`](Self::List), for at most `limit` consumers.
     #[doc(hidden)]
     ListUpTo { from: String, limit: usize },
 }
@@ -224,7 +224,7 @@ pub struct RaisedFence {
 }
 
 impl RaisedFence {
-    /// Converts to the released wire format: a list of consumers, the first of which has only the epoch, as its token.
+    /// Converts to the wire format: a list of consumers, the first of which has only the epoch, as its token.
     #[must_use]
     pub fn into_wire(self) -> Vec<ConsumerInfo> {
         let epoch = ConsumerInfo { token: self.epoch, ..ConsumerInfo::default() };

@@ -1,6 +1,6 @@
 //! The names by which Kafka clients know topics and streams.
 //!
-//! Released clients accept only DNS labels as the names of topics. A topic with any other Kafka name therefore gets a
+//! The native name of a topic is a DNS label. A topic with any other Kafka name therefore gets a
 //! native name, and the catalog stores the Kafka name as its alias.
 
 use crate::access::check_team;

@@ -64,8 +64,7 @@ impl Default for DedupRetention {
 /// A request to the leader to read or change retention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionRequest {
-    /// Returns the retention status without changing it. The read is linearizable if the leader supports feature level
-    /// 5 (the cluster-wide format version).
+    /// Returns the retention status without changing it. The read is linearizable.
     Show,
     /// Sets the log's retention policy.
     Keep(Policy),

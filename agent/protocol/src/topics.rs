@@ -120,7 +120,7 @@ impl fmt::Display for TopicState {
     }
 }
 
-/// How the Kafka port treats a topic. It is fixed at the creation, and is the default below feature level 12.
+/// How the Kafka port treats a topic. It is fixed at the creation. A topic from below feature level 12 has the default.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KafkaTraits {
@@ -257,7 +257,7 @@ pub enum TopicRequest {
     },
     /// Creates a topic, and waits until each shard has a leader. Idempotent.
     Create {
-        /// The topic's name or, from feature level 11, its alias.
+        /// The topic's name or its alias.
         name: String,
         /// The topic's size.
         options: TopicOptions,
@@ -273,16 +273,16 @@ pub enum TopicRequest {
         /// The number of its first shard, so that a retry never deletes a newer topic of this name.
         first_shard: u32,
     },
-    /// A change of what Kafka clients see. Needs feature level 12.
+    /// A change of what Kafka clients see.
     Kafka(KafkaRequest),
-    /// Copies the lost replicas of an agent again, and waits for that. Idempotent. Needs feature level 13.
+    /// Copies the lost replicas of an agent again, and waits for that. Idempotent.
     Rebuild {
         /// The agent's name.
         agent: String,
         /// The only shard to rebuild, or `None` for all.
         shard: Option<u32>,
     },
-    /// Changes the settings of a topic, and returns the topic. Idempotent. Needs feature level 13.
+    /// Changes the settings of a topic, and returns the topic. Idempotent.
     Alter {
         /// The topic's name.
         name: String,
@@ -311,7 +311,7 @@ pub enum KafkaRequest {
     Delete { name: String, incarnation: u64 },
     /// Changes settings.
     Configure(Vec<(String, String)>),
-    /// Changes the stored settings of the stream `name`. Needs feature level 13.
+    /// Changes the stored settings of the stream `name`.
     AlterStream { name: String, changes: ConfigChanges },
 }
 
@@ -357,10 +357,10 @@ pub struct TopicResponse {
     /// For a list of all topics, what those agents report about the logs of shards, and the notices of the main log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reported: Vec<LogProblem>,
-    /// The notices whose codes clients before 0.1.3 do not know. In `reported`, they would count them as problems.
+    /// The notices that 0.1.5 sends and expects apart from `reported`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<LogProblem>,
-    /// The notices about credentials. Clients of 0.1.3 would count them as problems in `notices`.
+    /// The notices about credentials. 0.1.5 sends and expects them apart from `notices`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub access_notices: Vec<LogProblem>,
     /// For a list of all topics, the tables and shares that are nearly full.

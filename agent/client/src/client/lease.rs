@@ -41,7 +41,7 @@ impl LeasePeriod {
     }
 
     /// Returns until when the holder relies on the lease. The rest allows for clock drift and for stopping the work.
-    /// It must stay a fifth: released leaders confirm a consumer's renewal without making it while four fifths are left.
+    /// It must stay a fifth: leaders of 0.1.5 confirm a consumer's renewal without making it while four fifths are left.
     pub(super) fn valid_until(self) -> Duration {
         self.sent + self.duration * 4 / 5
     }

@@ -171,12 +171,12 @@ pub struct CredentialInfo {
     pub by: String,
     /// Whether a second renewal of the key was attempted, which suggests that it was copied.
     pub is_reused: bool,
-    /// The generation of the authority that has certified a key. Released agents do not send it.
+    /// The generation of the authority that has certified a key.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<u32>,
     /// Whether this is the key of a client that has missed too many rotations of the authority, and must log in
-    /// again. Agents up to version 0.1.3 do not report it.
+    /// again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_locked_out: bool,
     /// Whether this join token is a cluster token, which has unlimited uses and survives rotations. It is `false`

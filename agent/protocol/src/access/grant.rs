@@ -5,7 +5,7 @@ use crate::limits::{KEY_BYTES_MAX, check_stream};
 use crate::services::registration::check_service_name;
 use serde::{Deserialize, Serialize};
 
-/// A grant for services is stored as one for the keys of this store. Released agents and clients could not decode an
+/// A grant for services is stored as one for the keys of this store. Agents and clients of 0.1.5 could not decode an
 /// access table, or a backup, with another kind of grant.
 pub const SERVICE_GRANTS: &str = "quorate:services";
 

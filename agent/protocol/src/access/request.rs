@@ -213,7 +213,7 @@ pub struct AuthorityInfo {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_second_copy: bool,
-    /// The oldest generation whose `ca.pem` still verifies the agents. Agents up to version 0.1.3 do not send it.
+    /// The oldest generation whose `ca.pem` still verifies the agents.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_generation: Option<u32>,
@@ -236,8 +236,8 @@ pub struct Revoked {
     /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from,
     /// and that remain valid. At most 1,000 are listed.
     pub made: Vec<CredentialInfo>,
-    /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs feature
-    /// level 10, and a key that the cluster's own authority still lists.
+    /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs a key
+    /// that the cluster's own authority still lists.
     #[serde(default)]
     pub covers_renewals: bool,
 }

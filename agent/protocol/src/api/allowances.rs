@@ -1,6 +1,6 @@
 //! The query for the names that a team's member may write, and for what is left of its team's shares.
 
-/// Returns an [`Allowance`] for each share, or none for a client without a team. A leader answers at any level.
+/// Returns an [`Allowance`] for each share, or none for a client without a team.
 #[derive(Debug)]
 pub struct AllowanceProtocol;
 

@@ -1,8 +1,8 @@
 //! The details of a failed precondition, including the current value.
 //!
-//! A conflict is transmitted as the message text of a [`Failure`](super::Failure). Earlier releases fixed the wire
-//! format of that type, and the format has no field for conflict details. Only this file formats and parses the message
-//! text. The parser must keep accepting the messages that released agents send.
+//! A conflict is transmitted as the message text of a [`Failure`](super::Failure). The wire format of that type has no
+//! field for conflict details. Only this file formats and parses the message text. The parser must keep accepting the
+//! messages that agents of 0.1.5 send.
 
 use crate::limits::printable;
 use std::fmt;
@@ -38,7 +38,7 @@ pub enum Conflict {
         key: String,
         /// The offset from which the precondition required the key to be unchanged.
         since: u64,
-        /// The lowest `since` that would have been accepted. A leader before version 0.1.1 does not report it.
+        /// The lowest `since` that would have been accepted, if the leader has reported it.
         current: Option<u64>,
     },
     /// [`Expect::Untouched`](super::Expect::Untouched) failed, because `since` is beyond the end of the log.

@@ -109,7 +109,7 @@ impl From<Effect> for WriteEffect {
 }
 
 /// The code and the effect on the wire of a trim that has deleted some records and then stopped. Clients report an
-/// unknown effect. The leader cannot send that, because the command line of 0.1.1 would exit with 7 instead of 5.
+/// unknown effect. Leaders and clients of 0.1.5 use this pair.
 pub const PARTIAL_TRIM: (Code, Effect) = (Code::Conflict, Effect::None);
 
 /// An error response from an agent. It is displayed as `what`, followed by `hint`.

@@ -1,6 +1,6 @@
 //! The query whether a team may have another Kafka group.
 
-/// Returns the error if the team's shares have no capacity for the group's key or lock. A leader answers at any level.
+/// Returns the error if the team's shares have no capacity for the group's key or lock.
 #[derive(Debug)]
 pub struct GroupAdmissionProtocol;
 

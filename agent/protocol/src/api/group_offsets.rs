@@ -43,9 +43,6 @@ impl super::QueryProtocol for CommitNoteProtocol {
 }
 
 /// Returns the first of `names` that fit into `stated_bytes`, the size that the request states for its response.
-///
-/// Release 0.1.3 takes a page with fewer than [`CONSUMERS_PAGE_MAX`] names for the last one. It states a size that
-/// suffices for that many, so its query is refused if they exceed a response, and never gets an incomplete list.
 pub fn page<'a>(names: impl Iterator<Item = &'a str>, stated_bytes: usize) -> Vec<String> {
     let mut bytes = HEADER_BYTES;
     let fits = |name: &&str| {

@@ -1,8 +1,8 @@
-//! The query for the feature level of a log.
+//! The query for the feature level of a log. Only the clients and Kafka ports of 0.1.5 send it.
 
 use super::{Protocol, QueryProtocol};
 
-/// The protocol of the query. Every client may send it, and a leader that supports it answers at any level.
+/// The protocol of the query. Every client may send it.
 #[derive(Debug)]
 pub struct LevelProtocol;
 

@@ -34,7 +34,7 @@ pub struct Overview {
     #[serde(skip)]
     #[doc(hidden)]
     pub is_renewal_overdue: Option<bool>,
-    /// The metrics of keys and locks. They stay in the agent's process, because older clients reject further fields.
+    /// The metrics of keys and locks. They stay in the agent's process, because clients of 0.1.5 reject further fields.
     #[serde(skip)]
     #[doc(hidden)]
     pub keys: KeyMetrics,

@@ -1,8 +1,7 @@
 //! Tracks how far a producer has read its input. When `append - --id` or `import` is run again, the command skips the
 //! lines that it has already appended. It uses the stored progress to verify that those lines are unchanged.
 //!
-//! The log stores these values and never interprets them. Storing them needs feature level 5 (the cluster-wide format
-//! version). The `pub` types appear in wire enums, but are not exported.
+//! The log stores these values and never interprets them. The `pub` types appear in wire enums, but are not exported.
 
 use serde::{Deserialize, Serialize};
 

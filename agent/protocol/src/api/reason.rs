@@ -1,7 +1,7 @@
 //! The reasons of failures that are more specific than their [`Code`].
 //!
-//! The released wire format of a [`Failure`] has no field for a reason, so it is transmitted as the start of the hint.
-//! Only this file encodes and decodes it. Released agents send the same texts, so they must not change.
+//! The wire format of a [`Failure`] has no field for a reason, so it is transmitted as the start of the hint.
+//! Only this file encodes and decodes it. Agents of 0.1.5 send the same texts, so they must not change.
 
 use super::failure::{Code, Effect, Failure};
 

@@ -21,7 +21,7 @@ pub struct RecordFilter {
     #[doc(hidden)]
     pub key_prefix: Option<String>,
     /// Requests a placeholder for the last of each run of hidden records in an entry. It has only the record's
-    /// position and stream, and the sequence number 0. Agents that do not support feature level 11 ignore this.
+    /// position and stream, and the sequence number 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[doc(hidden)]
     pub placeholders: bool,

@@ -155,8 +155,7 @@ pub enum RequestKind {
     },
     /// Lists streams. The response is a page of [`StreamInfo`].
     Streams(StreamsRequest),
-    /// Looks up the state of this client's producers. Requires an agent that supports feature level 5 (the cluster-wide
-    /// format version).
+    /// Looks up the state of this client's producers.
     #[doc(hidden)]
     Producers {
         /// The producers to look up.
@@ -164,8 +163,7 @@ pub enum RequestKind {
         /// The requester's timeout, in milliseconds.
         timeout_ms: u32,
     },
-    /// A command or query for a replicated state machine. Sent only to agents that support the feature level
-    /// (cluster-wide format version) that introduced this state machine.
+    /// A command or query for a replicated state machine.
     #[doc(hidden)]
     Machine {
         /// The encoded command or query.
@@ -173,7 +171,7 @@ pub enum RequestKind {
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },
-    /// Reads or writes keys. Requires an agent that supports feature level 6.
+    /// Reads or writes keys.
     #[doc(hidden)]
     Keys {
         /// The read or write.
@@ -181,7 +179,7 @@ pub enum RequestKind {
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },
-    /// Lists, creates or deletes topics. Requires an agent that supports feature level 8.
+    /// Lists, creates or deletes topics.
     #[doc(hidden)]
     Topics {
         /// The request.
@@ -189,7 +187,7 @@ pub enum RequestKind {
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },
-    /// A request about the worker groups of a shard. Requires an agent that supports feature level 8.
+    /// A request about the worker groups of a shard.
     #[doc(hidden)]
     Workers {
         /// The request.
@@ -197,7 +195,7 @@ pub enum RequestKind {
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },
-    /// Reads or changes the access table. Requires an agent that supports feature level 9.
+    /// Reads or changes the access table.
     #[doc(hidden)]
     Access {
         /// The request.
@@ -205,8 +203,7 @@ pub enum RequestKind {
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },
-    /// Like [`Members`](Self::Members), but the response says whether the list is complete. Requires an agent that
-    /// supports feature level 12.
+    /// Like [`Members`](Self::Members), but the response says whether the list is complete.
     #[doc(hidden)]
     MemberListing,
     /// Lists service instances on a dedicated stream. The response is `Notification::Directory`.
@@ -225,8 +222,7 @@ pub enum RequestKind {
         #[serde(with = "serde_bytes")]
         request: Vec<u8>,
     },
-    /// Makes the receiving agent join others or reload its files. The request uses a dedicated stream. Requires an agent
-    /// that supports feature level 13.
+    /// Makes the receiving agent join others or reload its files. The request uses a dedicated stream.
     #[doc(hidden)]
     Control {
         /// The request.

@@ -122,7 +122,7 @@ impl ShardCase {
         let mut shards = self.clone();
         shards.problems.retain(|problem| problem.kind != ReplicaProblemKind::SetAside);
         for finding in shards.findings() {
-            // Older agents report no codes.
+            // The two lists must stay parallel.
             status.codes.resize(status.problems.len(), None);
             status.codes.push((finding.cause != Cause::Reported).then(|| finding.cause.code()));
             status.problems.push(finding.title);

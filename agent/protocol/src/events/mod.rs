@@ -248,7 +248,7 @@ pub struct QueryReply {
     /// The output of the member's handler.
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
-    /// Whether the handler printed more than [`PAYLOAD_BYTES_MAX`] bytes. Agents of version 0.1.0 do not report it.
+    /// Whether the handler printed more than [`PAYLOAD_BYTES_MAX`] bytes.
     #[serde(skip)]
     pub is_truncated: bool,
 }

@@ -84,7 +84,7 @@ pub struct CheckDefinition {
     #[serde(skip_serializing_if = "Not::not")]
     #[doc(hidden)]
     pub local_only: bool,
-    /// The team that has registered the check. It is recorded from feature level 13.
+    /// The team that has registered the check. It is empty for a check from below feature level 13.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[doc(hidden)]
     pub owner: String,

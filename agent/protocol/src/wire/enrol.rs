@@ -55,7 +55,7 @@ pub struct Applicant {
     pub is_namesake: bool,
 }
 
-/// An [`EnrolRequest`] with the field that agents before version 0.1.5 ignore.
+/// An [`EnrolRequest`] with its optional field `applicant`.
 #[derive(Serialize, Deserialize)]
 struct Application {
     #[serde(with = "serde_bytes")]

@@ -14,14 +14,13 @@
 //! 2  REQUEST       MessagePack `RequestKind`
 //! 3  TAIL          MessagePack `TailFrom`; the only frame that the requester sends on its stream
 //! 4  APPEND_WITH_OPTIONS
-//!                  as APPEND, with a u32 length and MessagePack `AppendOptions` with field names before the batch;
-//!                  requires feature level 4
+//!                  as APPEND, with a u32 length and MessagePack `AppendOptions` with field names before the batch
 //! 5  RECORDS       as TAIL, but MessagePack (`TailFrom`, `RecordFilter`) with field names; the responses are FOUND
-//!                  frames; requires feature level 4
+//!                  frames
 //! 6  PROGRESS      as TAIL, but between ENTRIES frames the agent sends FOUND frames without records to report how
-//!                  far it has searched; requires feature level 5
+//!                  far it has searched
 //! 7  BIND          MessagePack `Bind` with field names; only as the first frame of a stream. The agent responds with
-//!                  BOUND or FAILED, and the frames that follow concern that shard; requires feature level 8
+//!                  BOUND or FAILED, and the frames that follow concern that shard
 //! 65 APPENDED      u64 first offset, u64 last offset, u64 term, i64 time in microseconds, u64 Lamport time,
 //!                  u8 deduplicated
 //! 66 RESPONSE      MessagePack `ResponseKind`

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-/// Returns the default store, once the log's feature level allows keys.
+/// Returns the default store, once the log accepts requests.
 pub(crate) fn store(cluster: &Cluster, name: &str) -> Kv {
     let kv = cluster.client(name).kv("default");
     wait_until("the cluster serves keys", || cluster.block_on(kv.usage()).ok());

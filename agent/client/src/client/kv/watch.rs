@@ -170,7 +170,7 @@ impl Reader {
 /// Returns where a watch at `position` continues after its tail has failed at a trim, or `None` if another trim has
 /// overtaken the search. Fails if the trim has deleted a change of the store that the watch has not passed.
 ///
-/// Agents from version 0.1.2 on make this check themselves, with the records of all teams.
+/// Agents also make this check themselves, with the records of all teams.
 pub(super) async fn start_after_trim(
     Watched { client, store, .. }: &Watched,
     position: u64,

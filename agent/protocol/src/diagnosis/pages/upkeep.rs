@@ -70,7 +70,7 @@ pub(in crate::diagnosis) const ConsumerLostRecords: Page = Page {
 };
 
 pub(in crate::diagnosis) const RecordsOverdue: Page = Page {
-    meaning: "By the clocks, records are older than `quorate log keep --age` allows, although the cluster has not run for that long. Either it was off, or the clocks of most voters have jumped ahead. The records are deleted at up to a day's worth each hour. From feature level 10, a jump that running agents have seen deletes nothing early.",
+    meaning: "By the clocks, records are older than `quorate log keep --age` allows, although the cluster has not run for that long. Either it was off, or the clocks of most voters have jumped ahead. The records are deleted at up to a day's worth each hour. A jump that running agents have seen deletes nothing early.",
     detection: "Records are past the limit by an hour or more, and are not deleted yet.",
     steps: &[
         "Compare `date -u` on the voters with the true time.",

@@ -30,8 +30,8 @@ const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// The longest interval between two checks of the clock and of the machine's addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The age at which a certificate without a DNS name is replaced, because GnuTLS refuses it. A leader of version 0.1.1
-/// issues only such certificates.
+/// The age at which a certificate without a DNS name is replaced, because GnuTLS refuses it. A data directory of
+/// version 0.1.1 may have one.
 const WITHOUT_DNS_NAME_SECS: i64 = 15;
 /// Failures are logged as a warning once they have lasted longer than an election, and then at the second interval.
 const WARNING_DELAY: Duration = Duration::from_secs(15);

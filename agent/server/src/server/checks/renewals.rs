@@ -24,7 +24,7 @@ enum Saved {
     Healthy(i64),
     /// The check is failing with this reason.
     Failing(String),
-    /// What the other variants cannot express, which needs feature level 12.
+    /// What the other variants cannot express.
     Detailed { check: String, state: CheckState, output: String, until: i64 },
 }
 

@@ -49,7 +49,7 @@ pub(in crate::server) struct Context {
     pub(in crate::server) events: broadcast::Sender<Arc<TimedEvent>>,
     /// The cluster's services. `None` until this agent has contacted the other members.
     pub(in crate::server) directory: watch::Receiver<Option<Arc<Directory>>>,
-    /// The instances as events show them, which clients below feature level 12 list.
+    /// The instances as events show them.
     pub(in crate::server) services: watch::Receiver<Option<Arc<[Service]>>>,
     /// Whether the lists of members and services can be relied on.
     pub(in crate::server) completeness: watch::Receiver<Completeness>,
