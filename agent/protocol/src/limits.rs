@@ -30,9 +30,6 @@ pub const LABEL_BYTES_MAX: usize = 256;
 pub const HEADERS_MAX: usize = 64;
 /// The maximum length of a header name, in bytes.
 pub const HEADER_NAME_BYTES_MAX: usize = 128;
-/// The length of a header value that every cluster accepts, in bytes. From feature level 13, only
-/// [`RECORD_OVERHEAD_MAX`] limits it.
-pub const HEADER_VALUE_BYTES_MAX: usize = 8192;
 /// The maximum length of an agent name, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;
 /// The maximum number of tags per agent.

@@ -512,11 +512,9 @@ mod tests {
         let with_header = |bytes| Record { headers: vec![("h".into(), "x".repeat(bytes))], ..Record::of("") };
         let fitting = limits::RECORD_OVERHEAD_MAX - with_header(0).encoded_len();
         assert!(with_header(fitting + 1).check(0).is_err());
-        for bytes in [limits::HEADER_VALUE_BYTES_MAX + 1, fitting] {
-            let batch = encode_batch([Record::of(""), with_header(bytes)].iter()).unwrap();
-            assert_eq!(check_batch(&batch, 0), Ok(2));
-            assert_eq!(decode_batch(&batch).unwrap()[1].record, with_header(bytes));
-        }
+        let batch = encode_batch([Record::of(""), with_header(fitting)].iter()).unwrap();
+        assert_eq!(check_batch(&batch, 0), Ok(2));
+        assert_eq!(decode_batch(&batch).unwrap()[1].record, with_header(fitting));
     }
 
     #[test]

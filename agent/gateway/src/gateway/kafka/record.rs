@@ -5,7 +5,7 @@ use super::error::{Error, ErrorCode};
 use bytes::{Bytes, BytesMut};
 use quorate_client::client::Item;
 use quorate_protocol::codec::{base64, from_base64};
-use quorate_protocol::limits::{HEADER_VALUE_BYTES_MAX, HEADERS_MAX, check_key};
+use quorate_protocol::limits::{HEADERS_MAX, check_key};
 use quorate_protocol::record::kafka::{KEY, KEY_BASE64, NULL_VALUE, TIMESTAMP};
 use quorate_protocol::record::{Record, add_to_batch};
 use std::borrow::Cow;
@@ -13,6 +13,8 @@ use std::borrow::Cow;
 /// Has a letter for each of the other headers: `t` for text, `b` for base64 and `n` for null.
 const HEADER_KINDS: &str = "kafka.headers";
 const RESERVED: [&str; 4] = [KEY, KEY_BASE64, NULL_VALUE, HEADER_KINDS];
+/// The maximum length of the header that stores a key which a native record cannot have.
+const KEY_HEADER_BYTES_MAX: usize = 8192;
 /// The size at which a fetched batch ends. A response may exceed its limits by one batch.
 const FETCHED_BATCH_BYTES: usize = 32 << 10;
 
@@ -109,8 +111,8 @@ fn fill(
     match key.as_deref().map(|key| (key, str::from_utf8(key))) {
         None => {}
         Some((_, Ok(key))) if accepts_keys && !key.is_empty() && check_key(key).is_ok() => record.key.push_str(key),
-        Some((_, Ok(key))) if key.len() <= HEADER_VALUE_BYTES_MAX => record.headers.push((KEY.into(), key.into())),
-        Some((key, Err(_))) if key.len() <= HEADER_VALUE_BYTES_MAX / 4 * 3 => {
+        Some((_, Ok(key))) if key.len() <= KEY_HEADER_BYTES_MAX => record.headers.push((KEY.into(), key.into())),
+        Some((key, Err(_))) if key.len() <= KEY_HEADER_BYTES_MAX / 4 * 3 => {
             record.headers.push((KEY_BASE64.into(), base64(key)))
         }
         Some((key, _)) => {
