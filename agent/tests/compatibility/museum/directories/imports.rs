@@ -52,3 +52,10 @@ fn interrupted_import_that_keeps_partitions_continues() {
         assert_eq!(record["shard"], 1 + line_number(&record) % 2);
     }
 }
+
+/// Version 0.1.4 stores its progress under other names, and chooses each shard by the key.
+#[test]
+fn interrupted_import_that_ignores_partitions_continues() {
+    let fixture = DataDirFixture::named("verbatim");
+    finish_import(&fixture.started(), &fixture, &["--topic", "copy"]);
+}
