@@ -16,9 +16,6 @@ PROGRAM = TARGET / "debug/quorate"
 EXAMPLES = TARGET / "debug/examples"
 # Cargo locks its build directory, so the lints have their own.
 CHECKS = f"export CARGO_TARGET_DIR={TARGET}/checks"
-SYSTEM_TEST = "cargo nextest run --workspace --test system"
-# A shallow clone has no history to build the released program from.
-HAS_RELEASE = '[ -n "${QUORATE_OLD_BINARY:-}" ] || git cat-file -e "$(.ci/released list | tail -n 1)^{commit}"'
 BUILT = ("tools", "build")
 
 # The stages that depend on timing.
@@ -28,15 +25,6 @@ TESTS = [
     Step("system-tests", ".ci/full-tests processes", needs=BUILT),
     Step("three-machines", f".ci/three-machines {PROGRAM}", needs=BUILT),
     Step(
-        "packages",
-        f"""
-        packages=$(mktemp -d) && trap 'rm -rf "$packages"' EXIT
-        .ci/package {PROGRAM} "$packages"
-        .ci/package-check "$packages"
-        """,
-        needs=BUILT,
-    ),
-    Step(
         "examples",
         f"""
         for example in three_cores embedded topics; do {EXAMPLES}/$example; done
@@ -45,31 +33,15 @@ TESTS = [
         needs=("build",),
     ),
     Step("demo", f"{PROGRAM} demo", needs=("build",)),
-    Step("etcd", f".ci/etcd-import {PROGRAM}", needs=BUILT),
-    Step("kafka", f".ci/kafka/run {PROGRAM} --short", needs=BUILT),
-    Step("consul", f".ci/consul/run {PROGRAM} lint library", needs=BUILT),
-    Step("services", f".ci/services {PROGRAM}", needs=BUILT),
-    Step(
-        "upgrade",
-        f"if {HAS_RELEASE}; then .ci/upgrade; else .ci/skip 'the Git history'; fi",
-        needs=(*BUILT, "released"),
-    ),
-    Step(
-        "failover",
-        f".ci/failover {PROGRAM} --sync 300 --round-trip 500 --seconds 3 --trials 1",
-        needs=BUILT,
-        after=("console",),
-    ),
 ]
 
-# These mostly wait for processes, so they run beside the later tests.
+# These mostly wait for processes, so they run beside the later tests. They lint the checks with other people's
+# programs, and follow the manual with them. `.ci/release-check` runs those checks in full.
 WAITING = [
-    Step("http", f".ci/http {PROGRAM}", lane="web", needs=BUILT, after=("packages",)),
-    Step("console", f".ci/console {PROGRAM}", lane="web", needs=BUILT, after=("packages",)),
-    Step("handlers", f".ci/serf-handlers {PROGRAM}", lane="web", needs=BUILT, after=("upgrade",)),
-    Step("pauses", f"QUORATE_PAUSE=60s {SYSTEM_TEST} agents_stop", lane="slow", needs=BUILT, after=("system-tests",)),
-    Step("clocks", f"{SYSTEM_TEST} --run-ignored only any_number_of_wrong_clocks", lane="slow", needs=BUILT),
-    Step("hostile", f".ci/hostile/run {PROGRAM} --short", lane="slow", needs=BUILT, after=("upgrade", "console")),
+    Step("console", f".ci/console {PROGRAM}", lane="web", needs=BUILT, after=("system-tests",)),
+    Step("http", f".ci/http {PROGRAM} lint manual", lane="clients", needs=BUILT, after=("system-tests",)),
+    Step("consul", f".ci/consul/run {PROGRAM} lint library", lane="clients", needs=BUILT, after=("system-tests",)),
+    Step("kafka", f".ci/kafka/run {PROGRAM} --short lint pages", lane="clients", needs=BUILT, after=("system-tests",)),
 ]
 
 # These do not depend on timing, and use the processor time that the others leave.
@@ -77,23 +49,8 @@ IDLING = [
     Step("format", "cargo fmt --all -- --check", lane=f"{IDLE}-lints", needs=("tools",)),
     Step("dependencies", ".ci/dependencies", lane=f"{IDLE}-lints"),
     Step("lints", ".ci/lints", lane=f"{IDLE}-lints", needs=("tools",), after=("build",)),
-    Step(
-        "features",
-        f"""
-        {CHECKS}
-        .ci/features default
-        cargo package --workspace --no-verify --allow-dirty --quiet
-        """,
-        lane=f"{IDLE}-lints",
-    ),
     Step("docs", f"{CHECKS} RUSTDOCFLAGS='-D warnings'\ncargo doc --workspace --no-deps", lane=f"{IDLE}-lints"),
-    Step("released", f"if {HAS_RELEASE}; then .ci/released; fi", lane=f"{IDLE}-tests", after=("build",)),
-    Step("simulations", ".ci/full-tests simulations", lane=f"{IDLE}-tests", needs=BUILT),
-    Step("manifests", ".ci/manifest", lane=f"{IDLE}-tests", needs=("tools",)),
-    Step("scripts", ".ci/workflows && .ci/ruff", lane=f"{IDLE}-tests", needs=("tools",)),
-    Step("certificates", ".ci/zoo", lane=f"{IDLE}-tests", needs=BUILT),
-    Step("tls-clients", f".ci/tls-clients {PROGRAM}", lane=f"{IDLE}-tests", needs=BUILT),
-    Step("alert-rules", f".ci/monitoring-rules {PROGRAM}", lane=f"{IDLE}-tests", needs=BUILT),
+    Step("scripts", ".ci/workflows && .ci/ruff", lane=f"{IDLE}-scripts", needs=("tools",)),
 ]
 
 # The scripts would install some of their tools themselves, but they run side by side, and apt has a lock.

@@ -19,9 +19,6 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The released versions are built from the history.
-          fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v4
         with:
@@ -31,7 +28,5 @@ jobs:
           workspaces: |
             . -> target
             . -> target/checks
-          # The released programs.
-          cache-directories: ~/.cache/quorate
           cache-on-failure: true
       - run: .ci/run
