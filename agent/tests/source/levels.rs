@@ -1,6 +1,7 @@
 //! Checks that the feature levels of older releases never change, and matter only for stored data.
 
 use crate::files::{rust_files, workspace};
+use quorate_protocol::levels::{FEATURE_LEVEL, LEVEL_MIN};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -77,6 +78,15 @@ fn only_the_two_tables_define_feature_levels() {
         assert_eq!(comparison, None, "{} compares a level with a number", file.display());
     }
     assert!(compares_level_with_number("if cx.state.registry.level() < 12 {"));
+}
+
+/// A feature that every admitted agent supports needs no level.
+#[test]
+fn current_features_are_above_the_minimum_level() {
+    let table = fs::read_to_string(workspace().join(CURRENT)).unwrap();
+    for (feature, level) in levels_in(&table).into_iter().filter(|(feature, _)| !["MIN", "BASE"].contains(feature)) {
+        assert!(LEVEL_MIN < level && level <= FEATURE_LEVEL, "LEVEL_{feature} is {level}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::bootstrap_expect::identical;
 use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
+use quorate_protocol::levels::{FEATURE_LEVEL, LEVEL_MIN};
 
 const EXPECT: usize = 3;
 const LONG_US: u64 = 3_600 * SECOND;
@@ -68,6 +69,18 @@ fn first_agents_found_one_cluster_and_further_ones_join_it() {
         w.wait_complete(&format!("{agents} agents, seed {seed}"));
         let table = w.checker.access_table();
         assert_eq!((table.authority().map(|it| it.generation), table.cluster_tokens().count()), (Some(1), 1));
+    }
+}
+
+#[test]
+fn founder_of_the_last_release_keeps_the_log_at_its_level() {
+    for old in 0..EXPECT {
+        let mut w = fleet(EXPECT, 1);
+        w.machines[old].feature_level = LEVEL_MIN;
+        w.wait_complete(&format!("agent {old} is old"));
+        assert_eq!(w.level(), LEVEL_MIN);
+        w.act(&Action::Upgrade { agent: old, down_us: SECOND });
+        w.wait_for("the level is raised", 30 * SECOND, |w| w.level() == FEATURE_LEVEL);
     }
 }
 
