@@ -5,12 +5,14 @@
 mod note;
 mod peer;
 mod published;
+mod query;
 mod request;
 mod storage;
 
 pub use note::{Level, Topic};
 pub use peer::{Class, Offence, Peer};
 pub use published::Published;
+pub use query::{QueryId, QueryResponse};
 pub use request::{Reply, Request, RequestBody};
 pub use storage::{FetchFor, LogReset, RepairFailed, StorageInput, StorageOutput};
 
@@ -100,15 +102,7 @@ pub enum Input {
         name: String,
         /// The resolved addresses without duplicates, or the resolution error.
         found: Result<Vec<SocketAddr>, String>,
-    },
-    /// Like `Resolved`, for SRV records of which only some targets have resolved.
-    #[doc(hidden)]
-    ResolvedInPart {
-        /// The join address as configured.
-        name: String,
-        /// The addresses of the targets that have resolved.
-        addrs: Vec<SocketAddr>,
-        /// Each other target, with the reason.
+        /// If only some targets of SRV records have resolved, each other target with the reason.
         missing: Vec<String>,
     },
     /// A connection to a join address succeeded.
@@ -159,19 +153,8 @@ pub enum Input {
     QueryAnswered {
         /// The id of the query.
         id: QueryId,
-        /// The handler's output, or `None` if no handler matches the query.
-        answer: Option<Vec<u8>>,
-    },
-    /// Completes an `Output::Asked` whose handler failed or exceeded the output limit.
-    QueryAnsweredInPart {
-        /// The id of the query.
-        id: QueryId,
-        /// The start of the handler's output.
-        output: Vec<u8>,
-        /// Why the handler failed.
-        error: Option<String>,
-        /// Whether the output was truncated.
-        is_truncated: bool,
+        /// What the handlers have returned.
+        response: QueryResponse,
     },
     /// The local IP address of this machine, for an agent that listens on all addresses. The node uses this address
     /// until a peer reports the address from which this agent connects.
@@ -253,17 +236,6 @@ pub enum Garbage {
     State(Box<crate::machine::State>),
     /// A partial snapshot.
     Bytes(Vec<u8>),
-}
-
-/// The cluster-wide unique id of a query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct QueryId {
-    /// The id of the node that sent the query.
-    pub node: u64,
-    /// The boot id of the sending process.
-    pub boot: u64,
-    /// The sequence number of the query within that process.
-    pub seq: u64,
 }
 
 /// An action that the node asks the I/O layer to perform.
@@ -421,12 +393,11 @@ pub enum Output {
     SaveFacts {
         /// The id of this save.
         id: u64,
-        /// All facts that this node knows, which replace those saved earlier.
+        /// The facts to save.
         facts: Box<Facts>,
+        /// Whether these are only the changes since the last save, which was successful. Otherwise they replace it.
+        is_partial: bool,
     },
-    /// Like `SaveFacts`, for only the facts that have changed since the last save, which was successful.
-    #[doc(hidden)]
-    AppendFacts { id: u64, changes: Box<Facts> },
     /// Graceful shutdown has finished or timed out. The process can exit.
     Stopped,
     /// This node has left the cluster permanently. Archive the data directory and exit.

@@ -251,11 +251,7 @@ impl Node {
             }
             Input::SeedAnswered { seed, node } => self.formation.seed_answered(&seed, node),
             Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(cx, now, &seed, &why, refusal),
-            Input::Resolved { name, found } => self.formation.resolved(host, cx, now, &name, found),
-            Input::ResolvedInPart { name, addrs, missing } => {
-                self.formation.resolved(host, cx, now, &name, Ok(addrs));
-                self.formation.set_missing_targets(&name, missing);
-            }
+            Input::Resolved { name, found, missing } => self.formation.resolved(host, cx, now, &name, found, missing),
             Input::BootstrapVoteSaved { change } => self.formation.on_bootstrap_vote_saved(now, change),
             Input::Lineage(input) => self.lineage.handle_input(host, cx, now, input),
             Input::PeerRejected { node, name, addr, why } => {
@@ -267,15 +263,7 @@ impl Node {
             Input::Storage(LogRef::Main, input) => self.replica.handle_storage(host, now, input),
             Input::Storage(LogRef::Shard(seed), input) => self.shards.handle_storage(host, now, seed, input),
             Input::FactsSaved { id, result } => self.broadcast.on_facts_saved(cx, id, result),
-            Input::QueryAnswered { id, answer } => self.broadcast.respond_to_query(host, cx, id, answer.into()),
-            Input::QueryAnsweredInPart { id, output, error, is_truncated } => {
-                self.broadcast.respond_to_query(
-                    host,
-                    cx,
-                    id,
-                    broadcast::Response::Partial { output, error, is_truncated },
-                );
-            }
+            Input::QueryAnswered { id, response } => self.broadcast.respond_to_query(host, cx, id, response),
             Input::LocalAddress(ip) => host.local_address = Some(ip),
             Input::RoundTrip { node, min } => host.peers.set_round_trip(node, min),
             Input::Overload { delay } => {

@@ -10,7 +10,8 @@ use super::machine::Machine;
 use super::plan::letter;
 use super::world::World;
 use crate::node::{
-    Class, Declarations, Input, LogMessage, LogRef, Output, PeerMessage, Pulse, RaftMessage, ShardsMessage,
+    Class, Declarations, Input, LogMessage, LogRef, Output, PeerMessage, Pulse, QueryResponse, RaftMessage,
+    ShardsMessage,
 };
 use crate::wire::{decode_peer, encode_peer};
 use bytes::Bytes;
@@ -64,7 +65,12 @@ impl World {
                     return self.dial(machine, run_id, Dial::Seed(seed), addr);
                 }
                 let found = self.resolve(machine, &seed);
-                self.push_to(at, machine, run_id, ProcessEvent::Input(Input::Resolved { name: seed, found }));
+                self.push_to(
+                    at,
+                    machine,
+                    run_id,
+                    ProcessEvent::Input(Input::Resolved { name: seed, found, missing: Vec::new() }),
+                );
             }
             Output::Keep { node, addr } => self.add_persistent_peer(machine, node, addr),
             Output::Unkeep { node } => self.remove_persistent_peer(machine, node),
@@ -85,7 +91,7 @@ impl World {
             Output::Event(event) => self.on_event_delivered(machine, run_id, &event),
             Output::Asked { id, query } => {
                 self.on_query_received(machine, run_id, id);
-                self.feed(machine, Input::QueryAnswered { id, answer: Some(query.payload) });
+                self.feed(machine, Input::QueryAnswered { id, response: QueryResponse::Complete(Some(query.payload)) });
             }
             Output::Services(_)
             | Output::Directory(_)
@@ -110,11 +116,11 @@ impl World {
                 let later = self.streams.timing[machine].between(100, 5_000);
                 self.push_to(self.at + later, machine, run_id, saved);
             }
-            Output::SaveFacts { id, ref facts } | Output::AppendFacts { id, changes: ref facts } => {
-                if matches!(output, Output::SaveFacts { .. }) {
+            Output::SaveFacts { id, facts, is_partial } => {
+                if !is_partial {
                     self.machines[machine].facts = Default::default();
                 }
-                self.machines[machine].facts.overlay(*facts.clone());
+                self.machines[machine].facts.overlay(*facts);
                 let saved = ProcessEvent::Input(Input::FactsSaved { id, result: Ok(()) });
                 let later = self.streams.timing[machine].between(100, 5_000);
                 self.push_to(self.at + later, machine, run_id, saved);

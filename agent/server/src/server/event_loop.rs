@@ -21,7 +21,8 @@ use bytes::Bytes;
 use quorate_certs::{ClusterId, KeyHash};
 use quorate_client::id_map::IdMap;
 use quorate_node::node::{
-    Input, Level, LineageOutput, LogRef, LogReset, Node, Output, Peer, Reply, Request, RequestBody, SigningInput, Topic,
+    Input, Level, LineageOutput, LogRef, LogReset, Node, Output, Peer, QueryResponse, Reply, Request, RequestBody,
+    SigningInput, Topic,
 };
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
@@ -525,8 +526,8 @@ impl EventLoop {
                 let (inputs, measure) =
                     (self.inputs.clone(), self.paths.clone().measure(self.endpoint.clone(), query.payload));
                 tokio::spawn(async move {
-                    let response = measure.await;
-                    let _ = inputs.send(Input::QueryAnswered { id, answer: response });
+                    let response = QueryResponse::Complete(measure.await);
+                    let _ = inputs.send(Input::QueryAnswered { id, response });
                 });
             }
             Output::Asked { id, query } => {
@@ -557,8 +558,7 @@ impl EventLoop {
             Output::Lineage(output) => self.execute_lineage(output),
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),
-            Output::SaveFacts { id, facts } => self.save_facts(id, facts, false),
-            Output::AppendFacts { id, changes } => self.save_facts(id, changes, true),
+            Output::SaveFacts { id, facts, is_partial } => self.save_facts(id, facts, is_partial),
             Output::Departed => self.exit = Some(LoopExit::Departed),
             Output::Stopped => self.exit = Some(LoopExit::Stopped),
             Output::Note { level, text, topic: Topic { member, leader, term } } => match level {

@@ -291,10 +291,8 @@ async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
         ),
     }
     match resolved {
-        Ok(resolver::Resolved { addrs, missing }) if !missing.is_empty() => {
-            Input::ResolvedInPart { name, addrs, missing }
-        }
-        resolved => Input::Resolved { name, found: resolved.map(|it| it.addrs) },
+        Ok(resolver::Resolved { addrs, missing }) => Input::Resolved { name, found: Ok(addrs), missing },
+        Err(why) => Input::Resolved { name, found: Err(why), missing: Vec::new() },
     }
 }
 

@@ -309,12 +309,7 @@ impl FactSync {
             let (facts, is_partial) = self.unsaved.take(&self.facts);
             let id = cx.token();
             self.saving = Some(Save { id, is_partial, waiting: std::mem::take(&mut self.waiting) });
-            let facts = Box::new(facts);
-            cx.emit(if is_partial {
-                Output::AppendFacts { id, changes: facts }
-            } else {
-                Output::SaveFacts { id, facts }
-            });
+            cx.emit(Output::SaveFacts { id, facts: Box::new(facts), is_partial });
         }
     }
 }

@@ -24,12 +24,12 @@ mod services;
 mod unsaved_facts;
 
 pub use list_keys::{MemberKeys, members_to_restore, services_to_restore};
-pub(crate) use queries::{ClientQuery, Response};
+pub(crate) use queries::ClientQuery;
 
 use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage};
 use super::context::Context;
 use super::failures::not_applied;
-use super::io::{Output, QueryId, Reply};
+use super::io::{Output, QueryId, QueryResponse, Reply};
 use crate::node::host::Host;
 use disseminator::{Disseminator, Relay};
 use fact_sync::FactSync;
@@ -124,12 +124,13 @@ impl Broadcaster {
             BroadcastMessage::Compare(progress) => self.disseminator.on_progress(host, cx, now, from, &progress),
             BroadcastMessage::Reply { boot, seq, answer: response } => {
                 if boot == host.boot() {
-                    self.queries.on_response(host, cx, from, seq, response.into());
+                    self.queries.on_response(host, cx, from, seq, QueryResponse::Complete(response));
                 }
             }
             BroadcastMessage::PartialReply { boot, seq, output, error, is_truncated } => {
                 if boot == host.boot() {
-                    self.queries.on_response(host, cx, from, seq, Response::Partial { output, error, is_truncated });
+                    let response = QueryResponse::Partial { output, error, is_truncated };
+                    self.queries.on_response(host, cx, from, seq, response);
                 }
             }
             BroadcastMessage::FactsHash { hash } => self.fact_sync.on_hash(cx, from, hash),
@@ -230,7 +231,7 @@ impl Broadcaster {
     }
 
     /// Sends this agent's response to a query. The response is empty if the agent has no handler for it.
-    pub(crate) fn respond_to_query(&mut self, host: &Host, cx: &mut Context, id: QueryId, response: Response) {
+    pub(crate) fn respond_to_query(&mut self, host: &Host, cx: &mut Context, id: QueryId, response: QueryResponse) {
         if id.node == host.me.get() {
             return self.queries.on_response(host, cx, id.node, id.seq, response);
         }

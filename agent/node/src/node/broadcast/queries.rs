@@ -5,7 +5,7 @@ use crate::node::broadcast_message::{BroadcastItem, BroadcastKind};
 use crate::node::context::{Context, Timer};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
-use crate::node::io::{Output, Reply};
+use crate::node::io::{Output, QueryResponse, Reply};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::events::{Notification, QueryEnd, QueryReply};
 use quorate_raft::{Mono, Now};
@@ -21,21 +21,6 @@ pub(crate) struct ClientQuery {
     pub(crate) payload: Vec<u8>,
     /// The names of the members to query. If empty, all members are queried.
     pub(crate) members: Vec<String>,
-}
-
-/// A member's response to a query.
-#[derive(Debug)]
-pub(crate) enum Response {
-    /// The complete response, or `None` if the member has no handler.
-    Complete(Option<Vec<u8>>),
-    /// The handler failed, or its output was truncated.
-    Partial { output: Vec<u8>, error: Option<String>, is_truncated: bool },
-}
-
-impl From<Option<Vec<u8>>> for Response {
-    fn from(answer: Option<Vec<u8>>) -> Self {
-        Self::Complete(answer)
-    }
 }
 
 #[derive(Debug)]
@@ -90,7 +75,7 @@ impl Queries {
     }
 
     /// Handles a member's response, or its notice that it has no handler for the query.
-    pub(super) fn on_response(&mut self, host: &Host, cx: &mut Context, from: u64, seq: u64, response: Response) {
+    pub(super) fn on_response(&mut self, host: &Host, cx: &mut Context, from: u64, seq: u64, response: QueryResponse) {
         let Some(open) = self.open.get_mut(&seq) else { return };
         if !open.silent.remove(&from) {
             return;
@@ -98,10 +83,10 @@ impl Queries {
         let name = cx.name_of(host, from);
         let reply = |payload| QueryReply { from: name.clone(), payload, is_truncated: false };
         let notification = match response {
-            Response::Partial { output, error, is_truncated } => {
+            QueryResponse::Partial { output, error, is_truncated } => {
                 Some(Notification::PartialReply { reply: reply(output), error, is_truncated })
             }
-            Response::Complete(answer) => answer.map(|payload| Notification::Reply(reply(payload))),
+            QueryResponse::Complete(answer) => answer.map(|payload| Notification::Reply(reply(payload))),
         };
         match notification {
             None | Some(Notification::PartialReply { error: Some(_), .. }) => open.unhandled.push(name),

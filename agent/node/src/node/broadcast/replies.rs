@@ -1,11 +1,10 @@
 //! Delivers this agent's replies to queries. In a large cluster, it must first connect to the agent that asked.
 
 use super::disseminator::send_message;
-use super::queries::Response;
 use crate::node::broadcast_message::BroadcastMessage;
 use crate::node::context::{Context, NodeSignal, Timer};
 use crate::node::host::Host;
-use crate::node::io::QueryId;
+use crate::node::io::{QueryId, QueryResponse};
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +20,7 @@ struct Pending {
     deadline: Mono,
     dial_at: Mono,
     /// `None` while the handler runs.
-    response: Option<Response>,
+    response: Option<QueryResponse>,
 }
 
 /// The queries of other agents that this one has not replied to yet.
@@ -37,7 +36,7 @@ impl Replies {
         }
     }
 
-    pub(super) fn respond(&mut self, host: &Host, cx: &mut Context, id: QueryId, response: Response) {
+    pub(super) fn respond(&mut self, host: &Host, cx: &mut Context, id: QueryId, response: QueryResponse) {
         if host.peers.is_up(id.node) {
             self.0.remove(&id);
             send(cx, id, response);
@@ -67,12 +66,12 @@ impl Replies {
     }
 }
 
-fn send(cx: &mut Context, QueryId { node, boot, seq }: QueryId, response: Response) {
+fn send(cx: &mut Context, QueryId { node, boot, seq }: QueryId, response: QueryResponse) {
     let message = match response {
-        Response::Partial { output, error, is_truncated } => {
+        QueryResponse::Partial { output, error, is_truncated } => {
             BroadcastMessage::PartialReply { boot, seq, output, error, is_truncated }
         }
-        Response::Complete(answer) => BroadcastMessage::Reply { boot, seq, answer },
+        QueryResponse::Complete(answer) => BroadcastMessage::Reply { boot, seq, answer },
     };
     cx.signal(NodeSignal::Connect { node });
     send_message(cx, node, message);

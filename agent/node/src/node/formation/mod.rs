@@ -149,6 +149,7 @@ impl Formation {
         now: Now,
         name: &str,
         result: Result<Vec<SocketAddr>, String>,
+        missing: Vec<String>,
     ) {
         let is_first = self.seeds.has_pending_lookup();
         if let Some(text) = self.seeds.resolved(now.mono, name, result) {
@@ -158,11 +159,10 @@ impl Formation {
             // before bootstrapping.
             self.bootstrap_at = Some(at.max(now.mono.after(host.options.formation.look_for)));
         }
+        if !missing.is_empty() {
+            self.seeds.set_missing_targets(name, missing);
+        }
         cx.request_tick(now);
-    }
-
-    pub(crate) fn set_missing_targets(&mut self, name: &str, missing: Vec<String>) {
-        self.seeds.set_missing_targets(name, missing);
     }
 
     pub(crate) fn seed_answered(&mut self, seed: &str, node: u64) {

@@ -7,7 +7,7 @@ use super::reported::ReportedSet;
 use super::run::{self, Outcome};
 use crate::config::Handler;
 use crate::server::lifecycle::shutdown::stopped;
-use quorate_node::node::{Input, QueryId};
+use quorate_node::node::{Input, QueryId, QueryResponse};
 use quorate_protocol::api::Member;
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::events::{Event, EventMember, MemberChange, QueryEvent};
@@ -321,12 +321,13 @@ impl Dropped {
 }
 
 fn query_response(id: QueryId, outcome: Option<Outcome>) -> Input {
-    match outcome {
+    let response = match outcome {
         Some(Outcome { output, error, is_truncated, .. }) if error.is_some() || is_truncated => {
-            Input::QueryAnsweredInPart { id, output, error, is_truncated }
+            QueryResponse::Partial { output, error, is_truncated }
         }
-        outcome => Input::QueryAnswered { id, answer: outcome.map(|outcome| outcome.output) },
-    }
+        outcome => QueryResponse::Complete(outcome.map(|outcome| outcome.output)),
+    };
+    Input::QueryAnswered { id, response }
 }
 
 async fn sleep_until_deadline(deadline: Option<Instant>) {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::Handler;
+use quorate_node::node::QueryResponse;
 use quorate_protocol::events::{EventMember, MemberChange, PAYLOAD_BYTES_MAX, QueryEvent, ServiceChange, UserEvent};
 use quorate_protocol::services::Service;
 use std::time::Duration;
@@ -36,10 +37,12 @@ impl<'a> Fixture<'a> {
     /// Sends a query and returns the response as text, including any failure or truncation.
     async fn query_text(&self, name: &str) -> Option<String> {
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        match timeout(TEST_TIMEOUT, self.send_query(name, 60_000).recv()).await.unwrap().unwrap() {
-            Input::QueryAnswered { answer: response, .. } => response.map(text),
-            Input::QueryAnsweredInPart { output, error: Some(error), .. } => Some(format!("{error}: {}", text(output))),
-            Input::QueryAnsweredInPart { output, is_truncated: true, .. } => Some(format!("cut at {}", output.len())),
+        let input = timeout(TEST_TIMEOUT, self.send_query(name, 60_000).recv()).await.unwrap().unwrap();
+        let Input::QueryAnswered { response, .. } = input else { panic!("{input:?}") };
+        match response {
+            QueryResponse::Complete(output) => output.map(text),
+            QueryResponse::Partial { output, error: Some(error), .. } => Some(format!("{error}: {}", text(output))),
+            QueryResponse::Partial { output, is_truncated: true, .. } => Some(format!("cut at {}", output.len())),
             other => panic!("{other:?}"),
         }
     }
