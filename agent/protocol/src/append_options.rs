@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 /// Returns whether a request of this many `appends` was refused for a reason that may concern only some of them. The client
 /// then resends each alone, and the agent counts only those requests.
-#[doc(hidden)]
 pub fn is_resent_singly(failure: &Failure, appends: u32) -> bool {
     let concerns_all = failure.code.is_temporary() || failure.code == Code::Unknown;
     appends > 1 && failure.effect != Effect::Unknown && !concerns_all

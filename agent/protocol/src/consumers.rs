@@ -13,11 +13,9 @@ pub const CONSUMERS_PAGE_MAX: usize = 500;
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(10);
 /// A renewal with a shorter timeout lasts only four fifths of the lease while commits are too slow for it. Clients
 /// of 0.1.5 rely on no more than that, and never wait longer, so they could not commit at all on slow disks otherwise.
-#[doc(hidden)]
 pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Validates the duration of a lease.
-#[doc(hidden)]
 pub fn check_lease(lease: Duration) -> Result<(), Illegal> {
     if (Duration::from_secs(2)..=Duration::from_secs(3600)).contains(&lease) {
         return Ok(());
@@ -162,7 +160,6 @@ pub enum ConsumerRequest {
     Fence { name: String, stream: Option<String>, token: u64, who: String },
     /// Stores a position, and creates the consumer if necessary. Fails with `Conflict` if there is a later coordinator
     /// or an owner, and with `NotFound` if the epoch has ended.
-    #[doc(hidden)]
     FencedCommit(FencedCommit),
     /// Like [`List`](Self::List), for at most `limit` consumers.
     #[doc(hidden)]
@@ -171,7 +168,6 @@ pub enum ConsumerRequest {
 
 impl ConsumerRequest {
     /// Gives a request to open a consumer the duration `lease`, which must be valid.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lease(self, lease: Duration) -> Self {
         match self {
@@ -186,7 +182,6 @@ impl ConsumerRequest {
     }
 
     /// Returns the duration of the lease, if this request opens a consumer.
-    #[doc(hidden)]
     #[must_use]
     pub fn lease(&self) -> Option<Duration> {
         match self {

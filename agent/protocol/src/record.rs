@@ -224,7 +224,6 @@ pub fn count(batch: &[u8]) -> Result<u32, Malformed> {
 impl<'a> Outlines<'a> {
     /// Advances to the next record of `stream` and returns the number of records skipped. It reads only lengths and
     /// stream names, so the batch must already be validated.
-    #[doc(hidden)]
     pub fn skip_to(&mut self, stream: &str) -> usize {
         let before = self.left;
         while self.left > 0
@@ -306,13 +305,11 @@ impl<'b> Outline<'b> {
     }
 
     /// Returns the number of headers.
-    #[doc(hidden)]
     pub fn headers(&self) -> usize {
         self.lens[5]
     }
 
     /// Returns the encoded bytes of the record. `batch` must be the batch that contains it.
-    #[doc(hidden)]
     pub fn raw<'a>(&self, batch: &'a [u8]) -> &'a [u8] {
         let end = self.seq_at + RECORD_HEADER_BYTES - 4 + self.body.len();
         batch.get(self.seq_at - 4..end).unwrap_or_default()
@@ -325,7 +322,6 @@ impl<'b> Outline<'b> {
     }
 
     /// Returns the value of the first header called `name`, or `None` if there is none or the record is malformed.
-    #[doc(hidden)]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.parts().ok()?.headers.into_iter().find(|(own, _)| *own == name).map(|(_, value)| value)
     }

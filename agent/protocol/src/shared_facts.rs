@@ -147,14 +147,12 @@ impl Facts {
     }
 
     /// Returns a copy of the facts with these keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn select(&self, keys: impl IntoIterator<Item = String>) -> Self {
         Self(keys.into_iter().filter_map(|key| self.get(&key).cloned().map(|fact| (key, fact))).collect())
     }
 
     /// Inserts the facts of `changes`, replacing those with the same keys.
-    #[doc(hidden)]
     pub fn overlay(&mut self, changes: Self) {
         self.0.extend(changes.0);
     }

@@ -244,7 +244,6 @@ pub struct MoveInfo {
 }
 
 /// A request about topics.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicRequest {
     /// Lists topics. Any agent answers, also while the main log has no leader. Fails with `NotFound` if a filter matches
@@ -331,7 +330,6 @@ pub struct KafkaCreation {
 }
 
 /// Selects topics.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicFilter {
     /// All topics.

@@ -196,7 +196,6 @@ impl Published {
     }
 
     /// Writes `descriptor` into `dir`, which the caller has made private.
-    #[doc(hidden)]
     pub fn within(dir: PathBuf, descriptor: Descriptor) -> Result<Self, DescriptorError> {
         let (path, file) = write(&dir, &descriptor)?;
         Ok(Self { dir, path, _file: file, descriptor })

@@ -70,7 +70,6 @@ struct ServiceSchema {
 }
 
 /// Explains why a service is unavailable, given its `instances` in a list of this `completeness`. None is healthy.
-#[doc(hidden)]
 pub fn why_unavailable(instances: &[Service], completeness: Completeness) -> &'static str {
     if instances.is_empty() {
         let is_certain = completeness.warning().is_none();

@@ -123,7 +123,6 @@ pub struct ShardCompactionObject {
 /// A topic that was created, or existed with the same settings.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CreatedTopic))]
-#[doc(hidden)]
 pub struct CreatedObject<'a> {
     v: u32,
     name: &'a str,
@@ -135,7 +134,6 @@ pub struct CreatedObject<'a> {
 /// The shards in which a round of compaction was requested.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Rounds))]
-#[doc(hidden)]
 pub struct RoundsObject<'a> {
     v: u32,
     name: &'a str,

@@ -108,7 +108,6 @@ pub struct Transaction {
     #[doc(hidden)]
     pub compares: Vec<Compare>,
     /// The key and the action of each operation.
-    #[doc(hidden)]
     pub operations: Vec<(String, Action)>,
 }
 
@@ -142,7 +141,6 @@ impl OperationFields<'_> {
 
 impl Transaction {
     /// Returns the request that runs this transaction in `kv`.
-    #[doc(hidden)]
     pub fn request<'a>(&self, kv: &'a Kv) -> Txn<'a> {
         self.operations.iter().fold(kv.txn().when(self.compares.clone()), |txn, (key, action)| match action {
             Action::Put(value, None) => txn.put(key, value.clone()),

@@ -259,7 +259,6 @@ impl Store {
     }
 
     /// Decodes the checkpoints one at a time, oldest first, without changing any file.
-    #[doc(hidden)]
     pub fn read_all(&self) -> impl Iterator<Item = Result<Checkpoint, RejectedCheckpoint>> {
         let names = self.disk.list().unwrap_or_default();
         let mut files: Vec<_> = names.into_iter().filter_map(|name| Some((parse(&name)?, name))).collect();
@@ -298,7 +297,6 @@ impl Store {
     }
 
     /// Records durably whether a majority has confirmed the state in the checkpoints.
-    #[doc(hidden)]
     pub fn set_confirmed(&self, is_confirmed: bool) -> io::Result<()> {
         match (self.is_unconfirmed(), is_confirmed) {
             (true, true) => self.remove_if_any(UNCONFIRMED)?,

@@ -87,7 +87,6 @@ pub enum AccessCommand {
 
 /// An initial member of a cluster that a token founds, with the key of its provisional certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Founder {
     pub(crate) node: u64,
     pub(crate) name: String,

@@ -40,7 +40,6 @@ pub struct Topic {
     pub phase: Phase,
     /// The name by which Kafka clients know the topic, if it differs from the native one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
     pub alias: Option<String>,
     #[serde(default, skip_serializing_if = "KafkaTraits::is_default")]
     #[doc(hidden)]
@@ -75,7 +74,6 @@ pub struct Holder {
     #[doc(hidden)]
     pub is_draining: bool,
     /// Whether the agent has left or was removed, or another data directory has taken its name.
-    #[doc(hidden)]
     pub is_gone: bool,
 }
 

@@ -6,7 +6,6 @@ use quorate_protocol::topics::KafkaTraits;
 use serde::{Deserialize, Serialize};
 
 /// A change of the catalog.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogCommand {
     /// Makes all agents store the catalog and report their capacity.
@@ -115,7 +114,6 @@ pub enum CatalogCommand {
 }
 
 /// The settings of a topic that can change.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSettings {
     /// `None` if and only if the topic is not compacted.
@@ -124,7 +122,6 @@ pub struct TopicSettings {
 }
 
 /// The permission for an agent to create a new replica of a shard in which it has forgotten its votes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readmission {
     pub(crate) shard: u32,
@@ -136,7 +133,6 @@ pub struct Readmission {
 }
 
 /// The properties of a new topic that need feature level 12.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicTraits {
     pub(crate) kafka: KafkaTraits,
@@ -150,7 +146,6 @@ impl TopicTraits {
 }
 
 /// A new target for one shard.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetChange {
     pub(crate) shard: u32,
@@ -160,7 +155,6 @@ pub struct TargetChange {
 }
 
 /// The agents that should hold a shard, as the shard's own log records them.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The version of the catalog that chose the target. It is zero, without a target, until the first move.
@@ -169,7 +163,6 @@ pub struct Placement {
 }
 
 /// The command that waits for an agent's replicas to move.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Departure {
     /// The agent has asked to leave.

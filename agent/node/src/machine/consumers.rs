@@ -231,7 +231,6 @@ impl Consumers {
 
     /// Invalidates all fencing tokens but keeps the consumers' offsets. Used after a restore from a backup. The
     /// restored log may hold a different record at an offset than the consumer's owner read there.
-    #[doc(hidden)]
     pub fn invalidate_tokens(&mut self) {
         self.fences.invalidate_tokens();
         // The backup lacks the later uses.
@@ -281,7 +280,6 @@ impl Consumers {
     }
 
     /// Lowers the consumers' boundaries to that of a restored log, which may have records that they never saw.
-    #[doc(hidden)]
     pub fn limit_boundaries(&mut self, limit: u64) {
         for (id, boundary) in Vec::from_iter(self.boundaries()) {
             self.all.get_mut(&id).into_iter().for_each(|consumer| consumer.boundary = boundary.min(limit));

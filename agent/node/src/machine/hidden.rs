@@ -65,7 +65,6 @@ impl Hidden {
     }
 
     /// Returns whether `stream` has a retention policy. `None` means any stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn concerns(&self, stream: Option<&str>) -> bool {
         stream.map_or(!self.is_empty(), |stream| self.0.contains_key(stream))

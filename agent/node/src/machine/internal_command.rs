@@ -101,27 +101,20 @@ pub enum InternalCommand {
     /// epoch.
     Clock(i64),
     /// A client's command for a state machine.
-    #[doc(hidden)]
     Machine(MachineCommand),
     /// Records what the leader has observed of the voters' clocks.
-    #[doc(hidden)]
     ClockReport(ClockReport),
     /// Records which streams have lost records to trims.
-    #[doc(hidden)]
     DeletionReport(DeletionReport),
     /// Renews the leases of many consumers.
-    #[doc(hidden)]
     Renewals(Vec<Renewal>),
     /// Advances the compaction of a shard.
-    #[doc(hidden)]
     Round(RoundStep),
     /// Adds a trim point between two checkpoint markers.
-    #[doc(hidden)]
     SegmentEnd(SegmentEnd),
 }
 
 /// A position between two earlier entries, at which a member's segment ends. All records before it are deleted.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentEnd {
     /// The entry before the position, and its chain hash.
@@ -148,7 +141,6 @@ impl SegmentEnd {
 }
 
 /// A step of the voters' clocks, or a change in the accuracy of timestamps.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
     /// How much further the clocks have moved than time has passed, since the last report.
@@ -161,7 +153,6 @@ pub struct ClockReport {
 }
 
 /// The last deleted records of some streams.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletionReport {
     /// Streams, each with the offset after its last deleted record.
@@ -210,7 +201,6 @@ fn decode_commits(body: &[u8]) -> Option<Vec<Committed>> {
 }
 
 /// A renewal of a consumer's lease. No two consumers have the same token, and a part of the id narrows the search.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
     pub(super) id_bits: u16,
@@ -298,7 +288,6 @@ pub fn decode_carry(entry: &Entry) -> Option<(Carry, Bytes)> {
 ///
 /// # Errors
 /// The errors of `chain`.
-#[doc(hidden)]
 pub fn resealed<E>(entry: &Entry, mut chain: impl FnMut(LogIndex) -> Result<Option<u64>, E>) -> Result<Bytes, E> {
     let payload = entry.payload();
     let is_command = entry.header().count == 0 && entry.header().kind == EntryKind::Normal;

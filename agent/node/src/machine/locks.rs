@@ -155,7 +155,6 @@ impl Locks {
     }
 
     /// Ends all leases, but keeps the newest fencing token. Used after a restore from a backup.
-    #[doc(hidden)]
     pub fn release_all(&mut self) {
         (self.table, self.teams) = Default::default();
     }

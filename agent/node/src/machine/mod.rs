@@ -96,13 +96,10 @@ pub struct State {
     /// The credentials, revocations and grants. Only the main log has any.
     pub access: AccessTable,
     /// The Kafka broker ids of agents.
-    #[doc(hidden)]
     pub brokers: BrokerIds,
     /// The last use of each Kafka group. Only the main log has any.
-    #[doc(hidden)]
     pub group_use: GroupUse,
     /// The settings of the Kafka ports, and the deleted names. Only the main log has any.
-    #[doc(hidden)]
     pub kafka: KafkaNames,
     /// An example state machine, used only in tests.
     #[cfg(test)]
@@ -218,7 +215,6 @@ impl State {
     }
 
     /// Returns the state that a command machine may read, at the given time and lease clock.
-    #[doc(hidden)]
     pub fn view(&self, now: Wall, lease_clock_us: u64) -> StateView<'_> {
         StateView::new(&self.log, &self.keep, now, lease_clock_us)
     }
@@ -237,7 +233,6 @@ impl State {
     }
 
     /// Returns the highest reading of the lease clock that an applied entry has carried.
-    #[doc(hidden)]
     pub fn lease_clock_us(&self) -> u64 {
         self.keep.running_us().max(self.once.lease_clock_us()).max(self.keys.clock_us())
     }

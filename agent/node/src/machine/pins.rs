@@ -106,7 +106,6 @@ impl Pins {
     }
 
     /// Returns the lowest pin and its owner.
-    #[doc(hidden)]
     pub fn lowest(&self) -> Option<(u64, PinOwner<'_>)> {
         let machines = self.machines.iter().map(|(name, row)| (row.pin, PinOwner::Machine(name)));
         let named = self.named.iter().map(|(name, offset)| (*offset, PinOwner::Named(name)));
@@ -120,14 +119,12 @@ impl Pins {
     }
 
     /// Iterates over the machines whose names sort after `after`. The empty string selects all.
-    #[doc(hidden)]
     pub fn machines(&self, state: &StateView<'_>, after: &str) -> impl Iterator<Item = MachineInfo> {
         let rows = self.machines.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
         rows.map(move |(name, row)| self.info(state, name, row))
     }
 
     /// Iterates over the named pins whose names sort after `after`. The empty string selects all.
-    #[doc(hidden)]
     pub fn named(&self, state: &StateView<'_>, after: &str) -> impl Iterator<Item = PinInfo> {
         let pins = self.named.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
         pins.map(move |(name, &offset)| PinInfo {

@@ -73,16 +73,12 @@ pub enum Command {
         level: u32,
     },
     /// Changes the catalog of topics, and leaves the registry as it is. Requires feature level 8.
-    #[doc(hidden)]
     Catalog(CatalogCommand),
     /// In the log of a shard, records the agents that should hold its replicas. An older placement is ignored.
-    #[doc(hidden)]
     Place(Placement),
     /// Changes the access table. A revoked agent is also removed from the registry. Requires feature level 9.
-    #[doc(hidden)]
     Access(Box<AccessChange>),
     /// Like `Configure`, and also sets `replace_urgent_after`. Requires feature level 10.
-    #[doc(hidden)]
     ConfigureUrgent {
         /// The other settings.
         settings: Settings,
@@ -90,16 +86,12 @@ pub enum Command {
         replace_urgent_after_ms: u64,
     },
     /// Records which agents outside the Raft group have become absent or have returned. Requires feature level 12.
-    #[doc(hidden)]
     RecordAbsences(AbsenceChanges),
     /// Changes what Kafka clients see, and leaves the registry as it is. Requires feature level 12.
-    #[doc(hidden)]
     Kafka(KafkaCommand),
     /// Like `Register`, for a light agent. Requires feature level 13.
-    #[doc(hidden)]
     RegisterLight(Registration),
     /// Deletes the registrations of absent light agents, which may register again. Requires feature level 13.
-    #[doc(hidden)]
     DropLight(Vec<u64>),
 }
 
@@ -113,7 +105,6 @@ impl Command {
     }
 
     /// Returns what this command changes in the catalog.
-    #[doc(hidden)]
     pub fn into_catalog_change(self) -> Option<CatalogCommand> {
         match self {
             Self::Catalog(change) => Some(change),
@@ -175,7 +166,6 @@ pub enum RegistryItem {
     /// The feature level (cluster-wide format version), if it was ever raised.
     Level(u32),
     /// The placement of a shard, if it has ever moved.
-    #[doc(hidden)]
     Placed(Placement),
 }
 

@@ -160,7 +160,6 @@ impl RetentionState {
     /// Completes the state of a log that was restored from a backup with the state `original`, and whose last entry has
     /// the timestamp `last`. A backup does not say when its records were written on the lease clock, so all count as
     /// written at its end.
-    #[doc(hidden)]
     pub fn restored(mut self, original: &Self, last: Wall) -> Self {
         let lease_clock_us = self.lease_clock_us;
         Arc::make_mut(&mut self.trim_points).iter_mut().for_each(|point| point.running_us = lease_clock_us);
@@ -170,7 +169,6 @@ impl RetentionState {
     }
 
     /// Adopts the policies of `original`. The time since then counts as downtime.
-    #[doc(hidden)]
     pub fn with_policies_of(self, original: &Self) -> Self {
         let &Self { policy, age_cutoff, clock, streams_with_age, .. } = original;
         Self { policy, age_cutoff, clock, streams: Arc::clone(&original.streams), streams_with_age, ..self }

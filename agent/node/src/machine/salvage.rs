@@ -50,7 +50,6 @@ impl State {
 
     /// Makes the streams describe a new base for `offsets`. Readers wait for the last record of a stream, so that must not
     /// be a lost one.
-    #[doc(hidden)]
     pub fn adopt_base(&mut self, offsets: Range<u64>, mut base: BaseStreams) {
         for (name, known) in self.log.streams.clone().iter() {
             let found = base.0.remove(name);

@@ -106,7 +106,6 @@ impl Gate {
     }
 
     /// Returns the question for a caller with the id `node`.
-    #[doc(hidden)]
     #[must_use]
     pub fn question(&self, node: u64) -> Question {
         let references = self.0.known.references(node).cloned().unwrap_or_default();
@@ -114,7 +113,6 @@ impl Gate {
     }
 
     /// Answers a peer's question, unless the node has not started yet. Also returns what the node must learn from it.
-    #[doc(hidden)]
     #[must_use]
     pub fn answer(&self, question: &Question) -> Option<(Answer, Option<LineageInput>)> {
         let own = self.0.lineage.as_ref()?;

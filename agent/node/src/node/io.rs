@@ -166,10 +166,8 @@ pub enum Input {
     #[doc(hidden)]
     Overload { delay: std::time::Duration },
     /// An address of this agent or of a connection may have changed.
-    #[doc(hidden)]
     Address(super::address_io::AddressInput),
     /// The instances of this agent that have changed, with their details. The first such input has all of them.
-    #[doc(hidden)]
     Registered {
         /// The number of this change, which the directory then has in its status.
         sequence: u64,
@@ -190,16 +188,12 @@ pub enum Input {
     /// Starts a graceful shutdown. The node transfers leadership, finishes pending requests and then emits `Stopped`.
     Stop,
     /// The result of an `Output::Shards`.
-    #[doc(hidden)]
     Shards(ShardInput),
     /// The result of an `Output::Access`.
-    #[doc(hidden)]
     Access(AccessInput),
     /// An event that concerns the cluster's own authority.
-    #[doc(hidden)]
     Signing(SigningInput),
     /// The result of the questions in a handshake.
-    #[doc(hidden)]
     Lineage(LineageInput),
 }
 
@@ -229,7 +223,6 @@ impl Input {
 }
 
 /// A value that the node no longer needs, and that may take long to free.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Garbage {
     /// A state that was replaced, or a snapshot that was not installed.
@@ -304,7 +297,6 @@ pub enum Output {
         node: u64,
     },
     /// Stop maintaining the connection to a node, but leave it open.
-    #[doc(hidden)]
     StopRedialling {
         /// The peer's node id.
         node: u64,
@@ -329,7 +321,6 @@ pub enum Output {
         offence: Offence,
     },
     /// Drop this value on another thread. Freeing a million keys on the event loop would delay heartbeats.
-    #[doc(hidden)]
     Free(Garbage),
     /// Stop immediately, delete the log, and restart with an empty log at the given start position.
     ResetLog(LogReset),
@@ -359,16 +350,13 @@ pub enum Output {
     /// The complete current list of the cluster's services, sorted by name.
     Services(Arc<[Service]>),
     /// A new version of the directory. There is none before the first `Input::Registered`.
-    #[doc(hidden)]
     Directory(Arc<Directory>),
     /// The completeness of the lists of members and services has changed. They are incomplete at the start.
-    #[doc(hidden)]
     Completeness(Completeness),
     /// The new IP address at which this agent publishes its services. It applies to the services that are configured
     /// with only a port (`:PORT`).
     ServiceAddress(std::net::IpAddr),
     /// The advertised host name has a new address, which future handshakes must announce.
-    #[doc(hidden)]
     Advertise(SocketAddr),
     /// The names of the services that are not listed because their agents have stopped.
     StoppedServices(Arc<[String]>),
@@ -412,16 +400,12 @@ pub enum Output {
         topic: Topic,
     },
     /// An operation on the folder of a shard or on the catalog file.
-    #[doc(hidden)]
     Shards(ShardOutput),
     /// An action that concerns the access table.
-    #[doc(hidden)]
     Access(AccessOutput),
     /// Durably replace the stored signing keys, and respond with `SigningInput::Saved`. At most one is in flight.
-    #[doc(hidden)]
     SaveSigningKeys(Vec<SigningKey>),
     /// Send a message over a connection on which the peer has proved `key`. Drop it if there is none.
-    #[doc(hidden)]
     SendSecret {
         /// The recipient's node id.
         node: u64,
@@ -431,7 +415,6 @@ pub enum Output {
         message: PeerMessage,
     },
     /// An action that concerns the starts of data directories.
-    #[doc(hidden)]
     Lineage(LineageOutput),
 }
 

@@ -19,7 +19,6 @@ pub struct StoredLineage {
 }
 
 /// What an agent asks a caller in the handshake.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     pub(crate) references: References,
@@ -56,7 +55,6 @@ pub enum LineageOutput {
 }
 
 /// A message between an agent and the leader, if their handshake has included questions.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LineageMessage {
     /// The leader has registered the recipient, which may have no log to learn that from.

@@ -53,19 +53,14 @@ pub enum PeerMessage {
     /// A broadcast message, such as an event or a query.
     News(Box<BroadcastMessage>),
     /// A message about the catalog or about an agent's replicas.
-    #[doc(hidden)]
     Shards(Box<ShardsMessage>),
     /// A message about the access table.
-    #[doc(hidden)]
     Access(Box<AccessMessage>),
     /// A message about the signing key of the cluster's own authority.
-    #[doc(hidden)]
     SigningKey(Box<KeyMessage>),
     /// A message about the registration of a start.
-    #[doc(hidden)]
     Lineage(LineageMessage),
     /// The sender's counts of failures.
-    #[doc(hidden)]
     Stability(StabilityReport),
 }
 
@@ -149,7 +144,6 @@ pub enum LogMessage {
 }
 
 /// What an agent reports to a peer about their failures, whenever that changes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StabilityReport {
     /// The number of the sender's failures within `flap_window`.
@@ -245,28 +239,20 @@ pub enum LeaderRequest {
     /// A consumer request.
     Consume(ConsumerRequest),
     /// Looks up producers.
-    #[doc(hidden)]
     Producers(ProducerLookup),
     /// A command or query for a state machine.
-    #[doc(hidden)]
     Machine(MachineRequest),
     /// Reads or writes keys.
-    #[doc(hidden)]
     Keys(Box<KeysRequest>),
     /// Lists, creates or deletes topics.
-    #[doc(hidden)]
     Topics(TopicRequest),
     /// A request about the worker groups of a shard.
-    #[doc(hidden)]
     Workers(WorkerRequest),
     /// A request about the access table.
-    #[doc(hidden)]
     Access(AccessCall),
     /// A request to join or to renew.
-    #[doc(hidden)]
     Enrol(Box<EnrolCall>),
     /// Like `Enrol`, for an agent that joins. Requires a leader whose greeting has offered `lineage`.
-    #[doc(hidden)]
     Join(Box<EnrolCall>, JoiningAgent),
 }
 
@@ -309,13 +295,10 @@ pub enum LeaderResponse {
     /// The state of the requested consumers.
     Consumers(Vec<ConsumerInfo>),
     /// The state of each producer that was looked up, if the log knows it.
-    #[doc(hidden)]
     Producers(Vec<Option<ProducerState>>),
     /// The encoded response of a state machine.
-    #[doc(hidden)]
     Machine(#[serde(with = "serde_bytes")] Vec<u8>),
     /// A `TopicResponse` as MessagePack with field names, so that later versions can add fields.
-    #[doc(hidden)]
     Topics(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 

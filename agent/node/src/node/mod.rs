@@ -69,18 +69,14 @@ mod stored_catalog;
 pub use crate::checkpoint::seed as log_seed;
 pub use crate::machine::bootstrap::Bootstrap;
 pub use access_io::AccessFile;
-#[doc(hidden)]
 pub use access_io::{AccessCopy, AccessInput, AccessMessage, AccessOutput};
-#[doc(hidden)]
 pub use address_io::AddressInput;
 pub use admission::{Caller, Gate};
-#[doc(hidden)]
 pub use broadcast::{MemberKeys, members_to_restore, services_to_restore};
 pub use broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Changes, ProcessRun, Progress};
 pub use denied::Denied;
 pub use io::*;
 pub use known::KnownPeer;
-#[doc(hidden)]
 pub use lineage_io::{KnownStarts, LineageInput, LineageMessage, LineageOutput, Question, StoredLineage};
 pub use log_ref::LogRef;
 pub use message::*;
@@ -88,27 +84,21 @@ pub use options::{
     Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
     NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, WINDOW_BYTES_MAX, others_in,
 };
-#[doc(hidden)]
 pub use references::Answer;
 pub use shard_io::CatalogFile;
 pub use shard_io::ShardBoot;
-#[doc(hidden)]
 pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
 pub use shard_io::{Route, SUPERSEDED_SUFFIX};
-#[doc(hidden)]
 #[cfg(any(test, feature = "sim"))]
 pub(crate) use shard_message::Declarations;
 pub use shard_message::{CatalogDigest, Pulse, ReplicaReport, ReportChanges, ShardsMessage};
 pub use signing_io::Signer;
-#[doc(hidden)]
 pub use signing_io::{
     Certified, EnrolCall, Founding, InitialAuthority, JoiningAgent, KeyMessage, Secret, SigningBoot, SigningInput,
     SigningKey,
 };
-#[doc(hidden)]
 pub use starts::{Rank, Start, Starts};
 pub use state_message::{LogStart, StateHash, StateMessage};
-#[doc(hidden)]
 pub use stored_catalog::StoredCatalog;
 
 use crate::bootstrap::Proposal;
@@ -323,7 +313,6 @@ impl Node {
     }
 
     /// Returns whether the cluster is too large for all agents to be connected to each other.
-    #[doc(hidden)]
     pub fn is_in_large_cluster(&self) -> bool {
         self.host.members.is_sparse()
     }
@@ -424,7 +413,6 @@ impl Node {
     }
 
     /// Returns the access table that this node enforces, or `None` if it has no valid copy.
-    #[doc(hidden)]
     pub fn access_table(&self) -> Option<&crate::machine::access::AccessTable> {
         self.access.table()
     }

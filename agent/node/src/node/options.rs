@@ -103,7 +103,6 @@ impl Options {
 }
 
 /// An agent's upper bound for the bytes in flight to one peer. Only long links get more than 1 MiB of it.
-#[doc(hidden)]
 pub const WINDOW_BYTES_MAX: u32 = 16 << 20;
 /// The default number of entries between checkpoints. Replaying them at startup takes well under a second.
 pub const CHECKPOINT_ENTRIES_DEFAULT: u64 = 50_000;

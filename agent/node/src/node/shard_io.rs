@@ -98,7 +98,6 @@ pub enum CatalogFile {
 }
 
 /// The recovered storage of one shard.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct OpenedShard {
     pub(crate) boot: Boot,
@@ -129,7 +128,6 @@ pub enum ShardInput {
 }
 
 /// An operation on the folder of a shard or on the catalog file.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum ShardOutput {
     /// Durably replace the catalog file. At most one save is in progress.

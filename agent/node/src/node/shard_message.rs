@@ -9,7 +9,6 @@ use quorate_raft::{Term, Wall};
 use serde::{Deserialize, Serialize};
 
 /// A message about shards in general.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShardsMessage {
     /// A member of the main log announces the catalog that it has applied.
@@ -37,7 +36,6 @@ pub enum ShardsMessage {
 /// Confirms that the sender still leads, or still follows the recipient, in the shards that it has declared.
 ///
 /// It is encoded as an array, because idle agents send little else.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulse(pub(crate) Wall, pub(crate) PulseVersion, pub(crate) Declarations, pub(crate) WantsAll);
 
@@ -57,7 +55,6 @@ pub(crate) enum Declarations {
 }
 
 /// A report, as far as it differs from an earlier one.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportChanges {
     /// The sequence number of the earlier report, or `None` if `report` is complete.
@@ -70,7 +67,6 @@ pub struct ReportChanges {
 }
 
 /// Identifies one version of the catalog.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogDigest {
     #[serde(with = "serde_bytes")]
@@ -82,7 +78,6 @@ pub struct CatalogDigest {
 }
 
 /// An agent's capacity for replicas, and the state of those that it has.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
     /// The agent's setting `shard_replicas_max`, or less if the limit on open files is low.

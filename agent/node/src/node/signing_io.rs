@@ -46,7 +46,6 @@ pub trait Signer: fmt::Debug + Send + Sync {
 }
 
 /// An encoded private key. `Debug` hides it.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
@@ -101,7 +100,6 @@ pub struct InitialAuthority {
 }
 
 /// An event that concerns the cluster's own authority.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum SigningInput {
     /// Must be the node's first input. Without it, the node neither stores keys nor signs.

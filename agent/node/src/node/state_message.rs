@@ -101,13 +101,11 @@ pub enum StateMessage {
         bytes: u64,
     },
     /// A member reports the voters that it cannot reach.
-    #[doc(hidden)]
     Unreachable {
         /// The voters. Empty once the member reaches all of them again.
         voters: BTreeSet<NodeId>,
     },
     /// A member asks its leader for what it needs to delete a segment without retained records.
-    #[doc(hidden)]
     WantsTrim {
         /// The last entry of the segment.
         last: LogIndex,

@@ -27,7 +27,6 @@ pub struct StoredCatalog {
 
 /// What remains of a replica that has moved away. A member that missed the move may still count this agent as a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct KeptVote {
     pub(crate) term: u64,
     pub(crate) vote: Option<u64>,

@@ -36,7 +36,6 @@ impl DnsNameChange {
 }
 
 /// Validates a name, and returns it as certificates have it: in lowercase, and without a trailing dot.
-#[doc(hidden)]
 pub fn dns_name(text: &str) -> Result<String, &'static str> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     let domain = name.strip_prefix("*.").unwrap_or(&name);

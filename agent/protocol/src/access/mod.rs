@@ -19,7 +19,6 @@ pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 pub use teams::{share_of, team_of};
 
 /// The number of trusted authorities: the open one and the four before it, to which its links lead.
-#[doc(hidden)]
 pub const AUTHORITIES_MAX: usize = 5;
 /// The maximum number of credentials and grants. Keys that have been renewed and expired credentials do not count.
 pub const ROWS_MAX: usize = 16_384;
@@ -30,7 +29,6 @@ pub const TEAM_SHARE_PERCENT_DEFAULT: u8 = 25;
 
 /// Returns the newest generation whose `ca.pem` cannot verify the certificates of `generation`, if there is one.
 /// `is_linked` is whether the previous generation has signed that one.
-#[doc(hidden)]
 pub fn outdated_generation(generation: u32, is_linked: bool) -> Option<u32> {
     let working = if is_linked { AUTHORITIES_MAX as u32 } else { 1 };
     generation.checked_sub(working).filter(|outdated| *outdated > 0)

@@ -97,7 +97,6 @@ pub struct NewToken {
 
 /// The public part of a cluster token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct NewClusterToken {
     /// The hash of its join key.
     pub id: CredentialId,

@@ -13,7 +13,6 @@ pub const LOOKUP_NAMES_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The number of input lines read so far.
-    #[doc(hidden)]
     pub lines: u64,
     #[doc(hidden)]
     pub hash: u128,
@@ -22,7 +21,6 @@ pub struct Progress {
 impl Progress {
     /// Adds `line` to the line count and the hash of the input read so far. The hash is stored in the replicated log,
     /// so the way it is computed must never change.
-    #[doc(hidden)]
     pub fn advance(&mut self, line: &[u8]) {
         use xxhash_rust::xxh3::xxh3_128;
         self.hash = xxh3_128([self.hash.to_le_bytes(), xxh3_128(line).to_le_bytes()].as_flattened());
@@ -45,13 +43,11 @@ pub struct StoredProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerLookup {
     /// The name of the client; the agent fills it in from the certificate.
-    #[doc(hidden)]
     pub who: String,
     #[doc(hidden)]
     pub names: Vec<String>,
     /// The newest fencing token that the client has received for a producer. The leader must apply the entry that
     /// issued this token before it responds.
-    #[doc(hidden)]
     pub min_token: u64,
 }
 
@@ -59,10 +55,8 @@ pub struct ProducerLookup {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerState {
     /// The number of records that the producer has appended.
-    #[doc(hidden)]
     pub appended: u64,
     /// The input progress stored with the producer's last append, if any.
-    #[doc(hidden)]
     pub stored: Option<StoredProgress>,
 }
 

@@ -156,7 +156,6 @@ pub enum RequestKind {
     /// Lists streams. The response is a page of [`StreamInfo`].
     Streams(StreamsRequest),
     /// Looks up the state of this client's producers.
-    #[doc(hidden)]
     Producers {
         /// The producers to look up.
         lookup: ProducerLookup,
@@ -164,7 +163,6 @@ pub enum RequestKind {
         timeout_ms: u32,
     },
     /// A command or query for a replicated state machine.
-    #[doc(hidden)]
     Machine {
         /// The encoded command or query.
         request: MachineRequest,
@@ -172,7 +170,6 @@ pub enum RequestKind {
         timeout_ms: u32,
     },
     /// Reads or writes keys.
-    #[doc(hidden)]
     Keys {
         /// The read or write.
         request: Box<KeysRequest>,
@@ -180,7 +177,6 @@ pub enum RequestKind {
         timeout_ms: u32,
     },
     /// Lists, creates or deletes topics.
-    #[doc(hidden)]
     Topics {
         /// The request.
         request: TopicRequest,
@@ -188,7 +184,6 @@ pub enum RequestKind {
         timeout_ms: u32,
     },
     /// A request about the worker groups of a shard.
-    #[doc(hidden)]
     Workers {
         /// The request.
         request: WorkerRequest,
@@ -196,7 +191,6 @@ pub enum RequestKind {
         timeout_ms: u32,
     },
     /// Reads or changes the access table.
-    #[doc(hidden)]
     Access {
         /// The request.
         call: AccessCall,
@@ -223,7 +217,6 @@ pub enum RequestKind {
         request: Vec<u8>,
     },
     /// Makes the receiving agent join others or reload its files. The request uses a dedicated stream.
-    #[doc(hidden)]
     Control {
         /// The request.
         request: ControlRequest,

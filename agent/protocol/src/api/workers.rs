@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 /// A request to the leader of a shard. It is idempotent and writes nothing to the log.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerRequest {
     /// Adds a worker to a group, or renews its membership. The response is a `Directive`.

@@ -40,7 +40,6 @@ pub enum Request {
 
 impl Request {
     /// Returns the value that the request writes, if it writes one.
-    #[doc(hidden)]
     pub fn value(self) -> Option<u64> {
         match self {
             Self::Put(value) | Self::Swap { value, .. } => Some(value),

@@ -34,7 +34,6 @@ pub enum Violation {
 
 impl Violation {
     /// Returns the machine-readable name of this kind.
-    #[doc(hidden)]
     pub fn code(self) -> &'static str {
         match self {
             Self::WriteLost => "key_write_lost",

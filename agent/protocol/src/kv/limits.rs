@@ -55,7 +55,6 @@ pub fn check_prefix(prefix: &str) -> Result<(), Illegal> {
 }
 
 /// Validates the numbers of a transaction's comparisons and operations.
-#[doc(hidden)]
 pub fn check_txn_counts(compares: usize, operations: usize) -> Result<(), Illegal> {
     for (what, count) in [("comparisons", compares), ("operations", operations)] {
         if count > TXN_OPERATIONS_MAX {
@@ -67,7 +66,6 @@ pub fn check_txn_counts(compares: usize, operations: usize) -> Result<(), Illega
 }
 
 /// Returns whether a write of keys is illegal only because it is too large.
-#[doc(hidden)]
 pub fn is_too_large(illegal: &Illegal) -> bool {
     matches!(illegal.what, "transaction" | "value")
 }

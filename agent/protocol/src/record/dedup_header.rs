@@ -175,7 +175,6 @@ impl Outline<'_> {
     }
 
     /// Returns the record's dedup header, if it has one. Only the first record of an idempotent append does.
-    #[doc(hidden)]
     pub fn dedup_header(&self) -> Option<DedupHeader> {
         if !self.has_dedup_header {
             return None;

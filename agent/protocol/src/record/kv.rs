@@ -25,7 +25,6 @@ pub const RESULT_STREAM: &str = "$txn/";
 /// The header that names the offset of the stream's previous record.
 pub const AFTER: &str = "after";
 /// The header of the last record of a client's write.
-#[doc(hidden)]
 pub const WRITE: &str = "write";
 
 /// The type of a record of the key-value store.
@@ -62,7 +61,6 @@ impl Kind {
 }
 
 /// Returns whether a store has no change from the offset `position` up to its record `stored` at `offset`.
-#[doc(hidden)]
 pub fn follows_directly(position: u64, offset: u64, stored: &super::Stored) -> bool {
     let named = stored.record.headers.iter().find(|(name, _)| name == AFTER);
     let previous = named.map_or(offset.checked_sub(1), |(_, offset)| offset.parse().ok());

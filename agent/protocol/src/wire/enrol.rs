@@ -43,7 +43,6 @@ pub struct EnrolRequest {
 }
 
 /// The words by which a `Conflict` says that the applicant has run beside the holder of the name.
-#[doc(hidden)]
 pub const NAMESAKE_PHRASE: &str = "on another machine";
 
 /// What a joining agent says about itself, in the field `applicant` of its request.
@@ -79,7 +78,6 @@ pub struct Enrolled {
 pub const INQUIRY: &[u8] = &[2];
 
 /// Whether an agent belongs to a cluster.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
     /// It waits to found one, and has no log.
@@ -116,14 +114,12 @@ pub fn decode_request(frame: &[u8]) -> Result<EnrolRequest, Malformed> {
 }
 
 /// Encodes a request frame, with the field of a joining agent.
-#[doc(hidden)]
 #[must_use]
 pub fn encode_application(EnrolRequest { csr, agent_name }: EnrolRequest, applicant: Option<Applicant>) -> Bytes {
     encode_frame(&Application { csr, agent_name, applicant })
 }
 
 /// Decodes a request frame, with the field of a joining agent.
-#[doc(hidden)]
 pub fn decode_application(frame: &[u8]) -> Result<(EnrolRequest, Option<Applicant>), Malformed> {
     let Application { csr, agent_name, applicant } = decode_frame(frame, REQUEST_BYTES_MAX, "enrolment request")?;
     Ok((EnrolRequest { csr, agent_name }, applicant))

@@ -69,14 +69,12 @@ impl Found {
     }
 
     /// Adds the placeholder for a hidden record of `stream`.
-    #[doc(hidden)]
     pub fn put_placeholder(&mut self, position: RecordPosition, stream: &str) {
         self.put(position, &[]);
         Record { stream: stream.into(), ..Record::default() }.encode(&mut self.bytes);
     }
 
     /// Adds a decoded record.
-    #[doc(hidden)]
     pub fn put_stored(&mut self, position: RecordPosition, stored: &Stored) {
         self.put(position, &[]);
         let seq_at = self.bytes.len() + 4;

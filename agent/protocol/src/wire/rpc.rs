@@ -82,7 +82,6 @@ pub enum Request {
     /// 6).
     TailWithProgress(TailFrom),
     /// Directs the rest of the stream at a shard (frame kind 7).
-    #[doc(hidden)]
     Bind(Bind),
 }
 
@@ -129,22 +128,17 @@ pub enum Response {
     /// One page of the list of streams (frame kind 77).
     Streams(Vec<StreamInfo>),
     /// The result of a producer lookup (frame kind 80).
-    #[doc(hidden)]
     Producers(Vec<Option<ProducerState>>),
     /// The encoded response of a replicated state machine to a command or query (frame kind 81).
-    #[doc(hidden)]
     Machine(Bytes),
     /// The response to a request about topics (frame kind 82).
-    #[doc(hidden)]
     Topics(TopicResponse),
     /// The stream is bound to a shard (frame kind 83).
-    #[doc(hidden)]
     Bound {
         /// Whether the agent has no replica, and relays the stream to one that has.
         is_relayed: bool,
     },
     /// The members, and whether their list is complete (frame kind 84).
-    #[doc(hidden)]
     Members(Listing<Member>),
     /// The records that match a tail's filters (frame kind 75).
     Found {
@@ -156,7 +150,6 @@ pub enum Response {
         records: Bytes,
     },
     /// The base of a compacted shard, from which the next records come (frame kind 85).
-    #[doc(hidden)]
     Base(BaseInfo),
 }
 

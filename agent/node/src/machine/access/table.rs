@@ -138,7 +138,6 @@ impl AccessTable {
     }
 
     /// Returns the percentage of each shared table that one team can fill.
-    #[doc(hidden)]
     pub fn team_share_percent(&self) -> u8 {
         self.head.team_share_percent.unwrap_or(TEAM_SHARE_PERCENT_DEFAULT)
     }

@@ -142,7 +142,6 @@ impl Keys {
 
     /// Discards the results of all writes. Used after a restore from a backup, because sessions refer to the indexes of
     /// the old log.
-    #[doc(hidden)]
     pub fn clear_sessions(&mut self) {
         if *self != Self::default() {
             // Every client has seen index 1. A horizon of zero could make a used store look like one that a checkpoint

@@ -15,7 +15,6 @@ impl RetentionState {
     /// Prepares for a new log that begins at `start` without a base, and deletes the records before `first`.
     ///
     /// Tombstones before `purged_end` count as purged in all streams.
-    #[doc(hidden)]
     pub fn rewind(&mut self, start: Start, first: u64, purged_end: u64) {
         if first > self.first {
             self.deletions.unreported.get_or_insert(self.first);
@@ -34,7 +33,6 @@ impl RetentionState {
     }
 
     /// Makes a round due, as an operator's request does.
-    #[doc(hidden)]
     pub fn compact_soon(&mut self) {
         self.request_round();
     }

@@ -13,14 +13,12 @@ const MARKERS_AFTER_ROUND: usize = 2;
 
 impl RetentionState {
     /// Returns the base of a compacted log, unless all its records are trimmed.
-    #[doc(hidden)]
     #[must_use]
     pub fn base(&self) -> Option<&Base> {
         Some(&*self.compaction.base).filter(|base| base.boundary > self.first)
     }
 
     /// Returns the latest point at which a disk's log may start, or `None` if it needs all entries.
-    #[doc(hidden)]
     #[must_use]
     pub fn disk_start(&self) -> Option<&TrimPoint> {
         match self.base() {
@@ -38,7 +36,6 @@ impl RetentionState {
     }
 
     /// Returns whether a log that starts after the entry `last_trimmed` has all readable records.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_served_from(&self, last_trimmed: LogIndex) -> bool {
         last_trimmed <= self.latest_start().map_or(LogIndex::ZERO, |start| start.before.index)

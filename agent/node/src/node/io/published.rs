@@ -44,13 +44,11 @@ pub struct Published {
     /// Whether this agent is low on disk space: its free space has fallen to the minimum that it keeps in reserve.
     pub is_short: bool,
     /// The base of a compacted shard, which has the records before its boundary.
-    #[doc(hidden)]
     pub base: Arc<Base>,
 }
 
 impl Published {
     /// Returns whether a read from `offset` begins in the base of a compacted shard.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_in_base(&self, offset: u64) -> bool {
         (self.first..self.base.boundary).contains(&offset)

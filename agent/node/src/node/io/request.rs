@@ -55,7 +55,6 @@ pub enum Reply {
     /// The opened producer, in response to [`RequestKind::Open`].
     Opened(OpenProducerResponse),
     /// The response to a producer lookup.
-    #[doc(hidden)]
     Producers(Vec<Option<ProducerState>>),
     /// The response to [`RequestKind::Consume`].
     Consumers(Vec<ConsumerInfo>),
@@ -64,13 +63,10 @@ pub enum Reply {
     /// A snapshot of the replicated state, in response to [`RequestKind::SavedState`].
     State(Box<Checkpoint>),
     /// The encoded response of a state machine.
-    #[doc(hidden)]
     Machine(Vec<u8>),
     /// The response to a request about topics.
-    #[doc(hidden)]
     Topics(TopicResponse),
     /// The members, and whether their list is complete.
-    #[doc(hidden)]
     Members(Listing<Member>),
 }
 
