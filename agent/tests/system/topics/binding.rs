@@ -1,6 +1,6 @@
 //! Tests of streams that are bound to a shard: at a holder, and relayed by an agent without a replica.
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::topics::bound_stream::{BoundStream, Connection, append_of};
 use crate::topics::fixture::{append, cluster_of, create_topic, shard_client, shard_folders, values, wait_for_level};
 use quorate::config::Config;
@@ -31,6 +31,27 @@ fn follow(mut stream: BoundStream<'_>) -> BoundStream<'_> {
         stream.request(&Request::Tail(TailFrom { start: Start::First, follow: true, ..TailFrom::default() }));
     assert!(matches!(response, Response::Entries { .. }), "{response:?}");
     stream
+}
+
+/// Such appends share requests, which the relay passes on.
+#[test]
+fn concurrent_plain_appends_through_a_relay_get_their_own_offsets() {
+    let mut cluster = cluster_of(1);
+    let seed = cluster.addr("n1").to_string();
+    cluster.start("n2", &["--join", &seed, "--shard-replicas-max", "0"]);
+    cluster.wait_group(1, 1);
+    let shard = create_topic(&cluster, "orders", 1).shards[0].shard;
+    let pinned = cluster.pinned_with_timeout("n2", WAIT_TIMEOUT);
+    let relayed = wait_until("the shard is found", || cluster.block_on(pinned.shard(shard)).ok());
+    append(&cluster, &relayed, "first");
+
+    let append_one = async |n: usize| relayed.append(&[Record::of(n.to_string())]).await.unwrap().first;
+    let offsets = cluster.block_on(futures_util::future::join_all((0..200).map(&append_one)));
+    let stored = values(&cluster, &relayed);
+    assert_eq!(stored.len(), 1 + offsets.len());
+    for (n, offset) in offsets.into_iter().enumerate() {
+        assert_eq!(stored[offset as usize], n.to_string());
+    }
 }
 
 #[test]
