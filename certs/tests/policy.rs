@@ -276,7 +276,7 @@ fn expired_identity_renews_through_links() {
     let (key, principal) = (PrivateKey::generate().unwrap(), cluster.agent("late"));
     cluster.table.keys.push((key.hash(), principal.clone()));
     let expired =
-        cluster.sign(&key, &principal, Validity::starting(Date::now().plus_days(-2), Duration::from_secs(60)));
+        cluster.sign(&key, &principal, Validity::starting(Date::now().plus_days(-2), Duration::from_mins(1)));
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("identity");
     expired.save(&dir).unwrap();
@@ -468,7 +468,7 @@ fn proof_needs_accepted_agent_certificate_and_same_challenge() {
 #[test]
 fn invalid_certificate_leaves_files_and_pending_key_unchanged() {
     let cluster = Cluster::new();
-    let (principal, minute) = (cluster.client(Role::Read, "app"), Duration::from_secs(60));
+    let (principal, minute) = (cluster.client(Role::Read, "app"), Duration::from_mins(1));
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("new");
     let dir = IdentityDir::try_lock(&path).unwrap().unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Maximum number of remembered members, about 300 KiB. The oldest is forgotten first.
 const DROPPED_MAX: usize = 4096;
 /// How long a dropped member is remembered. The limit bounds the harm of a forged identity that outranks the real one.
-const REMEMBER_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const REMEMBER_FOR: Duration = Duration::from_hours(24);
 
 /// What is remembered of a dropped member.
 #[derive(Clone, Copy, Debug)]

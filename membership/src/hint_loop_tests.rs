@@ -16,7 +16,7 @@ fn core(node: u64) -> Membership {
     let (name, addr) = (format!("agent-{node}"), ([10, 0, 0, node as u8], 7373).into());
     let local = Local { node, name, addr, epoch: 1, boot: 11, version: "0.1.0".to_owned(), tags: Tags::default() };
     // Disable probes and periodic push/pull, so that all traffic concerns the member that was declared failed.
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let options = Options { probe_period: hour, suspicion: hour, exchange_interval: hour, ..Options::default() };
     Membership::new(options, local, node, now(0)).expect("legal options")
 }
@@ -90,7 +90,7 @@ impl Pair {
     fn count_messages_after_false_failure(follows_all: bool) -> u64 {
         let mut pair = Self::connect(follows_all);
         let second = *pair.cores[1].swim.identity();
-        pair.cores[1].renew_from = pair.cores[1].now.mono.after(Duration::from_secs(60));
+        pair.cores[1].renew_from = pair.cores[1].now.mono.after(Duration::from_mins(1));
         let effects = pair.cores[0].swim.apply(vec![Member::new(second, 0, State::Down)], false);
         pair.cores[0].apply_effects(effects);
         pair.messages = 0;

@@ -11,9 +11,9 @@ use crate::types::{Mono, Now};
 use std::time::Duration;
 
 /// How long a gossiped member record is retained if the SWIM layer (foca) never learns of that node.
-pub(crate) const PLACEHOLDER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PLACEHOLDER_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long a departed member is retained if it never authenticated.
-pub(crate) const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const UNVERIFIED_TIMEOUT: Duration = Duration::from_mins(10);
 
 impl Roster {
     /// Removes members that departed more than `timeout` ago, and expired placeholders (entries for nodes that foca,

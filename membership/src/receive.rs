@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The backoff between two rejoins under a new SWIM identity, after this node was declared failed. It is reset once its
 /// maximum has passed without a rejoin.
-const RENEW_WAITS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+const RENEW_WAITS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 
 impl Membership {
     /// Handles a gossip datagram, received directly or over a stream.

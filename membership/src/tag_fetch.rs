@@ -21,7 +21,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 const FETCHES_MAX: usize = 4;
 /// Initial timeout of a fetch. Each retry doubles it, up to `WAIT_MAX`, and goes to another peer.
 const WAIT_MIN: Duration = Duration::from_secs(2);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 impl Membership {
     /// Schedules a fetch of `node`'s tags, which the peer `holder` has gossiped and this node lacks.

@@ -7,7 +7,7 @@ fn core(node: u64, tags: Tags) -> Membership {
     let name = format!("agent-{node}");
     let local = Local { node, name, addr: addr(node), epoch: 1, boot: 11, version: "0.1.0".to_string(), tags };
     // Peers never answer probes in these tests, so use long timeouts to avoid suspicions.
-    let hour = std::time::Duration::from_secs(3600);
+    let hour = std::time::Duration::from_hours(1);
     let options = Options { probe_period: hour, suspicion: hour, ..Options::default() };
     Membership::new(options, local, node, at(0)).unwrap()
 }

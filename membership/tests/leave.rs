@@ -80,7 +80,7 @@ fn new_member_learns_of_members_that_left_or_failed_earlier() {
 #[test]
 fn departed_members_are_reaped_after_timeout_and_never_reappear() {
     let mut c = Cluster::new(5);
-    c.options.tombstone_timeout = std::time::Duration::from_secs(120);
+    c.options.tombstone_timeout = std::time::Duration::from_mins(2);
     for node in 1..=5 {
         c.start(node, vec![addr(1)]);
     }
@@ -104,7 +104,7 @@ fn departed_members_are_reaped_after_timeout_and_never_reappear() {
 #[test]
 fn member_that_wakes_from_long_pause_does_not_bring_dropped_member_back() {
     let mut c = Cluster::new(7);
-    c.options.tombstone_timeout = std::time::Duration::from_secs(600);
+    c.options.tombstone_timeout = std::time::Duration::from_mins(10);
     for node in 1..=4 {
         c.start(node, vec![addr(1)]);
     }
@@ -157,7 +157,7 @@ fn repeated_pings_of_a_woken_member_do_not_bring_dropped_member_back() {
 #[test]
 fn members_that_were_dropped_during_a_partition_return() {
     let mut c = Cluster::new(8);
-    c.options.tombstone_timeout = std::time::Duration::from_secs(60);
+    c.options.tombstone_timeout = std::time::Duration::from_mins(1);
     for node in 1..=5 {
         c.start(node, vec![addr(1)]);
     }

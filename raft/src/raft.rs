@@ -89,7 +89,7 @@ pub struct Raft {
 
 /// A learner can depose a live leader by reporting a newer term. This node adopts such a term from each learner at most
 /// once in this interval.
-const LEARNER_TERM_BUMP_INTERVAL: core::time::Duration = core::time::Duration::from_secs(600);
+const LEARNER_TERM_BUMP_INTERVAL: core::time::Duration = core::time::Duration::from_mins(10);
 
 /// The longest time that an election among the known voters can take, as a multiple of the maximum election timeout.
 /// After this time, the election has either finished or cannot succeed.

@@ -38,7 +38,7 @@ const MAX_BYTES: u64 = 64 << 20;
 /// lost.
 const TRANSFER_MARGIN: u32 = 4;
 /// Upper bound for the time that an append larger than the window may take before it counts as lost.
-const TRANSFER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+const TRANSFER_TIMEOUT_MAX: Duration = Duration::from_mins(1);
 
 /// Limits on how much a leader sends to a peer or a quorum, based on the measured speed of the links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

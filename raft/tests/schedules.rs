@@ -375,7 +375,7 @@ fn busy_cluster_loses_no_entries_on_lossy_reordering_network() {
     converge(&mut c, &mut Coverage::default());
     let committed = tickets.iter().filter(|t| matches!(c.outcome(**t), Some(Outcome::Committed { .. }))).count();
     assert!(committed > 1_000, "only {committed} of 2000 were committed");
-    assert!(Duration::from_micros(c.now) < Duration::from_secs(60));
+    assert!(Duration::from_micros(c.now) < Duration::from_mins(1));
 }
 
 /// Randomized version of Figure 3.7: five nodes, one entry per message, and leaders that crash soon after appending.

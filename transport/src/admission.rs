@@ -289,7 +289,7 @@ mod tests {
         }
         assert!(admission.sources() <= 256);
         let mut state = lock(&admission.0);
-        let later = now + Duration::from_secs(60);
+        let later = now + Duration::from_mins(1);
         state.sources.retain(|_, source_state| source_state.active > 0 || !source_state.rate.is_full(later));
         assert!(state.sources.is_empty());
     }

@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::{Code, Refused};
 
 /// Maximum time between checks of the wall clock, which can jump when it is set or the machine is suspended.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Waits until the peer's newest certificate has expired by the local clock, and returns the close reason.
 pub(crate) async fn expired(session: &Session) -> Refused {

@@ -13,7 +13,7 @@ use quorate_transport::{Event, Limits, Reason};
 use tokio::sync::oneshot;
 
 fn without_timeouts() -> Limits {
-    let never = Duration::from_secs(600);
+    let never = Duration::from_mins(10);
     Limits {
         peer_idle: never,
         peer_keep_alive: never / 3,

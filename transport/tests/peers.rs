@@ -235,7 +235,7 @@ async fn second_dial_reuses_existing_connection() {
 #[tokio::test]
 async fn peer_crash_and_restart_is_detected_by_stateless_reset() {
     let pki = TestPki::new();
-    let limits = Limits { peer_idle: std::time::Duration::from_secs(600), ..Limits::default() };
+    let limits = Limits { peer_idle: std::time::Duration::from_mins(10), ..Limits::default() };
     let mut a = Agent::with_limits(&pki, "a", limits);
     let mut disk = PersistentState::new("b");
     // Run the victim on its own thread and runtime. Dropping the runtime simulates a crash, with no close frame.

@@ -195,7 +195,7 @@ async fn refused_ipv4_peer_is_reported_with_plain_ipv4_address() {
 #[tokio::test]
 async fn idle_timeout_of_a_bulk_connection_is_a_loss_only_with_unacknowledged_frames() {
     let pki = TestPki::new();
-    let never = Duration::from_secs(600);
+    let never = Duration::from_mins(10);
     let limits = Limits { rpc_idle: Duration::from_secs(3), peer_unanswered: never, ..Limits::default() };
     let mut a = agent(&pki, "a", limits);
     let mut b = agent(&pki, "b", Limits::default());
@@ -230,7 +230,7 @@ async fn idle_timeout_of_a_bulk_connection_is_a_loss_only_with_unacknowledged_fr
 #[tokio::test]
 async fn bulk_frames_use_the_peers_connection_if_the_dial_fails() {
     let pki = TestPki::new();
-    let limits = Limits { peer_unanswered: Duration::from_secs(600), ..Limits::default() };
+    let limits = Limits { peer_unanswered: Duration::from_mins(10), ..Limits::default() };
     let (mut a, mut b) = (agent(&pki, "a", limits.clone()), agent(&pki, "b", limits));
     let relay = Relay::start(b.addr).await;
     a.endpoint.dial(relay.addr, None).await.unwrap();

@@ -31,7 +31,7 @@ const BRIEF_CONFIG: &str = "election_timeout_ms_min = 2000\nelection_timeout_ms_
 
 /// Returns the timeout of requests and of waits, some of which cover the transfer of a whole log.
 pub(crate) fn timeout() -> Duration {
-    pick(Duration::from_secs(1800), 3 * WAIT_TIMEOUT)
+    pick(Duration::from_mins(30), 3 * WAIT_TIMEOUT)
 }
 
 /// Polls `check` until it returns a value. Panics on timeout.

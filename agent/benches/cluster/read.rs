@@ -72,7 +72,7 @@ fn fill(fleet: &Fleet, records: u64) {
         for first in (0..records).step_by(ENTRY_RECORDS as usize) {
             let record = |offset| Record { stream: stream_of(offset, records), ..plain.clone() };
             let batch: Vec<Record> = (first..first + ENTRY_RECORDS).map(record).collect();
-            client.append_within(&batch, Duration::from_secs(60)).await.unwrap();
+            client.append_within(&batch, Duration::from_mins(1)).await.unwrap();
         }
     });
     wait_until("all agents have it", || {

@@ -27,7 +27,7 @@ const BACKLOG: i32 = 1024;
 /// Delay after a failed `accept`, which would fail again immediately while the process has no free file descriptor.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between two warnings about one port.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Minimum interval between two requests to close idle connections. Each request wakes all connections.
 const CLOSE_IDLE_INTERVAL: Duration = Duration::from_secs(1);
 

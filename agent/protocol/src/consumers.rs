@@ -17,7 +17,7 @@ pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Validates the duration of a lease.
 pub fn check_lease(lease: Duration) -> Result<(), Illegal> {
-    if (Duration::from_secs(2)..=Duration::from_secs(3600)).contains(&lease) {
+    if (Duration::from_secs(2)..=Duration::from_hours(1)).contains(&lease) {
         return Ok(());
     }
     Err(Illegal { what: "lease", shown: String::new(), why: "use 2 seconds to 1 hour".into() })

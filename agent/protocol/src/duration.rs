@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 /// The longest accepted duration: ten years. Longer ones are assumed to be typos.
-pub const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
+pub const DURATION_MAX: Duration = Duration::from_hours(3_650 * 24);
 
 /// An error in parsing a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

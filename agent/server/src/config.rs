@@ -41,7 +41,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The default lifetime of agents' certificates in a cluster with its own authority.
-pub(crate) const CERT_TTL_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const CERT_TTL_DEFAULT: Duration = Duration::from_hours(30 * 24);
 /// Maximum size of a configuration file, in bytes.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of seed addresses in `join`.

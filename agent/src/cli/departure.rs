@@ -19,7 +19,7 @@ pub(super) const HELP: &str = "If the agent holds replicas of shards, they move 
     departure continue by themselves. `quorate drain --undo NAME` cancels the departure.";
 
 /// How long a departure waits for replicas to move if `--timeout` is not given.
-const MOVES_TIMEOUT: Duration = Duration::from_secs(600);
+const MOVES_TIMEOUT: Duration = Duration::from_mins(10);
 /// The timeout for listing the topics. It is short, because the list serves only for reports.
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

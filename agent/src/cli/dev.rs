@@ -23,7 +23,7 @@ const PORT_FILE: &str = "dev-port";
 /// Polling interval while waiting for the agent named by `--join`.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which the "waiting for an agent" note is repeated.
-const NOTE_INTERVAL: Duration = Duration::from_secs(60);
+const NOTE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Resources of a dev agent that must live as long as the agent runs.
 pub(crate) struct DevHome {

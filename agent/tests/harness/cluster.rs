@@ -29,7 +29,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 /// Timeout for waiting on a condition. It is far longer than anything should take, even on a loaded machine.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// Shortest interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest interval at which a condition is polled.

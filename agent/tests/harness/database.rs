@@ -114,7 +114,7 @@ impl Db {
             }
             Self::Sqlite(path) => {
                 let connection = Connection::open(path).unwrap();
-                connection.busy_timeout(Duration::from_secs(60)).unwrap();
+                connection.busy_timeout(Duration::from_mins(1)).unwrap();
                 Ok(Session::Sqlite(connection))
             }
         }

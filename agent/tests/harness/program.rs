@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Timeout for waiting for a process to exit, regardless of the command's own `--timeout`.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(200);
 /// Maximum lifetime of a child process or client future. No test needs this long, so reaching it indicates a hang.
-pub(crate) const MAX_LIFETIME: Duration = Duration::from_secs(300);
+pub(crate) const MAX_LIFETIME: Duration = Duration::from_mins(5);
 /// Interval at which a process is polled for exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

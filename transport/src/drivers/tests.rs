@@ -40,7 +40,7 @@ async fn driver_moves_to_its_own_thread_during_a_bulk_transfer_and_back() {
             while reports.recv().await.unwrap() {}
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), twice).await.expect("the driver moves");
+    tokio::time::timeout(Duration::from_mins(1), twice).await.expect("the driver moves");
 }
 
 #[test]

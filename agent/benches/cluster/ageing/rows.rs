@@ -34,7 +34,7 @@ use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::Instant;
 
-const TTL: Duration = Duration::from_secs(3600);
+const TTL: Duration = Duration::from_hours(1);
 /// The size of a value, and what its key or fact counts towards the limit.
 const VALUE_BYTES: usize = 432;
 const KEY_WEIGHT: usize = 512;
@@ -125,7 +125,7 @@ impl Writer {
     pub(super) async fn connect(addr: SocketAddr, identity: Identity) -> Self {
         let endpoint = RpcClient::new(&identity, env!("CARGO_PKG_VERSION"), 0, Limits::default()).unwrap();
         let connection = endpoint.connect(addr, timeout()).await.unwrap();
-        let options = ConnectOptions::new([addr.to_string()], identity).timeout(Duration::from_secs(120));
+        let options = ConnectOptions::new([addr.to_string()], identity).timeout(Duration::from_mins(2));
         let (client, pinned) = (Client::new(options.clone()).unwrap(), Client::new(options.pinned()).unwrap());
         Self { client, pinned, connection, _endpoint: endpoint, applied: Cell::new(1) }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// Base polling interval. It is multiplied by the cluster size, so that polling does not overload a large cluster.
 const POLL_INTERVAL_PER_AGENT: Duration = Duration::from_millis(2);
 

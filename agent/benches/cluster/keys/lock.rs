@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 const WAITERS: usize = 10;
 const LOCK: &str = "contended";
 /// Long enough that no renewal is counted as an entry of a hand-over.
-const TTL: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_mins(1);
 
 pub(crate) async fn measure(fleet: &Fleet, leader: &str, handovers: usize) {
     let first = fleet.connect(leader);

@@ -20,7 +20,7 @@ const CHANGES: usize = 20;
 /// The pause between changes, so that each one finds the watchers idle.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 const APPENDS_IN_FLIGHT: usize = 256;
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) async fn measure(fleet: &Fleet, leader: &str, count: usize, append_time: Duration) {
     // The watchers are started and stopped this often, for the comparison of append rates.

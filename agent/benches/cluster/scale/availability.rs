@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// How long a shard may take to serve before the case fails.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Returns a client for each shard, after an append through it.
 fn connect(testbed: &Testbed, shards: &[&ShardInfo], value: &str) -> Vec<Client> {

@@ -27,7 +27,7 @@ struct Costs {
 fn start(options: TopicOptions) -> (Testbed, Client) {
     let testbed = Testbed::on_loopback(3);
     let number = testbed.create_topic_with("t", options).shards[0].shard;
-    let shard = RUNTIME.block_on(testbed.client_with_timeout(Duration::from_secs(60)).shard(number)).unwrap();
+    let shard = RUNTIME.block_on(testbed.client_with_timeout(Duration::from_mins(1)).shard(number)).unwrap();
     (testbed, shard)
 }
 

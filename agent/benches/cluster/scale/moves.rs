@@ -15,7 +15,7 @@ const SHARDS: u32 = 12;
 const LOAD_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of each step, and of the clients.
-const TIMEOUT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_mins(15);
 /// How long a killed agent stays down before its restart.
 const DOWNTIME: Duration = Duration::from_secs(2);
 
@@ -129,7 +129,7 @@ impl Trial {
 /// Grows a cluster from three agents to six, watches it for the period `quiet`, and shrinks it again.
 pub(crate) fn grow(quiet: Option<Duration>) {
     println!("{SHARDS} shards under load with default settings; from 3 agents to 6 and back, with leaders killed");
-    let (mut trial, quiet) = (Trial::start(3), quiet.unwrap_or(Duration::from_secs(600)));
+    let (mut trial, quiet) = (Trial::start(3), quiet.unwrap_or(Duration::from_mins(10)));
     let started = Instant::now();
     let added = 3..pick(6, 4);
     added.clone().for_each(|_| trial.testbed.add_agent());

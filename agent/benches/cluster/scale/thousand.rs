@@ -147,7 +147,7 @@ pub(crate) fn measure(duration: Option<Duration>) {
     println!("{shards} shards on 3 agents; the costs are those of one agent");
     let testbed = Testbed::on_loopback(3);
     testbed.create_topic("t", busy_shards);
-    let client = testbed.client_with_timeout(Duration::from_secs(120));
+    let client = testbed.client_with_timeout(Duration::from_mins(2));
     let mut trial = Trial { testbed, client, duration: duration.unwrap_or(Duration::from_secs(20)) };
     let alone = trial.busy_rate();
     trial.create_idle_topics(shards - busy_shards);

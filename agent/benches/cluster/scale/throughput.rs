@@ -83,7 +83,7 @@ pub(crate) fn overload(duration: Option<Duration>) {
     };
     let smaller = pick(&[4, 16, 64][..], &[4]).iter().map(|in_flight| measure(*in_flight, SECONDS_DEFAULT));
     let best = smaller.map(|run| run.records_per_s).fold(0.0, f64::max);
-    let full = measure(pick(512, 8), Duration::from_secs(60));
+    let full = measure(pick(512, 8), Duration::from_mins(1));
     let percent = 100.0 * full.records_per_s / best;
     println!("with 512: {} elections (target 0), {percent:.0} % of the best smaller load (target 80)", full.elections);
 }

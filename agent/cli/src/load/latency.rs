@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn latency_above_histogram_bound_is_clamped() {
-        let actual = of([Duration::from_secs(3_600)]).percentiles();
+        let actual = of([Duration::from_hours(1)]).percentiles();
         assert!((actual.max_us - 120e6).abs() < 1e6, "{}", actual.max_us);
     }
 }

@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 pub(crate) const REQUEST: Backoff = Backoff::new(Duration::from_millis(10), PAUSE);
 pub(crate) const TAIL: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 pub(crate) const ENROLMENT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
-pub(crate) const CERTIFICATE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(600));
-pub(crate) const SNAPSHOT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
+pub(crate) const CERTIFICATE: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_mins(10));
+pub(crate) const SNAPSHOT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(2));
 
 /// The longest pause within a request. A loop that repeats whole requests continues at this pace.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 /// The bounds of the interval at which the files are read again. The clock may jump, so even a distant renewal is polled.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
 impl Client {
     /// Keeps the identity in `dir` current, and uses it for all clones of this client and the clients of its shards.

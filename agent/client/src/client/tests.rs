@@ -306,7 +306,7 @@ async fn conditional_append_is_sent_without_key_if_dedup_table_is_full() {
             })
         });
         let (options, hour) =
-            (quorate_protocol::api::AppendOptions::new(None, vec![Expect::Next(5)]), Duration::from_secs(3_600));
+            (quorate_protocol::api::AppendOptions::new(None, vec![Expect::Next(5)]), Duration::from_hours(1));
         let result = cluster.client([&actor]).append_on_within(options, &[Record::of("x")], hour).await;
         assert_eq!((result.err().map(|error| error.effect()), count.load(Ordering::Relaxed)), (effect, 2));
     }

@@ -8,8 +8,8 @@ use quorate_protocol::api::{Code, Failure, not_applied};
 use std::fmt;
 use std::time::Duration;
 
-const TTL_DEFAULT: Duration = Duration::from_secs(3_600);
-const CLIENT_CERT_TTL_DEFAULT: Duration = Duration::from_secs(90 * 86_400);
+const TTL_DEFAULT: Duration = Duration::from_hours(1);
+const CLIENT_CERT_TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
 
 /// The identity and the limits of a join token. By default it can be used once, within an hour.
 #[derive(Clone, Debug)]

@@ -93,7 +93,7 @@ pub struct IdLimits {
 
 impl Default for IdLimits {
     fn default() -> Self {
-        Self { retention: Duration::from_secs(24 * 3600), capacity: 1_000_000 }
+        Self { retention: Duration::from_hours(24), capacity: 1_000_000 }
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// Commands of less than this size since the last snapshot cause a new one only after [`SMALL_INTERVAL`]. Otherwise a
 /// tiny state would be saved after every few commands.
 const COMMAND_BYTES_MIN: u64 = 1 << 20;
-const SMALL_INTERVAL: Duration = Duration::from_secs(60);
+const SMALL_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a replica leaves a snapshot to the replica that wrote the last one, at least. Each adds up to the same again.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(1500);
 /// The assumed speed of writing a snapshot, which extends that delay for large states.

@@ -21,7 +21,7 @@ const STEP_BYTES: usize = 64 << 10;
 /// How long a client may send no part of its body.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a whole body may take, so that one that trickles does not keep its reservation.
-const DURATION_MAX: Duration = Duration::from_secs(300);
+const DURATION_MAX: Duration = Duration::from_mins(5);
 
 /// The maximum size of a body, with the words of its error.
 #[derive(Clone, Copy)]

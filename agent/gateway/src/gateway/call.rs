@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The range of the parameter `timeout`. Proxies usually wait for a minute.
-const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
+const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(1);
 
 /// What authentication adds to a request.
 #[derive(Clone)]

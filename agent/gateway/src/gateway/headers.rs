@@ -12,7 +12,7 @@ use std::time::Duration;
 use tower_http::cors::CorsLayer;
 
 /// How long a browser may cache the result of a preflight request.
-const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_mins(10);
 
 /// Applies the rules to `router`. Pages from `origins` may call it, and may also send and read `more_headers`.
 pub(super) fn with_layers(router: Router, origins: Vec<HeaderValue>, more_headers: &[&'static str]) -> Router {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// How long a topic's handle is used without checking that the name still means this topic.
 const CHECK_INTERVAL: Duration = quorate_protocol::api::kafka_lookup::LOOKUP_TTL;
 /// How long an unused handle is kept. Its shards have open streams.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const UNUSED_MAX: Duration = Duration::from_mins(1);
 
 /// The parameters that select a log other than the main one.
 #[derive(Deserialize)]

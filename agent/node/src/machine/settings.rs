@@ -281,7 +281,7 @@ mod tests {
             settings.set(URGENT_KEY, value).unwrap();
             settings.replace_urgent_after()
         };
-        assert_eq!(["9m", "10m", "1h"].map(in_effect), [Some(Duration::from_secs(540)), None, None]);
+        assert_eq!(["9m", "10m", "1h"].map(in_effect), [Some(Duration::from_mins(9)), None, None]);
     }
 
     /// Missing fields get their defaults. A release that adds a field can therefore still read the settings that

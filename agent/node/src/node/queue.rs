@@ -14,7 +14,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 /// The maximum time for which a request stays pending.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+const TIMEOUT_MAX: Duration = Duration::from_mins(10);
 
 /// The result of validating a pending request against the applied state. `R` is the response.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// How long a report that a Kafka group has members is valid. It bounds the idle time that is lost if the coordinator
 /// dies together with the members.
-pub const MEMBERS_LEASE: Duration = Duration::from_secs(1800);
+pub const MEMBERS_LEASE: Duration = Duration::from_mins(30);
 
 /// Reads idle times, and drops idle consumers.
 #[derive(Debug)]

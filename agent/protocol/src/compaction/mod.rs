@@ -11,7 +11,7 @@ use crate::api::machine::{CommandProtocol, NoError, Protocol, QueryProtocol};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The settings of a compacted topic, which keeps at least the last record of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct Compaction {
 
 impl Default for Compaction {
     fn default() -> Self {
-        Self { min_lag: Duration::from_secs(60), max_lag: 7 * DAY, tombstone_retention: DAY, allows_deletion: false }
+        Self { min_lag: Duration::from_mins(1), max_lag: 7 * DAY, tombstone_retention: DAY, allows_deletion: false }
     }
 }
 

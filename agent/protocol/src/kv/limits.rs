@@ -24,7 +24,7 @@ pub const PAGE_KEYS_MAX: u32 = 1_000;
 /// The shortest time to live of a lock. A shorter lease would not outlast a leader election.
 pub const LOCK_TTL_MIN: Duration = Duration::from_secs(1);
 /// The longest time to live of a lock.
-pub const LOCK_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+pub const LOCK_TTL_MAX: Duration = Duration::from_hours(24);
 /// The maximum size of a lock's value, in bytes.
 pub const LOCK_VALUE_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of clients that wait for one lock.

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// How long a retention hold protects records from deletion after its last renewal.
-const LIFETIME: Duration = Duration::from_secs(60);
+const LIFETIME: Duration = Duration::from_mins(1);
 /// The lifetime in the first of the two requests that acquire a hold on deletion. The second request must produce its
 /// own log entry. The leader writes one only if less than half of `LIFETIME` remains, so this value is below that half.
 const FIRST_LIFETIME: Duration = Duration::from_secs(25);

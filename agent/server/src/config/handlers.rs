@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Maximum number of handlers per agent.
 pub(super) const HANDLERS_MAX: usize = 64;
 /// Default timeout for one run of a handler.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+const TIMEOUT_DEFAULT: Duration = Duration::from_mins(1);
 
 /// The format of a handler's standard input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

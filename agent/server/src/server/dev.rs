@@ -17,7 +17,7 @@ pub const IDENTITY_DIR: &str = IDENTITY;
 /// The name of an embedded development agent.
 const NAME: &str = "dev";
 /// How long a development agent may take to replay its log and become the leader.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Agent {
     /// Starts a single-node cluster for examples and tests, and returns once it serves requests.

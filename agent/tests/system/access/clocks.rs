@@ -61,7 +61,7 @@ fn survive(wrong: usize, offset: &str, duration: Duration) {
     for name in VOTERS {
         let append = || cluster.run_via_as(name, &app, &["append", "after", "--id", name, "--timeout", "2s"]).code == 0;
         while !append() {
-            assert!(corrected.elapsed() < Duration::from_secs(120), "{name} does not serve: {}", cluster.log(name));
+            assert!(corrected.elapsed() < Duration::from_mins(2), "{name} does not serve: {}", cluster.log(name));
             std::thread::sleep(Duration::from_secs(1));
         }
     }
@@ -94,7 +94,7 @@ fn voter_whose_clock_was_ahead_serves_again_without_a_restart() {
 fn any_number_of_wrong_clocks_for_a_minute_is_survived() {
     std::thread::scope(|scope| {
         for (wrong, offset) in (1..=3).flat_map(|wrong| [(wrong, "+100d"), (wrong, "-100d")]) {
-            scope.spawn(move || survive(wrong, offset, Duration::from_secs(60)));
+            scope.spawn(move || survive(wrong, offset, Duration::from_mins(1)));
         }
     });
 }
@@ -105,7 +105,7 @@ fn start_with_a_clock_that_is_ahead_spares_all_clients() {
     let Some(library) = faketime() else { return };
     let mut cluster = OwnCluster::with(1, &["--cert-ttl", "365d"]);
     let app = cluster.login("app", client("app"));
-    let local = cluster.login("local", client("local").cert_ttl(Duration::from_secs(150 * 86_400)));
+    let local = cluster.login("local", client("local").cert_ttl(Duration::from_hours(150 * 24)));
     let (web, key) = (token(&cluster, "web", &["--role", "read"]), key_in(&local));
     cluster.stop("n1");
     cluster.restart_with("n1", |command| shift_clock(command, &library, "+100d"));

@@ -232,7 +232,7 @@ fn doctor_reports_copied_keys_and_overdue_renewals() {
 
     // Give the agent a certificate near its end, and keep it from replacing the files.
     cluster.kill("n1");
-    let (data, day) = (cluster.data("n1"), Duration::from_secs(86_400));
+    let (data, day) = (cluster.data("n1"), Duration::from_hours(24));
     let dir = IdentityDir::try_lock(&data.join("identity")).unwrap().unwrap();
     let (key, identity) = (dir.current_key().unwrap(), Identity::load(&data.join("identity")).unwrap());
     let open = quorate_certs::read_certificate(&data.join("identity/ca.pem")).unwrap();

@@ -348,7 +348,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let (first_ca, first_files) = (unrenewed.join("ca.pem"), contents(&unrenewed));
     // The library and three commands share this directory.
     // A loaded machine can be without a leader for seconds, and a client cannot renew an expired certificate.
-    let app = cluster.login("app", client("app").cert_ttl(duration.map_or(Duration::from_secs(3_600), |_| ttl)));
+    let app = cluster.login("app", client("app").cert_ttl(duration.map_or(Duration::from_hours(1), |_| ttl)));
     let addrs = cluster.addrs();
     let remote = |certs: &Path, args: &[&str]| {
         let mut command = cluster.command(&["--format", "json", "--timeout", "60s", "--addr", &addrs, "--certs"]);
@@ -379,7 +379,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     }
 
     let is_done = Arc::new(AtomicBool::new(false));
-    let options = ConnectOptions::new(addrs.split(','), Identity::load(&app).unwrap()).timeout(Duration::from_secs(60));
+    let options = ConnectOptions::new(addrs.split(','), Identity::load(&app).unwrap()).timeout(Duration::from_mins(1));
     let (dir, stop) = (app.clone(), Arc::clone(&is_done));
     let writer = cluster.spawn_task(async move {
         let (client, mut values) = (Client::new(options).unwrap().renewing(dir), Vec::new());

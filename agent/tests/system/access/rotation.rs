@@ -48,7 +48,7 @@ fn agent_delays_its_renewal_until_a_caller_trusts_only_the_new_authority() {
     // A program that only loads its certificate, and knows no other agent.
     rotate(&cluster);
     let identity = Identity::load(&cluster.identity_dir("n1")).unwrap();
-    let options = ConnectOptions::new([&waiting], identity).timeout(Duration::from_secs(60)).pinned();
+    let options = ConnectOptions::new([&waiting], identity).timeout(Duration::from_mins(1)).pinned();
     cluster.block_on(async { Client::connect(options).await?.status().await }).unwrap();
 
     rotate(&cluster);

@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A cluster of two agents in which each team has 1% of each table. Clients connect to the learner, which forwards.
 struct Teams {

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// Occurs in all names and values that the team `red` may not read.
 const FOREIGN: &str = "foreign";
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 fn grant(cluster: &Cluster, grant: &Grant) {
     cluster.block_on(cluster.client("n1").grant(grant)).unwrap();

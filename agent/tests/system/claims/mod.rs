@@ -79,7 +79,7 @@ fn start_cluster() -> OwnCluster {
     (2..=AGENTS).for_each(|i| cluster.add(&format!("n{i}"), &FLAGS));
     cluster.wait_group(5, 2);
     let n1 = cluster.pinned_with_timeout("n1", WAIT_TIMEOUT);
-    cluster.block_on(n1.add_service(ServiceDefinition::new("db", ":5432").ttl(Duration::from_secs(3600)))).unwrap();
+    cluster.block_on(n1.add_service(ServiceDefinition::new("db", ":5432").ttl(Duration::from_hours(1)))).unwrap();
     cluster.block_on(n1.renew_service("db")).unwrap();
     cluster
 }

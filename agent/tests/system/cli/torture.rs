@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Timeout of one linearizability search, far above what a valid history needs.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
+const SEARCH_TIMEOUT: Duration = Duration::from_mins(2);
 
 fn torture(args: &[&str]) -> Command {
     let mut command = Command::new(tested::program());

@@ -154,7 +154,7 @@ fn only_the_holders_name_renews_or_releases_a_lock() {
     acquire(&stranger, "name=red/free", None).problem(403, "not_authorised");
     assert_eq!(locks(&stranger), json!([]));
 
-    let over_quic = cluster.block_on(cluster.client("n1").lock("shared", Duration::from_secs(3600))).unwrap();
+    let over_quic = cluster.block_on(cluster.client("n1").lock("shared", Duration::from_hours(1))).unwrap();
     release(&other, "shared", over_quic.token()).problem(403, "not_authorised");
     acquire(&other, "name=shared", None).problem(409, "conflict");
     let page = other.get("/v1/locks?limit=1").ok();

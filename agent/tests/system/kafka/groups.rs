@@ -25,7 +25,7 @@ fn depose(cluster: &Cluster, group: &str) -> quorate::client::Lock {
     let locks = cluster.client("n1").kv("kafka");
     cluster.block_on(async {
         locks.unlock(group, locks.holder(group).await.unwrap().unwrap().token).await.unwrap();
-        locks.lock(group, Duration::from_secs(60)).await.unwrap()
+        locks.lock(group, Duration::from_mins(1)).await.unwrap()
     })
 }
 
@@ -243,7 +243,7 @@ fn only_broker_coordinates_group_whose_lock_ends_during_lookup() {
     let (cluster, mut kafka) = dev_agent();
     let locks = cluster.client("n1").kv("kafka");
     for group in (0..20).map(|round| format!("group-{round}")) {
-        let lock = cluster.block_on(locks.lock(&group, Duration::from_secs(60))).unwrap();
+        let lock = cluster.block_on(locks.lock(&group, Duration::from_mins(1))).unwrap();
         let released = cluster.spawn_task(lock.release());
         // An agent that finds no broker closes the connection.
         while !released.is_finished() {

@@ -32,7 +32,7 @@ fn idle_drop_spares_members_owners_and_holders_in_any_shard() {
     for consume in closed {
         cluster.block_on(async { consume.begin(Start::Offset(0)).open().await?.close().await }).unwrap();
     }
-    let owned = shards[1].consumer("owned").begin(Start::Offset(0)).lease(Duration::from_secs(3600));
+    let owned = shards[1].consumer("owned").begin(Start::Offset(0)).lease(Duration::from_hours(1));
     let _owner = cluster.block_on(owned.open()).unwrap();
     let [_, silent] = ["left", "silent"].map(|group| {
         let member = kafka.join_alone(group);

@@ -153,7 +153,7 @@ fn offset_fetch_seek_and_drop_refuse_commits_in_flight() {
 fn other_broker_returns_named_offsets_behind_the_fence_of_the_coordinator() {
     let (cluster, mut kafka) = dev_agent();
     let main = cluster.client("n1");
-    let lock = cluster.block_on(main.kv("kafka").lock("workers", Duration::from_secs(60))).unwrap();
+    let lock = cluster.block_on(main.kv("kafka").lock("workers", Duration::from_mins(1))).unwrap();
     let listed = kafka.call(&offset_fetch("workers", ORDERS).with_topics(None));
     assert_eq!(outcome(listed.error_code), Err(NotCoordinator));
     assert_eq!(kafka.committed("workers", ORDERS), Ok(-1));

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 use std::time::Duration;
 
 /// For how long a row is repeated. With syncs of 2 s, one attempt of a group's member can take a minute.
-const ROW_TIMEOUT: Duration = Duration::from_secs(180);
+const ROW_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(crate) struct Row {
     pub(crate) requests: &'static [ApiKey],

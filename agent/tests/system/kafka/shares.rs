@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const SHARD: (&str, i32) = ("sharded", 0);
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// The number of consumers of a log, and likewise of leases.
 const ROWS_MAX: usize = 16_384;
 

@@ -48,7 +48,7 @@ fn keys_and_locks_of_a_trimmed_log_survive_a_crash_and_reach_a_new_member() {
     let mut cluster = Cluster::of(1);
     let kv = store(&cluster, "n1");
     put_large(&cluster, &kv, 6);
-    let lock = cluster.block_on(kv.lock("job", std::time::Duration::from_secs(600))).unwrap();
+    let lock = cluster.block_on(kv.lock("job", std::time::Duration::from_mins(10))).unwrap();
     trim_all(&cluster);
     cluster.block_on(kv.put("after", "the checkpoint")).unwrap();
     let keys = local_keys(&cluster, "n1").unwrap();

@@ -9,7 +9,7 @@ use quorate_certs::{Identity, Role};
 use std::time::Duration;
 
 /// Longer than any test, so that only a release frees such a lock.
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn wait_for_waiters(kv: &Kv, name: &str, count: u64) {
     while kv.holder(name).await.unwrap().map(|holder| holder.waiters) != Some(count) {

@@ -39,10 +39,10 @@ fn status_doctor_and_metrics_report_keys_locks_and_the_limit() {
         kv.create("k", "").await.unwrap_err();
         kv.put("beyond", vec![0; 100]).await.unwrap_err();
         kv.get("k").await.unwrap();
-        kv.lock("job", Duration::from_secs(600)).await.unwrap()
+        kv.lock("job", Duration::from_mins(10)).await.unwrap()
     });
     let waiter = kv.clone();
-    let _waiting = cluster.spawn_task(async move { waiter.lock("job", Duration::from_secs(600)).await.is_ok() });
+    let _waiting = cluster.spawn_task(async move { waiter.lock("job", Duration::from_mins(10)).await.is_ok() });
     let expected = serde_json::json!({"count": 1, "bytes": 900, "bytes_max": 1000, "locks": 1, "waiters": 1});
     wait_until("the status shows the waiter", || (status()["keys"] == expected).then_some(()));
     let text = cluster.run_via("n1", &["status", "--check"]);

@@ -7,7 +7,7 @@ use quorate_protocol::api::Start;
 use std::fs;
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[test]
 fn restore_brings_back_keys_frees_locks_and_ends_old_watches() {

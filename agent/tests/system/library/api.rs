@@ -142,6 +142,6 @@ fn persistent_tail_ends_when_client_is_closed() {
         tail.next().await.unwrap().unwrap();
         client.close().await;
         let drained = async { while tail.next().await.is_some() {} };
-        tokio::time::timeout(Duration::from_secs(60), drained).await.expect("the tail ends");
+        tokio::time::timeout(Duration::from_mins(1), drained).await.expect("the tail ends");
     });
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 /// Three servers need a while to probe dozens of agents that have died together.
-const DETECTION_TIMEOUT: Duration = Duration::from_secs(180);
+const DETECTION_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Asserts that the data directory of `name` has no entry of a log, no shard and no signing key.
 #[track_caller]

@@ -81,7 +81,7 @@ fn leader_with_full_disk_transfers_leadership_and_still_votes() {
     let bind = cluster.addr(&old).to_string();
     start(&mut cluster, disk_of(&old), &old, &bind, &[]);
     cluster.wait_group(3, 0);
-    assert!(freed.elapsed() < Duration::from_secs(120));
+    assert!(freed.elapsed() < Duration::from_mins(2));
     history::verify(&cluster, &cluster.running(), &history);
 }
 

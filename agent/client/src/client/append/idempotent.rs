@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 /// How long an append is retried under one idempotency key that the client generated. This is half of the ten minutes
 /// for which the log remembers such a key.
-const GENERATED_KEY_RETRY_WINDOW: Duration = Duration::from_secs(300);
+const GENERATED_KEY_RETRY_WINDOW: Duration = Duration::from_mins(5);
 /// An append that fails this close to its deadline is treated as having timed out.
 const DEADLINE_SLACK: Duration = Duration::from_secs(1);
 

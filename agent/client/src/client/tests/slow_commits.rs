@@ -26,7 +26,7 @@ fn granting_after(delay: Duration) -> (Client, mpsc::UnboundedReceiver<(LockActi
 #[tokio::test]
 async fn renewal_of_a_lock_allows_for_the_time_of_the_last_commit() {
     let (client, mut commands) = granting_after(Duration::from_secs(2));
-    tokio::spawn(async move { client.lock("l", Duration::from_secs(60)).await });
+    tokio::spawn(async move { client.lock("l", Duration::from_mins(1)).await });
     loop {
         if let (LockAction::RenewHeld { .. }, timeout_ms) = commands.recv().await.unwrap() {
             break assert!(timeout_ms > 4_000, "{timeout_ms}");

@@ -71,7 +71,7 @@ impl Client {
     /// use quorate::topics::CompactionChange;
     /// use std::time::Duration;
     ///
-    /// client.alter_compaction("prices", CompactionChange::default().min_lag(Duration::from_secs(3600))).await?;
+    /// client.alter_compaction("prices", CompactionChange::default().min_lag(Duration::from_hours(1))).await?;
     /// # Ok(()) }
     /// ```
     ///

@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-const WAIT_DEFAULT: Duration = Duration::from_secs(300);
-const WAIT_MAX: Duration = Duration::from_secs(600);
+const WAIT_DEFAULT: Duration = Duration::from_mins(5);
+const WAIT_MAX: Duration = Duration::from_mins(10);
 /// The shortest interval at which a connection gets immediate answers to blocking queries of one URL.
 const IMMEDIATE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -19,7 +19,7 @@ use url::{Position, Url};
 /// Consul's defaults, and the values to which it raises lower ones.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-const REMOVE_AFTER_MIN: Duration = Duration::from_secs(60);
+const REMOVE_AFTER_MIN: Duration = Duration::from_mins(1);
 
 /// The features that are refused, each with the beginnings of its fields.
 const UNSUPPORTED: [(&str, &[&str]); 8] = [

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 /// When this many deletions are remembered, the older half is forgotten. That raises the index of every prefix once.
 const DELETIONS_MAX: usize = 16_384;
 /// The longest time between two updates of the position.
-const POSITION_INTERVAL: Duration = Duration::from_secs(60);
+const POSITION_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The keys that a request reads, or that a change affects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

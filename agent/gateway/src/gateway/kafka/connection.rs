@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout};
 /// How long a client may take to authenticate.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open between requests. Clients close theirs after nine minutes.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// Requests up to this size need no quota, so that heartbeats do not wait behind the batches of other connections.
 const FREE_REQUEST_BYTES: usize = 512;
 /// The memory of a small commit and its response, as a multiple of its size.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// The interval at which a topic's limit is read while compressed batches arrive.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the notice outlasts the last compressed batch.
-const NOTICE_TIME: Duration = Duration::from_secs(600);
+const NOTICE_TIME: Duration = Duration::from_mins(10);
 /// The number of topics that the notice names.
 const NAMED_MAX: usize = 5;
 

@@ -21,7 +21,7 @@ const BLOCK_BYTES: usize = 4 << 20;
 /// The number of blocks that are read at a time.
 const READS_MAX: usize = 8;
 /// How long an index is retained without a search.
-const UNUSED_MAX: Duration = Duration::from_secs(3600);
+const UNUSED_MAX: Duration = Duration::from_hours(1);
 
 /// The record that a search looks for.
 #[derive(Clone, Copy)]

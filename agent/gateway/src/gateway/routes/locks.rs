@@ -19,7 +19,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 const PAGE_LOCKS_MAX: u32 = 1_000;
 const NO_CONDITIONS_HINT: &str = "remove it; the fence is the condition of a lock";
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The interval between checks. A mass failure therefore costs a few entries.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new leader waits for an agent that gossip does not know. After a restart of all agents, most return sooner.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
+const RETURN_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of changes in one entry, which keeps it below 32 KiB.
 const CHANGES_MAX: usize = 256;
 

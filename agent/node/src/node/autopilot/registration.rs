@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The minimum interval between the registrations of a node that do not raise its count of starts.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The time of the last such registration, by node id.
 pub(super) type Repetitions = BTreeMap<u64, Mono>;

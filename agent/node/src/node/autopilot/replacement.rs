@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Minimum interval between two removals without a replacement.
-const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
+const REMOVAL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The reason for an urgent replacement, as shown to operators.
 pub(super) const URGENT_REASON: &str = "because one more failure would stop the cluster (setting replace_urgent_after)";

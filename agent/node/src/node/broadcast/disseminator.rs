@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The interval at which an agent sends its clock to all peers. It limits the error of an event's time to 0.3 s a hop.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(300);
+const CLOCK_INTERVAL: Duration = Duration::from_mins(5);
 /// A message that seems to be delayed by this much starts a probe, in case the peer's clock has stood still.
 const SUSPICIOUS_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of agents to which an origin sends an event directly.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// How long the sequence numbers of a process that has exited are remembered after its last event has expired. An agent
 /// with a slower clock retains the events longer, and may resend them.
-const REMEMBER_FOR: Duration = Duration::from_secs(3600);
+const REMEMBER_FOR: Duration = Duration::from_hours(1);
 
 /// Identifies a process that sends events, as `(node id, boot id)`.
 pub(super) type OriginId = (u64, u64);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long an event is retained after it was sent.
-pub(super) const RETENTION: Duration = Duration::from_secs(600);
+pub(super) const RETENTION: Duration = Duration::from_mins(10);
 /// Maximum total size of the retained events, in bytes. The oldest are evicted first.
 const BYTES_MAX: usize = 8 << 20;
 

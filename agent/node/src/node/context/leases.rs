@@ -8,7 +8,7 @@ use std::time::Duration;
 /// clock, so that their owners have time to reach it.
 const GRACE_US: u64 = 3_000_000;
 /// The longest time for which the expiry of keys is delayed after the disks were full.
-const REFRESH_TIME_MAX: Duration = Duration::from_secs(300);
+const REFRESH_TIME_MAX: Duration = Duration::from_mins(5);
 
 /// Whether a lock is held with a given token at the end of the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,7 @@ const RESOLVER_TIMEOUT: Duration = Duration::from_secs(30);
 const WAIT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// An agent logs why it is waiting. This is the interval at which an unchanged reason is logged again. A changed reason
 /// is logged after `WAIT_LOG_CHANGED_INTERVAL`.
-const WAIT_LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const WAIT_LOG_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 const WAIT_LOG_CHANGED_INTERVAL: Duration = Duration::from_secs(10);
 /// The hint for a `--bootstrap` agent that is waiting for a cluster it has already seen.
 const NO_SECOND_BOOTSTRAP_HINT: &str = "; this agent has met the cluster of the others, so it creates none of its own in spite of --bootstrap: start one of them, or, if they are gone for good, start this agent with an empty data directory";

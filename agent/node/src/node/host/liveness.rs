@@ -224,12 +224,12 @@ mod tests {
             watch.observe(&Event::Recovered(member(2)));
         }
         run(&mut watch, 41_000, 42_000);
-        assert_eq!(watch.flaps(2, Duration::from_secs(600)), 4);
+        assert_eq!(watch.flaps(2, Duration::from_mins(10)), 4);
         assert!(watch.flaps(2, Duration::from_secs(3)) < 4);
         watch.observe(&Event::Restarted(member(2)));
-        assert_eq!(watch.flaps(2, Duration::from_secs(600)), 4, "an undetected restart does not count as a flap");
+        assert_eq!(watch.flaps(2, Duration::from_mins(10)), 4, "an undetected restart does not count as a flap");
         watch.observe(&Event::Reaped(member(2)));
-        assert_eq!(watch.flaps(2, Duration::from_secs(600)), 0);
+        assert_eq!(watch.flaps(2, Duration::from_mins(10)), 0);
     }
 
     #[test]

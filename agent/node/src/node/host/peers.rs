@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long the time of a peer's disconnect is retained.
-const REMEMBER_FOR: Duration = Duration::from_secs(86_400);
+const REMEMBER_FOR: Duration = Duration::from_hours(24);
 
 /// The table of connected and recently disconnected peers.
 #[derive(Debug, Default)]

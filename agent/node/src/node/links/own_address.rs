@@ -19,7 +19,7 @@ const VERIFY_DELAY: Duration = Duration::from_secs(10);
 /// How long an agent whose address has vanished waits for it to return, or for a peer to see another, before it guesses.
 const GUESS_DELAY: Duration = Duration::from_secs(10);
 /// How long a connection may still report an address that this machine has lost: twice the transport's idle timeout.
-const VANISHED_FOR: Duration = Duration::from_secs(60);
+const VANISHED_FOR: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct OwnAddress {

@@ -19,7 +19,7 @@ const LISTED_FOR: Duration = Duration::from_secs(15);
 /// Maximum number of rejected peers that are tracked. The least recently seen one is evicted.
 const REJECTED_PEERS_MAX: usize = 32;
 /// Minimum interval between two log lines about the same rejection of the same peer.
-const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(300);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 
 #[derive(Debug)]
 struct RejectedPeer {

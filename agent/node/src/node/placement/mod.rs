@@ -40,9 +40,9 @@ const INTERVAL_PER_SHARD: Duration = Duration::from_millis(4);
 /// share one change of the catalog.
 const GAP_PER_SHARD: Duration = Duration::from_micros(200);
 /// How long a move may make no progress before it gets another target. The agent is then avoided for as long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long balancing waits at most for new agents to become stable. Starting without them would move replicas twice.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The maximum number of changes that one log message describes.
 const DESCRIBED_MAX: usize = 3;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// How long a term change is remembered. This is long enough to show a pattern, and short enough to reflect the current
 /// state.
-const WINDOW: Duration = Duration::from_secs(60);
+const WINDOW: Duration = Duration::from_mins(1);
 /// Maximum number of remembered term changes: about four per second of the window.
 const TERM_CHANGES_MAX: usize = 256;
 /// Minimum wall clock change that counts as a jump, in microseconds. Smaller changes are treated as slewing.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The bounds of [`preferred_interval`].
 const PREFERRED_INTERVAL_MIN: Duration = Duration::from_secs(2);
-const PREFERRED_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const PREFERRED_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The interval between the attempts of a leader that moves away to transfer leadership.
 const MOVING_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -17,7 +17,7 @@ const WATCHED_FOR: Duration = Duration::from_secs(2);
 const WATCHED_AFTER_CHANGE: Duration = Duration::from_secs(8);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of a resting replica's ticks, and of its leader's heartbeats.
-const REST_INTERVAL: Duration = Duration::from_secs(60);
+const REST_INTERVAL: Duration = Duration::from_mins(1);
 /// A follower wakes after it has missed two of those heartbeats.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(150);
 const _: () = assert!(LEADER_SILENCE_MAX.as_secs() > 2 * REST_INTERVAL.as_secs());

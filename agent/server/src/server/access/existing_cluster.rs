@@ -214,7 +214,7 @@ mod tests {
             }
         };
         let probe = SearchId::random().unwrap().probe(addr, RETRY_INTERVAL);
-        tokio::time::timeout(Duration::from_secs(60), probe).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_mins(1), probe).await.unwrap().unwrap();
         slot.release_port();
         assert!(!slot.has_port());
     }

@@ -29,11 +29,11 @@ const LOCAL_ATTEMPTS_MAX: u32 = 4;
 /// The longest interval between two checks. Polling is needed because the clock may be changed or the machine may sleep.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a certificate must be not valid yet before it is replaced. Until then, NTP may still set the clock.
-const CLOCK_WAIT: Duration = Duration::from_secs(60);
+const CLOCK_WAIT: Duration = Duration::from_mins(1);
 /// A failure is logged as a warning at most this often.
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 /// A holder signs its own certificate when at most this much of the present one is left, or a fifth of its lifetime.
-const SIGNING_MARGIN_MAX: Duration = Duration::from_secs(120);
+const SIGNING_MARGIN_MAX: Duration = Duration::from_mins(2);
 
 /// The time since which a certificate has been not valid yet.
 pub(super) struct ClockWait(pub(super) Option<std::time::Instant>);

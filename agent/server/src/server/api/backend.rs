@@ -26,7 +26,7 @@ pub(super) const DEV_NAME: &str = "dev";
 /// The interval at which a token in use is checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a caller without requests keeps its client.
-const UNUSED_MAX: Duration = Duration::from_secs(600);
+const UNUSED_MAX: Duration = Duration::from_mins(10);
 /// The number of probes that may wait for a quorum at a time.
 const PROBES_WAITING_MAX: usize = 32;
 const NEW_TOKEN_HINT: &str = "send `Authorization: Bearer TOKEN` with a token from `quorate token create api`";

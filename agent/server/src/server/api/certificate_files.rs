@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConfig;
 
 /// The interval between two warnings that the certificate expires.
-const WARNING_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_hours(6);
 
 /// The certificate that was last loaded from a directory. Clones share it.
 #[derive(Clone, Debug)]

@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const WITHOUT_DNS_NAME_SECS: i64 = 15;
 /// Failures are logged as a warning once they have lasted longer than an election, and then at the second interval.
 const WARNING_DELAY: Duration = Duration::from_secs(15);
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The addresses of `--advertise`, which follows its host name, and of `--kafka-advertise`.
 pub(super) struct Advertised {

@@ -29,10 +29,10 @@ pub(in crate::server) enum CheckpointCommand {
 }
 
 /// Interval at which all stored checkpoints are scrubbed for corruption.
-const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const SCRUB_INTERVAL: Duration = Duration::from_hours(24);
 /// A checkpoint file stays open during a snapshot transfer, and is closed after no member has read it for this long.
 /// Otherwise removing the file would not free its space.
-const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// The shortest interval between two passes over the checkpoints of all logs.
 const MAINTENANCE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 

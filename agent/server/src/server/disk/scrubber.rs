@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Delay before the first pass, so that startup I/O has priority.
 const INITIAL_DELAY: Duration = Duration::from_secs(10);
 /// Time from the end of one pass to the start of the next.
-const CYCLE_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
+const CYCLE_INTERVAL: Duration = Duration::from_hours(7 * 24);
 /// Bytes read per step.
 const STEP_BYTES: u64 = 1 << 20;
 /// Minimum scrub rate in bytes per second, so that a pass over a large log still finishes.

@@ -30,7 +30,7 @@ const RESERVE_BYTES_PER_REPLICA: u64 = 64 << 10;
 /// may pin that space, and releasing it would then free nothing. So while free space is below this threshold, the space
 /// is allocated afresh after `RESERVE_MAX_AGE`, or whenever free space has halved.
 const RESERVE_REFRESH_BELOW_BYTES: u64 = 1 << 30;
-const RESERVE_MAX_AGE: Duration = Duration::from_secs(300);
+const RESERVE_MAX_AGE: Duration = Duration::from_mins(5);
 
 pub(super) struct SpaceMonitor {
     resources: Resources,

@@ -31,7 +31,7 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A log write can be blocked by an unreadable entry. The write waits this long for that entry's repair, and then the
 /// agent aborts. Aborting is safe, because the next start reads every entry that Raft might still truncate. The agent
 /// therefore detects the corruption before it follows a leader.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+const REPAIR_TIMEOUT: Duration = Duration::from_mins(1);
 /// Minimum interval between two reports of a shard's size.
 const SIZE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The least number of segments that fit into a replica's even share of the disk. Retention deletes only whole segments,

@@ -8,7 +8,7 @@ use quorate_protocol::services::Service;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A test fixture with a dispatcher whose commands run in its data directory.
 struct Fixture<'a> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval between expiry checks. Polling is needed because the clock may be changed or the machine may sleep.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// Range of the interval between expiry warnings, in seconds: one day at first, shorter as expiry approaches.
 const WARNING_INTERVAL_SECS: std::ops::RangeInclusive<i64> = 60..=24 * 60 * 60;
 /// Interval between error messages about an expired certificate, in seconds.

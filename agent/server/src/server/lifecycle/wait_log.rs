@@ -5,7 +5,7 @@ use quorate_protocol::log;
 use std::time::{Duration, Instant};
 
 /// Interval at which the reason for waiting is logged again.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The last reason for waiting that was logged, and when.
 #[derive(Default)]

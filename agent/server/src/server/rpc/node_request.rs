@@ -17,7 +17,7 @@ use quorate_protocol::{codec, log};
 use std::time::Duration;
 
 /// Timeout for requests that do not specify their own.
-const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Refuses a request that cannot share its stream with others.
 pub(super) fn check_pipelined(request: &Request) -> Result<(), Failure> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Maximum bytes of state per frame.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Timeout for obtaining the encoded state. Even the largest state takes only a few seconds.
-const ENCODE_TIMEOUT: Duration = Duration::from_secs(60);
+const ENCODE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Encodes the entire state as one response. This is slow, so do not call it on the event loop's thread.
 pub(in crate::server) fn encoded(saved: &Checkpoint) -> Response {

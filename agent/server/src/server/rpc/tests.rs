@@ -39,7 +39,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 /// The longest that a test may take.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 const ROLES: [Role; 3] = [Role::Read, Role::Append, Role::Admin];
 
 struct ChannelSource(mpsc::UnboundedReceiver<DecodedRequest>);

@@ -26,7 +26,7 @@ const LOAD_INTERVAL: Duration = Duration::from_millis(100);
 const LOAD_ALONE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of each step. It is reached only on an overloaded machine.
-const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The summary that the demo prints as its last line in JSON mode.
 #[derive(Debug, Serialize)]

@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn valid_torture_arguments_are_parsed() {
         let plain = parse("").unwrap();
-        assert_eq!((plain.seed, plain.nodes(), plain.duration()), (None, 3, Duration::from_secs(60)));
+        assert_eq!((plain.seed, plain.nodes(), plain.duration()), (None, 3, Duration::from_mins(1)));
         let args = parse("--seed 7 --minutes 0.3 --nodes 5 --without wipe,damage").unwrap();
         assert_eq!((args.seed, args.nodes(), args.duration()), (Some(7), 5, Duration::from_secs(18)));
         assert_eq!(args.without, ["wipe", "damage"]);

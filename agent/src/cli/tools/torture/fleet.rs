@@ -28,7 +28,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a process is polled for exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long an admin request is retried. A cluster cannot serve some of them immediately after its bootstrap.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Exit code of an agent whose port is already in use.

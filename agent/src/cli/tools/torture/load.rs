@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 const APPENDERS: usize = 8;
 /// Number of clients that append through a producer.
 const PRODUCERS: usize = 2;
-const PRODUCER_TIMEOUT_AFTER_STOP: Duration = Duration::from_secs(60);
+const PRODUCER_TIMEOUT_AFTER_STOP: Duration = Duration::from_mins(1);
 /// Number of clients that read the end offset of the log.
 const READERS: usize = 3;
 /// Number of clients that tail records.

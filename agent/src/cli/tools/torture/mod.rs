@@ -57,7 +57,7 @@ use std::time::{Duration, Instant};
 use topic::{TestedShard, TopicMonitor};
 use watch::StatusMonitor;
 
-const FORM_TIMEOUT: Duration = Duration::from_secs(60);
+const FORM_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long the load continues after all faults are healed, so that there are operations from that period to check.
 const LOAD_AFTER_HEALING: Duration = Duration::from_secs(2);
 /// Number of lines shown from each agent's log when a run fails.

@@ -583,9 +583,9 @@ mod tests {
     fn ten_minute_schedule_contains_every_fault_kind() {
         let plan = plan(7, 600, &[]);
         assert_eq!(names(&plan), NAMES.into_iter().filter(|name| *name != "lose_replica").collect());
-        let with_topic = Plan::generate(Rng::new(7), Duration::from_secs(600), 5, true, &[]);
+        let with_topic = Plan::generate(Rng::new(7), Duration::from_mins(10), 5, true, &[]);
         assert!(names(&with_topic).contains("lose_replica"));
-        assert!(plan.faults.iter().all(|fault| fault.at < Duration::from_secs(600)));
+        assert!(plan.faults.iter().all(|fault| fault.at < Duration::from_mins(10)));
         assert!(plan.faults.is_sorted_by_key(|fault| fault.at));
     }
 

@@ -263,7 +263,7 @@ async fn send_delayed(shared: Arc<Shared>) {
             }
             state.delayed.keys().next().map(|(at, _)| at.saturating_duration_since(now))
         };
-        let wait = next.unwrap_or(Duration::from_secs(3_600));
+        let wait = next.unwrap_or(Duration::from_hours(1));
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             () = shared.wakeup.notified() => {}

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 /// Timeout for all agents to recover. It is long because of agents that have lost their data directory. Such an agent
 /// must wait 30 seconds before it can rejoin under its old name, and then has to copy a large log.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Interval at which the agents' status is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a request for the autopilot's state.
@@ -32,7 +32,7 @@ const AUTOPILOT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest valid `flap_window`.
 const SHORT_WINDOW: &str = "10s";
 /// Timeout for reading one replica's whole log.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Waits until every agent is a healthy voter with the complete log, and returns how long that took.
 pub(super) async fn wait_for_convergence(

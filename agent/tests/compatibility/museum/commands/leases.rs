@@ -33,7 +33,7 @@ pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<CommandR
     recorder.run(0, "revoke --yes --cert", &[&[revoked.to_str().unwrap()], &at[..]].concat());
 
     let client = cluster.pinned_with_timeout("n1", WAIT_TIMEOUT);
-    let _lock = cluster.block_on(client.lock("job", Duration::from_secs(3600))).unwrap();
+    let _lock = cluster.block_on(client.lock("job", Duration::from_hours(1))).unwrap();
     recorder.run(0, "unlock job --dry-run", &at);
     recorder.run(0, "unlock job --yes", &at);
     recorder.run(8, "unlock job --yes", &at);

@@ -24,7 +24,7 @@ impl StateMachine for Sum {
 
     /// Ids expire by the timestamps of records, and must outlast the fixture.
     fn id_limits(_version: u32) -> IdLimits {
-        IdLimits { retention: Duration::from_secs(3650 * 24 * 3600), ..IdLimits::default() }
+        IdLimits { retention: Duration::from_hours(3_650 * 24), ..IdLimits::default() }
     }
 }
 

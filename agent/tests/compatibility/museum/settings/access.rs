@@ -15,7 +15,7 @@ fn config_keys_and_env_vars_take_effect() {
     let text = include_str!("access.toml").replace("DIR/", cluster.path("").to_str().unwrap());
     let text = text.replace("SILENT", &listener.local_addr().unwrap().to_string());
     let config = Config::parse(&text, "full.toml").unwrap();
-    assert_eq!((config.cert_ttl, config.shard_replicas_max), (Some(Duration::from_secs(3 * 86_400)), 1));
+    assert_eq!((config.cert_ttl, config.shard_replicas_max), (Some(Duration::from_hours(3 * 24)), 1));
     assert!(config.handler[0].parallel);
     let others =
         Config::parse("token_file = \"token\"\napi = \"127.0.0.1:0\"\napi_certs = \"api\"", "other.toml").unwrap();

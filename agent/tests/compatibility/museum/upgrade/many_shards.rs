@@ -23,7 +23,7 @@ fn busy_shards_survive_an_upgrade_after_which_more_can_be_created() {
     let identity = Identity::load(&cluster.client_certs("load", Role::Admin)).unwrap();
     let options = ConnectOptions::new(names.map(|name| cluster.addr(name).to_string()), identity);
     let load = cluster.block_on(async {
-        let client = Client::new(options.timeout(Duration::from_secs(120))).unwrap();
+        let client = Client::new(options.timeout(Duration::from_mins(2))).unwrap();
         KeyedLoad::start(client.topic("busy").await.unwrap(), Duration::from_millis(200))
     });
     for name in names {

@@ -25,7 +25,7 @@ const STREAM: &str = "shop/default";
 
 /// Appends a record for each of `keys`, in order. Its type is `kind`, and it is a tombstone if that is `deleted`.
 fn write(cluster: &Cluster, keys: Range<usize>, kind: &str) {
-    let topic = cluster.block_on(cluster.client("n1").with_timeout(Duration::from_secs(60)).topic("t")).unwrap();
+    let topic = cluster.block_on(cluster.client("n1").with_timeout(Duration::from_mins(1)).topic("t")).unwrap();
     for key in keys {
         let value = if kind == "old" { vec![b'x'; VALUE_BYTES] } else { Vec::new() };
         let record = if kind == "deleted" { Record::tombstone("") } else { Record::of(value) };

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 /// The bounds of the lock's time to live, which must outlast several commits on slow disks.
 const LOCK_TTL: Duration = Duration::from_secs(30);
-const LOCK_TTL_MAX: Duration = Duration::from_secs(120);
+const LOCK_TTL_MAX: Duration = Duration::from_mins(2);
 
 /// Applies `alterations`, or only validates them. Returns their results in order.
 pub(crate) async fn alter(

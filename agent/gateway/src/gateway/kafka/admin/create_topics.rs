@@ -25,7 +25,7 @@ const AUTOMATIC_WAIT: Duration = Duration::from_secs(2);
 /// The creation continues for this long, because the leader may wait some seconds for the reports of agents.
 const AUTOMATIC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an agent tries to apply the settings of a topic whose creation has outlasted its request.
-const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
+const COMPLETION_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Creates `topics`, or only validates them. Returns their results in order.
 pub(crate) async fn create(

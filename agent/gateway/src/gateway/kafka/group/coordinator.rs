@@ -39,7 +39,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(25);
 /// The maximum number of groups that one agent coordinates.
 const GROUPS_MAX: u32 = 1024;
 /// How long a group without members or requests keeps its coordinator.
-const UNUSED_MAX: Duration = Duration::from_secs(60);
+const UNUSED_MAX: Duration = Duration::from_mins(1);
 /// The longest interval between two checks whether the agent is drained.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first member of an empty group waits for others that start with it, which saves them a rebalance.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 /// The interval at which the setting is read.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A search asks every shard. It is repeated after a quarter of the expiry, and at the latest after this time.
-const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_mins(10);
 
 pub(crate) async fn run(coordinator: &Coordinator) -> ! {
     let main = &coordinator.client;

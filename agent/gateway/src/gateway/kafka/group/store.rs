@@ -20,9 +20,9 @@ use tokio::time::{Instant, timeout};
 /// The version of [`Value`]. An optional field needs no new one.
 const VERSION: u32 = 1;
 /// How long members are stored without a coordinator. A coordinator writes them again after half of it.
-const TTL: Duration = Duration::from_secs(24 * 3600);
+const TTL: Duration = Duration::from_hours(24);
 /// How long an empty group with offsets is stored, so that a monthly job starts without a grace period.
-const EMPTY_TTL: Duration = Duration::from_secs(70 * 24 * 3600);
+const EMPTY_TTL: Duration = Duration::from_hours(70 * 24);
 /// How long the shards may take to report offsets. One that cannot answer must not delay the groups of the others.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of shards that are searched at a time.

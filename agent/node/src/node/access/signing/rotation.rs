@@ -28,7 +28,7 @@ const RESTORE_WAIT: Duration = Duration::from_secs(1);
 /// An authority is replaced two years before it expires, so that a cluster that is stopped for a year still starts.
 const EXPIRY_MARGIN_SECS: i64 = 2 * 365 * 86_400;
 /// How long the expiry must have been near. A clock that is briefly years ahead must not cause a rotation.
-const EXPIRY_CONFIRMATION: Duration = Duration::from_secs(3_600);
+const EXPIRY_CONFIRMATION: Duration = Duration::from_hours(1);
 /// The maximum skew of the leader's own clock, by which the expiry of the new authority is dated.
 const SKEW_MAX_US: u64 = 600_000_000;
 

@@ -35,7 +35,7 @@ use unapplied::EarlierAppends;
 use validate::{AppendValidator, code_of};
 
 /// The maximum timeout accepted for a request from another agent. No client waits longer.
-pub(crate) const PEER_REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+pub(crate) const PEER_REQUEST_TIMEOUT_MAX: Duration = Duration::from_mins(10);
 /// The maximum number and total size of the appends that wait for a leader.
 const WAITING_MAX: usize = 16_384;
 const WAITING_BYTES_MAX: usize = 64 << 20;

@@ -59,7 +59,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_micros(1_000_000 / COMMITS_PER_
 /// append while such a batch is in flight, so they would starve without this gap.
 const CONSUMER_GAP: Duration = Duration::from_millis(20);
 /// Upper bound on the time that a command stays queued.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+const TIMEOUT_MAX: Duration = Duration::from_mins(10);
 
 /// Limits the entries with commits. After a quiet period, they may be one second ahead of their rate.
 #[derive(Debug)]

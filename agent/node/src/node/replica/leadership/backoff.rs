@@ -33,7 +33,7 @@ mod tests {
 
     #[test]
     fn delay_doubles_up_to_the_window_and_is_reset_after_a_quiet_window() {
-        let (base, window) = (Duration::from_secs(60), Duration::from_secs(600));
+        let (base, window) = (Duration::from_mins(1), Duration::from_mins(10));
         let mut backoff = HandoverDelay::default();
         let mut attempt_after = |quiet: Duration| {
             let now = backoff.not_before.after(quiet);

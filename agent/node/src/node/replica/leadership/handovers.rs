@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// This many handovers within `WINDOW` are reported. The limit for elections is the same.
 const FREQUENT: usize = 6;
-const WINDOW: Duration = Duration::from_secs(60);
+const WINDOW: Duration = Duration::from_mins(1);
 
 /// The times of the last `FREQUENT` handovers.
 #[derive(Debug, Default)]

@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const UNSTABLE_DELAY: Duration = Duration::from_secs(5);
 /// How long a voter that declined a leadership transfer is ranked behind the others as a successor. A typical cause is
 /// a hung disk, which either recovers within this time or not at all.
-const DECLINED_FOR: Duration = Duration::from_secs(60);
+const DECLINED_FOR: Duration = Duration::from_mins(1);
 
 impl Transfer {
     fn text(self) -> &'static str {

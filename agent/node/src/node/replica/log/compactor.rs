@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The delay before a failed job is started again.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long a pin may delay a round before that is reported.
-const PIN_GRACE: Duration = Duration::from_secs(60);
+const PIN_GRACE: Duration = Duration::from_mins(1);
 /// A shard keeps ticking if it will have work within this time, which exceeds the interval of ticks at rest.
 const LOOKAHEAD_US: u64 = 100_000_000;
 /// The number of entries that the job reads ahead of their proposal.

@@ -27,12 +27,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a snapshot download once 1 MiB has been received. It is longer than `RESPONSE_TIMEOUT` because the
 /// source of a large snapshot may be busy saving its next checkpoint, and decoding the snapshot takes about as long as
 /// such a save.
-const LARGE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+const LARGE_SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(2);
 /// The time after which this agent stops waiting for an unresponsive member.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the state hash of a leader that has the replicated state. If the leader reports none in this
 /// time, a snapshot from any other member is accepted, provided that no members disagree about the state.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The state hash comparison and the snapshot transfers of this node.
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long entries are retained for a lagging member that makes no progress.
-const STALLED_MEMBER_TIMEOUT: Duration = Duration::from_secs(600);
+const STALLED_MEMBER_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long the leader pauses trimming after it finds that a member needs entries that are already trimmed. That member
 /// restarts with an empty log, and would be behind again if the log's start moved in the meantime.
 const RESTART_GRACE: Duration = Duration::from_secs(30);

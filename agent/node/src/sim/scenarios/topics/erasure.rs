@@ -198,7 +198,7 @@ fn resting_shard_follows_each_change_of_its_lags() {
     trial.write("person", SECRET);
     trial.write("person", "anonymous");
     trial.idle_for(QUIET_US);
-    alter(&mut trial, CompactionChange::default().min_lag(Duration::from_secs(3600)).max_lag(Duration::ZERO));
+    alter(&mut trial, CompactionChange::default().min_lag(Duration::from_hours(1)).max_lag(Duration::ZERO));
     trial.idle_for(QUIET_US);
     assert_eq!(trial.copies(SECRET), 3);
     // The maximum lag stays as it is.

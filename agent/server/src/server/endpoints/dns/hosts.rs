@@ -20,7 +20,7 @@ const WAIT: Duration = Duration::from_millis(800);
 /// Age of a result at which a query triggers a background refresh. The system resolver does not report TTLs.
 const REFRESH: Duration = Duration::from_secs(5);
 /// How long a result is used if no later lookup succeeds.
-const EXPIRY: Duration = Duration::from_secs(60);
+const EXPIRY: Duration = Duration::from_mins(1);
 
 /// A cache of resolved host names.
 pub(super) struct Hosts {

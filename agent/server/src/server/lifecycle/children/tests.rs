@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use tokio::time::sleep;
 
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 
 fn spawn(dir: &Path, line: &str, group: Group) -> Child {
     let mut command = shell(line);
@@ -19,7 +19,7 @@ async fn until(condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), polling).await.expect("the condition holds in time");
+    tokio::time::timeout(Duration::from_mins(1), polling).await.expect("the condition holds in time");
 }
 
 async fn read_line(file: &Path) -> String {

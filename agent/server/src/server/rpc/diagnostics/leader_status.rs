@@ -25,7 +25,7 @@ const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 const CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long an agent of a large cluster reuses a connection. Probes and scrapes of 1,000 agents then cost the leader
 /// about three handshakes a second.
-const REUSE_FOR: Duration = Duration::from_secs(300);
+const REUSE_FOR: Duration = Duration::from_mins(5);
 
 /// A cache of the leader's most recent status. Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Maximum number of bytes that one read fetches from the log for this agent's event handlers.
 const READ_BYTES: usize = 256 << 10;
 /// Timeout for a request to the node, which may wait for the leader.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_mins(1);
 /// Polling interval for entries that are committed but not yet on this agent's disk.
 pub(super) const DISK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 

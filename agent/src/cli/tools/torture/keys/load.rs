@@ -19,7 +19,7 @@ pub(super) const PACE_MS: (u64, u64) = (2, 80);
 /// Interval at which an idle watcher checks whether the run has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the watcher may take to catch up after the run, when the cluster is healthy.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Performs random operations until the run ends.
 pub(in crate::cli::tools::torture) async fn operate(shared: Arc<Shared>, clients: Clients, mut rng: Rng) {

@@ -12,7 +12,7 @@ const STABLE_MIN: Duration = Duration::from_secs(7);
 /// It exceeds the longest delay before the return to a preferred leader.
 const STABLE_MAX: Duration = Duration::from_secs(70);
 /// The time within which the last change must happen. Shard replicas may still be moving back.
-const LAST_CHANGE_WITHIN: Duration = Duration::from_secs(60);
+const LAST_CHANGE_WITHIN: Duration = Duration::from_mins(1);
 /// How often the leader of one log may change in that time, apart from returns to a preferred leader.
 const LEADER_CHANGES_MAX: u32 = 3;
 
