@@ -156,6 +156,7 @@ impl fmt::Debug for ClusterToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     /// Another implementation of SHA-256, HKDF and Ed25519 has computed the expected values.
     #[test]
@@ -181,7 +182,7 @@ mod tests {
             wrong.replace_range(at..=at, if &text[at..=at] == "0" { "1" } else { "0" });
             assert_eq!(wrong.parse::<ClusterToken>().unwrap_err(), TokenError::Damaged, "{at}");
         }
-        assert!(matches!("qs1_correct horse".parse::<ClusterToken>(), Err(TokenError::Length { .. })));
-        assert!(matches!("correct horse".parse::<ClusterToken>(), Err(TokenError::Prefix { .. })));
+        assert_matches!("qs1_correct horse".parse::<ClusterToken>(), Err(TokenError::Length { .. }));
+        assert_matches!("correct horse".parse::<ClusterToken>(), Err(TokenError::Prefix { .. }));
     }
 }

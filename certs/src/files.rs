@@ -279,13 +279,14 @@ pub(crate) fn io_error(path: &Path, doing: &'static str, source: io::Error) -> C
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn new_file_never_overwrites_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ca.key");
         new_file(&path, Privacy::Secret, b"one").unwrap();
-        assert!(matches!(new_file(&path, Privacy::Secret, b"two"), Err(CertsError::Exists(_))));
+        assert_matches!(new_file(&path, Privacy::Secret, b"two"), Err(CertsError::Exists(_)));
         assert_eq!(fs::read(&path).unwrap(), b"one");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
@@ -297,7 +298,7 @@ mod tests {
         let files: [(&str, Privacy, &[u8]); 2] =
             [("cert.pem", Privacy::Public, b"c"), ("key.pem", Privacy::Secret, b"k")];
         new_dir(&path, &files).unwrap();
-        assert!(matches!(new_dir(&path, &files), Err(CertsError::Exists(_))));
+        assert_matches!(new_dir(&path, &files), Err(CertsError::Exists(_)));
         // A failed write must not leave a temporary directory behind.
         assert!(new_dir(&dir.path().join("a2"), &[("no/such", Privacy::Public, b"")]).is_err());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
@@ -311,6 +312,6 @@ mod tests {
         fs::write(&path, vec![b'x'; limit]).unwrap();
         assert_eq!(read(&path, "", "").unwrap().len(), limit);
         fs::write(&path, vec![b'x'; limit + 1]).unwrap();
-        assert!(matches!(read(&path, "", ""), Err(CertsError::Malformed { .. })));
+        assert_matches!(read(&path, "", ""), Err(CertsError::Malformed { .. }));
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that identity files on disk are never overwritten, are created with private permissions, and are validated on
 //! load.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -79,10 +80,10 @@ fn keys_and_directories_have_owner_only_permissions() {
 
     chmod(&agent.join("key.pem"), 0o640);
     let error = Identity::load(&agent).unwrap_err();
-    assert!(matches!(error, CertsError::Loose { mode: 0o640, .. }));
+    assert_matches!(error, CertsError::Loose { mode: 0o640, .. });
     assert!(error.to_string().contains("chmod 600"), "{error}");
     chmod(&out.join("ca.key"), 0o604);
-    assert!(matches!(Authority::load(&out), Err(CertsError::Loose { .. })));
+    assert_matches!(Authority::load(&out), Err(CertsError::Loose { .. }));
     chmod(&agent.join("key.pem"), 0o400);
     Identity::load(&agent).unwrap();
 }
@@ -94,17 +95,17 @@ fn existing_keys_and_certificates_are_never_overwritten() {
     let authority = Authority::create(id).unwrap();
     authority.save(dir.path()).unwrap();
     let before = fs::read(dir.path().join("ca.key")).unwrap();
-    assert!(matches!(Authority::create(id).unwrap().save(dir.path()), Err(CertsError::Exists(_))));
+    assert_matches!(Authority::create(id).unwrap().save(dir.path()), Err(CertsError::Exists(_)));
     assert_eq!(fs::read(dir.path().join("ca.key")).unwrap(), before);
 
     let subject = Subject::agent(id, name("a1"));
     let at = authority.issue_to(&subject, Validity::default(), dir.path()).unwrap();
     let before = fs::read(at.join("key.pem")).unwrap();
-    assert!(matches!(authority.issue_to(&subject, Validity::default(), dir.path()), Err(CertsError::Exists(_))));
+    assert_matches!(authority.issue_to(&subject, Validity::default(), dir.path()), Err(CertsError::Exists(_)));
     assert_eq!(fs::read(at.join("key.pem")).unwrap(), before);
     // A leftover `ca.key` must not be paired with the certificate of a different CA.
     fs::remove_file(dir.path().join("ca.pem")).unwrap();
-    assert!(matches!(Authority::create(id).unwrap().save(dir.path()), Err(CertsError::Exists(_))));
+    assert_matches!(Authority::create(id).unwrap().save(dir.path()), Err(CertsError::Exists(_)));
     assert!(!dir.path().join("ca.pem").exists());
     // If the CA key is missing, the error must not suggest creating a new CA, which would not help.
     let error = Authority::load(&at).unwrap_err().to_string();
@@ -126,31 +127,31 @@ fn invalid_identity_directories_report_specific_errors() {
     let now = Date::now();
 
     let at = issue("expired", Validity { not_before: now.plus_days(-2), not_after: now.plus_days(-1) });
-    assert!(matches!(load_error(&at), CertsError::Expired { .. }));
+    assert_matches!(load_error(&at), CertsError::Expired { .. });
     let at = issue("early", Validity { not_before: now.plus_days(1), not_after: now.plus_days(2) });
-    assert!(matches!(load_error(&at), CertsError::NotYetValid { .. }));
+    assert_matches!(load_error(&at), CertsError::NotYetValid { .. });
 
     let (one, two) = (issue("one", Validity::default()), issue("two", Validity::default()));
     fs::copy(two.join("key.pem"), one.join("key.pem")).unwrap();
-    assert!(matches!(load_error(&one), CertsError::KeyMismatch { .. }));
+    assert_matches!(load_error(&one), CertsError::KeyMismatch { .. });
 
     let other = Authority::create(id).unwrap();
     fs::write(two.join("ca.pem"), other.ca_pem()).unwrap();
-    assert!(matches!(load_error(&two), CertsError::OtherAuthority { .. }));
+    assert_matches!(load_error(&two), CertsError::OtherAuthority { .. });
 
     let at = issue("no-key", Validity::default());
     fs::remove_file(at.join("key.pem")).unwrap();
-    assert!(matches!(load_error(&at), CertsError::Missing { .. }));
+    assert_matches!(load_error(&at), CertsError::Missing { .. });
     let at = issue("exchanged", Validity::default());
     fs::copy(at.join("key.pem"), at.join("cert.pem")).unwrap();
     assert!(load_error(&at).to_string().contains("contains a private key"), "{}", load_error(&at));
     let at = issue("no-pem", Validity::default());
     fs::write(at.join("cert.pem"), "hello").unwrap();
-    assert!(matches!(load_error(&at), CertsError::Malformed { .. }));
+    assert_matches!(load_error(&at), CertsError::Malformed { .. });
     let at = issue("torn", Validity::default());
     let contents = fs::read(at.join("cert.pem")).unwrap();
     fs::write(at.join("cert.pem"), &contents[..contents.len() / 2]).unwrap();
-    assert!(matches!(load_error(&at), CertsError::Malformed { .. }));
+    assert_matches!(load_error(&at), CertsError::Malformed { .. });
 
     for entry in fs::read_dir(dir.path()).unwrap() {
         let at = entry.unwrap().path();
@@ -166,7 +167,7 @@ fn only_dev_ca_may_issue_certificates_for_other_clusters() {
     let authority = Authority::create(ours).unwrap();
     let foreign_agent = Subject::agent(other, name("a1"));
     let error = authority.issue(&foreign_agent, Validity::default()).unwrap_err();
-    assert!(matches!(error, CertsError::OtherCluster { .. }), "{error}");
+    assert_matches!(error, CertsError::OtherCluster { .. }, "{error}");
 
     let dir = tempfile::tempdir().unwrap();
     Authority::create_dev().unwrap().save(dir.path()).unwrap();

@@ -1,6 +1,7 @@
 //! Tests for certificate files assembled by hand, with `cat` or an editor. Either all their contents are used, or the
 //! error says what is wrong with the file.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -112,7 +113,7 @@ fn renewed_ca_is_used_regardless_of_order_in_bundle() {
     old.save(pki.path()).unwrap();
     let new = Authority::load(pki.path()).unwrap().renew_authority(pki.path()).unwrap();
     let issued = old.issue(&agent(cluster), Validity::default()).unwrap();
-    assert!(matches!(Identity::from_issued(&issued), Err(CertsError::AuthorityExpired { .. })));
+    assert_matches!(Identity::from_issued(&issued), Err(CertsError::AuthorityExpired { .. }));
     let (old, new) = (old.ca_pem(), new.ca_pem());
     for (order, ca_pem) in
         [("new", new.to_owned()), ("new, old", format!("{new}{old}")), ("old, new", format!("{old}{new}"))]
@@ -159,7 +160,7 @@ fn old_certificate_is_ignored_if_file_also_contains_valid_one() {
     let bundle = Issued { cert_pem: format!("{}{}", new.key_pem, new.cert_pem), ..clone(&new) };
     assert_eq!(Identity::from_issued(&bundle).unwrap().fingerprint(), good);
     // On its own, the old certificate is reported as expired.
-    assert!(matches!(Identity::from_issued(&old), Err(CertsError::Expired { .. })));
+    assert_matches!(Identity::from_issued(&old), Err(CertsError::Expired { .. }));
 }
 
 /// A chain that is stored with the leaf last is reordered on load. When a peer computes the expiry of a received chain,
@@ -243,7 +244,7 @@ fn pki(validity: Validity) -> (tempfile::TempDir, PathBuf, Authority, ClusterId)
 fn expired_identity_is_renewed_in_place() {
     let (_dir, out, authority, cluster) = pki(days(-20, -1));
     let dir = out.join("n1");
-    assert!(matches!(Identity::load(&dir), Err(CertsError::Expired { .. })));
+    assert_matches!(Identity::load(&dir), Err(CertsError::Expired { .. }));
     let old = fs::read_to_string(dir.join("key.pem")).unwrap();
     fs::write(dir.join("notes.txt"), "rack 4").unwrap();
     fs::create_dir(dir.join("more")).unwrap();
@@ -260,7 +261,7 @@ fn expired_identity_is_renewed_in_place() {
     let error = authority.renew("n9", Validity::default(), &out).unwrap_err();
     assert!(matches!(error, CertsError::Unknown { .. }) && error.to_string().contains("there is n1"), "{error}");
     let other = Authority::create(ClusterId::random().unwrap()).unwrap();
-    assert!(matches!(other.renew("n1", Validity::default(), &out), Err(CertsError::OtherCluster { .. })));
+    assert_matches!(other.renew("n1", Validity::default(), &out), Err(CertsError::OtherCluster { .. }));
     assert_eq!(Identity::load(&dir).unwrap().fingerprint(), identity.fingerprint(), "a refusal changes nothing");
 }
 
@@ -292,10 +293,10 @@ fn renewal_keeps_other_trusted_cas() {
     {
         use std::os::unix::fs::PermissionsExt;
         fs::set_permissions(out.join("n1/key.pem"), fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(
+        assert_matches!(
             Identity::load(&out.join("n1")),
             Err(CertsError::Loose { .. } | CertsError::LooseToOthers { .. })
-        ));
+        );
         authority.renew("n1", Validity::default(), &out).unwrap();
         Identity::load(&out.join("n1")).unwrap();
     }
@@ -337,7 +338,7 @@ fn ca_load_selects_own_certificate_from_bundle() {
     assert_eq!(Identity::from_issued(&issued).unwrap().roots().len(), 2);
     assert!(!issued.ca_pem.contains("KEY"));
     fs::write(out.join("ca.pem"), other.ca_pem()).unwrap();
-    assert!(matches!(Authority::load(&out), Err(CertsError::KeyMismatch { .. })));
+    assert_matches!(Authority::load(&out), Err(CertsError::KeyMismatch { .. }));
 }
 
 /// Loading while the files are being replaced always returns one consistent identity.
@@ -372,7 +373,7 @@ fn root_owned_key_may_be_group_readable() {
         // The rest of the test requires root. Without root, only check that a group-readable key owned by a normal user
         // is rejected.
         mode(0o640);
-        assert!(matches!(Identity::load(&out.join("n1")), Err(CertsError::Loose { .. })));
+        assert_matches!(Identity::load(&out.join("n1")), Err(CertsError::Loose { .. }));
         return crate::skip::skip("root");
     }
     for good in [0o440, 0o640, 0o400] {
@@ -391,7 +392,7 @@ fn root_owned_key_may_be_group_readable() {
     assert_eq!((seen.uid(), seen.gid(), seen.mode() & 0o777), (0, 12_345, 0o440));
     // A key owned by a non-root user must not be group-readable.
     chown(&key, Some(12_345), Some(12_345)).unwrap();
-    assert!(matches!(Identity::load(&out.join("n1")), Err(CertsError::Loose { .. })));
+    assert_matches!(Identity::load(&out.join("n1")), Err(CertsError::Loose { .. }));
 }
 
 fn clone(issued: &Issued) -> Issued {

@@ -1,5 +1,6 @@
 //! Tests handshakes under a policy: revocation, teams, rotated authorities, joining, and proofs of renewed certificates.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -275,18 +276,17 @@ fn expired_identity_renews_through_links() {
     let mut cluster = Cluster::new();
     let (key, principal) = (PrivateKey::generate().unwrap(), cluster.agent("late"));
     cluster.table.keys.push((key.hash(), principal.clone()));
-    let expired =
-        cluster.sign(&key, &principal, Validity::starting(Date::now().plus_days(-2), Duration::from_mins(1)));
+    let expired = cluster.sign(&key, &principal, Validity::starting(Date::now().plus_days(-2), Duration::from_mins(1)));
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("identity");
     expired.save(&dir).unwrap();
-    assert!(matches!(Identity::load(&dir), Err(CertsError::Expired { .. })));
+    assert_matches!(Identity::load(&dir), Err(CertsError::Expired { .. }));
     let late = Identity::load_for_renewal(&dir).unwrap();
     (0..4).for_each(|_| drop(cluster.rotate()));
     let agent = cluster.issue(&cluster.agent("n1"));
     let server = cluster.tls(&agent);
     assert_eq!(join(&server, &Joiner::for_renewal(&late, None).unwrap()), Accepted);
-    assert!(matches!(connect(&server, &plain(&expired)), ServerRefuses(Refusal::Expired { .. })));
+    assert_matches!(connect(&server, &plain(&expired)), ServerRefuses(Refusal::Expired { .. }));
     cluster.table.revoked.push(key_of(&agent).hash());
     let informed = Joiner::for_renewal(&late, Some(Arc::new(cluster.table.clone()))).unwrap();
     assert_eq!(join(&server, &informed), ClientRefuses(Refusal::Revoked));
@@ -422,7 +422,7 @@ fn team_member_is_accepted_only_under_policy() {
     assert_eq!(identity(&member).principal().name(), "shop/web");
     assert!(Subject::from_der(&identity(&member).chain()[0]).is_err());
     assert_eq!(connect(&cluster.tls(&agent), &plain(&member)), Accepted);
-    assert!(matches!(connect(&plain(&agent), &plain(&member)), ServerRefuses(Refusal::Nameless(_))));
+    assert_matches!(connect(&plain(&agent), &plain(&member)), ServerRefuses(Refusal::Nameless(_)));
 }
 
 #[test]
@@ -443,10 +443,10 @@ fn only_public_key_is_taken_from_signing_request() {
     *damaged.last_mut().unwrap() ^= 1;
     let other_type = params.serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap()).unwrap();
     for bad in [&damaged[..], other_type.der(), &[greedy.der(), &[0][..]].concat(), &[]] {
-        assert!(matches!(PublicKey::from_csr(bad), Err(CertsError::SigningRequest { .. })));
+        assert_matches!(PublicKey::from_csr(bad), Err(CertsError::SigningRequest { .. }));
     }
     let foreign_key = OwnAuthority::new(key, cluster.authority.certificate());
-    assert!(matches!(foreign_key, Err(CertsError::SigningKey { .. })));
+    assert_matches!(foreign_key, Err(CertsError::SigningKey { .. }));
 }
 
 #[test]

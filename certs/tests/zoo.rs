@@ -1,6 +1,7 @@
 //! Runs in-memory TLS handshakes with invalid certificates, as client and as server. Both sides must report the correct
 //! reason.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use crate::shake::run_handshake;
@@ -323,9 +324,9 @@ fn certificate_must_have_exactly_one_valid_subject() {
     for (uris, dns) in bad {
         let issued = rogue_ca.sign(uris, dns, |_| {});
         let (server_reason, client_reason) = rogue_ca.reject_as_client(&issued);
-        assert!(matches!(server_reason, Some(Refusal::Nameless(Some(_)))), "{uris:?} {dns:?}: {server_reason:?}");
+        assert_matches!(server_reason, Some(Refusal::Nameless(Some(_))), "{uris:?} {dns:?}: {server_reason:?}");
         assert_eq!(client_reason, Refusal::Nameless(None));
-        assert!(matches!(rogue_ca.reject_as_server(&issued), Some(Refusal::Nameless(Some(_)))), "{uris:?} {dns:?}");
+        assert_matches!(rogue_ca.reject_as_server(&issued), Some(Refusal::Nameless(Some(_))), "{uris:?} {dns:?}");
         assert!(Identity::from_issued(&issued).is_err());
     }
 }
@@ -372,5 +373,5 @@ fn large_certificate_is_accepted_up_to_size_limit() {
         let unknown = CustomExtension::from_oid_content(&[1, 3, 6, 1, 4, 1, 99_999, 1], vec![0; 150_000]);
         params.custom_extensions.push(unknown);
     });
-    assert!(matches!(Identity::from_issued(&too_large), Err(CertsError::Malformed { .. })));
+    assert_matches!(Identity::from_issued(&too_large), Err(CertsError::Malformed { .. }));
 }

@@ -2,6 +2,7 @@
 
 use crate::cluster::*;
 use quorate_membership::{Error, Event, Input, Local, Membership, Mono, Now, Options, Output, State, Tags};
+use std::assert_matches;
 
 fn core(options: Options) -> Membership {
     let local = Local {
@@ -145,7 +146,7 @@ fn fabricated_members_cannot_exceed_members_max() {
         table = table.id(node, 1, 1, 0).u16(0).u8(2).u32(0).u8(0);
     }
     let out = outputs(&mut core, Input::Exchange { from: 2, bytes: table.0 });
-    assert!(matches!(out.last(), Some(Output::ExchangeReply { to: 2, .. })));
+    assert_matches!(out.last(), Some(Output::ExchangeReply { to: 2, .. }));
     assert_eq!(core.members().count(), 100);
     assert_eq!(core.member(2).unwrap().state, State::Alive);
 }
@@ -656,7 +657,7 @@ fn alarms_distinguish_protocol_violations_from_relayed_data() {
             [Some(ProtocolViolation::Malformed)]
         );
         let reply = outputs(&mut core, Input::Exchange { from: 2, bytes: cut });
-        assert!(matches!(violations(&reply)[..], [Some(ProtocolViolation::Malformed)]), "{reply:?}");
+        assert_matches!(violations(&reply)[..], [Some(ProtocolViolation::Malformed)], "{reply:?}");
     }
     // A version mismatch is not a violation, so its alarm is rate-limited.
     assert_eq!(violations(&outputs(&mut core, Input::Datagram { from: 2, bytes: vec![3, 0, 0] })), [None]);

@@ -2,6 +2,7 @@
 
 use crate::cluster::*;
 use quorate_membership::{Input, Output, Phase, State};
+use std::assert_matches;
 
 #[test]
 fn leaving_member_is_reported_as_left_never_failed() {
@@ -55,7 +56,7 @@ fn sole_member_leaves_immediately_and_stays_inactive() {
     assert_eq!(core.status().phase, Phase::Left);
     assert_eq!(core.poll_timeout(), None);
     core.handle(quorate_membership::Now::default(), Input::Exchange { from: 2, bytes: vec![] });
-    assert!(matches!(core.poll_output(), Some(Output::ExchangeReply { to: 2, .. })), "a request is always answered");
+    assert_matches!(core.poll_output(), Some(Output::ExchangeReply { to: 2, .. }), "a request is always answered");
     core.handle(quorate_membership::Now::default(), Input::Leave);
     assert_eq!(core.poll_output(), None);
 }

@@ -1,6 +1,7 @@
 //! Tests of nodes whose disks are nearly or completely full, and of a leader whose disk is stalled.
 
 use quorate_raft::*;
+use std::assert_matches;
 
 use crate::cluster::*;
 
@@ -31,7 +32,7 @@ fn follower_with_full_disk_accepts_no_entries_but_confirms_reads() {
     c.crash(other);
     let read = c.read(leader);
     c.until("the read is confirmed", |c| c.outcome(read).is_some());
-    assert!(matches!(c.outcome(read), Some(Outcome::Committed { .. })));
+    assert_matches!(c.outcome(read), Some(Outcome::Committed { .. }));
     c.restart(other);
     c.input(full, Input::HasDiskSpace(true));
     let end = c.raft(leader).last();
@@ -60,7 +61,7 @@ fn elections_and_reads_work_when_all_disks_are_full() {
         let new = c.stable_leader().expect("just seen");
         let read = c.read(new);
         c.until("the read is confirmed", |c| c.outcome(read).is_some());
-        assert!(matches!(c.outcome(read), Some(Outcome::Committed { .. })));
+        assert_matches!(c.outcome(read), Some(Outcome::Committed { .. }));
         c.restart(leader);
         for id in [1, 2, 3] {
             c.input(node(id), Input::HasDiskSpace(true));

@@ -1,6 +1,7 @@
 //! Tests of linearizable reads: a read on any member sees every entry that was acknowledged before it started (§6.4).
 
 use quorate_raft::*;
+use std::assert_matches;
 
 use crate::cluster::*;
 
@@ -29,7 +30,7 @@ fn deposed_leader_never_serves_reads() {
     let early = c.read(old);
     c.until("another", |c| c.leader().is_some_and(|new| new != old) || !c.raft(old).is_leader());
     c.until("stepped down", |c| !c.raft(old).is_leader());
-    assert!(matches!(c.outcome(early), Some(Outcome::Rejected(Reject::NotLeader { .. }))));
+    assert_matches!(c.outcome(early), Some(Outcome::Rejected(Reject::NotLeader { .. })));
     assert_eq!(c.checker.reads_served, 0);
 }
 

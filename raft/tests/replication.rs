@@ -2,6 +2,7 @@
 //! retransmitted (§3.5, §3.6).
 
 use quorate_raft::*;
+use std::assert_matches;
 
 use crate::cluster::*;
 use crate::machine::Disk;
@@ -220,8 +221,9 @@ fn node_halts_when_second_leader_conflicts_with_committed_entry() {
     c.crash(first.expect("just seen"));
     let deadline = c.now + 10_000 * MS;
     while c.machines[&victim].halted.is_none() && c.step(deadline) {}
-    assert!(
-        matches!(c.machines[&victim].halted, Some(Halt::ConflictBelowCommit { .. })),
+    assert_matches!(
+        c.machines[&victim].halted,
+        Some(Halt::ConflictBelowCommit { .. }),
         "{second:?} also halts the node"
     );
     assert_eq!(c.terms(victim), terms_before);

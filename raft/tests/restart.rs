@@ -1,5 +1,6 @@
 //! Tests of restarts, process pauses and failing disks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_raft::*;
@@ -61,7 +62,7 @@ fn any_saved_commit_index_within_log_is_accepted() {
     }
     let saved = c.machines[&victim].disk.saved(last.next());
     let raft = Raft::restore(c.options.clone(), victim, BootId(99), saved, 1, c.clock());
-    assert!(matches!(raft.halted(), Some(Halt::BadSaved(why)) if why.contains("commit")));
+    assert_matches!(raft.halted(), Some(Halt::BadSaved(why)) if why.contains("commit"));
 }
 
 /// Scenario D6: the leader is paused for an hour right after accepting a proposal and a read. When the node resumes, it
@@ -109,7 +110,7 @@ fn leader_paused_for_an_hour_serves_no_stale_read_and_rejoins() {
         c.settle();
         assert!(c.term(new) <= term + if is_clock_frozen { 1 } else { 2 }, "term {} after {term}", c.term(new));
         for ticket in [read, late] {
-            assert!(matches!(c.outcome(ticket), Some(Outcome::Rejected(_))), "{:?}", c.outcome(ticket));
+            assert_matches!(c.outcome(ticket), Some(Outcome::Rejected(_)), "{:?}", c.outcome(ticket));
         }
         assert!(c.outcome(proposal).is_some() && c.committed(old).contains(&acked));
     }
@@ -187,8 +188,8 @@ fn inconsistent_saved_state_halts_core() {
         let mut saved = good.clone();
         corrupt(&mut saved);
         let mut raft = Raft::restore(Options::default(), node(1), BootId(1), saved, 1, Now::default());
-        assert!(matches!(raft.halted(), Some(Halt::BadSaved(_))), "case {i}");
-        assert!(matches!(raft.poll_output(), Some(Output::Halted(_))));
+        assert_matches!(raft.halted(), Some(Halt::BadSaved(_)), "case {i}");
+        assert_matches!(raft.poll_output(), Some(Output::Halted(_)));
         raft.handle(Now::default(), Input::Propose { ticket: Ticket(1), bytes: 1, term: None });
         let outcome = Outcome::Rejected(Reject::Halted);
         assert_eq!(raft.poll_output(), Some(Output::Done { ticket: Ticket(1), outcome }));
@@ -279,5 +280,5 @@ fn each_saved_state_inconsistency_has_specific_error() {
     assert_eq!(Raft::restore(equal, node(1), BootId(1), saved_at_limits(), 1, Now::default()).halted(), None);
     let without_boot_id =
         Raft::restore(Options::default(), node(1), BootId::ZERO, saved_at_limits(), 1, Now::default());
-    assert!(matches!(without_boot_id.halted(), Some(Halt::BadSaved(why)) if why.contains("boot id")));
+    assert_matches!(without_boot_id.halted(), Some(Halt::BadSaved(why)) if why.contains("boot id"));
 }

@@ -1,6 +1,7 @@
 //! Tests with slow disks and slow links: a majority that can commit also elects a leader, and keeps it.
 
 use quorate_raft::*;
+use std::assert_matches;
 
 use crate::cluster::*;
 
@@ -99,7 +100,7 @@ fn leadership_transfer_succeeds_in_one_term_on_slow_disks_and_links() {
         c.propose(leader);
         let transfer = c.transfer(leader, Some(successor));
         c.run(within);
-        assert!(matches!(c.outcome(transfer), Some(Outcome::Committed { .. })), "{case}: {:?}", c.outcome(transfer));
+        assert_matches!(c.outcome(transfer), Some(Outcome::Committed { .. }), "{case}: {:?}", c.outcome(transfer));
         assert_eq!((c.leader(), c.term(successor)), (Some(successor), term + 1), "{case}");
     });
 }
@@ -116,7 +117,7 @@ fn leadership_transfer_waits_for_an_erratic_disk() {
     c.run(300 * MS);
     c.machine(successor).fsync = Some(2_000 * MS);
     c.run(3_000 * MS);
-    assert!(matches!(c.outcome(transfer), Some(Outcome::Committed { .. })), "{:?}", c.outcome(transfer));
+    assert_matches!(c.outcome(transfer), Some(Outcome::Committed { .. }), "{:?}", c.outcome(transfer));
     assert_eq!((c.leader(), c.term(successor)), (Some(successor), term + 1));
 }
 

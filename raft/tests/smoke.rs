@@ -1,6 +1,7 @@
 //! Smoke test of a cluster's basic lifecycle.
 
 use quorate_raft::*;
+use std::assert_matches;
 
 use crate::cluster::*;
 
@@ -14,15 +15,15 @@ fn cluster_bootstraps_grows_and_survives_leader_crash() {
     assert_eq!(c.elect(), one);
     let first = c.propose(one);
     c.settle();
-    assert!(matches!(c.outcome(first), Some(Outcome::Committed { .. })));
+    assert_matches!(c.outcome(first), Some(Outcome::Committed { .. }));
     c.add(2);
     c.add(3);
     let add_learners = c.change(one, &[1], &[2, 3]);
     c.settle();
-    assert!(matches!(c.outcome(add_learners), Some(Outcome::Committed { .. })));
+    assert_matches!(c.outcome(add_learners), Some(Outcome::Committed { .. }));
     let promote = c.change(one, &[1, 2, 3], &[]);
     c.settle();
-    assert!(matches!(c.outcome(promote), Some(Outcome::Committed { .. })));
+    assert_matches!(c.outcome(promote), Some(Outcome::Committed { .. }));
     let second = c.propose(one);
     c.settle();
     c.crash(one);

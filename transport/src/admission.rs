@@ -205,6 +205,7 @@ impl Drop for HandshakePermit {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use super::*;
@@ -247,7 +248,7 @@ mod tests {
             .filter_map(|attempt| slot(admission.admit(now, attempt)))
             .collect();
         assert_eq!(flood.len(), Limits::default().handshakes_max * (RESERVED_DIVISOR - 1) / RESERVED_DIVISOR);
-        assert!(matches!(admission.admit(now, attempt("198.51.100.1", true, false)), AdmissionDecision::Refuse(_)));
+        assert_matches!(admission.admit(now, attempt("198.51.100.1", true, false)), AdmissionDecision::Refuse(_));
         assert!(slot(admission.admit(now, attempt("198.51.100.1", true, true))).is_some());
     }
 

@@ -310,6 +310,7 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     const MAX: usize = 1_000;
 
@@ -343,8 +344,8 @@ mod tests {
         let mut decoder = FrameDecoder::default();
         assert!(decoder.feed(&mut framed(&[1; MAX]), MAX).unwrap().is_some());
         let over = decoder.feed(&mut framed(&[1; MAX + 1]), MAX);
-        assert!(matches!(over, Err(FrameError::TooLarge { bytes, max: MAX }) if bytes == MAX + 1));
-        assert!(matches!(FrameDecoder::default().feed(&mut framed(b""), MAX), Err(FrameError::Empty)));
+        assert_matches!(over, Err(FrameError::TooLarge { bytes, max: MAX }) if bytes == MAX + 1);
+        assert_matches!(FrameDecoder::default().feed(&mut framed(b""), MAX), Err(FrameError::Empty));
     }
 
     /// A large length prefix allocates no memory until the payload arrives.

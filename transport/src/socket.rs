@@ -54,6 +54,7 @@ pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn bind_error_names_port_already_in_use() {
@@ -66,6 +67,6 @@ mod tests {
     #[test]
     fn binding_non_local_address_fails() {
         let addr = "192.0.2.1:0".parse().unwrap();
-        assert!(matches!(bind(addr), Err(BindError::NotOurs { .. })));
+        assert_matches!(bind(addr), Err(BindError::NotOurs { .. }));
     }
 }

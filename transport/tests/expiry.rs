@@ -1,6 +1,7 @@
 //! Tests certificates that expire while connections are open. Peer and client connections are closed with a reason, and
 //! a renewed certificate is accepted immediately.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -70,7 +71,7 @@ async fn connections_between_agents_outlive_renewed_certificates() {
     a.endpoint.set_identity(&pki.agent("a")).unwrap();
     b.endpoint.set_identity(&pki.agent("b")).unwrap();
 
-    assert!(matches!(with_timeout(copy.closed()).await, Reason::Remote(why) if why.code == Code::CertExpired));
+    assert_matches!(with_timeout(copy.closed()).await, Reason::Remote(why) if why.code == Code::CertExpired);
     while Date::now() <= old[1].not_after().plus_seconds(1) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -122,7 +123,7 @@ async fn client_is_disconnected_when_its_certificate_expires() {
     assert_eq!(why.code, Code::CertExpired);
     let reason = with_timeout(connection.closed()).await;
     println!("seen: {reason}");
-    assert!(matches!(&reason, Reason::Remote(why) if why.code == Code::CertExpired), "{reason}");
+    assert_matches!(&reason, Reason::Remote(why) if why.code == Code::CertExpired, "{reason}");
     let error = client.connect(agent.addr, Duration::from_secs(3)).await.unwrap_err();
     assert!(error.to_string().contains("expired"), "{error}");
 }

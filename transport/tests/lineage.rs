@@ -2,6 +2,7 @@
 
 use crate::common::{Agent, TestPki};
 use quorate_transport::{Code, DialError, Event, Gate, LineageGate, PeerHello, Refused};
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -40,9 +41,9 @@ async fn answers_are_checked_in_both_directions() {
     let start = |name, word| Agent::with_gate(&pki, name, Arc::new(Answering(word)));
     let (mut a, mut b, copy) = (start("a", "yes"), start("b", "yes"), start("c", "no"));
     let error = copy.endpoint.dial(a.addr, None).await.unwrap_err();
-    assert!(matches!(&error, DialError::Closed { why, .. } if why.code == Code::StaleInstance), "{error}");
+    assert_matches!(&error, DialError::Closed { why, .. } if why.code == Code::StaleInstance, "{error}");
     let error = a.endpoint.dial(copy.addr, None).await.unwrap_err();
-    assert!(matches!(&error, DialError::WeRefused { why, .. } if why.code == Code::StaleInstance), "{error}");
+    assert_matches!(&error, DialError::WeRefused { why, .. } if why.code == Code::StaleInstance, "{error}");
 
     a.endpoint.dial(b.addr, None).await.unwrap();
     for (agent, expected) in [(&mut a, "b? yes"), (&mut b, "a? yes")] {

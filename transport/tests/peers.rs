@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_certs::Role;
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{Code, DialError, Event, Limits, Reason, SendError};
+use std::assert_matches;
 
 /// One connection carries frames in both directions, regardless of which side dialled.
 #[tokio::test]
@@ -107,7 +108,7 @@ async fn dial_reports_unresponsive_address_and_self_connection() {
     // Dial a socket that never responds. Keeping the socket bound prevents another process from taking the port.
     let silent = std::net::UdpSocket::bind(loopback()).unwrap();
     let error = a.endpoint.dial(silent.local_addr().unwrap(), None).await.unwrap_err();
-    assert!(matches!(error, DialError::NoAnswer { .. }), "{error}");
+    assert_matches!(error, DialError::NoAnswer { .. }, "{error}");
     assert_eq!(a.endpoint.send(1, Bytes::from_static(b"x")), Err(SendError::NotConnected));
     let a = Agent::start(&pki, "a");
     assert_eq!(a.endpoint.dial(a.addr, None).await.unwrap_err(), DialError::Myself { addr: a.addr });
@@ -307,7 +308,7 @@ async fn cloned_data_dir_is_refused_while_original_is_alive() {
     assert_eq!(a.next_refusal().await.0.code, Code::StaleInstance);
     // The clone is also refused when `a` dials it.
     let error = a.endpoint.dial(clone.addr, None).await.unwrap_err();
-    assert!(matches!(error, DialError::WeRefused { why, .. } if why.code == Code::StaleInstance));
+    assert_matches!(error, DialError::WeRefused { why, .. } if why.code == Code::StaleInstance);
     assert_eq!(a.endpoint.peers(), [info]);
     // The original refuses its own clone too.
     let error = clone.endpoint.dial(original.addr, None).await.unwrap_err();
@@ -340,7 +341,7 @@ async fn node_at_new_address_replaces_unresponsive_old_instance() {
     freeze.send(()).unwrap();
     let moved = Agent::boot(&pki, &mut disk, loopback());
     moved.endpoint.dial(a.addr, None).await.unwrap();
-    assert!(matches!(a.wait_peer_down().await, Reason::Local(why) if why.code == Code::Superseded));
+    assert_matches!(a.wait_peer_down().await, Reason::Local(why) if why.code == Code::Superseded);
     assert_eq!(a.wait_peer_up().await.remote, moved.addr);
     thaw.send(()).unwrap();
     original.join().unwrap();
@@ -362,12 +363,10 @@ async fn admission_policy_refuses_incoming_and_outgoing_connections() {
     let pki = TestPki::new();
     let (mut a, mut rejecting) = (Agent::start(&pki, "a"), Agent::with_gate(&pki, "b", std::sync::Arc::new(RejectAll)));
     let error = a.endpoint.dial(rejecting.addr, None).await.unwrap_err();
-    assert!(
-        matches!(&error, DialError::Closed { why, .. } if why.code == Code::NotAdmitted && why.text == "not false")
-    );
+    assert_matches!(&error, DialError::Closed { why, .. } if why.code == Code::NotAdmitted && why.text == "not false");
     assert_eq!(rejecting.next_refusal().await.0.text, "not false");
     let error = rejecting.endpoint.dial(a.addr, None).await.unwrap_err();
-    assert!(matches!(&error, DialError::WeRefused { why, .. } if why.text == "not true"));
+    assert_matches!(&error, DialError::WeRefused { why, .. } if why.text == "not true");
     assert_eq!(a.next_refusal().await.0.code, Code::NotAdmitted);
     assert!(a.endpoint.peers().is_empty() && rejecting.endpoint.peers().is_empty());
 }
@@ -386,7 +385,7 @@ async fn datagram_of_1150_bytes_fits_before_mtu_discovery() {
         })
         .await;
     assert_eq!(got, vec![7; 1150]);
-    assert!(matches!(a.endpoint.datagram(b.node, Bytes::from(vec![7; 60_000])), Err(SendError::TooLarge { .. })));
+    assert_matches!(a.endpoint.datagram(b.node, Bytes::from(vec![7; 60_000])), Err(SendError::TooLarge { .. }));
 }
 
 #[tokio::test]
@@ -502,7 +501,7 @@ async fn dual_stack_port_accepts_and_dials_ipv4_peers() {
     );
     assert_eq!(a.endpoint.dial(c.addr, None).await.unwrap().remote, c.addr);
     let error = b.endpoint.dial(loopback_v6(a.addr.port()), None).await.unwrap_err();
-    assert!(matches!(error, DialError::Address { .. }), "{error}");
+    assert_matches!(error, DialError::Address { .. }, "{error}");
 }
 
 fn loopback_v6(port: u16) -> std::net::SocketAddr {
@@ -531,7 +530,7 @@ async fn persistent_peer_is_redialled_immediately_at_new_address() {
         }
     })
     .await;
-    assert!(matches!(last_error, DialError::OtherNode { found, .. } if found == wrong.node), "{last_error}");
+    assert_matches!(last_error, DialError::OtherNode { found, .. } if found == wrong.node, "{last_error}");
     // The backoff is far longer than the test's timeout, so only the address change can trigger the redial.
     a.endpoint.keep(b.node, b.addr);
     assert_eq!(a.wait_peer_up().await.node, b.node);

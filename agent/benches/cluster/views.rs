@@ -14,6 +14,7 @@ use quorate::view::rusqlite::types::Value;
 use quorate::view::rusqlite::{Connection, params_from_iter};
 use quorate::view::tokio_postgres::{self, NoTls};
 use quorate::view::{Database, Mapping, Notice, Postgres, Sqlite, View};
+use std::assert_matches;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -85,7 +86,7 @@ impl Bench {
         let started = Arc::new(OnceLock::new());
         let start = Arc::clone(&started);
         let view = View::new(&self.client, name, database).unwrap().stream("orders").on_notice(move |notice| {
-            assert!(matches!(notice, Notice::Started { .. }), "{notice}");
+            assert_matches!(notice, Notice::Started { .. }, "{notice}");
             start.get_or_init(Instant::now);
         });
         let (running, (stop, stopped)) = (view.clone(), tokio::sync::oneshot::channel::<()>());

@@ -334,6 +334,7 @@ fn read(file: File) -> Option<Descriptor> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn sample_descriptor(name: &str) -> Descriptor {
         Descriptor {
@@ -423,10 +424,10 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = private_dir();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        assert!(matches!(usable(dir.path(), true), Err(DescriptorError::Unsafe { .. })));
+        assert_matches!(usable(dir.path(), true), Err(DescriptorError::Unsafe { .. }));
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(private_dir().path(), &link).unwrap();
-        assert!(matches!(usable(&link, true), Err(DescriptorError::Unsafe { .. })));
+        assert_matches!(usable(&link, true), Err(DescriptorError::Unsafe { .. }));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests of datagrams on the wrong protocol, datagram floods, and oversized datagrams.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,7 +75,7 @@ async fn oversized_datagram_is_rejected_by_sender() {
     late.endpoint.dial(pair.addr, None).await.unwrap();
     let node = pair.endpoint.node();
     let error = late.endpoint.datagram(node, Bytes::from(vec![0; 100_000])).unwrap_err();
-    assert!(matches!(error, SendError::TooLarge { bytes: 100_000, .. }), "{error}");
+    assert_matches!(error, SendError::TooLarge { bytes: 100_000, .. }, "{error}");
     let arrived = async {
         loop {
             late.endpoint.datagram(node, Bytes::from(vec![0; 1_150])).unwrap();

@@ -1,6 +1,7 @@
 //! Tests that control characters in text from a peer never reach a terminal or log, however the connection is closed.
 //! (Threat table row 25.)
 
+use std::assert_matches;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +86,7 @@ async fn dial_error_omits_text_of_forged_handshake_close() {
     let error = a.endpoint.dial(addr, None).await.unwrap_err();
     println!("{error}");
     server_task.join().unwrap();
-    assert!(matches!(error, DialError::Failed { .. }), "{error:?}");
+    assert_matches!(error, DialError::Failed { .. });
     assert!(is_clean(&error.to_string()) && !error.to_string().contains("FAKE"), "{:?}", error.to_string());
 }
 

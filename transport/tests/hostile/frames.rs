@@ -1,6 +1,7 @@
 //! Tests of invalid lengths, incomplete frames and unknown message types on each protocol, before and after the
 //! handshake. (Threat table rows 11 and 12; see also `protocol_violations.rs`.)
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_certs::Role;
@@ -125,7 +126,7 @@ async fn slowloris_frame_times_out() {
     let ended = async {
         let (peer, stream) = (close_code(&evil.conn).await, with_timeout(reading).await.unwrap());
         assert_eq!(peer, Code::Deadline);
-        assert!(matches!(&stream, Err(RpcError::Frame(why)) if why.code == Code::Deadline), "{stream:?}");
+        assert_matches!(&stream, Err(RpcError::Frame(why)) if why.code == Code::Deadline);
     };
     tokio::select! {
         () = ended => {}

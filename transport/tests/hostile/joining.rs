@@ -1,5 +1,6 @@
 //! Holders of join tokens, valid or not, who try to do more than send one small request.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -80,7 +81,7 @@ async fn joining_and_other_protocols_do_not_share_certificates() {
         let mut tls = tls.clone();
         tls.alpn_protocols = alpns.iter().map(|alpn| alpn.to_vec()).collect();
         let error = with_timeout(raw_connect(pair.addr, tls, &name).await.closed()).await;
-        assert!(matches!(error, quinn::ConnectionError::ConnectionClosed(_)), "not refused by TLS: {error}");
+        assert_matches!(error, quinn::ConnectionError::ConnectionClosed(_), "not refused by TLS: {error}");
     }
     // With a second offer, the ordinary verifier accepts the certificate, but the join protocol is negotiated.
     let mut both = named;

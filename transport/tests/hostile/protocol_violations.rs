@@ -1,6 +1,7 @@
 //! Tests of authenticated peers that violate the protocol. Each violation gets the right close code and does not affect
 //! other peers.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,7 +48,7 @@ async fn invalid_peer_frame_closes_connection() {
         send.write_all(bytes).await.unwrap();
         assert_eq!(close_code(&evil.conn).await, expected);
         let reason = a.wait_peer_down().await;
-        assert!(matches!(&reason, quorate_transport::Reason::Local(why) if why.code == expected), "{reason}");
+        assert_matches!(&reason, quorate_transport::Reason::Local(why) if why.code == expected, "{reason}");
     }
     let evil = RawPeer::new(&pki, a.addr).await;
     let (mut send, _recv) = evil.handshake().await;
@@ -174,7 +175,7 @@ async fn version_mismatch_error_includes_both_version_ranges() {
         conn.closed().await;
     });
     let error = a.endpoint.dial(addr, None).await.unwrap_err();
-    assert!(matches!(error, DialError::Version { .. }));
+    assert_matches!(error, DialError::Version { .. });
     let text = error.to_string();
     assert!(text.contains("1..2") && text.contains("5..6") && !text.contains('\u{1b}'), "{text}");
     server_task.await.unwrap();
@@ -238,7 +239,7 @@ async fn send_queue_to_non_reading_peer_is_bounded() {
         }
     })
     .await;
-    assert!(matches!(full, quorate_transport::SendError::Full { max, .. } if max == 1 << 20), "{full}");
+    assert_matches!(full, quorate_transport::SendError::Full { max, .. } if max == 1 << 20, "{full}");
 }
 
 /// A slow event consumer causes backpressure: no frame is lost and the event queue does not grow.
@@ -276,11 +277,11 @@ async fn client_stream_error_does_not_affect_other_streams() {
     send.queue(vec![Bytes::from_static(b"never flushed")]).unwrap();
     drop(send);
     // If the sender drops a stream that has unsent data, the receiver must see a reset, never a clean end.
-    assert!(matches!(served.recv().await, Err(rpc::RpcError::Reset(Code::GoingAway))));
+    assert_matches!(served.recv().await, Err(rpc::RpcError::Reset(Code::GoingAway)));
 
     let mut healthy = connection.open().await.unwrap();
     let over = vec![Bytes::from(vec![0; Limits::default().rpc_frame_bytes_max + 1])];
-    assert!(matches!(healthy.send(over).await, Err(rpc::RpcError::Length { .. })));
+    assert_matches!(healthy.send(over).await, Err(rpc::RpcError::Length { .. }));
     healthy.send(vec![Bytes::from_static(b"ok")]).await.unwrap();
     let mut served = a.wait_for_event(rpc).await;
     assert_eq!(served.recv().await.unwrap().unwrap(), "ok");

@@ -1,5 +1,6 @@
 //! Holders of keys that were revoked, or that were signed with a stolen signing key.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use quorate_certs::{Identity, KeyHash, KeyStatus, Policy, Principal, Refusal, Tls};
@@ -37,15 +38,15 @@ async fn revocation_closes_all_connections_of_agent_in_both_directions() {
     cluster.table.revoked.push(identity.key_hash());
     pair.endpoint.set_policy(cluster.policy());
     let lost = with_timeout(outgoing.recv()).await;
-    assert!(matches!(&lost, Err(RpcError::Lost(Reason::Local(why))) if why.code == Code::Revoked), "{lost:?}");
+    assert_matches!(&lost, Err(RpcError::Lost(Reason::Local(why))) if why.code == Code::Revoked);
     assert!(is_closed_by_peer(&with_timeout(incoming.closed()).await, Code::Revoked));
     assert!(is_closed_by_peer(&thief.wait_peer_down().await, Code::Revoked));
     pair.wait_until("both links are gone", || pair.endpoint.stats().links.len() == 1).await;
 
     let refused = thief.endpoint.dial(pair.addr, None).await;
-    assert!(matches!(refused, Err(DialError::TheyRefused { why: Refusal::Revoked, .. })), "{refused:?}");
+    assert_matches!(refused, Err(DialError::TheyRefused { why: Refusal::Revoked, .. }));
     let refused = dialler.connect(thief.addr, TEST_TIMEOUT).await;
-    assert!(matches!(refused, Err(DialError::NotTrusted { why: Refusal::Revoked, .. })), "{refused:?}");
+    assert_matches!(refused, Err(DialError::NotTrusted { why: Refusal::Revoked, .. }));
     pair.assert_undisturbed().await;
 }
 
@@ -130,7 +131,7 @@ async fn revocation_between_verification_and_registration_closes_connection() {
     assert_eq!(error.code(), Some(Code::Revoked), "{error}");
     arm();
     let error = agent.endpoint.dial(thief.addr, None).await.unwrap_err();
-    assert!(matches!(&error, DialError::WeRefused { why, .. } if why.code == Code::Revoked), "{error}");
+    assert_matches!(&error, DialError::WeRefused { why, .. } if why.code == Code::Revoked, "{error}");
 }
 
 #[tokio::test]
@@ -171,7 +172,7 @@ async fn certificate_update_of_other_agent_or_direction_is_ignored() {
         stream = with_timeout(evil.conn.open_uni()).await.unwrap();
         agent.endpoint.set_policy(Arc::new(Table { revoked: vec![identity.key_hash()], ..Table::default() }));
         if is_valid {
-            assert!(matches!(agent.wait_peer_down().await, Reason::Local(why) if why.code == Code::Revoked));
+            assert_matches!(agent.wait_peer_down().await, Reason::Local(why) if why.code == Code::Revoked);
         } else {
             frames.write_all(&framed(b"still here")).await.unwrap();
             agent.next_frame().await;

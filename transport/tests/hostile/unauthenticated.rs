@@ -1,6 +1,7 @@
 //! Attacks by peers that have no certificate or never present one: half-open handshakes, spoofed addresses and floods.
 //! (Threat table rows 12, 14 and 15; rows 1 to 6 are in `tests/trust.rs`.)
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -168,7 +169,7 @@ async fn validated_address_is_limited_to_its_share_of_handshakes() {
     late.endpoint.dial(pair.addr, None).await.unwrap();
     println!("{refused_count} of 60 turned away; another address got in after {:?}", started.elapsed());
     for conn in &connected {
-        assert!(matches!(close_code(conn).await, Code::Deadline | Code::Busy));
+        assert_matches!(close_code(conn).await, Code::Deadline | Code::Busy);
     }
     pair.wait_until("the slots come back", || pair.endpoint.stats().handshakes == 0).await;
     pair.assert_undisturbed().await;

@@ -28,6 +28,7 @@ use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::Limits;
 use quorate_transport::rpc::{RpcClient, RpcConnection};
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -207,7 +208,7 @@ impl Writer {
         requests.flush().await.unwrap();
         for _ in rows {
             let (_, response) = Response::decode(responses.recv().await.unwrap().unwrap()).unwrap();
-            assert!(matches!(response, Response::Appended(_)), "{response:?}");
+            assert_matches!(response, Response::Appended(_));
         }
     }
 
@@ -235,7 +236,7 @@ impl Writer {
             let (_, response) = Response::decode(responses.recv().await.unwrap().unwrap()).unwrap();
             let Response::Machine(encoded) = response else { panic!("{response:?}") };
             let KeysResponse { applied, body } = codec::decode(&encoded, "response").unwrap();
-            assert!(matches!(body, Body::Outcome(Outcome::Written { .. })), "{body:?}");
+            assert_matches!(body, Body::Outcome(Outcome::Written { .. }));
             self.applied.set(applied);
         }
     }

@@ -132,6 +132,7 @@ mod tests {
     use super::*;
     use crate::output::CliError;
     use quorate_protocol::record::Record;
+    use std::assert_matches;
 
     fn format(key_separator: Option<&str>) -> LineFormat {
         LineFormat { template: Record::of(""), key_separator: key_separator.map(str::to_owned) }
@@ -193,7 +194,7 @@ mod tests {
         assert_eq!(fields, [("a", &b"1::2"[..]), ("", b"no key"), ("b", b"")]);
         assert_eq!(keyed[0].progress, plain[0].progress);
         for bad in [&b"a::1\nplain\n"[..], b"a::1\n\n", b"a::1\n\xff::2\n", b"a::1\n\x1b::2\n"] {
-            assert!(matches!(read_all(bad, Some("::")), Input::InputError(InputError::Line(2, _))), "{bad:?}");
+            assert_matches!(read_all(bad, Some("::")), Input::InputError(InputError::Line(2, _)), "{bad:?}");
         }
     }
 
@@ -203,7 +204,7 @@ mod tests {
         text.push(b'\n');
         assert_eq!(batches(&text, 1)[0][0].len(), RECORD_BYTES_MAX_CEILING);
         text.insert(0, b'x');
-        assert!(matches!(inputs(&text, 1).as_slice(), [Input::InputError(InputError::Line(1, _))]));
+        assert_matches!(inputs(&text, 1).as_slice(), [Input::InputError(InputError::Line(1, _))]);
     }
 
     /// All lines before the rejected line are sent, except those in the same batch.
@@ -213,10 +214,7 @@ mod tests {
         let text = format!("1\n2\n3\n{long}\n5\n");
         for (per_batch, before) in [(1, 3), (2, 2), (3, 3), (10, 0)] {
             assert_eq!(batches(text.as_bytes(), per_batch).concat().len(), before, "{per_batch} a batch");
-            assert!(matches!(
-                inputs(text.as_bytes(), per_batch).last(),
-                Some(Input::InputError(InputError::Line(4, _)))
-            ));
+            assert_matches!(inputs(text.as_bytes(), per_batch).last(), Some(Input::InputError(InputError::Line(4, _))));
         }
     }
 
@@ -228,15 +226,13 @@ mod tests {
             batches(&text, 4)
                 == [vec![line.clone(), line.clone()], vec![line.clone(), vec![]], vec![b"next batch".to_vec()]]
         );
-        assert!(
-            matches!(&inputs(&text, 4)[0], Input::Warning("batch_split", what) if what.starts_with("lines 1 to 4 "))
-        );
+        assert_matches!(&inputs(&text, 4)[0], Input::Warning("batch_split", what) if what.starts_with("lines 1 to 4 "));
         let too_long = vec![b'x'; (3 << 20) + 1];
         for at in [0, 3] {
             let mut lines = vec![line.as_slice(); 3];
             lines.insert(at, &too_long);
             let inputs = inputs(&lines.join(&b'\n'), 4);
-            assert!(matches!(inputs.as_slice(), [Input::InputError(InputError::Line(n, _))] if *n == at as u64 + 1));
+            assert_matches!(inputs.as_slice(), [Input::InputError(InputError::Line(n, _))] if *n == at as u64 + 1);
         }
     }
 

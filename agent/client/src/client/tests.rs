@@ -9,6 +9,7 @@ use quorate_protocol::record::{Record, encode_batch};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{LogIndex, Term, Wall};
 use quorate_transport::{Endpoint, Event, Events, LocalNode, NodeKey, OpenGate, Options, Refused, Secrets};
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -325,7 +326,7 @@ async fn append_that_was_sent_but_got_no_response_has_unknown_outcome() {
     });
     let client = cluster.client([&dying, &other]);
     let result = client.append(&[Record::of("x")]).await;
-    assert!(matches!(result, Err(ClientError::Unknown { .. })), "{result:?}");
+    assert_matches!(result, Err(ClientError::Unknown { .. }));
     assert_eq!(elsewhere.load(Ordering::Relaxed), 0);
     // The next append goes to the other agent.
     assert_eq!(client.append(&[Record::of("y")]).await.map(|a| a.first), Ok(0));
@@ -339,11 +340,11 @@ async fn requests_to_silent_agent_fail_at_deadline() {
     let client = cluster.client([&actor]);
     let timeout = Duration::from_millis(300);
     let result = tokio::time::timeout(TEST_TIMEOUT, client.append_within(&[Record::of("x")], timeout)).await.unwrap();
-    assert!(matches!(result, Err(ClientError::Unknown { .. })), "{result:?}");
+    assert_matches!(result, Err(ClientError::Unknown { .. }));
     let subject = Subject::client(cluster.id, Role::Read, AgentName::new("r").unwrap());
     let reader = Client::new(ConnectOptions::new([actor.addr], cluster.identity(&subject)).timeout(timeout)).unwrap();
     let result = tokio::time::timeout(TEST_TIMEOUT, reader.status()).await.unwrap();
-    assert!(matches!(result, Err(ClientError::TimedOut { .. })), "{result:?}");
+    assert_matches!(result, Err(ClientError::TimedOut { .. }));
 }
 
 /// An agent returns an error and then becomes unreachable. The client reports the agent's error.
@@ -354,7 +355,7 @@ async fn agent_error_is_reported_instead_of_later_connection_failure() {
     let subject = Subject::client(cluster.id, Role::Read, AgentName::new("r").unwrap());
     let options = ConnectOptions::new([actor.addr], cluster.identity(&subject)).timeout(Duration::from_secs(1));
     let result = tokio::time::timeout(TEST_TIMEOUT, Client::new(options).unwrap().barrier()).await.unwrap();
-    assert!(matches!(result, Err(ClientError::Failed(_))), "{result:?}");
+    assert_matches!(result, Err(ClientError::Failed(_)));
 }
 
 /// Later appends do not queue behind a request to an unresponsive agent.
@@ -412,7 +413,7 @@ async fn only_idempotent_append_is_repeated_when_agent_becomes_unreachable() {
     let (once, plain) =
         tokio::join!(client.append_on_within(options, &records, timeout), client.append_within(&records, timeout));
     assert_eq!(once.unwrap().first, 2);
-    assert!(matches!(plain, Err(ClientError::Unknown { .. })), "{plain:?}");
+    assert_matches!(plain, Err(ClientError::Unknown { .. }));
 }
 
 fn status(next: u64, record_bytes_max: usize) -> Response {
@@ -442,8 +443,8 @@ async fn client_rejects_oversized_record_without_sending_it() {
         let of = |bytes| Record::of(vec![b'x'; bytes]);
         assert!(client.append(&[of(limit)]).await.is_ok());
         let result = client.append(&[of(limit + 1)]).await;
-        assert!(matches!(result, Err(ClientError::Invalid { .. })), "{result:?}");
-        assert!(matches!(client.append(&[]).await, Err(ClientError::Invalid { .. })));
+        assert_matches!(result, Err(ClientError::Invalid { .. }));
+        assert_matches!(client.append(&[]).await, Err(ClientError::Invalid { .. }));
         assert_eq!(count.load(Ordering::Relaxed), 1);
     }
 }
@@ -454,7 +455,7 @@ async fn certificate_from_other_cluster_is_rejected_immediately() {
     let (ours, theirs) = (MockCluster::new(), MockCluster::new());
     let actor = ours.mock_agent("a", |_| Reaction::Silence);
     let result = tokio::time::timeout(TEST_TIMEOUT / 2, theirs.client([&actor]).status()).await.unwrap();
-    assert!(matches!(result, Err(ClientError::NotAuthorised { .. })), "{result:?}");
+    assert_matches!(result, Err(ClientError::NotAuthorised { .. }));
 }
 
 /// The first agent dies during the read. The second one resends an entry that the client has already received.
@@ -564,7 +565,7 @@ async fn tail_reports_gap_or_bad_checksum_as_corruption() {
         });
         let result = offsets(&mut cluster.client([&actor]).tail(TailFrom::default())).await;
         assert_eq!(result[..2], [Ok(0), Ok(1)]);
-        assert!(matches!(result[2..], [Err(ClientError::Corrupt { .. })]), "{result:?}");
+        assert_matches!(result[2..], [Err(ClientError::Corrupt { .. })], "{result:?}");
     }
 }
 
@@ -581,7 +582,7 @@ async fn repeatedly_rejected_tail_fails_at_client_timeout() {
         let options = ConnectOptions::new([actor.addr], cluster.identity(&subject)).timeout(Duration::from_millis(300));
         let mut tail = Client::new(options).unwrap().tail(TailFrom { follow, ..TailFrom::default() });
         let result = offsets(&mut tail).await;
-        assert!(matches!(result[..], [Err(ClientError::Failed(_))]), "{result:?}");
+        assert_matches!(result[..], [Err(ClientError::Failed(_))], "{result:?}");
     }
 }
 
@@ -603,7 +604,7 @@ async fn rejection_of_a_tail_is_reported_although_the_last_attempt_cannot_open_i
     client.status().await.unwrap();
     let mut tail = client.with_timeout(Duration::from_millis(1_900)).of_log("07").tail(TailFrom::default());
     let result = offsets(&mut tail).await;
-    assert!(matches!(result[..], [Err(ClientError::Failed(_))]), "{result:?}");
+    assert_matches!(result[..], [Err(ClientError::Failed(_))], "{result:?}");
 }
 
 /// A record's Lamport time is derived from its index within the entry.

@@ -295,6 +295,7 @@ impl<'de> Visitor<'de> for EtcdEntries<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     const EXPORTED: &str = concat!(
         r#"{"v":1,"key":"a","value":"old","revision":1,"ttl_s":5}"#,
@@ -332,10 +333,10 @@ mod tests {
         assert_eq!(consul.warnings(), [("dropped_fields", "dropped the Consul flags of 1 key".into())]);
         let etcd = Dump::read(ETCD.as_bytes()).unwrap();
         assert_eq!(pairs(&etcd), [("a", &b""[..]), ("é", b"\xff")]);
-        assert!(matches!(&etcd.warnings()[..], [("dropped_fields", text)] if text.contains("lease of 1 key")));
+        assert_matches!(&etcd.warnings()[..], [("dropped_fields", text)] if text.contains("lease of 1 key"));
         for partial in [r#"{"header":{},"count":3}"#, r#"{"kvs":[{"key":"YQ=="},{"key":"Yg=="}]}"#, r#"{"more":true}"#]
         {
-            assert!(matches!(Dump::read(partial.as_bytes()).unwrap().warnings()[..], [("incomplete", _)]), "{partial}");
+            assert_matches!(Dump::read(partial.as_bytes()).unwrap().warnings()[..], [("incomplete", _)], "{partial}");
         }
     }
 

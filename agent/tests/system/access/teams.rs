@@ -15,6 +15,7 @@ use quorate_protocol::api::{Code, ReadLevel, RequestKind, Start, TailFrom};
 use quorate_protocol::consumers::{CONSUMERS_PAGE_MAX, ConsumerRequest};
 use quorate_protocol::wire::rpc::{Request, Response};
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -42,7 +43,7 @@ fn create_topic(cluster: &Cluster, name: &str) -> ShardInfo {
 
 #[track_caller]
 fn assert_not_authorised<T: std::fmt::Debug>(result: Result<T, ClientError>) {
-    assert!(matches!(&result, Err(ClientError::Failed(failure)) if failure.code == Code::NotAuthorised), "{result:?}");
+    assert_matches!(&result, Err(ClientError::Failed(failure)) if failure.code == Code::NotAuthorised);
     assert!(!format!("{result:?}").contains(FOREIGN), "{result:?}");
 }
 
@@ -237,7 +238,7 @@ fn create_consumers(cluster: &Cluster) {
         stream.send(&Request::Ask(RequestKind::Consume { ask, timeout_ms: 60_000 }));
     }
     for _ in names {
-        assert!(matches!(Response::decode(stream.frame().unwrap()), Ok((_, Response::Consumers(_)))));
+        assert_matches!(Response::decode(stream.frame().unwrap()), Ok((_, Response::Consumers(_))));
     }
 }
 
@@ -421,7 +422,7 @@ fn revoked_consumer_closes_without_retrying(cluster: &Cluster, red: &Member<'_>,
     cluster.run_via("n1", &["revoke", "red/app", "--yes"]).ok();
     wait_until("the agent knows", || (red.run("n1", &["members"]).code == 4).then_some(()));
     let closed = cluster.block_on(consumer.close());
-    assert!(matches!(closed, Err(ClientError::NotAuthorised { .. })), "{closed:?}");
+    assert_matches!(closed, Err(ClientError::NotAuthorised { .. }));
 }
 
 #[test]

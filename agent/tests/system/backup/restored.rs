@@ -4,6 +4,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use quorate::client::{ClientError, Start, TailFrom};
 use quorate::record::Record;
 use quorate_protocol::append_options::{AppendOptions, Idempotency};
+use std::assert_matches;
 
 fn values(cluster: &Cluster, name: &str) -> String {
     cluster.run_via(name, &["tail", "-o", "start", "--print", "%value "]).ok().to_owned()
@@ -85,15 +86,15 @@ fn restored_log_rejects_offsets_and_fencing_tokens_of_original_log() {
     assert!(cluster.run_via("n1", &["log", "remember"]).ok().contains("9d"));
     cluster.block_on(async {
         let read = client.of_log(&old).tail(TailFrom { start: Start::Offset(3), ..TailFrom::default() }).next().await;
-        assert!(matches!(read, Some(Err(ClientError::Conflict { .. }))), "{read:?}");
-        assert!(matches!(consumer.next().await, Err(ClientError::Expired { .. })));
-        assert!(matches!(producer.append(&[Record::of("late")]).await, Err(ClientError::Expired { .. })));
+        assert_matches!(read, Some(Err(ClientError::Conflict { .. })));
+        assert_matches!(consumer.next().await, Err(ClientError::Expired { .. }));
+        assert_matches!(producer.append(&[Record::of("late")]).await, Err(ClientError::Expired { .. }));
         // The old producer is rejected even if its sequence number happens to match.
         let fitting = AppendOptions::new(
             Some(Idempotency::Producer { name: "p".into(), token: producer.token(), at: 2 }),
             Vec::new(),
         );
-        assert!(matches!(client.append_on(fitting, &[Record::of("late")]).await, Err(ClientError::Expired { .. })));
+        assert_matches!(client.append_on(fitting, &[Record::of("late")]).await, Err(ClientError::Expired { .. }));
         let (writer, mut reader) = (client.producer("p").await.unwrap(), client.consumer("c").open().await.unwrap());
         assert!(writer.token() > producer.token() && reader.token() > consumer.token());
         assert_eq!((writer.appended(), reader.next().await.unwrap().offset), (2, 2));

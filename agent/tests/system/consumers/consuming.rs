@@ -10,6 +10,7 @@ use quorate_protocol::append_options::{AppendOptions, Idempotency};
 use quorate_protocol::consumers::Commit;
 use quorate_protocol::retention::{Policy, RetentionRequest};
 use rustix::process::Signal;
+use std::assert_matches;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -352,7 +353,7 @@ fn backward_seek_is_not_undone_by_earlier_progress() {
         assert_eq!(item.offset, 1);
         consumer.commit(&item).await.unwrap();
         let other = client.consumer("c").take_over().await.unwrap();
-        assert!(matches!(consumer.seek(Start::First).await, Err(ClientError::Fenced { .. })));
+        assert_matches!(consumer.seek(Start::First).await, Err(ClientError::Fenced { .. }));
         assert_eq!(client.consumers().await.unwrap()[0].position, 2);
         other.close().await.unwrap();
     });

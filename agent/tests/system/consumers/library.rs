@@ -7,6 +7,7 @@ use futures_core::Stream;
 use quorate::client::{Client, ClientError, ConnectOptions, Consumer, Effect, Item, Start};
 use quorate::record::Record;
 use quorate_certs::{Identity, Role};
+use std::assert_matches;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
@@ -37,7 +38,7 @@ fn consumer_yields_each_record_once_when_mixing_batch_and_stream_reads() {
         client.append(&[records("other", 2), records("in", 6)].concat()).await.unwrap();
         let mut consumer = open(&client, "c").await.until_end().await.unwrap();
         assert_eq!(consumer.position(), 2);
-        assert!(matches!(consumer.next_batch(0).await, Err(ClientError::Invalid { .. })));
+        assert_matches!(consumer.next_batch(0).await, Err(ClientError::Invalid { .. }));
         let offsets = |batch: &[Item]| batch.iter().map(|item| item.offset).collect::<Vec<_>>();
         assert_eq!(offsets(&consumer.next_batch(3).await.unwrap()), [2, 3, 4]);
         assert_eq!(next_of_stream(&mut consumer).await.unwrap().unwrap().offset, 5);
@@ -50,8 +51,8 @@ fn consumer_yields_each_record_once_when_mixing_batch_and_stream_reads() {
         assert_eq!(state(&client, "c").await, (8, true));
 
         let _successor = client.consumer("c").take_over().await.unwrap();
-        assert!(matches!(consumer.seek(Start::First).await, Err(ClientError::Fenced { .. })));
-        assert!(matches!(next_of_stream(&mut consumer).await, Some(Err(ClientError::Fenced { .. }))));
+        assert_matches!(consumer.seek(Start::First).await, Err(ClientError::Fenced { .. }));
+        assert_matches!(next_of_stream(&mut consumer).await, Some(Err(ClientError::Fenced { .. })));
         assert_eq!(next_of_stream(&mut consumer).await, None, "the stream ends after an error");
     });
 }
@@ -65,13 +66,13 @@ fn record_read_before_seek_cannot_be_committed_after_it() {
         let (mut consumer, mut producer) = (open(&client, "c").await, client.producer("p").await.unwrap());
         let stale = consumer.next_batch(5).await.unwrap().pop().unwrap();
         let foreign = client.consumer("all").begin(Start::Offset(5)).open().await.unwrap().next().await.unwrap();
-        assert!(matches!(consumer.commit(&foreign).await, Err(ClientError::Invalid { .. })));
+        assert_matches!(consumer.commit(&foreign).await, Err(ClientError::Invalid { .. }));
         consumer.seek(Start::First).await.unwrap();
         let first = consumer.next().await.unwrap();
         consumer.done(&stale);
-        assert!(matches!(consumer.commit(&stale).await, Err(ClientError::Invalid { .. })));
+        assert_matches!(consumer.commit(&stale).await, Err(ClientError::Invalid { .. }));
         let refused = consumer.commit_with(&stale, &mut producer, &records("out", 1)).await;
-        assert!(matches!(refused, Err(ClientError::Invalid { .. })));
+        assert_matches!(refused, Err(ClientError::Invalid { .. }));
         consumer.done(&first);
         consumer.close().await.unwrap();
         assert_eq!(state(&client, "c").await, (1, false));
@@ -182,7 +183,7 @@ fn consumer_reports_unknown_outcome_on_lost_responses_and_recovers() {
             let error = consumer.commit_with(&item, &mut producer, &results).await.unwrap_err();
             assert!(error.effect() == Effect::Unknown && error.is_temporary(), "{error:?}");
         }
-        assert!(matches!(consumer.lost().await, ClientError::Unknown { .. }));
+        assert_matches!(consumer.lost().await, ClientError::Unknown { .. });
 
         relay.drop_replies(false);
         while let Err(error) = consumer.commit_with(&item, &mut producer, &results).await {

@@ -8,6 +8,7 @@ use quorate::record::Record;
 use quorate_certs::{AgentName, Role, Subject};
 use quorate_membership::{Error, Local, Membership, Now, Options, Tags};
 use quorate_protocol::limits::{check_name, check_tags};
+use std::assert_matches;
 use std::fs;
 
 /// Returns invalid names, each with a label that describes the trick it attempts.
@@ -117,7 +118,7 @@ fn cli_rejects_invalid_names_with_printable_error() {
             &["agent", "--config", config.to_str().unwrap()],
         ] {
             let output = cluster.run(args);
-            assert!(matches!(output.code, 2 | 78), "{label}, {args:?}: {} {}", output.code, output.err);
+            assert_matches!(output.code, 2 | 78, "{label}, {args:?}: {} {}", output.code, output.err);
             assert!(output.took < WAIT_TIMEOUT);
             assert_printable(&output);
         }

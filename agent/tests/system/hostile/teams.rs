@@ -8,6 +8,7 @@ use quorate_protocol::consumers::{Commit, ConsumerRequest};
 use quorate_protocol::record::encode_batch;
 use quorate_protocol::wire::rpc::{Request, Response};
 use serde_json::{Value, json};
+use std::assert_matches;
 
 const SECRET: &str = "secret-of-blue";
 
@@ -94,7 +95,7 @@ fn member_of_a_team_cannot_reach_the_data_of_another() {
     // The name in an append is ignored, so the id does not find the other team's offsets.
     let once = Idempotency::Id { id: "id".into(), is_brief: false };
     let response = red.open("n1").request(&with_options(AppendOptions::new(Some(once), Vec::new())));
-    assert!(matches!(response, Response::Appended(appended) if !appended.deduped), "{response:?}");
+    assert_matches!(response, Response::Appended(appended) if !appended.deduped);
 
     // Any reader of a key sees the session of its writer. A write in that session must neither return its stored results
     // nor replace its next write.

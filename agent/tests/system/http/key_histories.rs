@@ -4,6 +4,7 @@ use crate::harness::api::{API, Api, Reply, cluster_of};
 use crate::harness::cluster::wait_until;
 use crate::http::keys::writer;
 use porcupine_rs::{Model, Operation};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -115,7 +116,7 @@ impl Run {
             let mut remember = |value, reply: &Reply| seen.insert(key, (value, reply.header("etag").unwrap().into()));
             let step = if kind < 4 {
                 let Some(reply) = self.send(true, || api.try_send("GET", &path, &[], b"").ok()) else { continue };
-                assert!(matches!(reply.status, 200 | 404), "{}", reply.text());
+                assert_matches!(reply.status, 200 | 404, "{}", reply.text());
                 let value = (reply.status == 200).then(|| reply.text().parse().unwrap());
                 Step::Read(value.inspect(|value| _ = remember(*value, &reply)))
             } else {
@@ -127,7 +128,7 @@ impl Run {
                 let reply = self.send(has_id, || api.try_send(method, &path, &headers, id.as_bytes()).ok());
                 if let Some(reply) = reply.as_ref().filter(|reply| !matches!(reply.status, 200 | 412)) {
                     // The history lacks this write, so the check fails if a read finds it.
-                    assert!(matches!(reply.status, 429 | 503), "{}", reply.text());
+                    assert_matches!(reply.status, 429 | 503, "{}", reply.text());
                     self.not_applied.fetch_add(1, SeqCst);
                     continue;
                 }

@@ -4,6 +4,7 @@ use crate::harness::api::{API, Api, Event, Events, Reply, cluster_of, encoded, t
 use crate::harness::cluster::wait_until;
 use crate::harness::own::OwnCluster;
 use serde_json::{Value, json};
+use std::assert_matches;
 
 /// Returns a client with the role `append`, once the agent serves keys to it.
 pub(crate) fn writer(cluster: &OwnCluster, agent: &str, name: &str) -> Api {
@@ -22,7 +23,7 @@ fn delete(api: &Api, key: &str, headers: &[(&str, &str)]) -> Reply {
 
 fn value_of(api: &Api, key: &str) -> Option<String> {
     let reply = api.get(&format!("/v1/kv?key={key}"));
-    assert!(matches!(reply.status, 200 | 404), "{}", reply.text());
+    assert_matches!(reply.status, 200 | 404, "{}", reply.text());
     (reply.status == 200).then(|| reply.text())
 }
 

@@ -4,6 +4,7 @@ use crate::harness::api::{API, Api, Event, Events, cluster_of, token};
 use crate::harness::cluster::wait_until;
 use crate::harness::own::OwnCluster;
 use serde_json::{Value, json};
+use std::assert_matches;
 
 const APPEND: [&str; 2] = ["--role", "append"];
 
@@ -186,7 +187,7 @@ fn outage_ends_a_stream_with_a_problem_and_not_with_a_status() {
     assert_eq!([last_problem(open), last_problem(follow())], ["no_quorum", "no_quorum"]);
     let open = api.events("/v1/records/follow?read=committed&offset=end", &[]).unwrap();
     cluster.stop(&follower);
-    assert!(matches!(last_problem(open).as_str(), Some("unreachable" | "no_quorum")));
+    assert_matches!(last_problem(open).as_str(), Some("unreachable" | "no_quorum"));
 }
 
 #[test]

@@ -14,6 +14,7 @@ use kafka_protocol::ResponseError::{
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
 use quorate_certs::ApiToken;
 use rustls::version::{TLS12, TLS13};
+use std::assert_matches;
 use std::path::Path;
 
 const ORDERS: (&str, i32) = ("orders", 0);
@@ -208,5 +209,5 @@ fn teams_use_the_same_names_without_seeing_each_other() {
     assert_eq!(red.heartbeat(blue_member), Err(UnknownMemberId));
     assert_eq!(red.read(("only-blue", 0), 0), []);
     assert!(red.fetch(("blue/orders", 0), 0).is_err());
-    assert!(matches!(red.committed("blue/workers", ORDERS), Ok(-1) | Err(_)));
+    assert_matches!(red.committed("blue/workers", ORDERS), Ok(-1) | Err(_));
 }

@@ -9,6 +9,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use kafka_protocol::ResponseError::{
     LeaderNotAvailable, PolicyViolation, RequestTimedOut, TopicAlreadyExists, UnknownTopicOrPartition,
 };
+use std::assert_matches;
 
 #[test]
 fn with_own_topics_a_name_exists_once_it_is_created_or_written_natively() {
@@ -27,7 +28,7 @@ fn with_own_topics_a_name_exists_once_it_is_created_or_written_natively() {
     assert_eq!(writer.produce(("single", 0), &batch), Ok(0));
 
     cluster.run_via("n1", &["kafka", "config", "--set", "partitions=3"]).ok();
-    assert!(matches!(partitions(&mut admin, "orders"), Ok(3) | Err(LeaderNotAvailable)));
+    assert_matches!(partitions(&mut admin, "orders"), Ok(3) | Err(LeaderNotAvailable));
     assert_eq!(retry("the topic is created", || partitions(&mut admin, "orders")), Ok(3));
     cluster.run_via("n1", &["kafka", "config", "--set", "partitions=0"]).ok();
     assert_eq!(partitions(&mut admin, "other"), Err(UnknownTopicOrPartition));

@@ -13,6 +13,7 @@ use kafka_protocol::ResponseError::{
 };
 use kafka_protocol::messages::ProduceResponse;
 use quorate::client::Completeness;
+use std::assert_matches;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 /// A name that only a Kafka client can give to a topic. It too means a stream only if the leader confirms that.
@@ -133,10 +134,10 @@ fn agent_without_a_quorum_reports_errors_instead_of_guessing() {
             let request = requests::produce(NO_TOPIC, &Batch::of(&["refused"])).with_timeout_ms(1_000);
             // The lookup fails first, unless the leader has listed the topics within the last second.
             let refusal = produced(&producer.call(&request));
-            assert!(matches!(refusal, Err(LeaderNotAvailable | NotLeaderOrFollower)), "{refusal:?}");
+            assert_matches!(refusal, Err(LeaderNotAvailable | NotLeaderOrFollower));
         });
         let refusal = wait_until("the coordinator's lock expires", || kafka.heartbeat(&member).err());
-        assert!(matches!(refusal, NotCoordinator | CoordinatorNotAvailable), "{refusal:?}");
+        assert_matches!(refusal, NotCoordinator | CoordinatorNotAvailable);
     });
     // This agent may be the one that is cut off, so its clients must not forget the others.
     cluster.wait_member(&leader, "a member that is not alive", |members| members.iter().any(|it| it.state != "alive"));

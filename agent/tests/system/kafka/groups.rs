@@ -10,6 +10,7 @@ use kafka_protocol::ResponseError::{
     CoordinatorNotAvailable, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, InvalidSessionTimeout,
     NotCoordinator, RebalanceInProgress, UnknownMemberId,
 };
+use std::assert_matches;
 use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);
@@ -247,7 +248,7 @@ fn only_broker_coordinates_group_whose_lock_ends_during_lookup() {
         let released = cluster.spawn_task(lock.release());
         // An agent that finds no broker closes the connection.
         while !released.is_finished() {
-            assert!(matches!(kafka.coordinator(&group), Ok(_) | Err(CoordinatorNotAvailable)));
+            assert_matches!(kafka.coordinator(&group), Ok(_) | Err(CoordinatorNotAvailable));
         }
         cluster.block_on(released).unwrap().unwrap();
         kafka.coordinator(&group).unwrap();

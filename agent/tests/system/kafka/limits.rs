@@ -9,6 +9,7 @@ use crate::harness::cluster::Cluster;
 use bytes::BufMut;
 use kafka_protocol::ResponseError::{CorruptMessage, InvalidRecord, MessageTooLarge};
 use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest};
+use std::assert_matches;
 use std::thread;
 
 /// The most memory that the agent may ever have resident.
@@ -172,7 +173,7 @@ fn oversized_and_highly_compressed_input_stays_under_a_memory_cap() {
 
     let refuse = |mut kafka: Connection, batch: &Batch| {
         let result = kafka.produce(TARGET, batch);
-        assert!(matches!(result, Err(CorruptMessage | InvalidRecord | MessageTooLarge)), "{result:?}");
+        assert_matches!(result, Err(CorruptMessage | InvalidRecord | MessageTooLarge));
     };
     at_once(overstated_batches().iter().map(|batch| (connect(), batch)), refuse);
     assert_healthy("overstated batches");

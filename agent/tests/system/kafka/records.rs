@@ -13,6 +13,7 @@ use kafka_protocol::ResponseError::{
 use kafka_protocol::messages::InitProducerIdRequest;
 use quorate::record::Record;
 use quorate_protocol::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, RECORD_BYTES_MAX_DEFAULT};
+use std::assert_matches;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 const BINARY: &[u8] = b"\0\xff\xfe";
@@ -115,7 +116,7 @@ fn batch_of_each_codec_is_decompressed() {
         let mut truncated = Batch::of(&values[..1]).compressed(codec);
         truncated.records.truncate(truncated.records.len() / 2);
         let refusal = kafka.produce(ORDERS, &truncated);
-        assert!(matches!(refusal, Err(CorruptMessage | InvalidRecord)), "{codec:?}: {refusal:?}");
+        assert_matches!(refusal, Err(CorruptMessage | InvalidRecord), "{codec:?}: {refusal:?}");
     }
     assert!(stored_values(&cluster, "orders").is_empty());
 }
@@ -132,7 +133,7 @@ fn batch_with_a_wrong_checksum_or_count_appends_nothing() {
     let counts = [-1, 0, 1, 3].map(|count| Batch { count, ..batch.clone() }.encode());
     for bytes in counts.into_iter().chain([batch.encode().slice(..70), batch.encode().slice(..20)]) {
         let refusal = produced(&kafka.call(&requests::produce_bytes(ORDERS, bytes.clone())));
-        assert!(matches!(refusal, Err(CorruptMessage | InvalidRecord)), "{bytes:?}: {refusal:?}");
+        assert_matches!(refusal, Err(CorruptMessage | InvalidRecord), "{bytes:?}: {refusal:?}");
     }
     assert!(stored_values(&cluster, "orders").is_empty());
 }

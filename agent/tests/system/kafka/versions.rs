@@ -20,6 +20,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Decodable;
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
+use std::assert_matches;
 use std::net::SocketAddr;
 
 const ORDERS: (&str, i32) = ("orders", 0);
@@ -74,7 +75,7 @@ fn advertised_old_versions_of_produce_are_refused() {
         kafka.write(&frame(ProduceRequest::KEY, version, 1, &body));
         // The error code follows the correlation id, the topic's name, the partition's index and two counts.
         let refusal = kafka.read_frame().map(|response| outcome(response.slice(18 + ORDERS.0.len()..).get_i16()));
-        assert!(matches!(refusal, None | Some(Err(_))), "version {version}");
+        assert_matches!(refusal, None | Some(Err(_)), "version {version}");
     }
     assert!(stored_values(&cluster, "orders").is_empty());
 }

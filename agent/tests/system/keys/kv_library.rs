@@ -7,6 +7,7 @@ use quorate::client::{Client, ClientError, Code, ConnectOptions, KeyWatch, ReadL
 use quorate::kv::{ChangeKind, Compare, KeyValue, OperationResult, VALUE_BYTES_MAX};
 use quorate::record::Record;
 use quorate_certs::{Identity, Role};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -45,9 +46,9 @@ fn single_writes_compare_revisions_through_any_agent() {
         let read = other.with_read_level(ReadLevel::After(revision)).get("large").await.unwrap();
         assert_eq!(value_of(read.as_ref()), Some(&largest[..]));
         for (key, bytes) in [("large", VALUE_BYTES_MAX + 1), ("", 1), ("a\nb", 1), (&"k".repeat(1025), 1)] {
-            assert!(matches!(kv.put(key, vec![0; bytes]).await, Err(ClientError::Invalid { .. })), "{key}");
+            assert_matches!(kv.put(key, vec![0; bytes]).await, Err(ClientError::Invalid { .. }), "{key}");
         }
-        assert!(matches!(a.kv("no spaces").get("k").await, Err(ClientError::Invalid { .. })));
+        assert_matches!(a.kv("no spaces").get("k").await, Err(ClientError::Invalid { .. }));
 
         let first = kv.put_builder("once", "1").if_absent().id("deploy-7").send().await.unwrap();
         assert_eq!(other.put_builder("once", "1").if_absent().id("deploy-7").send().await, Ok(first));
@@ -85,12 +86,12 @@ fn transaction_is_atomic_and_reports_each_operation() {
         // The largest transaction, and one whose results would be larger.
         let value = bytes::Bytes::from(vec![1; (32 << 10) - 3]);
         let largest = (0..128).fold(kv.txn(), |txn, n| txn.put(format!("{n:03}"), value.clone()));
-        assert!(matches!(largest.clone().get("c").commit().await, Err(ClientError::Invalid { .. })));
+        assert_matches!(largest.clone().get("c").commit().await, Err(ClientError::Invalid { .. }));
         assert!(largest.commit().await.unwrap().succeeded);
         let reads = |count| (0..count).fold(kv.txn().put("c", "4"), |txn, n| txn.get(format!("{n:03}")));
         assert_eq!(reads(120).commit().await.unwrap().results.len(), 121);
         let refused = reads(126).put("c", vec![0; 200 << 10]).commit().await;
-        assert!(matches!(refused, Err(ClientError::Failed(failure)) if failure.code == Code::Invalid));
+        assert_matches!(refused, Err(ClientError::Failed(failure)) if failure.code == Code::Invalid);
         assert_eq!(value_of(kv.get("c").await.unwrap().as_ref()), Some(&b"4"[..]));
     });
 }
@@ -110,7 +111,7 @@ fn write_whose_response_is_lost_returns_its_first_result_through_another_agent()
             tokio::join!(kv.update("k", "new", revision), kv.txn().get("job").delete("job").commit());
         assert_eq!(updated, Ok(direct.get("k").await.unwrap().unwrap().revision));
         let taken = taken.unwrap();
-        assert!(matches!(&taken.results[0], OperationResult::Get(Some(job)) if job.value == "payload"), "{taken:?}");
+        assert_matches!(&taken.results[0], OperationResult::Get(Some(job)) if job.value == "payload", "{taken:?}");
     });
 }
 

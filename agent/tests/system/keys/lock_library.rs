@@ -6,6 +6,7 @@ use crate::library::cancelling::poll_at_most;
 use quorate::client::{Client, ClientError, Conflict, ConnectOptions, Kv};
 use quorate::record::Record;
 use quorate_certs::{Identity, Role};
+use std::assert_matches;
 use std::time::Duration;
 
 /// Longer than any test, so that only a release frees such a lock.
@@ -44,7 +45,7 @@ fn waiters_get_the_lock_in_order_and_earlier_holders_are_fenced() {
             assert!(lock.token() > token);
             assert!(!kv.txn().when([held]).put("k", "v").commit().await.unwrap().succeeded);
             let refused = clients[2].append_builder(&records).expect(expect).send().await.unwrap_err();
-            assert!(matches!(refused.conflict(), Some(Conflict::NotHeld { .. })), "{refused}");
+            assert_matches!(refused.conflict(), Some(Conflict::NotHeld { .. }), "{refused}");
         }
         assert_eq!(kv.locks("lead").await.unwrap().len(), 1);
     });
@@ -89,9 +90,9 @@ fn holder_that_is_cut_off_sees_the_loss_before_the_next_grant() {
         relay.drop_replies(true);
         let next = other.lock("l", HOUR).await.unwrap();
         assert!(lock.is_lost() && lock.remaining().is_zero() && next.token() > lock.token());
-        assert!(matches!(lock.lost().await, ClientError::LockLost { .. }));
+        assert_matches!(lock.lost().await, ClientError::LockLost { .. });
         relay.drop_replies(false);
-        assert!(matches!(lock.release().await, Err(ClientError::LockLost { .. })));
+        assert_matches!(lock.release().await, Err(ClientError::LockLost { .. }));
         assert_eq!(other.kv("default").holder("l").await.unwrap().unwrap().token, next.token());
     });
 }

@@ -4,6 +4,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use crate::keys::checkpoints::{local_keys, store, trim_all};
 use quorate::client::ClientError;
 use quorate_protocol::api::Start;
+use std::assert_matches;
 use std::fs;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ fn restore_brings_back_keys_frees_locks_and_ends_old_watches() {
         assert!(!kv.txn().when([old_lock.held()]).put("fenced", "d").commit().await.unwrap().succeeded);
         kv.put("new", "e").await.unwrap();
         let ended = old_watch.next().await.unwrap();
-        assert!(matches!(ended, Err(ClientError::Conflict { .. })), "{ended:?}");
+        assert_matches!(ended, Err(ClientError::Conflict { .. }));
     });
 }
 

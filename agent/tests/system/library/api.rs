@@ -9,6 +9,7 @@ use quorate::server::Agent;
 use quorate_certs::{Identity, Role};
 use quorate_protocol::append_options::AppendOptions;
 use quorate_protocol::streams::StreamsRequest;
+use std::assert_matches;
 use std::time::Duration;
 
 fn record(stream: &str) -> [Record; 1] {
@@ -76,7 +77,7 @@ fn client_handles_maximum_timeouts_and_default_constructed_requests() {
         assert_eq!(client.barrier().await, Ok(4));
         assert_eq!(client.tail(TailFrom::default()).next().await.unwrap().unwrap().offset, 0);
         assert_eq!(client.streams(&StreamsRequest::default()).await.unwrap().len(), 4);
-        assert!(matches!(client.append(&[Record::default()]).await, Err(ClientError::Invalid { .. })));
+        assert_matches!(client.append(&[Record::default()]).await, Err(ClientError::Invalid { .. }));
     });
 }
 
@@ -97,7 +98,7 @@ fn append_conflict_reports_current_value_and_error_messages_include_hint() {
             assert!(error.to_string().ends_with("decide again"), "{error}");
         }
         let error = client.of_log("00").append(&records).await.unwrap_err();
-        assert!(matches!(error.conflict(), Some(Conflict::OtherLog { expected, .. }) if expected == "00"));
+        assert_matches!(error.conflict(), Some(Conflict::OtherLog { expected, .. }) if expected == "00");
 
         let beyond = TailFrom { start: Start::Offset(9), ..TailFrom::default() };
         let error = client.tail(beyond).next().await.unwrap().unwrap_err();
@@ -115,7 +116,7 @@ fn watch_accepts_cli_event_filters_and_rejects_invalid_ones() {
     let client = cluster.client("n1");
     cluster.block_on(async {
         for word in ["deploy", "user:", "member-joined", "member-join:n1", "record:", ""] {
-            assert!(matches!(client.watch(&[word]).await, Err(ClientError::Invalid { .. })), "{word}");
+            assert_matches!(client.watch(&[word]).await, Err(ClientError::Invalid { .. }), "{word}");
         }
         let mut named = client.watch(&["member", "user:deploy,record:orders"]).await.unwrap();
         let mut all = client.watch(&["*"]).await.unwrap();
@@ -127,7 +128,7 @@ fn watch_accepts_cli_event_filters_and_rejects_invalid_ones() {
         for stream in ["other", "orders"] {
             client.append(&record(stream)).await.unwrap();
         }
-        assert!(matches!(named.next().await, Some(Ok(Event::Record(record))) if record.offset == 1));
+        assert_matches!(named.next().await, Some(Ok(Event::Record(record))) if record.offset == 1);
     });
 }
 

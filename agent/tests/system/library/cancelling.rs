@@ -4,6 +4,7 @@ use crate::harness::cluster::Cluster;
 use quorate::client::{Client, ClientError, RetentionRequest, Start, TailFrom};
 use quorate::events::Event;
 use quorate::record::Record;
+use std::assert_matches;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -77,7 +78,7 @@ fn cancelled_reads_lose_no_records_or_events() {
             assert!(poll_at_most(1, watch.next()).await.is_none());
             client.event(name, b"", false).await.unwrap();
             let event = with_drops(async || watch.next().await).await;
-            assert!(matches!(&event, Some(Ok(Event::User(user))) if user.name == name), "{event:?}");
+            assert_matches!(&event, Some(Ok(Event::User(user))) if user.name == name);
         }
     });
 }
@@ -110,7 +111,7 @@ fn cancelled_producer_appends_commit_in_order_after_unknown_outcome() {
     cluster.pause("n1");
     cluster.block_on(async {
         let unknown = producer.append(&record("p", 0)).await;
-        assert!(matches!(unknown, Err(ClientError::Unknown { .. })), "{unknown:?}");
+        assert_matches!(unknown, Err(ClientError::Unknown { .. }));
         for n in [1, 2] {
             assert!(poll_at_most(1, producer.append(&record("p", n))).await.is_none());
         }

@@ -6,6 +6,7 @@ use quorate::config::Config;
 use quorate::record::Record;
 use quorate::server::{Agent, Error};
 use quorate_certs::{Authority, Identity, Subject, Validity};
+use std::assert_matches;
 use std::sync::Arc;
 
 async fn values(client: &Client) -> Vec<String> {
@@ -42,7 +43,7 @@ async fn development_agent_continues_in_its_directory() {
     let dir = home.path().join("not/yet/there");
     let agent = Agent::dev_in(&dir).unwrap();
     agent.client().unwrap().append(&[Record::of("one")]).await.unwrap();
-    assert!(matches!(Agent::dev_in(&dir), Err(Error::InUse { .. })));
+    assert_matches!(Agent::dev_in(&dir), Err(Error::InUse { .. }));
     drop(agent);
 
     let agent = Agent::dev_in(&dir).unwrap();

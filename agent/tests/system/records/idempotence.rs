@@ -6,6 +6,7 @@ use crate::harness::output::CommandOutput;
 use quorate::client::{Client, ClientError, ReadLevel, Start, TailFrom};
 use quorate::record::Record;
 use quorate_certs::Role;
+use std::assert_matches;
 use std::time::Duration;
 
 /// Returns the values of `stream`, from a linearizable read.
@@ -144,7 +145,7 @@ fn producer_survives_failovers_and_is_fenced_by_its_successor() {
     let mut next = cluster.block_on(other.producer("orders")).unwrap();
     assert!(next.appended() == sent && next.token() > producer.token());
     let refused = cluster.block_on(producer.append(&[Record::of("too late")]));
-    assert!(matches!(refused, Err(ClientError::Fenced { .. })), "{refused:?}");
+    assert_matches!(refused, Err(ClientError::Fenced { .. }));
     assert_eq!(cluster.block_on(next.append(&[Record::of("on time")])).unwrap().first, sent);
     assert_eq!(cluster.block_on(next.close()).unwrap(), sent + 1);
     let expected: Vec<String> = (0..sent).map(|n| n.to_string()).chain(["on time".to_owned()]).collect();

@@ -5,6 +5,7 @@ use crate::harness::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use quorate::client::{Client, ClientError, Code, Expect, RecordFilter, RetentionRequest, Start, Tail, TailFrom};
 use quorate::record::Record;
 use quorate_certs::{Identity, Role};
+use std::assert_matches;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -107,7 +108,7 @@ fn tail_of_one_stream_fails_after_trim_only_if_it_missed_a_record() {
         idle_until(&mut follow("b", Start::Offset(2)), end).await;
         for tail in [&mut behind, &mut follow("b", Start::Offset(1))] {
             let error = next_offset(tail).await.unwrap_err();
-            assert!(matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound), "{error}");
+            assert_matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound, "{error}");
         }
     });
 }
@@ -133,10 +134,10 @@ fn running_tail_fails_with_conflict_after_log_is_restored() {
     cluster.block_on(async {
         // The tails must detect that the log was restored from a backup. Check this twice: while the restored log ends
         // before the tails' position, and after the log has grown past that position.
-        assert!(matches!(next_offset(&mut persistent).await, Err(ClientError::Conflict { .. })));
+        assert_matches!(next_offset(&mut persistent).await, Err(ClientError::Conflict { .. }));
         append(&client, "a", 5).await;
         for tail in [&mut plain, &mut persistent] {
-            assert!(matches!(next_offset(tail).await, Err(ClientError::Conflict { .. })));
+            assert_matches!(next_offset(tail).await, Err(ClientError::Conflict { .. }));
         }
         assert_eq!(next_offset(&mut client.tail(following("a", Start::First))).await, Ok(0));
     });

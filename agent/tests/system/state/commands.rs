@@ -8,6 +8,7 @@ use quorate::client::{ClientError, ReadLevel};
 use quorate::record::Record;
 use quorate::state::{Context, Error, IdLimits, Rejection, StateMachine};
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 use std::pin::pin;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -89,7 +90,7 @@ fn dropped_submit_is_applied_once_or_not_at_all() {
             {
                 let mut dropped = pin!(machine.submit(&Add(1000)));
                 let poll = dropped.as_mut().poll(&mut std::task::Context::from_waker(Waker::noop()));
-                assert!(matches!(poll, Poll::Pending));
+                assert_matches!(poll, Poll::Pending);
                 if round % 2 == 0 {
                     tokio::time::sleep(Duration::from_millis(round / 10)).await;
                 }
@@ -120,7 +121,7 @@ fn retry_with_an_id_gets_the_first_output_from_any_replica_and_snapshot() {
         );
         assert_eq!(sum(&machine).await, 6);
         let empty = other.submit_once("", &Add(1)).await;
-        assert!(matches!(empty, Err(Error::Client(ClientError::Invalid { .. }))), "{empty:?}");
+        assert_matches!(empty, Err(Error::Client(ClientError::Invalid { .. })));
     });
 }
 
@@ -151,7 +152,7 @@ fn full_table_of_ids_refuses_new_ids_and_evicts_only_expired_ones() {
         machine.submit_once("a", &()).await.unwrap();
         machine.submit_once("b", &()).await.unwrap();
         let full = machine.submit_once("c", &()).await;
-        assert!(matches!(full, Err(Error::Rejected { reason: Rejection::TooManyIds, .. })), "{full:?}");
+        assert_matches!(full, Err(Error::Rejected { reason: Rejection::TooManyIds, .. }));
         assert_eq!(machine.submit_once("a", &()).await.unwrap().output, 1);
         assert_eq!(machine.submit(&()).await.unwrap().output, 3);
 

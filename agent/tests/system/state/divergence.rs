@@ -4,6 +4,7 @@ use crate::state::fixture::{NAME, events, raw, relayed, start, until};
 use quorate::client::{ReadLevel, RetentionRequest};
 use quorate::state::{Context, Error, StateMachine, StopReason, replay};
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 
 /// A counter that emits its value `EVENTS` times. If it is `FAULTY`, it adds 13 as 14.
 #[derive(Default, Serialize, Deserialize)]
@@ -38,7 +39,7 @@ fn replica_with_other_events_stops_and_holds_the_pin_until_accepted() {
         assert_eq!(info.divergence.map(|divergence| divergence.offset), Some(*offset));
 
         assert_eq!(first.submit(&1).await.unwrap().output, 14, "the other replica goes on");
-        assert!(matches!(first.snapshot().await, Err(Error::Snapshot { .. })));
+        assert_matches!(first.snapshot().await, Err(Error::Snapshot { .. }));
         let end = client.barrier().await.unwrap();
         assert!(client.keep(RetentionRequest::Trim { before: end }).await.is_err());
         assert_eq!(client.machine_info(NAME).await.unwrap().unwrap().pin, pin);
@@ -59,7 +60,7 @@ fn machine_without_events_diverges_by_the_outputs_in_a_snapshot() {
         first.submit(&13).await.unwrap();
         let snapshot = first.snapshot().await.unwrap();
         let reason = second.stopped().await;
-        assert!(matches!(reason, StopReason::Diverged { offset, .. } if offset == snapshot.offset), "{reason}");
+        assert_matches!(reason, StopReason::Diverged { offset, .. } if offset == snapshot.offset, "{reason}");
         assert_eq!(second.submit(&1).await, Err(Error::Stopped(reason)));
     });
 }
@@ -133,7 +134,7 @@ fn replica_that_has_passed_an_accepted_difference_detects_a_later_one() {
         faulty.submit(&13).await.unwrap();
         faulty.snapshot().await.unwrap();
         until(async || changed.status().stopped.is_some() || changed.status().snapshots_loaded > 0).await;
-        assert!(matches!(changed.status().stopped, Some(StopReason::Diverged { .. })));
+        assert_matches!(changed.status().stopped, Some(StopReason::Diverged { .. }));
     });
 }
 
@@ -162,18 +163,14 @@ fn panic_stops_the_replica_and_a_corrected_program_continues() {
         fragile.submit(&5).await.unwrap();
         fragile.snapshot().await.unwrap();
         let error = fragile.submit(&0).await.unwrap_err();
-        assert!(
-            matches!(&error, Error::Interrupted(StopReason::Panicked { message, .. }) if message == "nothing to add")
-        );
+        assert_matches!(&error, Error::Interrupted(StopReason::Panicked { message, .. }) if message == "nothing to add");
         assert!(!error.is_safe_to_repeat());
         assert!(
             fragile.read(ReadLevel::Committed, |state| state.0).await.is_err(),
             "the partial effect is not readable"
         );
-        assert!(matches!(
-            client.machine::<Fragile<false>>(NAME).await,
-            Err(Error::Stopped(StopReason::Panicked { .. }))
-        ));
+        assert_matches!(client.machine::<Fragile<false>>(NAME).await,
+            Err(Error::Stopped(StopReason::Panicked { .. })));
 
         let stopped = async || client.machine_info(NAME).await.unwrap().unwrap().stopped;
         assert!(stopped().await.is_some_and(|stopped| stopped.detail.contains("nothing to add")));

@@ -9,6 +9,7 @@ use quorate::record::Record;
 use quorate::state::{Context, DROPPED_EVENT, Error, StateMachine};
 use quorate_certs::{Identity, Role};
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 use std::sync::Mutex;
 use std::task::Waker;
 use std::time::Duration;
@@ -78,9 +79,9 @@ fn replica_that_cannot_publish_reads_past_the_bound_and_never_moves_the_pin() {
 
         let follower = open(&reader).await;
         assert_eq!(sum(&follower).await, 1);
-        assert!(matches!(follower.snapshot().await, Err(Error::Snapshot { .. })));
+        assert_matches!(follower.snapshot().await, Err(Error::Snapshot { .. }));
         let refused = follower.submit(&Command::Add(1)).await;
-        assert!(matches!(&refused, Err(Error::Client(ClientError::Failed(f))) if f.code == Code::NotAuthorised));
+        assert_matches!(&refused, Err(Error::Client(ClientError::Failed(f))) if f.code == Code::NotAuthorised);
         let info = client.machine_info(NAME).await.unwrap().unwrap();
         assert_eq!((info.pin, info.snapshot, info.events), (pin, None, 0));
 

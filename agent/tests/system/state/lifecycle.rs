@@ -4,6 +4,7 @@ use crate::state::fixture::{Command::Add, NAME, Tally, events, open, raw, snapsh
 use quorate::client::RetentionRequest;
 use quorate::record::Record;
 use quorate::state::{Error, StopReason};
+use std::assert_matches;
 
 #[test]
 fn restore_stops_replicas_and_new_ones_publish_what_the_backup_lacks() {
@@ -66,7 +67,7 @@ fn machine_needs_a_free_name_and_its_first_command() {
         let last = client.append(&[raw(r#"{"Add": 1}"#), raw(r#"{"Add": 2}"#)]).await.unwrap().last;
         client.keep(RetentionRequest::Trim { before: last }).await.unwrap();
         let error = client.machine::<Tally>(NAME).await.unwrap_err();
-        assert!(matches!(error, Error::Stopped(StopReason::Gap { expected: 1, .. })), "{error}");
+        assert_matches!(error, Error::Stopped(StopReason::Gap { expected: 1, .. }), "{error}");
         let machine = client.machine::<Tally>(NAME).start_at_end().await.unwrap();
         assert_eq!(machine.submit(&Add(4)).await.unwrap().output, 4);
     });
@@ -97,7 +98,7 @@ fn closing_the_client_stops_its_replicas() {
     cluster.block_on(async {
         let machine = open(&client).await;
         client.close().await;
-        assert!(matches!(machine.stopped().await, StopReason::Unreadable(_)));
+        assert_matches!(machine.stopped().await, StopReason::Unreadable(_));
     });
 }
 

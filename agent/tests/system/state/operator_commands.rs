@@ -8,6 +8,7 @@ use quorate::record::Record;
 use quorate::state::StopReason;
 use quorate_certs::Role;
 use serde_json::{Value, json};
+use std::assert_matches;
 
 /// Runs the doctor. With the default timeout, it would watch a pin that does not move for six seconds.
 fn doctor(cluster: &Cluster, timeout: &str) -> (i32, Value) {
@@ -159,7 +160,7 @@ fn pin_commands_return_typed_results_and_survive_a_restart() {
             assert_eq!(client.pins().await.unwrap().first().map(|pin| pin.offset), before);
             client.pin("audit", 1).await.unwrap();
             let beyond = client.pin("audit", 99).await;
-            assert!(matches!(&beyond, Err(ClientError::Failed(it)) if it.code == Code::NotFound), "{beyond:?}");
+            assert_matches!(&beyond, Err(ClientError::Failed(it)) if it.code == Code::NotFound);
         });
         cluster.stop("n1");
         cluster.restart("n1", &[]);

@@ -6,6 +6,7 @@ use quorate::client::{ReadLevel, TailFrom};
 use quorate::record::Record;
 use quorate::state::{Context, Error, StateMachine, StopReason};
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
@@ -21,7 +22,7 @@ fn replica_stops_with_its_runtime() {
     cluster.block_on(async {
         let read = machine.read(ReadLevel::Committed, |_| ()).await;
         assert!(read.unwrap_err().to_string().contains("runtime"), "the state would be stale for ever");
-        assert!(matches!(machine.submit(&Add(1)).await, Err(Error::Stopped(_))));
+        assert_matches!(machine.submit(&Add(1)).await, Err(Error::Stopped(_)));
     });
 }
 
@@ -49,7 +50,7 @@ fn panic_outside_apply_stops_the_replica() {
         let machine = client.machine::<Strict>(NAME).await.unwrap();
         client.append(&[raw("null")]).await.unwrap();
         let reason = machine.stopped().await;
-        assert!(matches!(&reason, StopReason::Panicked { message, .. } if message == "an output was ignored"));
+        assert_matches!(&reason, StopReason::Panicked { message, .. } if message == "an output was ignored");
     });
 }
 

@@ -6,6 +6,7 @@ use crate::state::fixture::{Command::Add, NAME, Tally, open, raw, start, sum, un
 use crate::support::doctor_report::{json, wait_any_finding};
 use quorate::state::{Error, StopReason, replay};
 use quorate::{Client, Record};
+use std::assert_matches;
 
 /// Returns a command with the headers that `submit` sets. Earlier releases set only the first.
 fn submitted(json: &str, headers: usize) -> Record {
@@ -32,7 +33,7 @@ fn forged_command_or_activation_is_shown_and_skipped_once_accepted() {
             machine.submit(&Add(1)).await.unwrap();
             let offset = client.append(&[record]).await.unwrap().first;
             let reason = machine.stopped().await;
-            assert!(matches!(reason, StopReason::Undecodable { .. } | StopReason::TooOld { .. }), "{reason}");
+            assert_matches!(reason, StopReason::Undecodable { .. } | StopReason::TooOld { .. }, "{reason}");
             assert_eq!(client.machine::<Tally>(NAME).await.unwrap_err(), Error::Stopped(reason));
             offset
         });
@@ -66,7 +67,7 @@ fn running_replica_clears_a_stop_that_it_has_passed() {
         machine.submit(&Add(1)).await.unwrap();
         machine.snapshot().await.unwrap();
         let other_type = client.machine::<crate::harness::machines::Sum>(NAME).await.unwrap_err();
-        assert!(matches!(other_type, Error::Stopped(StopReason::BadSnapshot { .. })), "{other_type}");
+        assert_matches!(other_type, Error::Stopped(StopReason::BadSnapshot { .. }), "{other_type}");
         until(async || stopped_at(&client).await.is_none()).await;
 
         drop(machine);

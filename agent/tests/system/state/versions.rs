@@ -7,6 +7,7 @@ use quorate::state::{
     Context, Error, Rejection, SnapshotError, StateMachine, StopReason, check, from_snapshot, replay,
 };
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Old(i64);
@@ -80,7 +81,7 @@ fn all_replicas_apply_version_one_until_the_activation() {
         let old = client.machine::<Old>(NAME).await.unwrap();
         assert_eq!(new.submit(&NewCommand::Add(5)).await.unwrap().output, 5);
         let early = new.submit(&NewCommand::Reset).await;
-        assert!(matches!(early, Err(Error::Rejected { reason: Rejection::Inactive { needed: 2, active: 1 }, .. })));
+        assert_matches!(early, Err(Error::Rejected { reason: Rejection::Inactive { needed: 2, active: 1 }, .. }));
         // Only the new program can decode the first of these, and both could decode the second.
         let labelled = Record { headers: vec![("quorate-version".into(), "2".into())], ..raw(r#"{"Add": 1}"#) };
         client.append(&[raw(r#""Reset""#), labelled]).await.unwrap();
@@ -102,12 +103,12 @@ fn all_replicas_apply_version_one_until_the_activation() {
         new.flush().await.unwrap();
         assert_eq!(events(&client).await, ["9", "0"]);
         let reason = old.stopped().await;
-        assert!(matches!(reason, StopReason::TooOld { active: 2, supported: 1, .. }), "{reason}");
+        assert_matches!(reason, StopReason::TooOld { active: 2, supported: 1, .. }, "{reason}");
         assert!(old.read(ReadLevel::Committed, |_| ()).await.is_err());
 
         snapshot_and_trim(&client, &new).await;
         let refused = client.machine::<Old>(NAME).await.unwrap_err();
-        assert!(matches!(refused, Error::Stopped(StopReason::TooOld { active: 2, .. })), "{refused}");
+        assert_matches!(refused, Error::Stopped(StopReason::TooOld { active: 2, .. }), "{refused}");
         assert_eq!(client.machine_info(NAME).await.unwrap().unwrap().divergence, None);
     });
 }
@@ -164,6 +165,6 @@ fn accept_does_not_undo_a_submitted_activation() {
     cluster.block_on(async {
         client.machine::<New>(NAME).await.unwrap().activate(2).await.unwrap();
         client.accept_machine(NAME).await.unwrap();
-        assert!(matches!(client.machine::<Old>(NAME).await, Err(Error::Stopped(StopReason::TooOld { .. }))));
+        assert_matches!(client.machine::<Old>(NAME).await, Err(Error::Stopped(StopReason::TooOld { .. })));
     });
 }

@@ -12,6 +12,7 @@ use quorate_protocol::api::{Appended, Code, RequestKind, Start, TailFrom};
 use quorate_protocol::append_options::{AppendOptions, Idempotency};
 use quorate_protocol::wire::rpc::{Request, Response};
 use serde_json::{Value, json};
+use std::assert_matches;
 
 #[track_caller]
 fn append_once(stream: &mut BoundStream<'_>, id: &str) -> Result<Appended, Code> {
@@ -29,7 +30,7 @@ fn append_once(stream: &mut BoundStream<'_>, id: &str) -> Result<Appended, Code>
 fn follow(mut stream: BoundStream<'_>) -> BoundStream<'_> {
     let response =
         stream.request(&Request::Tail(TailFrom { start: Start::First, follow: true, ..TailFrom::default() }));
-    assert!(matches!(response, Response::Entries { .. }), "{response:?}");
+    assert_matches!(response, Response::Entries { .. });
     stream
 }
 
@@ -103,7 +104,7 @@ fn agent_without_a_replica_relays_streams_in_the_name_of_their_clients() {
         let mut first = waiting();
         (0..70).for_each(|_| drop(waiting()));
         append_once(&mut n1.local(&shard), &format!("id-{next}")).unwrap();
-        assert!(matches!(first.recv(), Some(Response::Answer(_))));
+        assert_matches!(first.recv(), Some(Response::Answer(_)));
     }
 
     let streams = [follow(n1.local(&shard)), follow(n2.relayed(&shard)), n1.local(&shard), reader];
@@ -133,10 +134,10 @@ fn blocked_shard_does_not_block_other_streams_of_the_connection() {
         }
     });
     let refusal = blocked.recv();
-    assert!(matches!(&refusal, Some(Response::Failed(failure)) if failure.code == Code::Busy), "{refusal:?}");
+    assert_matches!(&refusal, Some(Response::Failed(failure)) if failure.code == Code::Busy);
     let large = Request::Append(append_of(vec![7; 1 << 20]));
     (0..5).for_each(|_| blocked.send(&large));
-    assert!(matches!(connection.local(&topic.shards[1]).request(&large), Response::Appended(_)));
+    assert_matches!(connection.local(&topic.shards[1]).request(&large), Response::Appended(_));
 }
 
 #[test]

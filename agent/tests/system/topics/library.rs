@@ -10,6 +10,7 @@ use quorate::client::{
 use quorate::record::Record;
 use quorate::state::{Context, StateMachine};
 use quorate::topics::{ShardInfo, TopicInfo, TopicOptions, TopicState};
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -301,7 +302,7 @@ fn shard_has_the_api_of_a_log() {
 
         let mixed = [keyed(&key, 0), keyed(&other_key, 0)];
         assert_eq!(code_of(&shard.append(&mixed).await.unwrap_err()), Some(Code::Invalid));
-        assert!(matches!(topic.append(&mixed).await, Err(ClientError::Invalid { .. })));
+        assert_matches!(topic.append(&mixed).await, Err(ClientError::Invalid { .. }));
 
         assert_eq!(shard.append_once("id", &record).await.unwrap().first, 0);
         assert!(topic.append_once("id", &record).await.unwrap().appended.deduped);
@@ -358,7 +359,7 @@ fn shard_has_the_api_of_a_log() {
         client.set_identity(Identity::load(&cluster.client_certs("reader", Role::Read)).unwrap()).unwrap();
         assert_eq!(code_of(&shard.append(&record).await.unwrap_err()), Some(Code::NotAuthorised));
         client.close().await;
-        assert!(matches!(other.barrier().await, Err(ClientError::Invalid { .. })));
+        assert_matches!(other.barrier().await, Err(ClientError::Invalid { .. }));
     });
 }
 
@@ -436,7 +437,7 @@ fn writer_and_tail_take_turns_and_survive_dropped_futures() {
         }
         assert_eq!(tail.positions().values().sum::<u64>(), 90);
         let from_offset = TailFrom { start: Start::Offset(0), ..TailFrom::default() };
-        assert!(matches!(topic.tail(from_offset.clone()), Err(ClientError::Invalid { .. })));
+        assert_matches!(topic.tail(from_offset.clone()), Err(ClientError::Invalid { .. }));
         let mut one_key = topic.tail(TailFrom { key: Some("4".into()), ..from_offset }).unwrap();
         assert_ordered(&topic, &take(&mut one_key, 10).await, 1, 10);
 

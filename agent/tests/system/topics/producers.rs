@@ -8,6 +8,7 @@ use quorate::client::{ClientError, ReadLevel, TailFrom, Topic, TopicProducerErro
 use quorate::record::Record;
 use quorate::topics::shard_index;
 use quorate_certs::Role;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -141,7 +142,7 @@ fn producer_skips_by_shard_and_verifies_its_input(subject: &Subject<'_>) {
             if number == 50 {
                 producer.flush().await.unwrap();
                 let invalid = producer.send(&Record { stream: String::new(), ..record(50) }).await;
-                assert!(matches!(invalid, Err(TopicProducerError::Invalid { .. })), "{invalid:?}");
+                assert_matches!(invalid, Err(TopicProducerError::Invalid { .. }));
                 topic.shards()[0].producer("loader").await.unwrap();
             }
             // The fenced shard may fail a later call already.
@@ -150,7 +151,7 @@ fn producer_skips_by_shard_and_verifies_its_input(subject: &Subject<'_>) {
             }
         }
         let Err(TopicProducerError::Shard(error)) = producer.close().await else { panic!("the shard is fenced") };
-        assert!(matches!(error.cause, ClientError::Fenced { .. }), "{error}");
+        assert_matches!(error.cause, ClientError::Fenced { .. }, "{error}");
     });
     // Opening the producer fences the appends that are still in flight.
     let reached = cluster.block_on(topic.producer("loader")).unwrap().resumes_after();
@@ -171,7 +172,7 @@ fn producer_skips_by_shard_and_verifies_its_input(subject: &Subject<'_>) {
     cluster.block_on(async {
         topic.shards()[1].producer("single").await.unwrap().append(&[record(200)]).await.unwrap();
         let error = topic.producer("single").await.unwrap_err();
-        assert!(matches!(error.cause, ClientError::Conflict { .. }), "{error}");
+        assert_matches!(error.cause, ClientError::Conflict { .. }, "{error}");
     });
 }
 

@@ -9,6 +9,7 @@ use quorate_protocol::api::Code;
 use quorate_protocol::retention::RetentionRequest;
 use quorate_raft::wal::{self, OsDisk};
 use serde_json::Value;
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -258,7 +259,7 @@ fn topic_that_fills_the_disk_can_be_deleted() {
     let shard = create_topic(&cluster, "orders", 1).shards.remove(0);
     let (log, records) = (shard_client(&cluster, "n1", shard.shard), [Record::of(vec![7; 256 << 10])]);
     let refusal = repeat_until("the disk is full", || cluster.block_on(log.append(&records)).err());
-    assert!(matches!(&refusal, ClientError::Failed(failure) if failure.code == Code::NoSpace), "{refusal:?}");
+    assert_matches!(&refusal, ClientError::Failed(failure) if failure.code == Code::NoSpace);
 
     let client = cluster.client("n1");
     append(&cluster, &client, "the main log has space");

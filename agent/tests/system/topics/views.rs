@@ -11,6 +11,7 @@ use quorate::record::Record;
 use quorate::view::{Database, Mapping, Postgres, Sqlite, TopicView, View, ViewError};
 use quorate_certs::Role;
 use serde_json::json;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
@@ -172,13 +173,13 @@ fn mapping_survives_takeovers_and_rejected_records(subject: &Subject<'_>) {
     subject.assert_applied(930);
     assert_eq!(cluster.block_on(view.positions()).unwrap(), positions);
     assert!(cluster.block_on(view.check()).unwrap().is_equal());
-    assert!(matches!(cluster.block_on(view.wait_for(99, 0)), Err(ViewError::Invalid { .. })));
+    assert_matches!(cluster.block_on(view.wait_for(99, 0)), Err(ViewError::Invalid { .. }));
 
     let poison = cluster.block_on(subject.topic.append(&[Record { kind: "poison".into(), ..record(931) }])).unwrap();
     subject.append(932..1000);
     let Err(ViewError::Shard { shard, cause }) = cluster.block_on(view.catch_up()) else { panic!("it is rejected") };
     assert_eq!(shard, poison.shard);
-    assert!(matches!(*cause, ViewError::Rejected { first, .. } if first == poison.appended.first), "{cause}");
+    assert_matches!(*cause, ViewError::Rejected { first, .. } if first == poison.appended.first, "{cause}");
     cluster.block_on(subject.mapped(&MAPPING.replace("poison", "other")).catch_up()).unwrap();
     subject.assert_applied(999);
 }

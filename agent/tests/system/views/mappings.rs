@@ -5,6 +5,7 @@ use crate::harness::database::Db;
 use crate::views::subject::{Subject, with_each_database, with_postgres};
 use quorate::record::Record;
 use quorate::view::ViewError;
+use std::assert_matches;
 
 /// Applies `record` with a mapping that stores each expression as text, and asserts the results.
 fn assert_expressions(s: &Subject<'_>, record: Record, cases: &[(&str, &str)]) {
@@ -121,7 +122,7 @@ fn first_failure_in_a_long_pipeline_is_reported() {
             format!("schema = 'CREATE TABLE t (n serial, at int)'\n[[on]]\nsql = 'INSERT INTO t (at) VALUES (:{kind})'")
         };
         let error = s.catch_up(&s.mapped(&mapping("value"))).unwrap_err();
-        assert!(matches!(error, ViewError::Rejected { first: 700, last: 700, .. }), "{error}");
+        assert_matches!(error, ViewError::Rejected { first: 700, last: 700, .. }, "{error}");
         s.catch_up(&s.mapped(&mapping("offset"))).unwrap();
         assert_eq!(s.db.query("SELECT count(*), count(DISTINCT n - at) FROM t"), ["1500|1"], "they ran in order");
     });

@@ -6,6 +6,7 @@ use crate::harness::skip::skip;
 use crate::views::subject::{Subject, with_postgres};
 use quorate::view::rusqlite::{Error, ffi};
 use quorate::view::{Notice, Postgres, Sqlite, ViewError};
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ fn running_view_follows_a_changed_column_type() {
         s.db.query("ALTER TABLE t ALTER n TYPE bigint");
         s.wait_for(s.append(&[s.record("", "", "5000000000")]));
         let bad = s.append(&[s.record("", "", "x")]);
-        assert!(matches!(task.error(), ViewError::Rejected { first, .. } if first == bad));
+        assert_matches!(task.error(), ViewError::Rejected { first, .. } if first == bad);
     });
 }
 
@@ -169,7 +170,7 @@ fn view_stops_when_its_file_is_deleted() {
         s.wait_for(s.append(&[s.record("", "", "")]));
         std::fs::remove_file(s.db.url()).unwrap();
         s.append(&[s.record("", "", "")]);
-        assert!(matches!(task.error(), ViewError::Rebuilt));
+        assert_matches!(task.error(), ViewError::Rebuilt);
     });
 }
 

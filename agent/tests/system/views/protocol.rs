@@ -7,6 +7,7 @@ use quorate::client::Start;
 use quorate::record::Record;
 use quorate::view::{Notice, Postgres, ViewError};
 use rustix::process::Signal;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -47,10 +48,8 @@ fn rejected_record_stops_the_view_after_all_earlier_ones() {
             s.deposit("later", "ann", 100);
             for _ in 0..2 {
                 let error = s.catch_up(&s.mapped(MAPPING)).unwrap_err();
-                assert!(
-                    matches!(error, ViewError::Rejected { first, last, .. } if first == good + 1 && last == first),
-                    "{error}"
-                );
+                assert_matches!(error, ViewError::Rejected { first, last, .. } if first == good + 1 && last == first,
+                    "{error}");
                 let text = error.to_string().to_lowercase();
                 assert!(text.contains(if is_at_commit { "foreign key" } else { "check constraint" }), "{text}");
                 assert_eq!((s.cursor(), s.consumer().position), (good + 1, good + 1));
@@ -93,7 +92,7 @@ fn closure_cannot_lose_records_by_misusing_the_transaction() {
                 }
             });
             let result = s.catch_up(&s.view(database));
-            assert!(matches!(result, Err(ViewError::Rejected { first: 0, .. })), "{misuse}: {result:?}");
+            assert_matches!(result, Err(ViewError::Rejected { first: 0, .. }), "{misuse}: {result:?}");
             assert_eq!((s.cursor(), s.consumer().position), (0, 0));
         }
     });
@@ -155,7 +154,7 @@ fn cursor_refuses_an_owner_whose_token_or_position_is_stale() {
         race.query("BEGIN; UPDATE quorate_views SET token = token + 1").unwrap();
         s.append(&[s.record("", "", "")]);
         race.query("COMMIT").unwrap();
-        assert!(matches!(task.error(), ViewError::Fenced));
+        assert_matches!(task.error(), ViewError::Fenced);
         assert_eq!(s.applied().len(), 3);
     });
 }
@@ -178,7 +177,7 @@ fn standby_takes_over_when_the_owner_stops() {
 
         let successor = s.spawn(&s.mapped(MAPPING).take_over());
         s.deposit("t4", "ann", 1);
-        assert!(matches!(standby.error(), ViewError::Fenced));
+        assert_matches!(standby.error(), ViewError::Fenced);
         s.assert_ledger();
         successor.stop();
     });

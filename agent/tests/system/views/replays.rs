@@ -8,6 +8,7 @@ use quorate::view::ViewError;
 use quorate_certs::Role;
 use rustix::process::Signal;
 use serde_json::json;
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
@@ -73,7 +74,7 @@ fn check_and_rebuild_include_what_the_running_view_applies_meanwhile() {
             assert_eq!(s.applied(), offsets);
         }
         s.append(&[s.record("", "", "")]);
-        assert!(matches!(live.error(), ViewError::Rebuilt));
+        assert_matches!(live.error(), ViewError::Rebuilt);
         assert_eq!(s.applied(), offsets);
     });
 }
@@ -180,7 +181,7 @@ fn replay_never_touches_tables_of_others() {
         s.db.query("CREATE TABLE notes (n int REFERENCES own ON DELETE CASCADE); INSERT INTO notes VALUES (7)");
         match s.cluster.block_on(reading.rebuild()) {
             Err(error) => assert!(matches!(s.db, Db::Postgres(_)) && error.to_string().contains("notes"), "{error}"),
-            Ok(_) => assert!(matches!(s.db, Db::Sqlite(_))),
+            Ok(_) => assert_matches!(s.db, Db::Sqlite(_)),
         }
         assert_eq!(s.db.query("SELECT * FROM notes, own"), ["7|7"]);
     });

@@ -6,6 +6,7 @@ use crate::views::ledger::MAPPING;
 use crate::views::subject::{Subject, with_each_database};
 use quorate::client::RetentionRequest;
 use quorate::view::ViewError;
+use std::assert_matches;
 
 /// Calls `before` with each database, backs up the log, calls `lost`, restores the backup, and calls `after`.
 fn with_restore(before: impl Fn(&Subject<'_>), lost: impl Fn(&Subject<'_>), after: impl Fn(&Subject<'_>)) {
@@ -68,10 +69,10 @@ fn view_ahead_of_the_backup_is_refused_after_the_log_has_grown() {
             (0..3).for_each(|_| _ = s.deposit("new", "bob", 1));
             for stated in [None, Some(2)] {
                 let error = s.cluster.block_on(s.mapped(MAPPING).resume(stated)).unwrap_err();
-                assert!(matches!(error, ViewError::NotInHistory { offset: 4, common_end: Some(2) }), "{error}");
+                assert_matches!(error, ViewError::NotInHistory { offset: 4, common_end: Some(2) }, "{error}");
             }
             assert!(s.run(&["--resume=99"]).one_error(2).contains("has not reached"));
-            assert!(matches!(s.catch_up(&s.mapped(MAPPING)), Err(ViewError::OtherLog { .. })));
+            assert_matches!(s.catch_up(&s.mapped(MAPPING)), Err(ViewError::OtherLog { .. }));
         },
     );
 }
@@ -90,7 +91,7 @@ fn moved_consumer_proves_nothing_and_unread_trimmed_records_are_still_reported()
             assert!(s.run(&["--resume"]).one_error(10).contains("--resume=OFFSET"));
             s.run(&["--resume=4"]).ok();
             trim(s, 4);
-            assert!(matches!(s.catch_up(&s.mapped(MAPPING)), Err(ViewError::Trimmed { offset: 2, .. })));
+            assert_matches!(s.catch_up(&s.mapped(MAPPING)), Err(ViewError::Trimmed { offset: 2, .. }));
         },
     );
 }
@@ -123,7 +124,7 @@ fn view_of_a_log_that_the_backup_is_not_from_needs_a_stated_end() {
         other_log,
         |s| {
             let error = s.cluster.block_on(s.mapped(MAPPING).resume(None)).unwrap_err();
-            assert!(matches!(error, ViewError::NotInHistory { common_end: None, .. }), "{error}");
+            assert_matches!(error, ViewError::NotInHistory { common_end: None, .. }, "{error}");
         },
     );
 }

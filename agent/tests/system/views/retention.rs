@@ -7,6 +7,7 @@ use crate::views::subject::{Subject, with_each_database};
 use quorate::client::RetentionRequest;
 use quorate::record::Record;
 use quorate::view::{View, ViewError};
+use std::assert_matches;
 
 /// Trims the log as far as its pins allow, and returns the first remaining offset.
 fn trim(s: &Subject<'_>, before: u64) -> u64 {
@@ -32,17 +33,15 @@ fn trim_stops_a_view_only_if_it_removes_an_unread_record() {
             let kept = has_new_record.then(own);
             trim(s, before);
             let error = s.catch_up(&view).unwrap_err();
-            assert!(
-                matches!(error, ViewError::Trimmed { offset, first } if offset == lost && first == before),
-                "{error}"
-            );
+            assert_matches!(error, ViewError::Trimmed { offset, first } if offset == lost && first == before,
+                "{error}");
             assert!(error.to_string().contains("--skip-trimmed"));
             s.catch_up(&view.clone().skip_trimmed()).unwrap();
             offsets.extend(kept);
             assert_eq!(s.applied(), offsets);
         }
-        assert!(matches!(s.cluster.block_on(view.clone().skip_trimmed().check()), Err(ViewError::Incomplete { .. })));
-        assert!(matches!(s.cluster.block_on(view.rebuild()), Err(ViewError::Incomplete { .. })));
+        assert_matches!(s.cluster.block_on(view.clone().skip_trimmed().check()), Err(ViewError::Incomplete { .. }));
+        assert_matches!(s.cluster.block_on(view.rebuild()), Err(ViewError::Incomplete { .. }));
         assert_eq!(s.applied(), offsets);
         s.cluster.block_on(view.skip_trimmed().rebuild()).unwrap();
         assert_eq!(s.applied(), offsets[2..]);
@@ -62,7 +61,7 @@ fn only_the_default_table_begins_in_a_trimmed_log() {
     s.catch_up(&whole_log).unwrap();
     assert_eq!(s.db.query("SELECT \"offset\", value FROM \"all\""), ["2|2", "3|3"]);
     trim(s, s.append(&[Record::of("4"), Record::of("5")]));
-    assert!(matches!(s.catch_up(&whole_log), Err(ViewError::Trimmed { offset: 4, first: 5 })));
+    assert_matches!(s.catch_up(&whole_log), Err(ViewError::Trimmed { offset: 4, first: 5 }));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Boundary tests: each limit is met exactly and exceeded by one.
 
 use bytes::Bytes;
+use std::assert_matches;
 
 use super::*;
 use crate::wal::sim::SimDisk;
@@ -91,7 +92,7 @@ fn entry_chain_check_rejects_mismatched_predecessor() {
         EntryHeader { chain: 0, ..head },
     ];
     for previous in wrong {
-        assert!(matches!(next.follows(&previous), Err(EntryError::NotNext(_))), "{previous:?}");
+        assert_matches!(next.follows(&previous), Err(EntryError::NotNext(_)), "{previous:?}");
     }
     assert_eq!(first.chains_to(CHAIN_GENESIS), Ok(()));
     assert!(first.chains_to(1).is_err());
@@ -132,7 +133,7 @@ fn read_respects_byte_limit_but_returns_at_least_one_entry() {
     assert_eq!(count(11, u64::MAX, usize::MAX), 0);
     assert_eq!(count(5, 4, usize::MAX), 0);
     let error = log.reader.read(LogIndex(0), LogIndex(4), 0).unwrap_err();
-    assert!(matches!(error, Error::Trimmed { asked: LogIndex(0), first: LogIndex(1) }));
+    assert_matches!(error, Error::Trimmed { asked: LogIndex(0), first: LogIndex(1) });
     assert_eq!(log.reader.header(LogIndex(0)).unwrap(), None);
     assert_eq!(log.reader.header(LogIndex(11)).unwrap(), None);
 }
@@ -162,14 +163,14 @@ fn log_created_at_checkpoint_accepts_only_next_entry() {
     assert_eq!((log.reader.first_index(), log.reader.last_index()), (LogIndex(21), LogIndex(20)));
     let next = entry_after(Some(head), 4, b"next");
     let wrong_entry = entry_after(Some(before[18].header()), 4, b"other");
-    assert!(matches!(log.writer.write(&append(vec![wrong_entry])), Err(Error::RefusedEntry { .. })));
+    assert_matches!(log.writer.write(&append(vec![wrong_entry])), Err(Error::RefusedEntry { .. }));
     log.writer.write(&append(vec![next.clone()])).unwrap();
     log.writer.sync().unwrap();
     drop(log);
     let log = opened(&disk, small_options(2));
     assert_eq!(read_all(&log.reader), [next]);
     assert_eq!(log.recovered.start, head.position());
-    assert!(matches!(log.reader.read(LogIndex(20), LogIndex(21), 0), Err(Error::Trimmed { .. })));
+    assert_matches!(log.reader.read(LogIndex(20), LogIndex(21), 0), Err(Error::Trimmed { .. }));
     assert_eq!(log.reader.seek_time(Wall(0)).unwrap(), Some(LogIndex(21)));
 }
 

@@ -4,6 +4,7 @@
 use super::*;
 use crate::HardState;
 use crate::wal::sim::{Injection, Op, SimDisk};
+use std::assert_matches;
 
 /// Writes a log of several segments and simulates a power loss.
 fn write_test_log() -> (SimDisk, Vec<Entry>) {
@@ -100,7 +101,7 @@ fn damaged_metadata_copy_is_rewritten_before_intact_copy() {
         disk.flip_bit(bad, 100, 1);
         let untouched = disk.contents(good);
         disk.inject(Injection::error(Op::Write, good, std::io::ErrorKind::Other));
-        assert!(matches!(open(disk.attach(), small_options(9)), Err(Error::Io { .. })));
+        assert_matches!(open(disk.attach(), small_options(9)), Err(Error::Io { .. }));
         assert_eq!(disk.contents(good), untouched);
         disk.crash_keeping(|_| false);
         disk.flip_bit(good, 100, 1);
@@ -213,7 +214,7 @@ fn adjacent_damaged_entries_are_both_reported() {
     disk.flip_bit(name, 4096 + 3 * frame + 3, 3);
     for index in [3, 4, 3, 4] {
         let read = log.reader.read(LogIndex(index), LogIndex(index), usize::MAX);
-        assert!(matches!(read, Err(Error::Corrupt { .. })), "{index}: {read:?}");
+        assert_matches!(read, Err(Error::Corrupt { .. }), "{index}: {read:?}");
     }
     assert_eq!(log.reader.read(LogIndex(5), LogIndex(9), usize::MAX).unwrap(), entries[4..9]);
     let damaged: Vec<_> = log.reader.damaged().iter().map(|range| (range.first.0, range.last.0)).collect();
@@ -284,7 +285,7 @@ fn newer_segment_format_is_not_reported_as_damage() {
     for (i, byte) in crc.iter().enumerate() {
         disk.set_byte(&name, 4092 + i as u64, *byte);
     }
-    assert!(matches!(open(disk.attach(), small_options(9)), Err(Error::Newer { .. })));
+    assert_matches!(open(disk.attach(), small_options(9)), Err(Error::Newer { .. }));
 }
 
 /// Zeros in a payload must not be mistaken for an unwritten sector. Otherwise bit rot in the last acknowledged batch

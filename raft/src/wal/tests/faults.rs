@@ -1,5 +1,6 @@
 //! Tests for a full disk, I/O errors, and syncs that fail once and then falsely report success.
 
+use std::assert_matches;
 use std::io;
 
 use super::crash::{ScriptRun, run, script};
@@ -73,10 +74,10 @@ fn writer_stays_poisoned_after_failed_write_or_sync() {
         let second = chain_of(first.last().map(|e| *e.header()), 1, [50]);
         let batch = Batch { hard_state, ..append(second) };
         let result = log.writer.write(&batch).and_then(|()| log.writer.sync());
-        assert!(matches!(result, Err(Error::Io { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::Io { .. }));
         for _ in 0..2 {
-            assert!(matches!(log.writer.sync(), Err(Error::Poisoned(_))));
-            assert!(matches!(log.writer.write(&Batch::default()), Err(Error::Poisoned(_))));
+            assert_matches!(log.writer.sync(), Err(Error::Poisoned(_)));
+            assert_matches!(log.writer.write(&Batch::default()), Err(Error::Poisoned(_)));
         }
         assert_eq!(log.reader.read(LogIndex(1), LogIndex(2), usize::MAX).unwrap(), first);
     }
@@ -173,7 +174,7 @@ fn invalid_batch_is_rejected_without_writing() {
     let mut log = opened(&disk);
     let entries = chain_of(None, 2, [10, 10, 10]);
     let without_log_id = Batch { append: entries.clone(), ..Batch::default() };
-    assert!(matches!(log.writer.write(&without_log_id), Err(Error::RefusedEntry { .. })));
+    assert_matches!(log.writer.write(&without_log_id), Err(Error::RefusedEntry { .. }));
     let vote = |term, node| Some(HardState { term: Term(term), vote: NodeId::new(node) });
     log.writer.write(&Batch { hard_state: vote(2, 1), ..append(entries.clone()) }).unwrap();
     log.writer.sync().unwrap();
@@ -197,7 +198,7 @@ fn invalid_batch_is_rejected_without_writing() {
     ];
     for batch in batches {
         let error = log.writer.write(&batch).unwrap_err();
-        assert!(matches!(error, Error::Refused(_) | Error::RefusedEntry { .. }), "{error}");
+        assert_matches!(error, Error::Refused(_) | Error::RefusedEntry { .. }, "{error}");
     }
     assert_eq!(disk.steps(), steps);
     log.writer.write(&append(vec![next])).unwrap();

@@ -5,6 +5,7 @@ use super::*;
 use crate::wal::segment::{self, FileKind, PreviousSegment, SegmentHeader};
 use crate::wal::sim::SimDisk;
 use crate::{HardState, Position};
+use std::assert_matches;
 
 /// Recomputes the checksum at offset `at`, which covers all preceding bytes.
 pub(super) fn fix_crc_at(bytes: &mut [u8], at: usize) {
@@ -48,7 +49,7 @@ fn segment_header_decode_validates_every_field() {
         assert!(is_corrupt(SegmentHeader::decode(&zero.encode(), &zero.name())), "{zero:?}");
     }
     for (at, value) in [(8, 0), (8, 3), (16, 1), (19, 128)] {
-        assert!(matches!(edited(&[(at, value)]), Err(Error::Newer { .. })), "{value} at {at}");
+        assert_matches!(edited(&[(at, value)]), Err(Error::Newer { .. }), "{value} at {at}");
     }
     assert_eq!(edited(&[(12, 1)]).unwrap(), good, "an unknown compatible feature");
     // Version 1 has no field for the previous segment's base index.
@@ -159,7 +160,7 @@ fn metadata_file_decoder_validates_every_field() {
     }
     assert!(is_corrupt(edited(&[(190, 99)])), "the header of the last entry");
     for (at, value) in [(8, 0), (8, 3), (16, 4), (19, 128)] {
-        assert!(matches!(edited(&[(at, value)]), Err(Error::Newer { .. })), "{value} at {at}");
+        assert_matches!(edited(&[(at, value)]), Err(Error::Newer { .. }), "{value} at {at}");
     }
     assert_eq!(edited(&[(12, 1)]).unwrap(), full, "an unknown compatible feature");
     // Version 1 of the metadata has only one flag, the one for the log id. The field for the newest segment's base
@@ -248,7 +249,7 @@ fn metadata_file_read_error_is_treated_as_corruption() {
     drop(log);
     assert!(disk.spoil("meta.a", 0, 1) && disk.spoil("meta.b", 0, 1));
     for error in [peek(disk.attach().as_ref()).unwrap_err(), open(disk.attach(), small_options(2)).unwrap_err()] {
-        assert!(matches!(&error, Error::Corrupt { what, .. } if what.contains("os error 5")), "{error}");
+        assert_matches!(&error, Error::Corrupt { what, .. } if what.contains("os error 5"), "{error}");
     }
 }
 

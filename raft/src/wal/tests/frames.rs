@@ -1,6 +1,7 @@
 //! Tests for frames and for the buffered file reader `Window`. Each invalid field, truncation and read error is tested
 //! in isolation.
 
+use std::assert_matches;
 use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -183,9 +184,9 @@ fn frame_read_distinguishes_torn_write_from_corruption() {
     let at = 4096 + 480;
     let entry = entry_after(None, 3, &noise(1_001));
     let good = framed(at, &entry, &[]);
-    assert!(matches!(read_frame_at(at, &good), FrameRead::Frame(f) if f.entry == entry && f.header.index == 1));
-    assert!(matches!(read_frame_at(at, &[&good[..], &[3; 8]].concat()), FrameRead::Frame(_)));
-    assert!(matches!(read_frame_at(at, &[]), FrameRead::End));
+    assert_matches!(read_frame_at(at, &good), FrameRead::Frame(f) if f.entry == entry && f.header.index == 1);
+    assert_matches!(read_frame_at(at, &[&good[..], &[3; 8]].concat()), FrameRead::Frame(_));
+    assert_matches!(read_frame_at(at, &[]), FrameRead::End);
     let bad_header = |bytes: &[u8]| match read_frame_at(at, bytes) {
         FrameRead::BadHeader { unwritten, .. } => unwritten,
         other => panic!("{other:?}"),
@@ -244,14 +245,11 @@ fn frame_with_mismatched_entry_is_rejected() {
     let other_entry = entry_after(None, 3, b"two payload");
     let mut swapped = framed(at, &entry, &[]);
     swapped[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + other_entry.bytes().len()].copy_from_slice(other_entry.bytes());
-    assert!(matches!(read_frame_at(at, &swapped), FrameRead::BadBody { unwritten: false, .. }));
+    assert_matches!(read_frame_at(at, &swapped), FrameRead::BadBody { unwritten: false, .. });
     // Corrupt in turn each frame header field that must match the entry: group id, index, base offset and time.
     for key in [8, 16, 24, 32] {
         let wrong = framed(at, &entry, &[(key, &[77])]);
-        assert!(
-            matches!(read_frame_at(at, &wrong), FrameRead::InvalidEntry(EntryError::Contradiction(_))),
-            "byte {key}"
-        );
+        assert_matches!(read_frame_at(at, &wrong), FrameRead::InvalidEntry(EntryError::Contradiction(_)), "byte {key}");
         let header = frame::decode_header(&wrong, UID, at).unwrap();
         assert_eq!(header.entry_header(entry.bytes()), None, "byte {key}");
     }
@@ -270,7 +268,7 @@ fn frame_with_mismatched_entry_is_rejected() {
     let mut frame = framed(at, &entry, &[(48, &body_crc(&newer))]);
     frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + newer.len()].copy_from_slice(&newer);
     let found = read_frame_at(at, &frame);
-    assert!(matches!(found, FrameRead::InvalidEntry(_)), "{found:?}");
+    assert_matches!(found, FrameRead::InvalidEntry(_));
 }
 
 /// Valid frame headers are found at any offset after damage, including across the boundary between two read chunks.

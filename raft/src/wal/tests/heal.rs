@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::wal::sim::SimDisk;
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 /// The expected contents of the log: all acknowledged entries.
@@ -256,8 +257,9 @@ fn every_bit_flip_that_damages_log_is_reported_and_repaired() {
                 let touched = !outcome.lost.is_empty() || outcome.dropped > 0 || !outcome.repaired_files.is_empty();
                 harmless += u64::from(!touched);
                 if outcome.dropped > 0 {
-                    assert!(
-                        matches!(end, Shutdown::Killed),
+                    assert_matches!(
+                        end,
+                        Shutdown::Killed,
                         "only an unclean shutdown leaves a suspect tail: byte {at} of {name}"
                     );
                 }

@@ -4,6 +4,7 @@
 //! The model tracks which entries must survive a crash (`durable_len`) and in which order the others may survive.
 
 use proptest::prelude::*;
+use std::assert_matches;
 
 use super::*;
 use crate::HardState;
@@ -277,7 +278,7 @@ impl ModelTest {
     fn read(&self, from: u64, len: u64, bytes: usize) {
         let got = self.log.reader.read(LogIndex(from), LogIndex(from + len), bytes);
         if from as usize <= self.model.trimmed_len {
-            return assert!(matches!(got, Err(Error::Trimmed { .. })));
+            return assert_matches!(got, Err(Error::Trimmed { .. }));
         }
         let got = got.unwrap();
         let expected: Vec<_> = self.model.log.iter().skip(from as usize - 1).take(len as usize + 1).collect();

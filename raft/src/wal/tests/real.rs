@@ -5,6 +5,7 @@
 mod skip;
 
 use super::*;
+use std::assert_matches;
 
 pub(super) fn temp() -> (tempfile::TempDir, Arc<dyn Disk>) {
     let dir = tempfile::tempdir().unwrap();
@@ -17,14 +18,14 @@ pub(super) fn temp() -> (tempfile::TempDir, Arc<dyn Disk>) {
 fn synced_log_is_recovered_after_reopen_on_real_disk() {
     let (_dir, disk) = temp();
     assert!(!exists(&disk).unwrap());
-    assert!(matches!(open(disk.clone(), small_options(1)), Err(Error::Missing)));
+    assert_matches!(open(disk.clone(), small_options(1)), Err(Error::Missing));
     create(&disk, meta()).unwrap();
     assert!(exists(&disk).unwrap());
-    assert!(matches!(create(&disk, meta()), Err(Error::Exists { .. })));
+    assert_matches!(create(&disk, meta()), Err(Error::Exists { .. }));
 
     let mut log = open(disk.clone(), small_options(1)).unwrap();
     assert_eq!(log.meta.boot_epoch, 1);
-    assert!(matches!(open(disk.clone(), small_options(1)), Err(Error::Locked)));
+    assert_matches!(open(disk.clone(), small_options(1)), Err(Error::Locked));
     let first = chain_of(None, 1, [100; 50]);
     let second = chain_of(first.last().map(|e| *e.header()), 2, [1000; 50]);
     log.writer.write(&append(first.clone())).unwrap();

@@ -4,6 +4,7 @@
 use super::heal::{ExpectedLog, Shutdown, assess_damage, repair_all, segments, write_two_runs};
 use super::*;
 use crate::wal::sim::SimDisk;
+use std::assert_matches;
 
 /// Builds a log with several kinds of damage: a corrupt payload, a corrupt frame header, and adjacent corrupt entries.
 /// One segment is also missing, and the end of the segment before it is damaged.
@@ -52,10 +53,10 @@ fn repair_rejects_entries_that_differ_from_originals() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(matches!(log.writer.repair(&[]), Err(Error::Refused(_))));
+    assert_matches!(log.writer.repair(&[]), Err(Error::Refused(_)));
     // If a valid chunk of replacement entries is followed by an invalid one, the repair of that range must start over.
     assert_eq!(log.writer.repair(&expected_log.entries[17..20]).unwrap(), Repaired::Wants(LogIndex(21)));
-    assert!(matches!(log.writer.repair(&expected_log.entries[22..25]), Err(Error::NotRepaired { .. })));
+    assert_matches!(log.writer.repair(&expected_log.entries[22..25]), Err(Error::NotRepaired { .. }));
     assert_eq!(log.reader.damaged(), ranges);
     let after: Vec<_> = disk.names().into_iter().map(|n| (n.clone(), disk.contents(&n))).collect();
     assert_eq!(before, after);
@@ -95,9 +96,9 @@ fn damage_that_a_repair_finds_beside_its_range_is_repaired_by_the_next_attempt()
         flip(2);
         assert!(log.reader.read(LogIndex(3), LogIndex(3), 0).is_err());
         flip(neighbor);
-        assert!(matches!(log.writer.repair(&entries[2..3]), Err(Error::NotRepaired { .. })));
+        assert_matches!(log.writer.repair(&entries[2..3]), Err(Error::NotRepaired { .. }));
         let both = neighbor.min(2) as usize..=neighbor.max(2) as usize;
-        assert!(matches!(log.writer.repair(&entries[both]), Ok(Repaired::Whole { .. })));
+        assert_matches!(log.writer.repair(&entries[both]), Ok(Repaired::Whole { .. }));
         assert_eq!(read_all(&log.reader), entries);
     }
 }
@@ -156,7 +157,7 @@ fn repair_tolerates_concurrent_appends_but_aborts_on_truncation() {
         let run = disk.fork();
         let (mut log, mut repairer) = opened(&run);
         let refused = repair_with(&mut log, &mut repairer, &expected_log.entries[4..6], &|log| change(log, &run));
-        assert!(matches!(refused, Err(Error::NotRepaired { .. })), "{what}: {refused:?}");
+        assert_matches!(refused, Err(Error::NotRepaired { .. }), "{what}: {refused:?}");
         assert!(run.names().iter().all(|name| !name.ends_with(".tmp")), "{what}: a copy is left");
         while let Some(range) = log.reader.damaged().first().cloned() {
             let entries = &expected_log.entries[range.first.0 as usize - 1..range.last.0 as usize];

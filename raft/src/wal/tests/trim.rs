@@ -3,6 +3,7 @@
 use super::*;
 use crate::PersistTicket;
 use crate::wal::sim::{Injection, Op, SimDisk};
+use std::assert_matches;
 
 fn start_of(entry: &Entry) -> Start {
     let head = entry.header();
@@ -38,10 +39,7 @@ fn trim_deletes_old_segments_and_keeps_later_entries() {
 
     let mut outdated = log.writer.begin(start_of(&entries[99])).unwrap();
     assert_eq!(log.reader.first_index(), LogIndex(101));
-    assert!(matches!(
-        log.reader.read(LogIndex(100), LogIndex(120), 0),
-        Err(Error::Trimmed { first: LogIndex(101), .. })
-    ));
+    assert_matches!(log.reader.read(LogIndex(100), LogIndex(120), 0), Err(Error::Trimmed { first: LogIndex(101), .. }));
     assert_eq!(segments(&disk), files, "no segment has been removed yet");
     while outdated.remove_next().unwrap() {}
     assert!(segments(&disk) < files / 2, "{} of {files} are left", segments(&disk));
@@ -85,7 +83,7 @@ fn read_racing_with_segment_deletion_returns_trimmed_error() {
     while outdated.remove_next().unwrap() {}
     assert!(log.reader.shared.file(&route.segment).unwrap().is_none(), "it is still open");
     let result = log.reader.walk(&route, 0, |_| true);
-    assert!(matches!(result, Err(Error::Trimmed { first: LogIndex(101), .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Trimmed { first: LogIndex(101), .. }));
     assert_eq!(log.reader.damaged(), []);
 }
 
@@ -98,7 +96,7 @@ fn missing_oldest_segment_is_damage_and_not_a_trim() {
     let route = log.reader.shared.view().route(1).unwrap();
     assert!(disk.vanish(&route.segment.name));
     let result = log.reader.walk(&route, 0, |_| true);
-    assert!(matches!(result, Err(Error::Corrupt { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Corrupt { .. }));
     assert_eq!(log.reader.damaged().len(), 1);
 }
 
@@ -148,11 +146,11 @@ fn trim_rejects_start_position_that_is_not_in_log() {
     let start = start_of(&entries[49]);
     let position = |index| Start { position: crate::Position { index: LogIndex(index), ..start.position }, ..start };
     for wrong in [position(0), position(161), Start { chain: 1, ..start }, Start { next_offset: 1, ..start }] {
-        assert!(matches!(log.writer.begin(wrong), Err(Error::Refused(_))), "{wrong:?}");
+        assert_matches!(log.writer.begin(wrong), Err(Error::Refused(_)), "{wrong:?}");
     }
     log.writer.begin(start).unwrap();
-    assert!(matches!(log.writer.begin(start), Err(Error::Refused(_))), "it begins there already");
-    assert!(matches!(log.writer.begin(start_of(&entries[20])), Err(Error::Refused(_))), "it begins later already");
+    assert_matches!(log.writer.begin(start), Err(Error::Refused(_)), "it begins there already");
+    assert_matches!(log.writer.begin(start_of(&entries[20])), Err(Error::Refused(_)), "it begins later already");
 }
 
 /// `forbid_older` sets a feature bit in both metadata copies. The bit makes older versions, which do not support
@@ -295,7 +293,7 @@ fn partly_trimmed_damaged_range_can_be_repaired() {
         assert_eq!(damaged_ranges(&log), [(first as u64 + 1, first as u64 + 2)]);
 
         let impostor = entry_after(Some(entries[first - 1].header()), entries[first].header().term.0, &[7; 900]);
-        assert!(matches!(log.writer.repair(&[impostor, entries[first + 1].clone()]), Err(Error::NotRepaired { .. })));
+        assert_matches!(log.writer.repair(&[impostor, entries[first + 1].clone()]), Err(Error::NotRepaired { .. }));
         for piece in entries[first..first + 2].chunks(pieces) {
             log.writer.repair(piece).unwrap();
         }

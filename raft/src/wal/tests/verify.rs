@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::wal::sim::SimDisk;
+use std::assert_matches;
 
 /// Writes a log with several segments, a truncation that supersedes a whole segment, and a large entry.
 fn write_test_log() -> SimDisk {
@@ -62,7 +63,7 @@ fn verify_counts_entries_of_intact_log_without_modifying_it() {
     // Recovery finds the same entries.
     let log = open(disk.attach(), small_options(9)).unwrap();
     assert_eq!(read_all(&log.reader).len(), 18);
-    assert!(matches!(verify(disk.attach().as_ref(), &mut |_| None), Err(Error::Locked)));
+    assert_matches!(verify(disk.attach().as_ref(), &mut |_| None), Err(Error::Locked));
     drop(log);
     // Opening the log changed only its metadata, so it still verifies cleanly.
     assert!(check(&disk).damaged.is_empty());
@@ -71,7 +72,7 @@ fn verify_counts_entries_of_intact_log_without_modifying_it() {
 #[test]
 fn verify_handles_missing_empty_and_partly_created_log() {
     let disk = SimDisk::new(1);
-    assert!(matches!(verify(disk.attach().as_ref(), &mut |_| None), Err(Error::Missing)));
+    assert_matches!(verify(disk.attach().as_ref(), &mut |_| None), Err(Error::Missing));
     assert!(disk.names().is_empty());
     create(&disk.attach(), meta()).unwrap();
     let report = check(&disk);
@@ -168,7 +169,7 @@ fn read_only_disk_allows_verify_but_rejects_modifications() {
     log.writer.write(&append(chain_of(None, 1, [200; 40]))).unwrap();
     log.writer.sync().unwrap();
     let read_only = OsDisk::open_read_only(&path).unwrap();
-    assert!(matches!(verify(&read_only, &mut |_| None), Err(Error::Locked)));
+    assert_matches!(verify(&read_only, &mut |_| None), Err(Error::Locked));
     drop(log);
     assert_eq!(verify(&read_only, &mut |_| None).unwrap().records, 80);
     assert!(

@@ -2,6 +2,7 @@
 
 use super::*;
 use futures_core::Stream;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::Poll;
@@ -34,7 +35,7 @@ async fn persistent_tail_retries_beyond_client_timeout() {
         // Repeatedly cancelling `next` must not lose records.
         assert!(tokio::time::timeout(SHORT_TIMEOUT / 20, tail.next()).await.is_err());
     }
-    assert!(matches!(tail.trouble(), Some(ClientError::Failed(why)) if why.code == Code::NoQuorum));
+    assert_matches!(tail.trouble(), Some(ClientError::Failed(why)) if why.code == Code::NoQuorum);
     assert_eq!(offsets(&mut tail).await, [Ok(0), Ok(1), Ok(2)]);
     assert_eq!(tail.trouble(), None);
 }
@@ -77,7 +78,7 @@ async fn persistent_tail_continues_after_corruption_error() {
     let mut tail = cluster.client([&damaged, &healthy]).tail(TailFrom::default()).persistent();
     let results = offsets(&mut tail).await;
     assert_eq!(results[..2], [Ok(0), Ok(1)]);
-    assert!(matches!(results[2], Err(ClientError::Corrupt { .. })), "{results:?}");
+    assert_matches!(results[2], Err(ClientError::Corrupt { .. }), "{results:?}");
     assert_eq!(results[3..], [Ok(2), Ok(3)]);
 }
 
@@ -161,7 +162,7 @@ async fn set_identity_replaces_expired_certificate() {
     let over = Validity { not_before: now.plus_days(-2), not_after: now.plus_days(-1) };
     let expired = Identity::unchecked(&cluster.authority.issue(&subject("old"), over).unwrap()).unwrap();
     let client = Client::new(ConnectOptions::new([actor.addr.clone()], expired).timeout(TEST_TIMEOUT)).unwrap();
-    assert!(matches!(client.status().await, Err(ClientError::NotAuthorised { .. })));
+    assert_matches!(client.status().await, Err(ClientError::NotAuthorised { .. }));
     for name in ["renewed", "again"] {
         // Clones share the identity.
         client.clone().set_identity(cluster.identity(&subject(name))).unwrap();

@@ -4,6 +4,7 @@ use super::*;
 use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::producer_epoch::{claim_of, with_incarnation};
 use quorate_protocol::record::{Record, encode_batch};
+use std::assert_matches;
 
 #[derive(Default)]
 struct Log {
@@ -49,7 +50,7 @@ fn record_between_the_steps_of_a_deletion_is_hidden_and_a_later_one_is_not() {
     log.append("orders");
     log.execute(KafkaCommand::EndDeletions(vec!["orders".into()]));
     log.execute(KafkaCommand::CreateStream { name: "orders".into(), nonce: [1; 16] });
-    assert!(matches!(log.meaning("orders"), Meaning::Stream(StreamView { start: 1, .. })));
+    assert_matches!(log.meaning("orders"), Meaning::Stream(StreamView { start: 1, .. }));
 }
 
 #[test]
@@ -89,5 +90,5 @@ fn settings_of_a_stream_survive_a_checkpoint_and_end_with_its_deletion() {
 
     log.delete("orders");
     log.append("orders");
-    assert!(matches!(log.meaning("orders"), Meaning::Stream(StreamView { batch_bytes_max: None, .. })));
+    assert_matches!(log.meaning("orders"), Meaning::Stream(StreamView { batch_bytes_max: None, .. }));
 }

@@ -7,6 +7,7 @@ use quorate_protocol::record::kv::Kind;
 use quorate_protocol::record::kv_codec::{KvRecord, Ttl, WriteId};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{LogIndex, Term, Wall};
+use std::assert_matches;
 
 /// Returns an entry with `count` records, whose index and first offset are both `at`.
 pub(super) fn entry(at: u64, count: u32, batch: &[u8]) -> Entry {
@@ -86,7 +87,7 @@ fn write_from_before_an_eviction_is_refused_even_after_its_session_returns() {
     let mut keys = with_result_memory(1000);
     (2..8).for_each(|at| apply(&mut keys, at, write(at, 0, 0)));
     assert_eq!(keys.look_up(2, 0, 1), Lookup::Forgotten);
-    assert!(matches!(keys.look_up(7, 0, 1), Lookup::Applied(_)));
+    assert_matches!(keys.look_up(7, 0, 1), Lookup::Applied(_));
     assert_eq!(keys.look_up(2, 1, 7), Lookup::New);
     apply(&mut keys, 8, write(2, 1, 0));
     assert_eq!(keys.look_up(2, 0, 1), Lookup::Forgotten);
@@ -97,7 +98,7 @@ fn busy_session_does_not_evict_others() {
     let mut keys = with_result_memory(4000);
     apply(&mut keys, 2, write(1, 0, 0));
     (3..500).for_each(|at| apply(&mut keys, at, write(2, at, 0)));
-    assert!(matches!(keys.look_up(1, 0, 0), Lookup::Applied(_)));
+    assert_matches!(keys.look_up(1, 0, 0), Lookup::Applied(_));
     assert_eq!(keys.look_up(2, 3, 0), Lookup::Forgotten);
 }
 

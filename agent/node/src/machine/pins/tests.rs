@@ -10,6 +10,7 @@ use quorate_protocol::api::{Divergence, Protocol, QueryProtocol, SnapshotInfo};
 use quorate_protocol::record::{Record, encode_batch};
 use quorate_raft::wal::{CHAIN_GENESIS, EntryFields};
 use quorate_raft::{LogIndex, Term, Wall};
+use std::assert_matches;
 use std::time::Duration;
 
 const ID: u64 = 7;
@@ -109,8 +110,8 @@ fn machine_starts_at_its_first_command_only_if_that_is_available() {
     log.expire(1);
     assert_eq!(log.create("a", first(0)), Err(PinError::Trimmed { first: 1 }));
     assert_eq!(log.create("a", first(6)), Err(PinError::BeyondEnd { next: 5 }));
-    assert!(matches!(log.create("a", first(3)), Err(PinError::Invalid(_))));
-    assert!(matches!(log.create("quorate", first(1)), Err(PinError::Invalid(_))));
+    assert_matches!(log.create("a", first(3)), Err(PinError::Invalid(_)));
+    assert_matches!(log.create("quorate", first(1)), Err(PinError::Invalid(_)));
     assert_eq!(log.create("b", first(1)), Err(PinError::StreamInUse("b/events".into())));
     assert_eq!(log.create("c", first(1)), Err(PinError::StreamInUse("c/snapshots".into())));
     let starts = |info: MachineInfo| (info.pin, info.first_command, info.commands, info.first_event, info.events);

@@ -7,6 +7,7 @@ use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Code, Effect};
+use std::assert_matches;
 
 /// An append times out with an unknown outcome, and its entry is committed later. The leader must handle that commit
 /// correctly, although no request is waiting for it any more.
@@ -251,5 +252,5 @@ fn former_leader_warns_of_the_records_that_it_discards() {
     w.wait_converged(30 * SECOND);
     let lines = std::mem::take(&mut w.trace).into_lines();
     let warnings: Vec<_> = lines.iter().filter(|line| line.contains("Warn: discarding")).collect();
-    assert!(matches!(warnings[..], [line] if line.contains("offsets 1 to 3 ")), "{warnings:?}");
+    assert_matches!(warnings[..], [line] if line.contains("offsets 1 to 3 "), "{warnings:?}");
 }

@@ -4,6 +4,7 @@ use super::plan;
 use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
+use std::assert_matches;
 
 /// The number of records per append. With this number, each entry is about 25 KiB. The Raft core estimates the size of
 /// an entry that is not cached in memory, and these entries are many times larger than that estimate.
@@ -23,7 +24,7 @@ fn with_uncached_log(entries: u64) -> World {
         let operation =
             w.send_request(None, 0, OperationKind::Append { first, count: RECORDS }, 5 * SECOND).expect("it is up");
         w.wait_for("an append ends", 6 * SECOND, |w| w.is_finished(operation));
-        assert!(matches!(w.outcome(operation), OperationOutcome::Answered(Ok(_))), "{:?}", w.outcome(operation));
+        assert_matches!(w.outcome(operation), OperationOutcome::Answered(Ok(_)), "{:?}", w.outcome(operation));
     }
     w.act(&Action::Kill { agent: 0, down_us: 100 * MS });
     w.run_to(w.at + SECOND);

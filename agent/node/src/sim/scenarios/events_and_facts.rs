@@ -6,13 +6,15 @@ use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::events::Notification;
+use std::assert_matches;
 
 /// Has `agent` write the value `n` to a fact (a gossiped key-value pair). This needs no quorum.
 fn write_fact(w: &mut World, agent: usize, n: u64) {
     let operation = w.send_request(None, agent, OperationKind::Fact { number: n }, 5 * SECOND).expect("it is up");
     w.wait_for("a fact is written", SECOND, |w| w.is_finished(operation));
-    assert!(
-        matches!(w.outcome(operation), OperationOutcome::Answered(Ok(Reply::Notification(Notification::Facts(_))))),
+    assert_matches!(
+        w.outcome(operation),
+        OperationOutcome::Answered(Ok(Reply::Notification(Notification::Facts(_)))),
         "{:?}",
         w.outcome(operation)
     );

@@ -4,6 +4,7 @@ use super::plan;
 use crate::sim::client::OperationOutcome;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
+use std::assert_matches;
 
 /// Three new agents become voters and accept an append within five seconds.
 #[test]
@@ -17,7 +18,7 @@ fn three_new_agents_become_voters_within_five_seconds() {
     };
     w.wait_for("three voters", 5 * SECOND, |w| w.voters() == 3);
     w.wait_for("a first ack", 5 * SECOND, |w| w.is_finished(operation));
-    assert!(matches!(w.outcome(operation), OperationOutcome::Answered(Ok(_))));
+    assert_matches!(w.outcome(operation), OperationOutcome::Answered(Ok(_)));
     assert!(w.at < 5 * SECOND);
 }
 

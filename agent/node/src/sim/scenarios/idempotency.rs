@@ -5,6 +5,7 @@ use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Appended, Code};
+use std::assert_matches;
 
 impl World {
     /// Retries an append until it is committed, and returns its offsets.
@@ -100,7 +101,7 @@ fn conditional_append_conflicts_only_with_committed_records() {
     w.append_ok(0);
     let stale = w.send_request(None, 1, OperationKind::ConditionalAppend { first: 1_001, next }, SECOND).unwrap();
     w.wait_for("it ends", SECOND, |w| w.is_finished(stale));
-    assert!(matches!(w.outcome(stale), OperationOutcome::Answered(Err(failure)) if failure.code == Code::Conflict));
+    assert_matches!(w.outcome(stale), OperationOutcome::Answered(Err(failure)) if failure.code == Code::Conflict);
     let next = w.checker.acked_next();
     assert_eq!(w.append_until_committed(2, OperationKind::ConditionalAppend { first: 1_002, next }).first, next);
     w.assert_no_violation();

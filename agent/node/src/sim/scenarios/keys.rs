@@ -12,6 +12,7 @@ use quorate_protocol::kv::request::{
 };
 use quorate_protocol::kv::{Compare, KeyValue};
 use serde::de::DeserializeOwned;
+use std::assert_matches;
 
 pub(super) fn set(key: &str, ttl_ms: Option<u64>) -> Mutation {
     txn(Vec::new(), vec![put(key, "value", ttl_ms)])
@@ -204,7 +205,7 @@ fn delayed_first_attempt_is_not_applied_after_its_retry_was_refused() {
     w.write_ok(0, set("k", None));
     let delayed = w.write_in_new_session(create("k"));
     let refusal = w.ask_keys(1, retry_of(&delayed)).unwrap();
-    assert!(matches!(refusal, Body::Outcome(Outcome::Conflict { .. })), "{refusal:?}");
+    assert_matches!(refusal, Body::Outcome(Outcome::Conflict { .. }));
     w.write_ok(0, delete("k"));
     assert_eq!(w.ask_keys(2, delayed), Ok(refusal));
     assert_eq!(w.get_key(2, "k"), None);
@@ -241,7 +242,7 @@ fn other_writes_go_on_while_many_keys_expire_at_once() {
         w.run_to(w.at + MS);
     }
     assert!(w.checker.expiring_keys() > KEYS / 2, "the write waited for the expiries");
-    assert!(matches!(w.keys_response(write), Ok(Body::Outcome(Outcome::Written { .. }))));
+    assert_matches!(w.keys_response(write), Ok(Body::Outcome(Outcome::Written { .. })));
     w.wait_for("all keys expire", 2 * SECOND, |w| w.checker.expiring_keys() == 0);
 }
 
@@ -255,7 +256,7 @@ fn conditional_writes_share_entries() {
     let increment = |n: u64| txn(vec![Compare::value("k", n.to_string())], vec![put("k", (n + 1).to_string(), None)]);
     let writes: Vec<usize> = (0..100).map(|n| w.begin_write(leader, increment(n))).collect();
     for write in writes {
-        assert!(matches!(w.keys_response(write), Ok(Body::Outcome(Outcome::Written { .. }))));
+        assert_matches!(w.keys_response(write), Ok(Body::Outcome(Outcome::Written { .. })));
     }
     let entries = w.checker.committed_len() - before;
     assert!(entries <= 5, "{entries} entries");
@@ -272,7 +273,7 @@ fn concurrent_reads_share_one_read_index_round() {
     w.trace.keep_all();
     let reads: Vec<usize> = (0..100).map(|_| w.begin_store(follower, StoreRequest::Keys(get("k")))).collect();
     for read in reads {
-        assert!(matches!(w.keys_response(read), Ok(Body::Value(Some(found))) if found.revision == revision));
+        assert_matches!(w.keys_response(read), Ok(Body::Value(Some(found))) if found.revision == revision);
     }
     let lines = std::mem::take(&mut w.trace).into_lines();
     assert_eq!(lines.iter().filter(|line| line.trim_end().ends_with(" read-index")).count(), 1);
@@ -285,7 +286,7 @@ fn agent_outside_the_raft_group_serves_keys_and_locks() {
     let outside = (0..8).find(|agent| !w.checker.configuration().unwrap().is_member(w.machines[*agent].node)).unwrap();
     let revision = w.write_ok(outside, create("k"));
     assert_eq!(w.get_key(outside, "k").map(|found| found.revision), Some(revision));
-    assert!(matches!(w.write_keys(outside, create("k")), Ok(Outcome::Conflict { .. })));
+    assert_matches!(w.write_keys(outside, create("k")), Ok(Outcome::Conflict { .. }));
     w.take_lock(outside, 1, 10 * SECOND);
 }
 

@@ -70,6 +70,7 @@ use super::client::{OperationKind, OperationOutcome};
 use super::clock::NOMINAL_RATE;
 use super::plan::{AgentPlan, Knobs, MS, Plan, SECOND};
 use super::world::World;
+use std::assert_matches;
 
 /// Returns a fault-free plan with agents a, b, c and so on. The first bootstraps the cluster and the others join it.
 fn plan(agents: usize) -> Plan {
@@ -177,7 +178,7 @@ impl World {
     fn append_ok(&mut self, agent: usize) {
         let operation = self.begin_append(agent, 5 * SECOND);
         self.wait_for("an append ends", 6 * SECOND, |w| w.is_finished(operation));
-        assert!(matches!(self.outcome(operation), OperationOutcome::Answered(Ok(_))), "{:?}", self.outcome(operation));
+        assert_matches!(self.outcome(operation), OperationOutcome::Answered(Ok(_)), "{:?}", self.outcome(operation));
     }
 
     /// Performs a linearizable read and asserts that it succeeds.
@@ -185,6 +186,6 @@ impl World {
     fn read_ok(&mut self, agent: usize) {
         let operation = self.send_request(None, agent, OperationKind::Read, 5 * SECOND).expect("the agent is up");
         self.wait_for("a read ends", 6 * SECOND, |w| w.is_finished(operation));
-        assert!(matches!(self.outcome(operation), OperationOutcome::Answered(Ok(_))), "{:?}", self.outcome(operation));
+        assert_matches!(self.outcome(operation), OperationOutcome::Answered(Ok(_)), "{:?}", self.outcome(operation));
     }
 }

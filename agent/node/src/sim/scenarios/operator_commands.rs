@@ -4,6 +4,7 @@ use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND, letter};
 use crate::sim::world::World;
 use quorate_protocol::api::Code;
+use std::assert_matches;
 
 fn removal(agent: usize, successor: Option<usize>) -> OperationKind {
     OperationKind::Remove { agent, successor }
@@ -87,11 +88,9 @@ fn all_agents_can_leave_except_last_voter() {
     let last = (0..3).find(|m| w.machines[*m].is_up()).expect("one stays");
     let leave = w.send_request(None, last, OperationKind::Leave, 5 * SECOND).expect("it is up");
     w.wait_for("it refuses", 6 * SECOND, |w| w.is_finished(leave));
-    assert!(
-        matches!(w.outcome(leave), OperationOutcome::Answered(Err(f)) if f.code == Code::Refused),
+    assert_matches!(w.outcome(leave), OperationOutcome::Answered(Err(f)) if f.code == Code::Refused,
         "{:?}",
-        w.outcome(leave)
-    );
+        w.outcome(leave));
     let message = w.expect_refusal(last, removal(last, None));
     assert!(message.contains("is the last voter") && message.contains("add an agent first"), "{message}");
     w.append_ok(last);

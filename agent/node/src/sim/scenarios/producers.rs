@@ -7,6 +7,7 @@ use crate::sim::program::{Forgery, Name, Owned, Step};
 use crate::sim::programs::ownership_from;
 use crate::sim::world::World;
 use quorate_protocol::api::{Code, Failure};
+use std::assert_matches;
 
 impl World {
     /// Waits for the response to a request.
@@ -100,10 +101,8 @@ fn producer_deduplication_survives_trim_and_restart() {
     w.trim_and_wait(0);
     w.act(&Action::CrashAll { down_us: 200 * MS });
     w.wait_converged(20 * SECOND);
-    assert!(
-        matches!(w.request(1, produce(1_000, producer)), Ok(Reply::Appended(again)) if again.deduped && again.first == 0)
-    );
-    assert!(matches!(w.request(2, produce(1_001, producer.next())), Ok(Reply::Appended(next)) if next.first == 61));
+    assert_matches!(w.request(1, produce(1_000, producer)), Ok(Reply::Appended(again)) if again.deduped && again.first == 0);
+    assert_matches!(w.request(2, produce(1_001, producer.next())), Ok(Reply::Appended(next)) if next.first == 61);
 }
 
 /// A conditional append's precondition depends on the append queued before it. The precondition holds if that earlier
@@ -166,5 +165,5 @@ fn new_leader_deduplicates_retry_of_unapplied_append() {
         }
     };
     assert_eq!(w.checker.offset_of(1_000), None, "it is not applied yet");
-    assert!(matches!(w.request(new, produce(1_000, producer)), Ok(Reply::Appended(again)) if again.deduped));
+    assert_matches!(w.request(new, produce(1_000, producer)), Ok(Reply::Appended(again)) if again.deduped);
 }

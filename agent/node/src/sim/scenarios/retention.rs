@@ -5,6 +5,7 @@ use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::retention::Policy;
+use std::assert_matches;
 
 /// The size limit of the policy. The log is trimmed at discrete points, so it may retain about 3% (1/32) more.
 const RETAINED_BYTES: u64 = 1 << 20;
@@ -48,7 +49,7 @@ fn assert_disk_usage_bounded(minutes: u64, every: u64) {
         let append = OperationKind::Append { first, count: 1 };
         let operation = w.send_sized_request(None, 0, append, 5 * SECOND, RECORD_BYTES).unwrap();
         w.run_to(next);
-        assert!(matches!(w.outcome(operation), OperationOutcome::Answered(Ok(_))), "{:?}", w.outcome(operation));
+        assert_matches!(w.outcome(operation), OperationOutcome::Answered(Ok(_)), "{:?}", w.outcome(operation));
         for agent in 0..3 {
             let used = w.machines[agent].disk.used();
             if used > peak {

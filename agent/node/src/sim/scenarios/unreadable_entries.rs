@@ -5,6 +5,7 @@ use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::{Entry, EntryFields};
+use std::assert_matches;
 
 impl World {
     /// Returns the index of the agent's last durable entry.
@@ -234,10 +235,8 @@ fn entry_corrupt_on_all_members_is_reported_and_cluster_keeps_serving() {
     assert_eq!(durable_term(&w), before, "leadership goes nowhere: nobody leads better");
     let reader = w.machines[1].process.as_ref().unwrap().main.reader.clone();
     let error = reader.read(LogIndex(index), LogIndex(index), 0).unwrap_err();
-    assert!(
-        matches!(error, quorate_raft::wal::Error::Corrupt { entries: Some((first, last)), .. } if first == last),
-        "{error}"
-    );
+    assert_matches!(error, quorate_raft::wal::Error::Corrupt { entries: Some((first, last)), .. } if first == last,
+        "{error}");
     assert_eq!(reader.read(LogIndex(index + 1), LogIndex(index + 3), 1 << 20).unwrap().len(), 3);
     let old = w.leader().unwrap();
     w.act(&Action::Kill { agent: old, down_us: 3 * SECOND });

@@ -101,6 +101,7 @@ fn has_heading(bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
     use quorate_certs::ClusterId;
+    use std::assert_matches;
 
     fn authority() -> OwnAuthority {
         OwnAuthority::create(ClusterId::random().unwrap()).unwrap()
@@ -127,7 +128,7 @@ mod tests {
         let dir = dir.path();
         fs::write(dir.join(SIGNING_KEY), outside.pem()).unwrap();
         assert!(read(dir).unwrap().is_empty());
-        assert!(matches!(create(dir, &authority()), Err(Error::Foreign { .. })));
+        assert_matches!(create(dir, &authority()), Err(Error::Foreign { .. }));
         remove(dir).unwrap();
         assert_eq!(fs::read_to_string(dir.join(SIGNING_KEY)).unwrap(), outside.pem());
     }

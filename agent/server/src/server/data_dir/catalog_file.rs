@@ -164,6 +164,7 @@ mod tests {
     use super::*;
     use quorate_node::machine::catalog::{Catalog, Content, Holder, Phase, Shard, Topic};
     use quorate_protocol::topics::TopicOptions;
+    use std::assert_matches;
     use std::fs;
     use std::time::Duration;
 
@@ -179,13 +180,13 @@ mod tests {
     fn empty_catalog_is_durable_before_the_main_log_is_marked() {
         let data = tempfile::tempdir().unwrap();
         let (mut store, file) = CatalogStore::open(data.path(), false).unwrap();
-        assert!(matches!(file, CatalogFile::Absent));
-        assert!(matches!(load(data.path(), true), CatalogFile::Lost));
+        assert_matches!(file, CatalogFile::Absent);
+        assert_matches!(load(data.path(), true), CatalogFile::Lost);
         store.save(&content(1), || Err(Error::Stopped("crash".into()))).unwrap_err();
-        assert!(matches!(load(data.path(), true), CatalogFile::Found(found) if found == StoredCatalog::default()));
+        assert_matches!(load(data.path(), true), CatalogFile::Found(found) if found == StoredCatalog::default());
         store.save(&content(1), || Ok(())).unwrap();
         store.save(&content(2), || panic!("the log is marked")).unwrap();
-        assert!(matches!(load(data.path(), true), CatalogFile::Found(found) if found == content(2)));
+        assert_matches!(load(data.path(), true), CatalogFile::Found(found) if found == content(2));
     }
 
     #[test]
@@ -196,7 +197,7 @@ mod tests {
                 let data = tempfile::tempdir().unwrap();
                 fs::write(data.path().join(names[0]), &new).unwrap();
                 fs::write(data.path().join(names[1]), other).unwrap();
-                assert!(matches!(load(data.path(), true), CatalogFile::Found(found) if found == content(2)));
+                assert_matches!(load(data.path(), true), CatalogFile::Found(found) if found == content(2));
                 assert_eq!(fs::read(data.path().join(names[1])).unwrap(), new);
             }
         }
@@ -208,7 +209,7 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(decode(&bad), Err(Unusable::Damaged(_))), "bit {bit}");
+            assert_matches!(decode(&bad), Err(Unusable::Damaged(_)), "bit {bit}");
         }
     }
 
@@ -270,7 +271,7 @@ mod tests {
         newer.extend(crc32c::crc32c(&newer).to_le_bytes());
         fs::write(data.path().join(CATALOG), encode(1, &content(1))).unwrap();
         fs::write(data.path().join(CATALOG_COPY), &newer).unwrap();
-        assert!(matches!(CatalogStore::open(data.path(), true), Err(Error::Foreign { .. })));
+        assert_matches!(CatalogStore::open(data.path(), true), Err(Error::Foreign { .. }));
         assert_eq!(fs::read(data.path().join(CATALOG_COPY)).unwrap(), newer);
     }
 }

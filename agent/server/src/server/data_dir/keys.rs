@@ -148,6 +148,7 @@ pub(in crate::server) fn fill_random(bytes: &mut [u8]) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
     use std::fs;
 
     #[test]
@@ -192,7 +193,7 @@ mod tests {
         for name in [NODE_KEY, NODE_KEY_COPY] {
             fs::write(dir.path().join(name), b"neither").unwrap();
         }
-        assert!(matches!(node_key(dir.path(), true), Err(Error::Key(_))), "no key is generated if a log exists");
+        assert_matches!(node_key(dir.path(), true), Err(Error::Key(_)), "no key is generated if a log exists");
     }
 
     #[test]

@@ -308,6 +308,7 @@ mod tests {
     use super::*;
     use quorate_raft::wal::{Batch, Start};
     use quorate_raft::{HardState, LogIndex, Position, Term};
+    use std::assert_matches;
 
     #[test]
     fn data_dir_keeps_node_id_and_is_locked_exclusively() {
@@ -371,7 +372,7 @@ mod tests {
         assert!(matches!(error, Error::BeingRead { .. }) && error.is_passing(), "{error}");
         drop(tool);
         let agent = DataDir::open(dir.path()).unwrap();
-        assert!(matches!(DataDir::open(dir.path()), Err(Error::InUse { .. })));
+        assert_matches!(DataDir::open(dir.path()), Err(Error::InUse { .. }));
         drop(agent);
     }
 
@@ -396,6 +397,6 @@ mod tests {
     fn log_without_node_key_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join(LOG)).unwrap();
-        assert!(matches!(DataDir::open(dir.path()), Err(Error::Foreign { .. })));
+        assert_matches!(DataDir::open(dir.path()), Err(Error::Foreign { .. }));
     }
 }

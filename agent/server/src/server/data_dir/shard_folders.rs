@@ -258,6 +258,7 @@ fn remove(path: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
     use quorate_raft::{HardState, LogIndex, Position, Term};
+    use std::assert_matches;
 
     const LOG_ID: [u8; 16] = [5; 16];
     const KEY: ShardKey = ShardKey { number: 3, seed: u64::from_le_bytes([5; 8]) };
@@ -289,8 +290,8 @@ mod tests {
         folders(data.path(), 9).delete(KEY).unwrap();
         assert_eq!(fs::read_dir(data.path()).unwrap().count(), 0);
         folders(data.path(), 9).create(KEY, &voted(1)).unwrap();
-        assert!(matches!(folders(data.path(), 8).open(KEY, LOG_ID, None), Err(Error::Foreign { .. })));
-        assert!(matches!(folders(data.path(), 9).open(KEY, [6; 16], None), Err(Error::Foreign { .. })));
+        assert_matches!(folders(data.path(), 8).open(KEY, LOG_ID, None), Err(Error::Foreign { .. }));
+        assert_matches!(folders(data.path(), 9).open(KEY, [6; 16], None), Err(Error::Foreign { .. }));
     }
 
     #[test]

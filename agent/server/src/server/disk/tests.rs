@@ -5,6 +5,7 @@ use completion::DiskEvent;
 use quorate_raft::wal::{self, Batch, CHAIN_GENESIS, DamagedRange, EntryFields, EntryHeader, EntryKind, Meta, OsDisk};
 use quorate_raft::{LogIndex, PersistTicket};
 use quorate_raft::{NodeId, Position, Term, Wall};
+use std::assert_matches;
 use tokio::sync::mpsc as async_mpsc;
 use workers::Pace;
 
@@ -77,7 +78,7 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     disk.write(WriteJob { ticket: PersistTicket(1), batch });
     let damaged = wait_for_event(&mut done, |done| matches!(done, StorageInput::Damaged { .. }));
     let is_second = |ranges: &[DamagedRange]| ranges.iter().all(|r| (r.first, r.last) == (LogIndex(2), LogIndex(2)));
-    assert!(matches!(damaged, StorageInput::Damaged { ranges } if is_second(&ranges)));
+    assert_matches!(damaged, StorageInput::Damaged { ranges } if is_second(&ranges));
     disk.repair(5, vec![entries[1].clone()]);
     wait_for_event(&mut done, |done| {
         matches!(done, StorageInput::Repaired { id: 5, result: Ok(Repaired::Whole { .. }) })

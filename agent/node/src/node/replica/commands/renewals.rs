@@ -118,6 +118,7 @@ mod tests {
     use quorate_protocol::kv::locks::{LockAction, LockName};
     use quorate_protocol::record::dedup_header::ConsumerCommit;
     use quorate_raft::wal::EntryKind;
+    use std::assert_matches;
 
     /// Enough for some to share a bucket of their table.
     const CONSUMERS: u64 = 200;
@@ -163,7 +164,7 @@ mod tests {
             lock(LockAction::RenewHeld { token, ttl_ms: Some(9_000) }),
         ];
         let shortened = shorten(&short.state, commands.clone());
-        assert!(matches!(shortened[..2], [InternalCommand::Renewals(_), InternalCommand::Commits(_)]));
+        assert_matches!(shortened[..2], [InternalCommand::Renewals(_), InternalCommand::Commits(_)]);
         assert!(encode(0, &shortened[3..]).len() + 48 < encode(0, &commands[2..]).len());
         long.push(EntryKind::Normal, 0, &encode(5_000_000, &commands));
         short.push(EntryKind::Normal, 0, &encode(5_000_000, &shortened));

@@ -150,6 +150,7 @@ impl CommandShares {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn one_batch_cannot_exceed_a_share() {
@@ -157,7 +158,7 @@ mod tests {
         let mut shares = CommandShares::default();
         let mut admit = |share, applied| shares.admit((share, Table::Pins, Scope::Own), (12, 40), || applied);
         assert!(admit(&a, 8).is_ok() && admit(&a, 8).is_ok());
-        assert!(matches!(admit(&a, 8), Err(Obstacle::Wait)));
-        assert!(matches!(admit(&b, 10), Err(Obstacle::Refused(failure)) if failure.what.contains("10 pins")));
+        assert_matches!(admit(&a, 8), Err(Obstacle::Wait));
+        assert_matches!(admit(&b, 10), Err(Obstacle::Refused(failure)) if failure.what.contains("10 pins"));
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that start and terminate real shells.
 
 use super::*;
+use std::assert_matches;
 use std::path::Path;
 use std::process::Stdio;
 use tokio::time::sleep;
@@ -63,7 +64,7 @@ async fn background_process_outlives_command_and_can_write_output() {
     let limits = Limits { timeout: LONG, grace: LONG, linger: Duration::from_millis(50) };
     let sinks = (|bytes: &[u8]| output.push(bytes), |_: &[u8]| {});
     let exit = spawn(dir.path(), line, Group::Own).capture(b"", sinks, limits, std::future::pending()).await;
-    assert!(matches!(exit, Ok(Exit::Status(status)) if status.success()));
+    assert_matches!(exit, Ok(Exit::Status(status)) if status.success());
     assert_eq!((&output.bytes[..], output.is_truncated), (&b"start"[..], true));
     std::fs::write(dir.path().join("go"), "").unwrap();
     read_line(&dir.path().join("alive")).await;

@@ -157,6 +157,7 @@ fn require_empty(path: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
     use crate::server::data_dir::DataDir;
+    use std::assert_matches;
 
     fn names(dir: &Path) -> Vec<String> {
         let mut names: Vec<_> =
@@ -191,7 +192,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();
         let aborted = half_restored(path);
-        assert!(matches!(RestoreTarget::claim(path), Err(Error::InUse { .. })));
+        assert_matches!(RestoreTarget::claim(path), Err(Error::InUse { .. }));
         assert!(aborted.abort() && aborted.commit().is_err());
         aborted.roll_back();
         drop(aborted);

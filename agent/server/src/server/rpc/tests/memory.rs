@@ -6,6 +6,7 @@ use crate::server::rpc::context::Replies;
 use crate::server::rpc::pipeline::write_responses;
 use quorate_protocol::api::Commit;
 use quorate_protocol::events::{PAYLOAD_BYTES_MAX, QueryReply};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use tokio::sync::Semaphore;
@@ -62,7 +63,7 @@ async fn commits_and_tails_continue_without_memory_for_requests_and_a_snapshot_w
 
         assert!(snapshot.responses.try_recv().is_err());
         drop(used_up);
-        assert!(matches!(snapshot.recv().await, Response::State { .. }));
+        assert_matches!(snapshot.recv().await, Response::State { .. });
     })
     .await;
 }

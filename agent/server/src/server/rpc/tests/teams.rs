@@ -10,6 +10,7 @@ use quorate_protocol::api::{AppendOptions, Commit, Expect, RecordFilter};
 use quorate_protocol::consumers::{ConsumerInfo, FencedCommit};
 use quorate_protocol::kv::Compare;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName, LockProtocol, LockQuery};
+use std::assert_matches;
 
 const TIMEOUT_MS: u32 = 30_000;
 const RESOURCES: [Resource; 4] = [Resource::Stream, Resource::Key, Resource::Consumer, Resource::Lock];
@@ -338,10 +339,7 @@ async fn requests_for_data_wait_for_the_table_in_order_and_are_authorized_again(
             assert_eq!((id, failure_code(&response)), (2, Some(Code::Unavailable)));
             stream.send(3, Request::Ask(RequestKind::Status));
             assert_eq!(stream.responses.recv().await.unwrap().0, 3);
-            assert!(
-                matches!(node.try_recv(), Ok(RequestBody::Ask(RequestKind::Status))),
-                "an append overtook the table"
-            );
+            assert_matches!(node.try_recv(), Ok(RequestBody::Ask(RequestKind::Status)), "an append overtook the table");
             streams.push(stream);
         }
         let mut reader = TestStream::open(&context, Role::Read, Request::Tail(TailFrom::default()));
