@@ -26,7 +26,7 @@ fn finish_import(cluster: &Cluster, fixture: &DataDirFixture, log: &[&str]) -> V
 }
 
 fn line_number(record: &Value) -> u64 {
-    record["key"].as_str().unwrap().strip_prefix('k').unwrap().parse().unwrap()
+    record["headers"]["kafka.key"].as_str().unwrap().strip_prefix('k').unwrap().parse().unwrap()
 }
 
 #[test]
@@ -49,11 +49,11 @@ fn progress_of_feature_level_4_stays_valid_and_gets_a_content_hash() {
 fn interrupted_import_that_keeps_partitions_continues() {
     let fixture = DataDirFixture::named("partitioned");
     for record in finish_import(&fixture.started(), &fixture, &["--topic", "copy"]) {
-        assert_eq!(record["shard"], 1 + line_number(&record) % 2);
+        assert_eq!(record["shard"], 1 + line_number(&record) / 3 % 2);
     }
 }
 
-/// Version 0.1.4 stores its progress under other names, and chooses each shard by the key.
+/// Version 0.1.4 stores its progress under other names, and ignores the partitions when it chooses a shard.
 #[test]
 fn interrupted_import_that_ignores_partitions_continues() {
     let fixture = DataDirFixture::named("verbatim");

@@ -4,7 +4,7 @@
 interrupt_import() {
     local set=$1 number imported; shift
     for number in $(seq 0 63); do
-        printf '{"stream":"bulk","key":"k%s","partition":%s,"partitions":2,"value":"%0200000d"}\n' "$number" $((number % 2)) "$number"
+        printf '{"stream":"bulk","headers":{"kafka.key":"k%s"},"partition":%s,"partitions":2,"value":"%0200000d"}\n' "$number" $((number / 3 % 2)) "$number"
     done >"$work/input.ndjson"
     gzip -9n <"$work/input.ndjson" >"$out/input.ndjson.gz"
     "$program" --addr "$(addr "$set" a)" --certs "$work/$set/pki/admin" import "$work/input.ndjson" "$@" >/dev/null 2>&1 &

@@ -65,7 +65,7 @@ fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
     tail("gone", "shop/orders").one_error(4);
 }
 
-/// Starts the three agents, of which `a` gets `args`, and waits until the log has the newest feature level.
+/// Starts the three agents, of which `a` gets `args`.
 pub(super) fn started(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
     let mut cluster = fixture.unpacked();
     start(&mut cluster, "a", &[&["--api", "127.0.0.1:0"], args].concat());
@@ -74,7 +74,6 @@ pub(super) fn started(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
         start(&mut cluster, name, &["--join", &seed]);
     }
     cluster.wait_group(3, 0);
-    wait_for_level(&cluster, FEATURE_LEVEL);
     cluster
 }
 
@@ -91,9 +90,11 @@ pub(super) fn restored(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
 
 /// Asserts that a cluster from [`started`] has everything that `own.sh` stores.
 pub(super) fn assert_cluster_continues(cluster: &Cluster, fixture: &DataDirFixture) {
-    for command in [&["locks"][..], &["kv", "limit"], &["ca", "show"]] {
+    // The locks of Kafka's coordinators expire within seconds, so this comes before the wait for the shards.
+    for command in [&["kv", "limit"][..], &["locks"], &["ca", "show"]] {
         assert_same_output(cluster, fixture, command);
     }
+    wait_for_level(cluster, FEATURE_LEVEL);
     // The join tokens expired an hour after the fixture was made.
     let mut lists = [fixture.json("access-list.json"), run(cluster, &["access", "list"], b"").json()];
     for list in &mut lists {
