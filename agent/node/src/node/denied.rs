@@ -66,9 +66,10 @@ pub enum Denied {
         /// The highest feature level (cluster-wide format version) that the agent supports.
         supports: u32,
     },
-    /// The agent is too old to run in one cluster with this release. The operators of both agents see the message.
+    /// The agent is too old to run in one cluster with this release. The operators of both agents see the message,
+    /// and the refused one shows only its first 200 bytes.
     #[error(
-        "version 0.2 needs feature level {LEVEL_MIN} of every agent, and this program supports only {supports}; stop all agents that are older than 0.1.5 or have a lower --feature-level-max, back up their data, and upgrade them together"
+        "version 0.2 needs feature level {LEVEL_MIN} of every agent, and this program supports only {supports}; stop all agents older than 0.1.5 or with a lower --feature-level-max, back up, and upgrade them together"
     )]
     Unsupported {
         /// The highest feature level that the agent supports.
