@@ -488,9 +488,9 @@ mod tests {
             (Mutant::SeekKeepsCommitFence, Invariant::CommitsConditional),
             (Mutant::TrimForgetsLastDeleted, Invariant::DeletionsKnown),
         ] {
-            let caught = hunt(mutant, 0..20);
-            println!("{mutant:?}: {caught:?}");
-            assert_eq!(caught.map(|(_, by)| by), Some(invariant));
+            // In some runs, the bug violates another invariant first.
+            let mut caught_by = (0..20).filter_map(|seed| hunt(mutant, seed..seed + 1)).map(|(_, by)| by);
+            assert!(caught_by.any(|by| by == invariant), "{mutant:?} never violates {invariant:?}");
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Code, Effect};
+use quorate_raft::wal::sim::{Injection, Op};
 
 impl World {
     /// Returns the total size of the files on the agent's disk.
@@ -343,10 +344,14 @@ fn follower_that_stops_reading_network_does_not_slow_commits() {
 #[test]
 fn failed_fsync_aborts_process_without_losing_acked_records() {
     for round in 0..9 {
-        let mut w = World::formed(3);
+        // The fsync of a checkpoint or of a new segment is retried, so the fault must hit the only segment.
+        let mut one_segment = plan(3);
+        one_segment.knobs.segment_bytes = 1 << 20;
+        let mut w = World::new(one_segment);
+        w.wait_converged(15 * SECOND);
         let faulty = round % 3;
         let mut appends = w.appends_for(&[0, 1, 2], (20 + round as u64) * MS);
-        w.act(&Action::FailSync { agent: faulty });
+        w.machines[faulty].disk.inject(Injection::error(Op::Sync, ".wal", std::io::ErrorKind::Other));
         appends.extend(w.appends_for(&[(faulty + 1) % 3], 60 * MS));
         w.wait_for("it aborts", SECOND, |w| w.counters.get("aborts") == 1);
         w.wait_for("it is back", 5 * SECOND, |w| w.machines[faulty].is_up());

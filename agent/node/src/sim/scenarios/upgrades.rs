@@ -175,8 +175,8 @@ fn requests_wait_or_get_retryable_error_until_feature_level_is_first_raised() {
         for kind in [open(Name::Producer(0)), open(Name::Consumer(0)), OperationKind::Trim { before: 0 }] {
             if let Err(failure) = w.request(0, kind) {
                 assert_eq!(failure.code, Code::NoQuorum, "{failure:?}");
-                // The second entry is the first of the leader's term.
-                too_early += usize::from(w.machines[0].main.durable.log.len() == 2);
+                // The bootstrap entry is the first of the leader's term.
+                too_early += usize::from(w.checker.configuration().is_some());
             }
         }
         w.run_to(w.at + 10 * MS);
