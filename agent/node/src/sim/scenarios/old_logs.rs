@@ -9,6 +9,7 @@ use crate::sim::client::OperationKind;
 use crate::sim::history::{History, LOG_ID};
 use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
+use quorate_protocol::api::Code;
 use quorate_protocol::codec;
 use quorate_protocol::levels::{FEATURE_LEVEL, LEVEL_BASE, LEVEL_MIN};
 use quorate_raft::Configuration;
@@ -111,6 +112,17 @@ fn old_log_rises_although_a_voter_is_down() {
         w.act(&Action::Upgrade { agent: 2, down_us: SECOND });
         w.wait_for("the level is raised", 15 * SECOND, |w| w.level() == FEATURE_LEVEL);
     }
+}
+
+/// The leader would validate the request against a state in which its feature does not exist.
+#[test]
+fn request_must_be_retried_until_the_raise_is_applied() {
+    let mut w = old_cluster(2);
+    w.step_until("the raise is proposed", |w| w.leader().is_some_and(|leader| w.raise_in_log_of(leader).0));
+    let (leader, trim) = (w.leader().unwrap(), OperationKind::Trim { before: RECORDS });
+    assert_eq!(w.request(leader, trim).map(drop).map_err(|failure| failure.code), Err(Code::NoQuorum));
+    w.wait_for("the level is raised", SECOND, |w| w.level() >= LEVEL_MIN);
+    w.request(leader, trim).unwrap();
 }
 
 /// The moments around the raise at which its leader crashes.
