@@ -86,10 +86,13 @@ fn data_directory_is_rejected_if_from_other_cluster_without_node_key_or_corrupt(
     fs::rename(&moved, &key).unwrap();
 
     // Corrupt a byte in the middle of data that was synced long ago.
-    let segment = fs::read_dir(data.join("log")).unwrap().map(|e| e.unwrap().path());
-    let segment = segment.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();
-    let mut bytes = fs::read(&segment).unwrap();
-    let at = bytes.windows(8).position(|window| window == b"record 3").unwrap();
+    // Preallocated files have the same size, so only its content identifies the segment.
+    let find_record = |path: std::path::PathBuf| {
+        let bytes = fs::read(&path).unwrap();
+        memchr::memmem::find(&bytes, b"record 3").map(|at| (path, bytes, at))
+    };
+    let mut files = fs::read_dir(data.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    let (segment, mut bytes, at) = files.find_map(find_record).unwrap();
     bytes[at] ^= 0x40;
     fs::write(&segment, &bytes).unwrap();
     let file = segment.file_name().unwrap().to_str().unwrap();

@@ -60,8 +60,11 @@ fn compacted_partition_with_both_streams_gives_the_team_an_error() {
     admin.produce(ORDERS, &batch).unwrap();
     wait_until("the team reads the table", || team.fetch(ORDERS, 0).ok().filter(|page| page.records.len() == 1));
     team.produce(ORDERS, &batch).unwrap();
-    let running = wait_until("the reader fails", || team.fetch(ORDERS, 1).map(|it| assert_eq!(it.records, [])).err());
-    assert_eq!((running, team.fetch(ORDERS, 2)), (PolicyViolation, Err(PolicyViolation)));
+    // A fetch is empty if its wait ends before the port's reader has reached the second stream.
+    for offset in [1, 2] {
+        let fetch_error = || team.fetch(ORDERS, offset).map(|page| assert_eq!(page.records, [])).err();
+        assert_eq!(wait_until("the reader fails", fetch_error), PolicyViolation, "at offset {offset}");
+    }
     assert_eq!(admin.read(ORDERS, 0).len(), 2);
 }
 
