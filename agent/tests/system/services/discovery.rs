@@ -82,6 +82,11 @@ fn only_healthy_service_instances_are_discoverable() {
     let srv = query_dns(dns, "web.service.quorate.", RecordType::SRV);
     assert_eq!((srv.response_code, srv.answers.len(), srv.additionals.len()), (ResponseCode::NoError, 2, 1));
 
+    // The events of an agent's services wait for that of its join, so they can be later than the list.
+    wait_until("the handler knows both", || {
+        (fs::read_to_string(&seen).unwrap_or_default().matches("service-back").count() == 2).then_some(())
+    });
+
     // One instance stops and disappears from every agent, then comes back.
     drop(web_1);
     for name in ["n1", "n2", "n3"] {
