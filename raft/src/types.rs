@@ -4,9 +4,10 @@
 
 use crate::mutant;
 use core::fmt;
-use core::num::NonZeroU64;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
+
+pub use quorate_primitives::NodeId;
 
 macro_rules! counter {
     ($(#[$doc:meta])* $name:ident) => {
@@ -59,37 +60,6 @@ counter! {
     /// Random id that a process gets each time it starts. It distinguishes the process's messages from those sent
     /// before a restart. Zero means unknown.
     BootId
-}
-
-/// The Raft id of a node: 64 bits of the hash of the node's key. The key is stored on the node's disk, so the id is
-/// tied to that disk. An id is never zero and never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct NodeId(pub NonZeroU64);
-
-impl NodeId {
-    /// Creates an id from `value`. Returns `None` for zero.
-    #[must_use]
-    pub fn new(value: u64) -> Option<Self> {
-        NonZeroU64::new(value).map(Self)
-    }
-    /// Returns the id as an integer, for serialization.
-    #[must_use]
-    pub fn get(self) -> u64 {
-        self.0.get()
-    }
-}
-
-impl fmt::Debug for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "n{:x}", self.0)
-    }
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
 }
 
 /// The index and term of a log entry. Two logs that share a position are identical up to it (§3.5).

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use common::{Agent, PersistentState, TestPki, options};
-use quorate_transport::{Endpoint, Event, Limits, Options, runtime};
+use quorate_transport::{Endpoint, Event, Limits, NodeId, Options, runtime};
 use raw::{InitialGenerator, RawSocket, garbage_initial};
 use rustls_pki_types::pem::PemObject;
 
@@ -66,7 +66,7 @@ fn spawn_runtime_thread<F: Future<Output = ()>>(
 
 /// Starts the target agent. The agent echoes frames received on the main peer connection. It counts and discards frames
 /// received on the bulk connection, which carries large transfers.
-fn start_target(options: Options) -> (SocketAddr, u64, Arc<AtomicU64>, Endpoint) {
+fn start_target(options: Options) -> (SocketAddr, NodeId, Arc<AtomicU64>, Endpoint) {
     let (sender, ready) = std::sync::mpsc::channel();
     let bulk_bytes_received = Arc::new(AtomicU64::new(0));
     let count = bulk_bytes_received.clone();
@@ -89,7 +89,7 @@ fn start_target(options: Options) -> (SocketAddr, u64, Arc<AtomicU64>, Endpoint)
 async fn measure_heartbeats(
     endpoint: &Endpoint,
     events: &mut quorate_transport::Events,
-    node: u64,
+    node: NodeId,
     duration: Duration,
 ) -> Vec<Duration> {
     let (started, mut times) = (Instant::now(), Vec::new());
@@ -257,7 +257,7 @@ fn main() {
 }
 
 /// Sends bulk frames as fast as possible until `stop` is set.
-async fn send_bulk(endpoint: Endpoint, node: u64, stop: Arc<AtomicBool>) {
+async fn send_bulk(endpoint: Endpoint, node: NodeId, stop: Arc<AtomicBool>) {
     let frame = Bytes::from(vec![7; BULK_BYTES]);
     while !stop.load(Ordering::Relaxed) {
         endpoint.send_bulk_wait(node, std::slice::from_ref(&frame)).await.unwrap();

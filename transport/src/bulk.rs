@@ -1,6 +1,7 @@
 //! Sends large frames on a separate bulk connection, which is dialled on first use. The bulk connection shares no
 //! flow-control window or queue with the main peer connection, so large frames never block the main connection.
 
+use quorate_primitives::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::table::{Class, Link};
 use crate::{DialError, Event, SendError, connect};
 
 /// Queues a bulk frame, and dials the bulk connection if there is none.
-pub(crate) fn send(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
+pub(crate) fn send(inner: &Arc<Inner>, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
     let mut pending = lock(&inner.pending_bulk);
     let first = !pending.has_pending(node);
     // Send directly only if no frame is waiting for the bulk connection to be dialled. Otherwise this frame must queue
@@ -28,9 +29,9 @@ pub(crate) fn send(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) -> Result<(),
     Ok(())
 }
 
-async fn open(inner: Arc<Inner>, node: u64, addr: SocketAddr) {
+async fn open(inner: Arc<Inner>, node: NodeId, addr: SocketAddr) {
     if let Err(error) = dial(&inner, node, addr).await {
-        tracing::debug!("cannot open a bulk connection to node {node:016x}: {error}");
+        tracing::debug!("cannot open a bulk connection to node {node}: {error}");
     }
     if flush_pending(&inner, node) {
         return;
@@ -43,7 +44,7 @@ async fn open(inner: Arc<Inner>, node: u64, addr: SocketAddr) {
 
 /// Dials `addr`, and if that fails the address of the main connection. The advertised address of a peer that has moved
 /// may be outdated for as long as its DNS record is.
-async fn dial(inner: &Arc<Inner>, node: u64, addr: SocketAddr) -> Result<Arc<Link>, DialError> {
+async fn dial(inner: &Arc<Inner>, node: NodeId, addr: SocketAddr) -> Result<Arc<Link>, DialError> {
     let dialled = connect::dial(inner, addr, Some(node), Class::Bulk).await;
     let remote = inner.table().link(node, Class::Peer).map(|link| link.info.remote);
     match remote.filter(|remote| dialled.is_err() && *remote != addr) {
@@ -57,7 +58,7 @@ async fn dial(inner: &Arc<Inner>, node: u64, addr: SocketAddr) -> Result<Arc<Lin
 ///
 /// If the dial has failed, the peer may have opened a connection in the meantime. The frames can then include responses
 /// to its requests, and nothing would notify the peer of their loss.
-fn flush_pending(inner: &Inner, node: u64) -> bool {
+fn flush_pending(inner: &Inner, node: NodeId) -> bool {
     // Hold the lock until all frames are queued, so that no later frame overtakes them.
     let mut pending = lock(&inner.pending_bulk);
     let frames = pending.take(node);
@@ -69,7 +70,7 @@ fn flush_pending(inner: &Inner, node: u64) -> bool {
 }
 
 /// Connects if necessary, waits for queue capacity, and queues one frame.
-pub(crate) async fn send_wait(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
+pub(crate) async fn send_wait(inner: &Arc<Inner>, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
     let length = parts.iter().map(Bytes::len).sum();
     let existing = inner.table().link(node, Class::Bulk).cloned();
     let link = match existing {
@@ -91,7 +92,7 @@ pub(crate) async fn send_wait(inner: &Arc<Inner>, node: u64, parts: &[Bytes]) ->
 /// Returns the address for dialling the bulk connection (for large frames) to `node`. If we dialled the main peer
 /// connection, returns the address of that connection. Otherwise returns the address passed to `Endpoint::keep` or,
 /// failing that, the peer's source address.
-fn addr(inner: &Inner, node: u64) -> Result<SocketAddr, SendError> {
+fn addr(inner: &Inner, node: NodeId) -> Result<SocketAddr, SendError> {
     let configured = inner.persistent_peers.addr(node);
     let table = inner.table();
     let info = &table.link(node, Class::Peer).ok_or(SendError::NotConnected)?.info;

@@ -2,6 +2,7 @@
 //! connections in the connection table. This module does not retry failed dials, and does not interpret handshake
 //! messages.
 
+use quorate_primitives::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ const INCOMING_WAIT_MAX: Duration = Duration::from_millis(500);
 pub(crate) async fn dial(
     inner: &Arc<Inner>,
     addr: SocketAddr,
-    expected: Option<u64>,
+    expected: Option<NodeId>,
     class: Class,
 ) -> Result<Arc<Link>, DialError> {
     let Some(node) = expected else { return dial_now(inner, addr, None, class).await };
@@ -47,7 +48,7 @@ async fn await_incoming(inner: &Inner, addr: SocketAddr) {
 async fn dial_now(
     inner: &Arc<Inner>,
     addr: SocketAddr,
-    expected: Option<u64>,
+    expected: Option<NodeId>,
     class: Class,
 ) -> Result<Arc<Link>, DialError> {
     if inner.closing() {

@@ -1,6 +1,7 @@
 //! [`Endpoint`], the public handle to the transport. Its methods never block the thread: they fail immediately or are
 //! async.
 
+use quorate_primitives::NodeId;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -57,7 +58,7 @@ pub struct Endpoint {
 
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Endpoint({:016x} on {})", self.node(), self.local_addr())
+        write!(f, "Endpoint({} on {})", self.node(), self.local_addr())
     }
 }
 
@@ -149,7 +150,7 @@ impl Endpoint {
     }
 
     /// Returns the local node id.
-    pub fn node(&self) -> u64 {
+    pub fn node(&self) -> NodeId {
         self.inner.node()
     }
 
@@ -203,7 +204,7 @@ impl Endpoint {
     ///
     /// # Cancel safety
     /// If the future is dropped, the node may still become a peer.
-    pub async fn dial(&self, addr: SocketAddr, expected: Option<u64>) -> Result<PeerInfo, DialError> {
+    pub async fn dial(&self, addr: SocketAddr, expected: Option<NodeId>) -> Result<PeerInfo, DialError> {
         connect::dial(&self.inner, addr, expected, Class::Peer).await.map(|link| link.info.clone())
     }
 
@@ -211,7 +212,7 @@ impl Endpoint {
     ///
     /// While there is no connection, redials `addr` with backoff until [`unkeep`](Self::unkeep) is called. Calling this
     /// again replaces the address for the next attempt.
-    pub fn keep(&self, node: u64, addr: SocketAddr) {
+    pub fn keep(&self, node: NodeId, addr: SocketAddr) {
         if node != self.node() {
             reconnect::keep(&self.inner, node, addr);
         }
@@ -219,7 +220,7 @@ impl Endpoint {
 
     /// Stops maintaining the connection requested by [`keep`](Self::keep), and closes the outgoing connection to
     /// `node`.
-    pub fn unkeep(&self, node: u64) {
+    pub fn unkeep(&self, node: NodeId) {
         self.inner.persistent_peers.remove(node);
         let link = self.inner.table().dialled(node, Class::Peer).cloned();
         if let Some(link) = link {
@@ -229,36 +230,36 @@ impl Endpoint {
 
     /// Stops maintaining the connection requested by [`keep`](Self::keep), but leaves it open.
     #[doc(hidden)]
-    pub fn stop_redialling(&self, node: u64) {
+    pub fn stop_redialling(&self, node: NodeId) {
         self.inner.persistent_peers.remove(node);
     }
 
     /// Returns the last dial error for a node passed to [`keep`](Self::keep), while that node is disconnected.
-    pub fn trouble(&self, node: u64) -> Option<DialError> {
+    pub fn trouble(&self, node: NodeId) -> Option<DialError> {
         self.inner.persistent_peers.last_error(node)
     }
 
     /// Closes all connections to `node` with the given reason. The node may reconnect if the [`Gate`](crate::Gate)
     /// admits it.
-    pub fn disconnect(&self, node: u64, why: &Refused) {
+    pub fn disconnect(&self, node: NodeId, why: &Refused) {
         let links: Vec<_> = self.inner.table().links_to(node).cloned().collect();
         links.iter().for_each(|link| link.close(why));
     }
 
     /// Like [`disconnect`](Self::disconnect), but only if the connected process has this boot id.
     #[doc(hidden)]
-    pub fn disconnect_process(&self, node: u64, boot_id: u64, why: &Refused) {
+    pub fn disconnect_process(&self, node: NodeId, boot_id: u64, why: &Refused) {
         let links: Vec<_> = self.inner.table().links_to(node).cloned().collect();
         links.iter().filter(|link| link.info.boot_id == boot_id).for_each(|link| link.close(why));
     }
 
     /// Queues one frame for `node` on the main peer connection (as opposed to the bulk connection).
-    pub fn send(&self, node: u64, frame: Bytes) -> Result<(), SendError> {
+    pub fn send(&self, node: NodeId, frame: Bytes) -> Result<(), SendError> {
         self.inner.push(node, Class::Peer, &[frame])
     }
 
     /// Queues the concatenation of `parts` as one frame for `node`. Large parts are not copied.
-    pub fn send_parts(&self, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
+    pub fn send_parts(&self, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
         self.inner.push(node, Class::Peer, parts)
     }
 
@@ -266,7 +267,7 @@ impl Endpoint {
     ///
     /// Call it again after [`PeerUp`](crate::Event::PeerUp), [`FramesLost`](crate::Event::FramesLost) and
     /// [`PeerRenewed`](crate::Event::PeerRenewed).
-    pub fn peer_key(&self, node: u64) -> Option<KeyHash> {
+    pub fn peer_key(&self, node: NodeId) -> Option<KeyHash> {
         self.inner.table().link(node, Class::Peer).map(|link| link.session.key_hash())
     }
 
@@ -275,7 +276,7 @@ impl Endpoint {
     ///
     /// The frame is not ordered with those of `send`. Fails with [`SendError::NotConnected`] if there is no such
     /// connection.
-    pub fn send_to_key(&self, node: u64, key: KeyHash, parts: &[Bytes]) -> Result<(), SendError> {
+    pub fn send_to_key(&self, node: NodeId, key: KeyHash, parts: &[Bytes]) -> Result<(), SendError> {
         let table = self.inner.table();
         let mut open = table.links_to(node).filter(|link| link.class == Class::Peer && link.is_active());
         let link = open.find(|link| link.session.key_hash() == key).ok_or(SendError::NotConnected)?;
@@ -287,7 +288,7 @@ impl Endpoint {
     ///
     /// If there is no bulk connection yet, one is dialled. If that fails, the frame is lost unless the node has opened
     /// one in the meantime.
-    pub fn send_bulk(&self, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
+    pub fn send_bulk(&self, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
         bulk::send(&self.inner, node, parts)
     }
 
@@ -296,12 +297,12 @@ impl Endpoint {
     ///
     /// # Cancel safety
     /// Cancel safe: if the future is dropped, the frame was not queued.
-    pub async fn send_bulk_wait(&self, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
+    pub async fn send_bulk_wait(&self, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
         bulk::send_wait(&self.inner, node, parts).await
     }
 
     /// Sends an unreliable datagram to `node`. Payloads of up to 1150 bytes always fit.
-    pub fn datagram(&self, node: u64, bytes: Bytes) -> Result<(), SendError> {
+    pub fn datagram(&self, node: NodeId, bytes: Bytes) -> Result<(), SendError> {
         let link = self.inner.table().link(node, Class::Peer).cloned().ok_or(SendError::NotConnected)?;
         let length = bytes.len();
         link.conn.send_datagram(bytes).map_err(|error| match error {
@@ -316,7 +317,7 @@ impl Endpoint {
     ///
     /// # Cancel safety
     /// If the future is dropped, the node may still receive the request.
-    pub async fn exchange(&self, node: u64, request: Bytes) -> Result<Bytes, ExchangeError> {
+    pub async fn exchange(&self, node: NodeId, request: Bytes) -> Result<Bytes, ExchangeError> {
         let inner = &self.inner;
         let (bytes, max) = (request.len(), inner.limits.exchange_bytes_max);
         if bytes == 0 {
@@ -332,19 +333,19 @@ impl Endpoint {
     }
 
     /// Returns the current round-trip time estimate for `node`, if it is connected.
-    pub fn rtt(&self, node: u64) -> Option<Duration> {
+    pub fn rtt(&self, node: NodeId) -> Option<Duration> {
         self.inner.table().link(node, Class::Peer).map(|link| link.conn.rtt())
     }
 
     /// Returns the shortest round-trip time that was measured for `node`, if it is connected.
     #[doc(hidden)]
-    pub fn min_rtt(&self, node: u64) -> Option<Duration> {
+    pub fn min_rtt(&self, node: NodeId) -> Option<Duration> {
         self.inner.table().link(node, Class::Peer).map(|link| link.conn.stats().path.min_rtt)
     }
 
     /// Returns the peer `node` as it is known from the connection on which frames are sent to it.
     #[doc(hidden)]
-    pub fn peer(&self, node: u64) -> Option<PeerInfo> {
+    pub fn peer(&self, node: NodeId) -> Option<PeerInfo> {
         self.inner.table().link(node, Class::Peer).map(|link| link.info.clone())
     }
 

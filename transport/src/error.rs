@@ -1,6 +1,7 @@
 //! Error types of the endpoint. Each error says which side failed and what to do about it, and none contains
 //! unsanitised text from a peer.
 
+use quorate_primitives::NodeId;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -137,9 +138,9 @@ pub enum DialError {
         /// The dialled address.
         addr: SocketAddr,
         /// The expected node id.
-        expected: u64,
+        expected: NodeId,
         /// The id of the node that responded.
-        found: u64,
+        found: NodeId,
     },
     /// The address belongs to this endpoint.
     Myself {
@@ -188,7 +189,7 @@ impl DialError {
                 "upgrade the older program".into(),
             ],
             Self::OtherNode { addr, expected, found } => [
-                format!("{addr} is node {found:016x}, expected {expected:016x}"),
+                format!("{addr} is node {found}, expected {expected}"),
                 "its data directory was replaced or the address moved".into(),
             ],
             Self::Myself { addr } => [format!("{addr} is the address of this agent"), "remove it from the list".into()],

@@ -1,6 +1,7 @@
 //! Endpoint events and the bounded queue that delivers them. The queue's memory use is bounded too: a large frame
 //! counts against a shared byte budget until the caller receives it.
 
+use quorate_primitives::NodeId;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use crate::{LogId, Reason, Refused};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
     /// The peer's node id, verified by its node key.
-    pub node: u64,
+    pub node: NodeId,
     /// The peer's name, verified by its certificate.
     pub name: AgentName,
     /// The number of times that the peer has started.
@@ -51,7 +52,7 @@ pub enum Event {
     /// A peer's last connection was closed.
     PeerDown {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The reason why the last connection was closed.
         reason: Reason,
     },
@@ -60,7 +61,7 @@ pub enum Event {
     /// has acknowledged all that was sent on it.
     FramesLost {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// Whether the frames were lost on a bulk connection, the separate connection for large frames. Also `true` if
         /// the frames were lost because dialling that connection failed.
         bulk: bool,
@@ -68,21 +69,21 @@ pub enum Event {
     /// A frame was received on a peer connection.
     PeerFrame {
         /// The sender's node id.
-        node: u64,
+        node: NodeId,
         /// The frame's payload.
         bytes: Bytes,
     },
     /// A frame was received on a bulk connection, the separate connection for large frames.
     BulkFrame {
         /// The sender's node id.
-        node: u64,
+        node: NodeId,
         /// The frame's payload.
         bytes: Bytes,
     },
     /// A datagram was received. Datagrams are dropped while the event queue is full.
     Datagram {
         /// The sender's node id.
-        node: u64,
+        node: NodeId,
         /// The datagram's payload.
         bytes: Bytes,
     },
@@ -90,7 +91,7 @@ pub enum Event {
     /// request.
     Exchange {
         /// The requester's node id.
-        node: u64,
+        node: NodeId,
         /// The request payload.
         request: Bytes,
         /// The channel on which to send the response.
@@ -140,13 +141,13 @@ pub enum Event {
     /// have changed.
     PeerRenewed {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
     },
     /// The answer with which a main peer connection was admitted. It precedes the other events of that connection.
     #[doc(hidden)]
     PeerAnswered {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The bytes that the gate has admitted.
         answer: Bytes,
     },

@@ -2,6 +2,7 @@
 //! certificate, and verifies the peer's node key, from which the node id is derived. Admission decisions are delegated
 //! to the [`Gate`](crate::Gate).
 
+use quorate_primitives::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ pub(crate) async fn outgoing(
     inner: &Inner,
     class: Class,
     addr: SocketAddr,
-    expected: Option<u64>,
+    expected: Option<NodeId>,
     opened: TlsConnection,
 ) -> Result<DialOutcome, DialError> {
     let conn = &opened.session.conn;
@@ -177,7 +178,7 @@ async fn admit(
 /// later.
 pub(crate) async fn ensure_single_instance(
     inner: &Inner,
-    node: u64,
+    node: NodeId,
     boot: (u64, u64),
     remote: SocketAddr,
     answer: Option<&[u8]>,

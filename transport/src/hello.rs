@@ -38,6 +38,7 @@
 //! and map as its context. This binds every field to this connection and to the sender's side of it. Unknown keys are
 //! ignored, so newer versions may add fields; the keys `min` and `max` never change.
 
+use quorate_primitives::NodeId;
 use std::net::SocketAddr;
 
 use quorate_certs::{AgentName, ClusterId};
@@ -122,7 +123,7 @@ pub struct RpcWelcome {
     /// The agent's name, which matches its certificate.
     pub name: String,
     /// The agent's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// A random id that the agent generates each time its process starts.
     pub boot_id: u64,
     /// The id of the agent's log, if it has one.

@@ -1,5 +1,6 @@
 //! State shared by all connections of an endpoint. Dialling, handshakes and reading are implemented in other modules.
 
+use quorate_primitives::NodeId;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -78,7 +79,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    pub(crate) fn node(&self) -> u64 {
+    pub(crate) fn node(&self) -> NodeId {
         self.local.key.node()
     }
 
@@ -105,7 +106,7 @@ impl Inner {
     }
 
     /// Queues one frame on an existing connection.
-    pub(crate) fn push(&self, node: u64, class: Class, parts: &[Bytes]) -> Result<(), SendError> {
+    pub(crate) fn push(&self, node: NodeId, class: Class, parts: &[Bytes]) -> Result<(), SendError> {
         let table = self.table();
         table.link(node, class).ok_or(SendError::NotConnected)?.outbox.push(parts)
     }

@@ -1,6 +1,7 @@
 //! The node key and the node id derived from it. A node is one data directory, and the key identifies that directory.
 //! The private key is exposed only as PKCS #8 bytes for the caller to store.
 
+use quorate_primitives::NodeId;
 use std::fmt;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -18,7 +19,7 @@ const STATEMENT_PREFIX: &[u8] = b"quorate statement\0";
 pub struct NodeKey {
     pair: Ed25519KeyPair,
     public: [u8; PUBLIC_KEY_BYTES],
-    node: u64,
+    node: NodeId,
 }
 
 /// An error from generating or loading a node key.
@@ -58,7 +59,7 @@ impl NodeKey {
     }
 
     /// Returns the node id derived from this key.
-    pub fn node(&self) -> u64 {
+    pub fn node(&self) -> NodeId {
         self.node
     }
 
@@ -83,17 +84,17 @@ impl NodeKey {
 
 impl fmt::Debug for NodeKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "NodeKey({:016x})", self.node)
+        write!(f, "NodeKey({})", self.node)
     }
 }
 
 /// Derives the node id from a public key: the first 64 bits of its SHA-256, big endian. Returns `None` if they are all
 /// zero.
-pub fn node_id(public: &[u8; PUBLIC_KEY_BYTES]) -> Option<u64> {
+pub fn node_id(public: &[u8; PUBLIC_KEY_BYTES]) -> Option<NodeId> {
     let hash = digest(&SHA256, public);
     let mut first = [0; 8];
     first.copy_from_slice(&hash.as_ref()[..8]);
-    Some(u64::from_be_bytes(first)).filter(|&id| id != 0)
+    NodeId::new(u64::from_be_bytes(first))
 }
 
 /// Verifies a signature created by [`NodeKey::sign_statement`].

@@ -13,7 +13,7 @@
 //!     let issued = authority.issue(&Subject::agent(cluster, name.clone()), Validity::default())?;
 //!     // A real agent persists its key, its secrets and its boot counter.
 //!     let (key, _pkcs8) = NodeKey::generate()?;
-//!     let secrets = Secrets { reset: key.public(), connection_id: key.node() };
+//!     let secrets = Secrets { reset: key.public(), connection_id: key.node().get() };
 //!     let (version, features) = ("1.0".to_owned(), 0);
 //!     let local =
 //!         LocalNode { key, name, boot_epoch: 1, boot_id: 1, log_id: None, advertise: None, version, features };
@@ -60,7 +60,7 @@
 //! ```text
 //! Endpoint::bind(Options) -> Result<(Endpoint, Events), BindError>      inside a tokio runtime
 //! Events::recv().await -> Option<Event>       Events::try_recv() -> Option<Event>
-//! endpoint.local_addr() -> SocketAddr         endpoint.node() -> u64
+//! endpoint.local_addr() -> SocketAddr         endpoint.node() -> NodeId
 //! endpoint.set_log_id(LogId)                  applies from the next handshake on
 //! endpoint.set_identity(&Identity) -> Result<(), BindError>             open connections to agents adopt it too
 //! endpoint.set_policy(policy)                 also closes the connections that it rejects
@@ -196,6 +196,7 @@ pub use key::{KeyError, NodeKey, is_statement_of, node_id};
 #[doc(hidden)]
 pub use options::LineageGate;
 pub use options::{Gate, Limits, LocalNode, LogId, OpenGate, Options, PeerHello, Secrets};
+pub use quorate_primitives::NodeId;
 pub use runtime::runtime;
 pub use sanitize::sanitize;
 pub use stats::{LinkStats, Stats};

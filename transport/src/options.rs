@@ -1,6 +1,7 @@
 //! Endpoint configuration: identity, local node, admission policy and limits. After binding, it can only be changed
 //! through the endpoint's setters.
 
+use quorate_primitives::NodeId;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -83,7 +84,7 @@ pub struct LocalNode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerHello {
     /// The peer's node id, verified by its node key.
-    pub node: u64,
+    pub node: NodeId,
     /// The peer's name, verified by its certificate.
     pub name: AgentName,
     /// The peer's public node key.
@@ -141,7 +142,7 @@ pub trait LineageGate: Send + Sync {
 
     /// Called when the peer that has given `answer` is refused, because another process of `node` has responded to a
     /// probe that was sent after that answer. `boot_epoch` and `boot_id` identify that other process.
-    fn duplicate(&self, node: u64, boot_epoch: u64, boot_id: u64, answer: &[u8]);
+    fn duplicate(&self, node: NodeId, boot_epoch: u64, boot_id: u64, answer: &[u8]);
 }
 
 /// A [`Gate`] that admits every agent of the cluster.

@@ -1,6 +1,7 @@
 //! Buffers large frames while the separate bulk connection that will carry them is being dialled. The buffer has the
 //! same limits as that connection's send queue.
 
+use quorate_primitives::NodeId;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use crate::{Limits, SendError};
 
 /// Frames waiting for a bulk connection, by node id.
 #[derive(Debug, Default)]
-pub(crate) struct PendingBulkFrames(BTreeMap<u64, Queue>);
+pub(crate) struct PendingBulkFrames(BTreeMap<NodeId, Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -20,12 +21,12 @@ struct Queue {
 
 impl PendingBulkFrames {
     /// Returns whether any frames are pending for `node`.
-    pub(crate) fn has_pending(&self, node: u64) -> bool {
+    pub(crate) fn has_pending(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
     }
 
     /// Appends one frame to the queue for `node`.
-    pub(crate) fn push(&mut self, node: u64, parts: &[Bytes], limits: &Limits) -> Result<(), SendError> {
+    pub(crate) fn push(&mut self, node: NodeId, parts: &[Bytes], limits: &Limits) -> Result<(), SendError> {
         let (bytes, max) = (parts.iter().map(Bytes::len).sum::<usize>(), limits.bulk_frame_bytes_max);
         match bytes {
             0 => return Err(SendError::Empty),
@@ -43,7 +44,7 @@ impl PendingBulkFrames {
     }
 
     /// Removes and returns all frames pending for `node`, in order.
-    pub(crate) fn take(&mut self, node: u64) -> Vec<Vec<Bytes>> {
+    pub(crate) fn take(&mut self, node: NodeId) -> Vec<Vec<Bytes>> {
         self.0.remove(&node).unwrap_or_default().frames
     }
 }

@@ -1,6 +1,7 @@
 //! Tracks persistent peers: the nodes to which this endpoint maintains a connection, with their addresses and last dial
 //! errors. The `reconnect` module does the dialling.
 
+use quorate_primitives::NodeId;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -13,7 +14,7 @@ use crate::lock::lock;
 
 /// The nodes registered with `Endpoint::keep`, by node id.
 #[derive(Debug, Default)]
-pub(crate) struct PersistentPeers(Mutex<BTreeMap<u64, PersistentPeer>>);
+pub(crate) struct PersistentPeers(Mutex<BTreeMap<NodeId, PersistentPeer>>);
 
 #[derive(Debug)]
 struct PersistentPeer {
@@ -42,7 +43,7 @@ impl PersistentPeers {
     /// Registers `node` or updates its address. Calls `spawn_task` to start the reconnect task if the node is new.
     pub(crate) fn insert(
         &self,
-        node: u64,
+        node: NodeId,
         addr: SocketAddr,
         spawn_task: impl FnOnce(ReconnectContext) -> JoinHandle<()>,
     ) {
@@ -62,17 +63,17 @@ impl PersistentPeers {
         peers.insert(node, PersistentPeer { addr: sender, peer_connected: connected_at, last_error, task });
     }
 
-    pub(crate) fn remove(&self, node: u64) {
+    pub(crate) fn remove(&self, node: NodeId) {
         lock(&self.0).remove(&node);
     }
 
-    pub(crate) fn last_error(&self, node: u64) -> Option<DialError> {
+    pub(crate) fn last_error(&self, node: NodeId) -> Option<DialError> {
         let peers = lock(&self.0);
         lock(&peers.get(&node)?.last_error).clone()
     }
 
     /// Wakes the reconnect task of `node`, if it is waiting, because the node has connected.
-    pub(crate) fn peer_connected(&self, node: u64) {
+    pub(crate) fn peer_connected(&self, node: NodeId) {
         if let Some(peer) = lock(&self.0).get(&node) {
             // Wake the task only if it is waiting now. `notify_one` would store the notification, which would cut a
             // later backoff short.
@@ -91,7 +92,7 @@ impl PersistentPeers {
     }
 
     /// Returns the dial address of a persistent peer.
-    pub(crate) fn addr(&self, node: u64) -> Option<SocketAddr> {
+    pub(crate) fn addr(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.0).get(&node).map(|peer| *peer.addr.borrow())
     }
 }
@@ -108,15 +109,15 @@ mod tests {
     #[tokio::test]
     async fn incoming_connection_wakes_reconnect_task_only_if_it_is_waiting() {
         let (peers, mut reconnect_context) = (PersistentPeers::default(), None);
-        peers.insert(1, "127.0.0.1:1".parse().unwrap(), |created| {
+        peers.insert(NodeId::MIN, "127.0.0.1:1".parse().unwrap(), |created| {
             reconnect_context = Some(created);
             tokio::spawn(std::future::pending())
         });
         let (reconnect_context, mut context) = (reconnect_context.unwrap(), Context::from_waker(Waker::noop()));
-        peers.peer_connected(1);
+        peers.peer_connected(NodeId::MIN);
         let mut notified = pin!(reconnect_context.peer_connected.notified());
         assert!(notified.as_mut().poll(&mut context).is_pending());
-        peers.peer_connected(1);
+        peers.peer_connected(NodeId::MIN);
         assert!(notified.as_mut().poll(&mut context).is_ready());
     }
 }

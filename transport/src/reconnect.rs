@@ -1,7 +1,7 @@
 //! The reconnect loop, which redials a persistent peer whenever there is no connection in either direction. It retries
 //! indefinitely, with exponential backoff.
 
-use quorate_primitives::Backoff;
+use quorate_primitives::{Backoff, NodeId};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::{DialError, Limits, connect};
 const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(2);
 
 /// Registers `node` as a persistent peer at `addr`, and starts its reconnect task if it has none.
-pub(crate) fn keep(inner: &Arc<Inner>, node: u64, addr: SocketAddr) {
+pub(crate) fn keep(inner: &Arc<Inner>, node: NodeId, addr: SocketAddr) {
     inner.persistent_peers.insert(node, addr, |context| tokio::spawn(redial(inner.clone(), node, context)));
 }
 
-async fn redial(inner: Arc<Inner>, node: u64, context: ReconnectContext) {
+async fn redial(inner: Arc<Inner>, node: NodeId, context: ReconnectContext) {
     let ReconnectContext { mut addr, peer_connected, last_error } = context;
     let mut failures = 0_u32;
     loop {

@@ -1,6 +1,7 @@
 //! Statistics of an endpoint and its connections. Counters are cumulative and never reset; the other values describe
 //! the current state.
 
+use quorate_primitives::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -45,7 +46,7 @@ pub struct Stats {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkStats {
     /// The peer's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// Whether this is a bulk connection (for large frames) rather than the main peer connection.
     pub bulk: bool,
     /// Whether the connection is outgoing.

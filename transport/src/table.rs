@@ -3,6 +3,7 @@
 //! that is, the same running process. The table never waits or does I/O. It closes superseded connections and returns
 //! the changes to report as events.
 
+use quorate_primitives::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -180,7 +181,7 @@ pub(crate) const CHANGES_MAX: usize = 2;
 /// All established agent connections, by node id and class.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionTable {
-    pairs: BTreeMap<(u64, Class), LinkPair>,
+    pairs: BTreeMap<(NodeId, Class), LinkPair>,
 }
 
 impl ConnectionTable {
@@ -189,7 +190,7 @@ impl ConnectionTable {
     /// each start).
     pub(crate) fn instance_conflict(
         &self,
-        node: u64,
+        node: NodeId,
         (boot_epoch, boot_id): (u64, u64),
         remote: SocketAddr,
     ) -> InstanceConflict {
@@ -261,17 +262,17 @@ impl ConnectionTable {
     }
 
     /// Returns the connection to send on: the outgoing one if it exists, otherwise the incoming one.
-    pub(crate) fn link(&self, node: u64, class: Class) -> Option<&Arc<Link>> {
+    pub(crate) fn link(&self, node: NodeId, class: Class) -> Option<&Arc<Link>> {
         self.pairs.get(&(node, class))?.preferred()
     }
 
     /// Returns the outgoing connection to `node`.
-    pub(crate) fn dialled(&self, node: u64, class: Class) -> Option<&Arc<Link>> {
+    pub(crate) fn dialled(&self, node: NodeId, class: Class) -> Option<&Arc<Link>> {
         self.pairs.get(&(node, class))?.dialled.as_ref()
     }
 
     /// Returns all connections to `node`.
-    pub(crate) fn links_to(&self, node: u64) -> impl Iterator<Item = &Arc<Link>> {
+    pub(crate) fn links_to(&self, node: NodeId) -> impl Iterator<Item = &Arc<Link>> {
         self.pairs.range((node, Class::Peer)..=(node, Class::Bulk)).flat_map(|(_, pair)| pair.both())
     }
 

@@ -1,7 +1,7 @@
 //! The questions and answers in the handshake.
 
 use crate::common::{Agent, TestPki};
-use quorate_transport::{Code, DialError, Event, Gate, LineageGate, PeerHello, Refused};
+use quorate_transport::{Code, DialError, Event, Gate, LineageGate, NodeId, PeerHello, Refused};
 use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl LineageGate for Answering {
         if answer.ends_with(b"yes") { Ok(()) } else { Err(Code::StaleInstance.into()) }
     }
 
-    fn duplicate(&self, _: u64, _: u64, _: u64, _: &[u8]) {}
+    fn duplicate(&self, _: NodeId, _: u64, _: u64, _: &[u8]) {}
 }
 
 #[tokio::test]

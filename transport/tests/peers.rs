@@ -4,7 +4,7 @@ use crate::common::{Agent, PersistentState, TestPki, loopback, with_timeout};
 use bytes::Bytes;
 use quorate_certs::Role;
 use quorate_transport::rpc::RpcClient;
-use quorate_transport::{Code, DialError, Event, Limits, Reason, SendError};
+use quorate_transport::{Code, DialError, Event, Limits, NodeId, Reason, SendError};
 use std::assert_matches;
 
 /// One connection carries frames in both directions, regardless of which side dialled.
@@ -109,7 +109,7 @@ async fn dial_reports_unresponsive_address_and_self_connection() {
     let silent = std::net::UdpSocket::bind(loopback()).unwrap();
     let error = a.endpoint.dial(silent.local_addr().unwrap(), None).await.unwrap_err();
     assert_matches!(error, DialError::NoAnswer { .. }, "{error}");
-    assert_eq!(a.endpoint.send(1, Bytes::from_static(b"x")), Err(SendError::NotConnected));
+    assert_eq!(a.endpoint.send(NodeId::MIN, Bytes::from_static(b"x")), Err(SendError::NotConnected));
     let a = Agent::start(&pki, "a");
     assert_eq!(a.endpoint.dial(a.addr, None).await.unwrap_err(), DialError::Myself { addr: a.addr });
 }

@@ -8,6 +8,8 @@
 pub mod bootstrap;
 pub mod checkpoint;
 pub mod compaction;
+#[cfg(test)]
+mod id_for_tests;
 pub mod machine;
 pub mod node;
 #[cfg(any(test, feature = "sim"))]

@@ -45,7 +45,7 @@ use quorate_protocol::api::{Append, Appended, Failure};
 use quorate_protocol::codec::{Malformed, decode, encode, encode_named};
 use quorate_protocol::wire::fields::FrameReader;
 use quorate_raft::wal::Entry;
-use quorate_raft::{LogIndex, Term, Wall};
+use quorate_raft::{LogIndex, NodeId, Term, Wall};
 
 /// The maximum number of entries in one message.
 const ENTRIES_MAX: usize = 65_536;
@@ -88,7 +88,7 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             let mut out = BytesMut::with_capacity(9 + 8 * nodes.len());
             out.put_u8(MISSED);
             out.put_u64_le(*seed);
-            nodes.iter().take(MISSED_MAX).for_each(|node| out.put_u64_le(*node));
+            nodes.iter().take(MISSED_MAX).for_each(|node| out.put_u64_le(node.get()));
             vec![out.freeze()]
         }
         PeerMessage::News(news) => tagged(BROADCAST, news),
@@ -222,8 +222,8 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
             if !nodes.len().is_multiple_of(8) || nodes.len() > 8 * MISSED_MAX {
                 return Err(Malformed("missed"));
             }
-            let nodes = nodes.as_chunks::<8>().0.iter().map(|node| u64::from_le_bytes(*node)).collect();
-            Ok(PeerMessage::Missed { seed, nodes })
+            let nodes = nodes.as_chunks::<8>().0.iter().map(|node| NodeId::new(u64::from_le_bytes(*node)));
+            Ok(PeerMessage::Missed { seed, nodes: nodes.collect::<Option<_>>().ok_or(Malformed("missed"))? })
         }
         BROADCAST => Ok(PeerMessage::News(Box::new(decode::<BroadcastMessage>(&fields.rest(), "news")?.check()?))),
         BOOTSTRAP => Ok(PeerMessage::Founding(Box::new(Report::decode(&fields.rest())?))),
@@ -330,6 +330,7 @@ fn decode_repair_reply(mut fields: FrameReader) -> Result<LogMessage, Malformed>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
     use crate::node::View;
     use proptest::prelude::*;
     use quorate_protocol::api::{AppendOptions, Code, Effect, Idempotency};
@@ -360,7 +361,7 @@ mod tests {
         log_round_trip(LogMessage::Forwarded { id: 2, result: Ok(appended) });
         let failure = Failure { code: Code::Busy, effect: Effect::NotApplied, what: "w".into(), hint: "h".into() };
         log_round_trip(LogMessage::Forwarded { id: 2, result: Err(failure) });
-        log_round_trip(LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: 4 } });
+        log_round_trip(LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: node_id(4) } });
         log_round_trip(LogMessage::Answered { id: 3, result: Ok(LeaderResponse::Readable { next: 8 }) });
         round_trip(&PeerMessage::Shards(Box::new(crate::node::ShardsMessage::Probe(9))));
         round_trip(&PeerMessage::Joined { log_id: [9; 16] });
@@ -378,7 +379,7 @@ mod tests {
         ] {
             log_round_trip(LogMessage::RepairReply { id: 6, has });
         }
-        for nodes in [vec![], vec![1, u64::MAX], vec![3; MISSED_MAX]] {
+        for nodes in [vec![], vec![NodeId::MIN, NodeId::MAX], vec![node_id(3); MISSED_MAX]] {
             round_trip(&PeerMessage::Missed { seed: 5, nodes });
         }
         assert!(decode_peer(Bytes::from(vec![MISSED; 9 + 8 * (MISSED_MAX + 1)])).is_err());
@@ -390,7 +391,11 @@ mod tests {
         for bad in [backwards, nothing] {
             assert!(decode_peer(Bytes::from(encode_log(&bad).concat())).is_err(), "{bad:?}");
         }
-        round_trip(&PeerMessage::View(View { voters: vec![1, 2], waiting: Some("why".into()), ..View::default() }));
+        round_trip(&PeerMessage::View(View {
+            voters: vec![node_id(1), node_id(2)],
+            waiting: Some("why".into()),
+            ..View::default()
+        }));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::harness::{HANDWRITTEN_BASE_MEMORY, feed};
 use bytes::Bytes;
 use quorate_node::bootstrap::{InitialMember, Keys, Member, PublicKey, Record, Report, Signature};
 use quorate_node::wire::decode_peer;
+use quorate_raft::NodeId;
 use std::sync::Arc;
 
 /// A fake signing key derived from the node id.
@@ -15,8 +16,8 @@ impl Keys for FakeKeys {
     fn public(&self) -> PublicKey {
         key(self.0)
     }
-    fn node_of(&self, key: &PublicKey) -> Option<u64> {
-        key.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+    fn node_of(&self, key: &PublicKey) -> Option<NodeId> {
+        NodeId::new(u64::from_le_bytes(*key.first_chunk()?))
     }
     fn sign(&self, _statement: &[u8]) -> Signature {
         [7; 64]
@@ -26,6 +27,10 @@ impl Keys for FakeKeys {
     }
 }
 
+fn id(node: u64) -> NodeId {
+    NodeId::new(node).unwrap()
+}
+
 fn key(node: u64) -> PublicKey {
     let mut key = [0; 32];
     key[..8].copy_from_slice(&node.to_le_bytes());
@@ -33,7 +38,7 @@ fn key(node: u64) -> PublicKey {
 }
 
 fn member(node: u64) -> Member {
-    let me = InitialMember { node, key: key(node), name: format!("a{node}") };
+    let me = InitialMember { node: id(node), key: key(node), name: format!("a{node}") };
     Member::restore(Arc::new(FakeKeys(node)), me, [3; 16], (3, 1 << 20), Record::default(), None)
 }
 
@@ -55,7 +60,7 @@ fn examples() -> (Vec<Record>, Vec<Report>) {
         for at in 0..3 {
             let sent = report(&mut three[at]);
             for other in (0..3).filter(|other| *other != at) {
-                three[other].hear(at as u64 + 1, &sent, true);
+                three[other].hear(id(at as u64 + 1), &sent, true);
             }
             if round == 1 {
                 three[at].call_off();
@@ -87,9 +92,9 @@ fn with_valid_checksum(bytes: &[u8]) -> Vec<u8> {
 fn fuzzed_bootstrap_file_round_trips_or_is_rejected() {
     let (records, _) = examples();
     assert!(records.iter().any(|r| r.bootstrap_vote.as_ref().is_some_and(|p| p.lives)), "some are decided");
-    let files: Vec<Vec<u8>> = records.iter().map(|record| record.encode(7)).collect();
+    let files: Vec<Vec<u8>> = records.iter().map(|record| record.encode(id(7))).collect();
     for (file, record) in files.iter().zip(&records) {
-        assert_eq!(Record::decode(file), Ok((7, record.clone())));
+        assert_eq!(Record::decode(file), Ok((id(7), record.clone())));
         for bit in (0..file.len() * 8).step_by(7) {
             let mut bad = file.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -116,7 +121,7 @@ fn fuzzed_bootstrap_report_round_trips_or_is_rejected() {
             assert_eq!(Report::decode(&read.encode()).as_ref(), Ok(&read));
             // A member must also be able to process the decoded report without panicking.
             let mut member = member(2);
-            member.hear(1, &read, true);
+            member.hear(id(1), &read, true);
         }
     });
 }

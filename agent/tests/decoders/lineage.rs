@@ -6,6 +6,7 @@ use quorate_node::node::{Answer, LeaderRequest, LogMessage, LogRef, PeerMessage,
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::codec::{decode, encode_named};
 use quorate_protocol::wire::enrol::{Applicant, EnrolRequest, decode_application, encode_application};
+use quorate_raft::NodeId;
 use serde_json::{from_value, json};
 
 #[test]
@@ -21,7 +22,7 @@ fn fuzzed_frame_about_lineage_round_trips_or_is_rejected() {
     let frames = vec![
         encode_named(&question),
         encode_named(&answer),
-        encode_application(request, Some(Applicant { node: 1, is_namesake: true })).into(),
+        encode_application(request, Some(Applicant { node: NodeId::MIN, is_namesake: true })).into(),
         encode_peer(&PeerMessage::Lineage(from_value(json!({"Registered": rank})).unwrap())).concat(),
         encode_peer(&PeerMessage::Log(
             LogRef::Main,

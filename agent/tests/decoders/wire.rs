@@ -16,6 +16,10 @@ use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
 use quorate_raft::{Configuration, LogIndex, Message, NodeId, Term, Wall};
 
+fn node(number: u64) -> NodeId {
+    NodeId::new(number).unwrap()
+}
+
 fn main_log(message: LogMessage) -> PeerMessage {
     PeerMessage::Log(LogRef::Main, message)
 }
@@ -71,7 +75,7 @@ pub(crate) fn entries() -> Vec<Entry> {
 }
 
 fn command() -> Command {
-    Command::Register(Registration { node: 7, name: "a1".into(), epoch: 2, boot: 9 })
+    Command::Register(Registration { node: node(7), name: "a1".into(), epoch: 2, boot: 9 })
 }
 
 fn operated() -> Operated {
@@ -109,13 +113,19 @@ pub(crate) fn peer_messages() -> Vec<PeerMessage> {
     all.push(main_log(LogMessage::Forward { id: 1, append }));
     all.push(main_log(LogMessage::Forwarded { id: 2, result: Ok(appended()) }));
     all.push(main_log(LogMessage::Forwarded { id: 2, result: Err(failure()) }));
-    all.push(main_log(LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: 4 } }));
+    all.push(main_log(LogMessage::Ask { id: 3, timeout_ms: 9, ask: LeaderRequest::Remove { node: node(4) } }));
     all.push(main_log(LogMessage::Answered { id: 3, result: Ok(LeaderResponse::Readable { next: 8 }) }));
-    let operate = LeaderRequest::Operate { name: "a1".into(), node: Some(7), verb: Verb::Promote { allow_even: true } };
+    let operate =
+        LeaderRequest::Operate { name: "a1".into(), node: Some(node(7)), verb: Verb::Promote { allow_even: true } };
     all.push(main_log(LogMessage::Ask { id: 5, timeout_ms: 9, ask: operate }));
     all.push(main_log(LogMessage::Ask { id: 6, timeout_ms: 0, ask: LeaderRequest::Drained }));
     all.push(main_log(LogMessage::Answered { id: 5, result: Ok(LeaderResponse::Operated(operated())) }));
-    let view = View { voters: vec![1, 2, 3], learners: vec![4], waiting: Some("why".into()), ..View::default() };
+    let view = View {
+        voters: [1, 2, 3].map(node).into(),
+        learners: vec![node(4)],
+        waiting: Some("why".into()),
+        ..View::default()
+    };
     all.push(PeerMessage::View(view));
     all.push(main_log(LogMessage::RepairRequest { id: 4, seed: 7, first: LogIndex(2), last: LogIndex(9) }));
     let repair_responses =
@@ -277,10 +287,9 @@ fn fuzzed_log_entries_round_trip_or_are_rejected() {
 /// nodes wrote, so decoding must tolerate any input.
 #[test]
 fn fuzzed_control_entry_payload_round_trips_or_is_rejected() {
-    let node = |n| NodeId::new(n).unwrap();
     let configuration =
         Configuration { voters: [node(1), node(2)].into(), outgoing: [node(3)].into(), learners: [node(4)].into() };
-    let initial_member = Registration { node: 7, name: "a1".into(), epoch: 2, boot: 9 };
+    let initial_member = Registration { node: node(7), name: "a1".into(), epoch: 2, boot: 9 };
     let bootstrap_entry = Bootstrap {
         log_id: [7; 16],
         configuration: configuration.clone(),

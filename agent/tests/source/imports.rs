@@ -42,7 +42,10 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "diagnosis offsets wire",
         ],
     ),
-    ("agent/node", &["bootstrap sizes", "machine", "checkpoint compaction", "node", "start wire", "sim"]),
+    (
+        "agent/node",
+        &["id_for_tests", "bootstrap sizes", "machine", "checkpoint compaction", "node", "start wire", "sim"],
+    ),
     ("agent/client", &["id_map mutex named_file resolver", "trust", "client", "state"]),
     ("agent/gateway", &["accept", "json", "gateway"]),
     ("agent/server", &["config", "descriptor", "server", "backup"]),

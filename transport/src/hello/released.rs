@@ -26,7 +26,7 @@ fn welcome() -> RpcWelcome {
         features: FEATURES,
         cluster: ByteArray::new(CLUSTER.to_bytes()),
         name: "a1".to_owned(),
-        node: 5,
+        node: NodeId::new(5).unwrap(),
         boot_id: 77,
         log_id: Some(ByteArray::new([9; 16])),
         observed: "[::1]:4444".parse().unwrap(),

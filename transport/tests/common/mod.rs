@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_certs::{AgentName, Authority, ClusterId, Identity, Role, Subject, Validity};
 use quorate_transport::{
-    Endpoint, Event, Events, Gate, Limits, LocalNode, NodeKey, OpenGate, Options, PeerInfo, Reason, Secrets,
+    Endpoint, Event, Events, Gate, Limits, LocalNode, NodeId, NodeKey, OpenGate, Options, PeerInfo, Reason, Secrets,
 };
 
 /// Timeout for every wait in the tests.
@@ -53,11 +53,11 @@ pub struct PersistentState {
 impl PersistentState {
     pub fn new(name: &str) -> Self {
         let (key, pkcs8) = NodeKey::generate().unwrap();
-        let secrets = Secrets { reset: key.public(), connection_id: key.node() };
+        let secrets = Secrets { reset: key.public(), connection_id: key.node().get() };
         Self { name: name.to_owned(), key: pkcs8, secrets, epoch: 0 }
     }
 
-    pub fn node(&self) -> u64 {
+    pub fn node(&self) -> NodeId {
         NodeKey::load(&self.key).unwrap().node()
     }
 }
@@ -66,7 +66,7 @@ pub struct Agent {
     pub endpoint: Endpoint,
     pub events: Events,
     pub addr: SocketAddr,
-    pub node: u64,
+    pub node: NodeId,
 }
 
 pub fn loopback() -> SocketAddr {
@@ -83,7 +83,7 @@ pub fn options(identity: Arc<Identity>, disk: &mut PersistentState, bind: Socket
             key: NodeKey::load(&disk.key).unwrap(),
             name: AgentName::new(&disk.name).unwrap(),
             boot_epoch: disk.epoch,
-            boot_id: disk.node() ^ disk.epoch,
+            boot_id: disk.node().get() ^ disk.epoch,
             log_id: None,
             advertise: None,
             version: "test".to_owned(),
@@ -151,7 +151,7 @@ impl Agent {
         .await
     }
 
-    pub async fn next_frame(&mut self) -> (u64, bytes::Bytes) {
+    pub async fn next_frame(&mut self) -> (NodeId, bytes::Bytes) {
         self.wait_for_event(|event| match event {
             Event::PeerFrame { node, bytes } => Some((node, bytes)),
             _ => None,

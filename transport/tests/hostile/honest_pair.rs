@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_transport::rpc::RpcStream;
-use quorate_transport::{Code, Endpoint, Event, Limits, Refused};
+use quorate_transport::{Code, Endpoint, Event, Limits, NodeId, Refused};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -115,7 +115,7 @@ impl HonestPair {
 
 async fn run_attacked_agent(
     mut attacked: Agent,
-    honest: u64,
+    honest: NodeId,
     seen: Arc<Observations>,
     streams: mpsc::UnboundedSender<Box<RpcStream>>,
 ) {
@@ -134,7 +134,7 @@ async fn run_attacked_agent(
     }
 }
 
-async fn send_heartbeats(peer: Endpoint, node: u64, seen: Arc<Observations>) {
+async fn send_heartbeats(peer: Endpoint, node: NodeId, seen: Arc<Observations>) {
     loop {
         let number = seen.sent.fetch_add(1, Ordering::Relaxed);
         peer.send(node, Bytes::copy_from_slice(&number.to_be_bytes())).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_certs::{Role, Tls, Verdict};
 use quorate_transport::rpc::{self, RpcClient};
-use quorate_transport::{Code, DialError, Event, Limits, NodeKey, node_id};
+use quorate_transport::{Code, DialError, Event, Limits, NodeId, NodeKey, node_id};
 
 use super::frames::send_rpc_hello;
 use super::raw_peer::{PEER, RawPeer, close_code, framed, raw_connect, raw_connect_from};
@@ -141,8 +141,8 @@ async fn forged_or_replayed_hello_message_is_rejected() {
 async fn dial_fails_when_unexpected_node_responds() {
     let pki = TestPki::new();
     let (a, mut b) = (Agent::start(&pki, "a"), Agent::start(&pki, "b"));
-    let error = a.endpoint.dial(b.addr, Some(7)).await.unwrap_err();
-    assert_eq!(error, DialError::OtherNode { addr: b.addr, expected: 7, found: b.node });
+    let error = a.endpoint.dial(b.addr, Some(NodeId::MIN)).await.unwrap_err();
+    assert_eq!(error, DialError::OtherNode { addr: b.addr, expected: NodeId::MIN, found: b.node });
     assert_eq!(b.next_refusal().await.0.code, Code::IdentityMismatch);
     assert!(a.endpoint.peers().is_empty() && b.endpoint.peers().is_empty());
 }

@@ -25,6 +25,7 @@ use peer::Observations;
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate_node::node::REPLICAS_MAX_DEFAULT;
+use quorate_raft::NodeId;
 use quorate_transport::Endpoint;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
@@ -110,7 +111,7 @@ pub(crate) fn run(_: &[String]) {
     let connect = |number: usize| {
         let _guard = enter(number);
         for (node, addr) in [voters[0], voters[1 + number % (VOTERS - 1)]] {
-            peers[number].keep(node, addr);
+            peers[number].keep(NodeId::new(node).expect("a voter has an id"), addr);
         }
         sleep(join_interval);
     };

@@ -8,6 +8,7 @@ use quorate_certs::{Identity, Subject, Validity};
 use quorate_node::node::level::{FEATURE_LEVEL, HEARS_NEWS, features};
 use quorate_node::node::{AccessMessage, LogMessage, LogRef, PeerMessage};
 use quorate_node::wire::{decode_peer, encode_peer};
+use quorate_raft::NodeId;
 use quorate_transport::{Endpoint, Event, Events, Limits, LocalNode, NodeKey, OpenGate, Options, Secrets};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
@@ -29,9 +30,9 @@ pub(super) fn start(cluster: &Cluster, number: usize, version: &str, seen: Arc<O
     let name = format!("peer-{number}");
     let issued = cluster.authority().issue(&Subject::agent(cluster.id(), name_of(&name)), Validity::default()).unwrap();
     let (key, _) = NodeKey::generate().unwrap();
-    let secrets = Secrets { reset: key.public(), connection_id: key.node() };
+    let secrets = Secrets { reset: key.public(), connection_id: key.node().get() };
     let local = LocalNode {
-        boot_id: key.node(),
+        boot_id: key.node().get(),
         key,
         name: name_of(&name),
         boot_epoch: 1,
@@ -77,9 +78,9 @@ impl Peer {
         }
     }
 
-    fn on_frame(&mut self, node: u64, frame: Bytes) {
+    fn on_frame(&mut self, node: NodeId, frame: Bytes) {
         match decode_peer(frame).unwrap() {
-            PeerMessage::View(view) if view.leader == node => {
+            PeerMessage::View(view) if view.leader == Some(node) => {
                 self.seen.views.fetch_add(1, Relaxed);
                 self.mark_served();
             }

@@ -18,6 +18,7 @@ use super::{Client, Shared, error_from_failure};
 use quorate_protocol::api::{RequestKind, ResponseKind};
 use quorate_protocol::limits::printable;
 use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_transport::NodeId;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -243,7 +244,11 @@ async fn find_up_to_date_agent(
     None
 }
 
-async fn connect_if_up_to_date(shared: Arc<Shared>, addr: String, stalled: Option<u64>) -> Option<(String, Session)> {
+async fn connect_if_up_to_date(
+    shared: Arc<Shared>,
+    addr: String,
+    stalled: Option<NodeId>,
+) -> Option<(String, Session)> {
     let deadline = Instant::now() + 2 * PROBE_TIMEOUT;
     let session = match shared.route() {
         Some(route) => shared.bind_at(route, shared.common.pool.link(&addr), deadline).await.ok()?,

@@ -89,7 +89,7 @@ impl MockCluster {
     pub(crate) fn endpoint(&self, name: &str) -> (Endpoint, Events) {
         let name = AgentName::new(name).unwrap();
         let (key, _) = NodeKey::generate().unwrap();
-        let secrets = Secrets { reset: key.public(), connection_id: key.node() };
+        let secrets = Secrets { reset: key.public(), connection_id: key.node().get() };
         let local = LocalNode {
             key,
             name: name.clone(),

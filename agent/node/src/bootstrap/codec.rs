@@ -50,6 +50,7 @@ use super::statement::{Ballot, Statement, Verdict, put_vote, verdict_byte};
 use super::statement_set::StatementSet;
 use quorate_protocol::codec::Malformed;
 use quorate_protocol::limits;
+use quorate_raft::NodeId;
 
 const MAGIC: &[u8; 8] = b"quopledg";
 const VERSION: u16 = 1;
@@ -79,6 +80,9 @@ impl Cursor<'_> {
     fn u64(&mut self) -> Read<u64> {
         self.take().map(u64::from_le_bytes)
     }
+    fn node(&mut self) -> Read<NodeId> {
+        NodeId::new(self.u64()?).map_or_else(|| self.malformed(), Ok)
+    }
     fn text(&mut self) -> Read<String> {
         let len = self.u8()?.into();
         let (text, rest) = self.bytes.split_at_checked(len).ok_or(Malformed(self.what))?;
@@ -103,7 +107,7 @@ fn proposal(rest: &mut Cursor<'_>) -> Read<Proposal> {
     }
     let mut members = Vec::with_capacity(count);
     for _ in 0..count {
-        members.push(InitialMember { node: rest.u64()?, key: rest.take()?, name: rest.text()? });
+        members.push(InitialMember { node: rest.node()?, key: rest.take()?, name: rest.text()? });
     }
     let is_ascending = members.windows(2).all(|two| matches!(two, [a, b] if a.node < b.node));
     let decoded = Proposal::new(cluster, round, record_bytes_max, members).filter(|_| is_ascending);
@@ -172,9 +176,9 @@ fn statements(rest: &mut Cursor<'_>, proposal: &Proposal) -> Read<StatementSet> 
 impl Record {
     /// Encodes this bootstrap state as the contents of the file `DATA/formation` of `node`.
     #[must_use]
-    pub fn encode(&self, node: u64) -> Vec<u8> {
+    pub fn encode(&self, node: NodeId) -> Vec<u8> {
         let mut body = Vec::with_capacity(1024);
-        body.extend_from_slice(&node.to_le_bytes());
+        body.extend_from_slice(&node.get().to_le_bytes());
         body.extend_from_slice(&self.floor.to_le_bytes());
         body.push(self.bootstrap_vote.as_ref().map_or(0, |p| 1 + u8::from(p.lives) + u8::from(p.lives && p.founded)));
         if let Some(vote) = &self.bootstrap_vote {
@@ -199,7 +203,7 @@ impl Record {
     ///
     /// # Errors
     /// Returns an error if the bytes are not a valid formation file.
-    pub fn decode(bytes: &[u8]) -> Result<(u64, Self), Malformed> {
+    pub fn decode(bytes: &[u8]) -> Result<(NodeId, Self), Malformed> {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(Malformed("formation file (too long)"));
         }
@@ -218,7 +222,7 @@ impl Record {
             return Err(Malformed("formation file (written by a newer version)"));
         }
         let mut rest = Cursor { bytes: body, what: "formation file" };
-        let (node, floor) = (rest.u64()?, rest.u64()?);
+        let (node, floor) = (rest.node()?, rest.u64()?);
         let stage = rest.u8()?;
         match stage {
             0 => {

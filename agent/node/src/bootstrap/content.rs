@@ -3,12 +3,13 @@
 //! Validation is in `proposal`.
 
 use super::keys::PublicKey;
+use quorate_raft::NodeId;
 
 /// An initial member of a new log: an agent that the first entry lists as a voter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct InitialMember {
     /// The member's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// The public key from which the node id is derived.
     pub key: PublicKey,
     /// The member's name.
@@ -35,7 +36,7 @@ pub(super) fn put_content(out: &mut Vec<u8>, content: &ProposalContent) {
     out.extend_from_slice(&content.record_bytes_max.to_le_bytes());
     out.push(content.initial_members.len() as u8);
     for initial_member in &content.initial_members {
-        out.extend_from_slice(&initial_member.node.to_le_bytes());
+        out.extend_from_slice(&initial_member.node.get().to_le_bytes());
         out.extend_from_slice(&initial_member.key);
         // The length fits in a byte: names were validated earlier and have at most 63 bytes.
         out.push(initial_member.name.len() as u8);

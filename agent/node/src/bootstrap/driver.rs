@@ -9,7 +9,7 @@ use super::proposal::{Proposal, ProposalId};
 use super::record::Record;
 use super::report::Report;
 use super::view::{BootstrapPreconditions, PeerReport, PeerView};
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ pub enum Input {
     /// A connected agent sent a report of its bootstrap state.
     Heard {
         /// The sender's node id, authenticated by the connection.
-        from: u64,
+        from: NodeId,
         /// The sender's name, authenticated by the connection.
         name: String,
         /// The received report.
@@ -93,7 +93,7 @@ pub enum Output {
     /// Send a report of this node's bootstrap state to an agent. Delivery may be unreliable.
     Tell {
         /// The recipient's node id.
-        node: u64,
+        node: NodeId,
         /// The report to send.
         report: Box<Report>,
     },
@@ -108,14 +108,14 @@ pub struct Bootstrapper {
     options: Options,
     pub(super) member: Member,
     pub(super) peer_view: PeerView,
-    pub(super) reports: BTreeMap<u64, PeerReport>,
+    pub(super) reports: BTreeMap<NodeId, PeerReport>,
     /// The current candidates for initial members, and the time at which this node proposes them.
-    pending_proposal: Option<(Vec<u64>, Mono)>,
+    pending_proposal: Option<(Vec<NodeId>, Mono)>,
     /// The undecided proposal, and the time at which this node tries to abort it.
     abort_deadline: Option<(ProposalId, Mono)>,
     /// What was last reported to each connected agent: the version of this node's persistent state (its change
     /// counter), and whether this node had a log.
-    last_reported: BTreeMap<u64, (u64, bool)>,
+    last_reported: BTreeMap<NodeId, (u64, bool)>,
     retransmit_at: Mono,
     creation_requested: bool,
     outputs: VecDeque<Output>,
@@ -158,7 +158,7 @@ impl Bootstrapper {
     /// Returns whether the connected agent `node` has reported that it signed a proposal to create a log, and that it
     /// has no log yet.
     #[must_use]
-    pub fn is_bound_peer(&self, node: u64) -> bool {
+    pub fn is_bound_peer(&self, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|peer| peer.report.bootstrap_vote.is_some() && peer.report.log.is_none())
     }
 
@@ -211,7 +211,7 @@ impl Bootstrapper {
         BootstrapPreconditions { member: &self.member, scene: &self.peer_view, reports: &self.reports }
     }
 
-    fn handle_report(&mut self, from: u64, name: String, report: Report) {
+    fn handle_report(&mut self, from: NodeId, name: String, report: Report) {
         if self.is_idle() || (self.reports.len() >= REPORTS_MAX && !self.reports.contains_key(&from)) {
             return;
         }
@@ -230,7 +230,7 @@ impl Bootstrapper {
         }
     }
 
-    fn send_report(&mut self, node: u64, rejection: Option<(ProposalId, super::Signature)>) {
+    fn send_report(&mut self, node: NodeId, rejection: Option<(ProposalId, super::Signature)>) {
         if let Some(report) = self.member.report() {
             self.outputs.push_back(Output::Tell { node, report: Box::new(Report { never: rejection, ..report }) });
         }
@@ -262,7 +262,7 @@ impl Bootstrapper {
             self.pending_proposal = None;
             return;
         };
-        let nodes: Vec<u64> = members.iter().map(|member| member.node).collect();
+        let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
         let rank = nodes.iter().position(|node| *node == self.member.me().node).unwrap_or_default();
         let settle = if self.peer_view.silent.is_empty() { self.options.settle_all } else { self.options.settle };
         let at = match &self.pending_proposal {
@@ -305,7 +305,7 @@ impl Bootstrapper {
         if now >= self.retransmit_at {
             self.retransmit_at = now.after(self.options.tell_again);
         }
-        let due: Vec<u64> = self
+        let due: Vec<NodeId> = self
             .peer_view
             .peers
             .keys()

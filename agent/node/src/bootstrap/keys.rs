@@ -3,6 +3,7 @@
 //! The protocol holds no key itself. The server signs with the data directory's key; the model checker and the
 //! simulator use fake keys.
 
+use quorate_raft::NodeId;
 use std::fmt;
 
 /// An initial member's public key.
@@ -15,7 +16,7 @@ pub trait Keys: fmt::Debug + Send + Sync {
     /// Returns this node's public key.
     fn public(&self) -> PublicKey;
     /// Returns the node id that is derived from `key`.
-    fn node_of(&self, key: &PublicKey) -> Option<u64>;
+    fn node_of(&self, key: &PublicKey) -> Option<NodeId>;
     /// Signs `statement`, an encoded vote, promise or rejection, with this node's key.
     fn sign(&self, statement: &[u8]) -> Signature;
     /// Returns whether `signature` is a valid signature of `statement` under `key`.
@@ -30,7 +31,7 @@ impl Keys for NoKeys {
     fn public(&self) -> PublicKey {
         [0; 32]
     }
-    fn node_of(&self, _key: &PublicKey) -> Option<u64> {
+    fn node_of(&self, _key: &PublicKey) -> Option<NodeId> {
         None
     }
     fn sign(&self, _statement: &[u8]) -> Signature {
@@ -45,19 +46,18 @@ impl Keys for NoKeys {
 /// simulated nodes do not forge signatures.
 #[cfg(any(test, feature = "sim"))]
 #[derive(Clone, Copy, Debug)]
-pub struct SymbolicKeys(pub u64);
+pub struct SymbolicKeys(pub NodeId);
 
 #[cfg(any(test, feature = "sim"))]
 impl Keys for SymbolicKeys {
     fn public(&self) -> PublicKey {
         let mut key = [0; 32];
-        key[..8].copy_from_slice(&self.0.to_le_bytes());
+        key[..8].copy_from_slice(&self.0.get().to_le_bytes());
         key
     }
-    fn node_of(&self, key: &PublicKey) -> Option<u64> {
+    fn node_of(&self, key: &PublicKey) -> Option<NodeId> {
         let (first, rest) = key.split_first_chunk::<8>()?;
-        let node = u64::from_le_bytes(*first);
-        (node != 0 && rest.iter().all(|b| *b == 0)).then_some(node)
+        NodeId::new(u64::from_le_bytes(*first)).filter(|_| rest.iter().all(|b| *b == 0))
     }
     fn sign(&self, statement: &[u8]) -> Signature {
         fake_signature(&self.public(), statement)

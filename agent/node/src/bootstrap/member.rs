@@ -10,7 +10,7 @@ use super::record::{BootstrapVote, Record};
 use super::report::Report;
 use super::statement::{Ballot, Statement, Verdict};
 use super::statement_set::{StatementSet, signed_bytes};
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::sync::Arc;
 
 /// One agent's state in the bootstrap protocol.
@@ -176,7 +176,7 @@ impl Member {
 
     /// Handles a report from node `from`. `may_sign` is whether the known state of the peers allows this node to sign
     /// the reported proposal.
-    pub fn hear(&mut self, from: u64, report: &Report, may_sign: bool) -> ReportResponse {
+    pub fn hear(&mut self, from: NodeId, report: &Report, may_sign: bool) -> ReportResponse {
         let mut response = ReportResponse::default();
         if let Some((proposal, statements)) = &report.bootstrap_vote {
             response = self.handle_proposal(proposal, statements, may_sign);
@@ -225,7 +225,7 @@ impl Member {
         ReportResponse::default()
     }
 
-    fn handle_rejection(&mut self, from: u64, id: &super::ProposalId, signature: &super::Signature) {
+    fn handle_rejection(&mut self, from: NodeId, id: &super::ProposalId, signature: &super::Signature) {
         let Some(open) = self.open().filter(|open| open.proposal.id() == *id) else { return };
         let is_verified = open.proposal.founder(from).is_some_and(|initial_member| {
             from != self.me.node

@@ -2,6 +2,7 @@
 
 use super::content::{InitialMember, ProposalContent, put_content};
 use super::keys::Keys;
+use quorate_raft::NodeId;
 use std::sync::Arc;
 
 /// Maximum number of initial members of a log.
@@ -53,10 +54,7 @@ impl Proposal {
     /// Returns whether every initial member's node id matches its public key.
     #[must_use]
     pub fn is_proven(&self, keys: &dyn Keys) -> bool {
-        self.content
-            .initial_members
-            .iter()
-            .all(|member| member.node != 0 && keys.node_of(&member.key) == Some(member.node))
+        self.content.initial_members.iter().all(|member| keys.node_of(&member.key) == Some(member.node))
     }
 
     pub(super) fn content(&self) -> &ProposalContent {
@@ -94,12 +92,12 @@ impl Proposal {
     }
     /// Returns the index of `node` among the initial members.
     #[must_use]
-    pub fn rank(&self, node: u64) -> Option<usize> {
+    pub fn rank(&self, node: NodeId) -> Option<usize> {
         self.content.initial_members.iter().position(|member| member.node == node)
     }
     /// Returns the initial member with this node id.
     #[must_use]
-    pub fn founder(&self, node: u64) -> Option<&InitialMember> {
+    pub fn founder(&self, node: NodeId) -> Option<&InitialMember> {
         self.content.initial_members.iter().find(|member| member.node == node)
     }
 }

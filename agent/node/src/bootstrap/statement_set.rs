@@ -6,15 +6,16 @@
 use super::keys::{Keys, Signature};
 use super::proposal::{Proposal, ProposalId};
 use super::statement::{Ballot, Statement, Verdict, Vote, put_statement};
+use quorate_raft::NodeId;
 use std::collections::BTreeMap;
 
 /// Returns the bytes that node `by` must sign to issue `statement` (a vote, promise or rejection) about proposal `id`.
 #[must_use]
-pub(super) fn signed_bytes(id: &ProposalId, by: u64, statement: &Statement) -> Vec<u8> {
+pub(super) fn signed_bytes(id: &ProposalId, by: NodeId, statement: &Statement) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64);
     bytes.extend_from_slice(b"quorate formation 1\0");
     bytes.extend_from_slice(id);
-    bytes.extend_from_slice(&by.to_le_bytes());
+    bytes.extend_from_slice(&by.get().to_le_bytes());
     put_statement(&mut bytes, statement);
     bytes
 }
@@ -61,23 +62,23 @@ impl MemberStatements {
 
 /// All known signed statements (votes and promises) about one proposal, by initial member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StatementSet(pub(super) BTreeMap<u64, MemberStatements>);
+pub struct StatementSet(pub(super) BTreeMap<NodeId, MemberStatements>);
 
 impl StatementSet {
     /// Returns the signed votes and promise of the initial member `node`.
     #[must_use]
-    pub fn of(&self, node: u64) -> Option<&MemberStatements> {
+    pub fn of(&self, node: NodeId) -> Option<&MemberStatements> {
         self.0.get(&node)
     }
 
     /// Stores a vote or promise signed by node `by`, without verifying the signature.
-    pub(super) fn insert(&mut self, by: u64, statement: Statement, signature: Signature) {
+    pub(super) fn insert(&mut self, by: NodeId, statement: Statement, signature: Signature) {
         self.0.entry(by).or_default().store(statement, signature);
     }
 
     /// Adds the votes and promises from `theirs` that are new and validly signed by an initial member. Returns whether
     /// any was added.
-    pub(super) fn merge(&mut self, keys: &dyn Keys, proposal: &Proposal, theirs: &Self, me: u64) -> bool {
+    pub(super) fn merge(&mut self, keys: &dyn Keys, proposal: &Proposal, theirs: &Self, me: NodeId) -> bool {
         let mut changed = false;
         for (by, signed) in &theirs.0 {
             // Do not accept this node's own votes and promises from a peer.
@@ -105,19 +106,19 @@ impl StatementSet {
     }
 
     /// Iterates over the initial members that have cast their bootstrap vote.
-    pub fn signers(&self) -> impl Iterator<Item = u64> {
+    pub fn signers(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().filter(|(_, signed)| signed.bootstrap_vote.is_some()).map(|(by, _)| *by)
     }
 
     /// Returns the highest ballot that `node` has promised or voted in. That node takes no part in lower ballots.
-    pub(super) fn ballot_of(&self, node: u64) -> Ballot {
+    pub(super) fn ballot_of(&self, node: NodeId) -> Ballot {
         let Some(signed) = self.0.get(&node) else { return Ballot::FOUNDING };
         let promised = signed.promised.map_or(Ballot::FOUNDING, |(ballot, ..)| ballot);
         promised.max(signed.voted.map_or(Ballot::FOUNDING, |(ballot, ..)| ballot))
     }
 
     /// Returns the latest Paxos vote of `node`.
-    pub(super) fn vote_of(&self, node: u64) -> Option<(Ballot, Verdict)> {
+    pub(super) fn vote_of(&self, node: NodeId) -> Option<(Ballot, Verdict)> {
         self.0.get(&node).and_then(|signed| signed.voted).map(|(ballot, verdict, _)| (ballot, verdict))
     }
 

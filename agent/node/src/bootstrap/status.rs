@@ -4,6 +4,7 @@
 
 use super::driver::Bootstrapper;
 use super::view::Blocker;
+use quorate_raft::NodeId;
 
 /// The reasons why this agent has not bootstrapped a log yet. Empty if it has a log or nothing blocks it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,7 +64,7 @@ impl Bootstrapper {
 
     fn pending_vote_status(&self, open: &super::BootstrapVote) -> Status {
         let members = open.proposal.founders();
-        let name_of = |node: u64| open.proposal.founder(node).map_or_else(String::new, |member| member.name.clone());
+        let name_of = |node: NodeId| open.proposal.founder(node).map_or_else(String::new, |member| member.name.clone());
         let names: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
         let missing: Vec<String> = members
             .iter()

@@ -6,14 +6,14 @@ use super::content::InitialMember;
 use super::member::Member;
 use super::proposal::ProposalId;
 use super::report::Report;
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an agent currently knows about its peers: which are connected or unreachable, and whether a log exists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerView {
     /// Names, by node id, of the connected agents that run or once ran with `--expect`.
-    pub peers: BTreeMap<u64, String>,
+    pub peers: BTreeMap<NodeId, String>,
     /// One human-readable sentence for each join address or known member to which this agent has no connection.
     pub silent: Vec<String>,
     /// Whether a connected agent belongs to a log, or a message from a leader was received.
@@ -61,7 +61,7 @@ pub struct BootstrapPreconditions<'a> {
     /// Which peers are connected or unreachable, and whether a log exists.
     pub scene: &'a PeerView,
     /// The latest report from each peer, by node id.
-    pub reports: &'a BTreeMap<u64, PeerReport>,
+    pub reports: &'a BTreeMap<NodeId, PeerReport>,
 }
 
 impl BootstrapPreconditions<'_> {

@@ -11,7 +11,7 @@ use bytes::Buf;
 use quorate_protocol::codec;
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_protocol::record::kv::STORE_STREAM;
-use quorate_raft::{Configuration, LogIndex, Run, Term};
+use quorate_raft::{Configuration, LogIndex, NodeId, Run, Term};
 use std::io;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -110,7 +110,7 @@ struct PartialCheckpoint {
     head: Option<Head>,
     configuration: Option<Configuration>,
     runs: Vec<Run>,
-    boots: Vec<(u64, u64, u64)>,
+    boots: Vec<(NodeId, u64, u64)>,
     state: State,
 }
 
@@ -132,7 +132,9 @@ impl PartialCheckpoint {
             Section::Runs if item.len() == 16 => {
                 self.runs.push(Run { first: LogIndex(b.get_u64_le()), term: Term(b.get_u64_le()) });
             }
-            Section::Boots if item.len() == 24 => self.boots.push((b.get_u64_le(), b.get_u64_le(), b.get_u64_le())),
+            Section::Boots if item.len() == 24 => {
+                self.boots.push((NodeId::new(b.get_u64_le())?, b.get_u64_le(), b.get_u64_le()))
+            }
             Section::Runs | Section::Boots => return None,
         }
         Some(())

@@ -50,7 +50,7 @@ pub fn encode<E>(checkpoint: &Checkpoint, sink: impl FnMut(&[u8]) -> Result<(), 
     }
     chunks.section(Section::Boots as u16, checkpoint.boots.len())?;
     for (node, epoch, boot) in &checkpoint.boots {
-        chunks.item(&[node.to_le_bytes(), epoch.to_le_bytes(), boot.to_le_bytes()].concat())?;
+        chunks.item(&[node.get().to_le_bytes(), epoch.to_le_bytes(), boot.to_le_bytes()].concat())?;
     }
     checkpoint.state.save(&mut chunks)?;
     chunks.end()

@@ -53,7 +53,7 @@ pub struct Checkpoint {
     pub runs: Vec<Run>,
     /// The latest known process start ("boot") of each node, as `(node id, boot epoch, boot id)`. The epoch increases
     /// with each start, and the id identifies that start.
-    pub boots: Vec<(u64, u64, u64)>,
+    pub boots: Vec<(NodeId, u64, u64)>,
     /// The state machines.
     pub state: State,
 }

@@ -1,6 +1,7 @@
 //! Tests of the checkpoint format, and of the store on a disk that loses writes, fills up or corrupts data.
 
 use super::*;
+use crate::id_for_tests::node_id;
 use crate::machine::log::LogMachine;
 use crate::machine::registry::{Command, Registration, Registry};
 use crate::machine::retention::RetentionState;
@@ -14,13 +15,20 @@ use std::collections::BTreeSet;
 /// Builds a checkpoint at entry `index` with the given number of streams.
 pub(crate) fn example(index: u64, streams: usize) -> Checkpoint {
     let mut registry = Registry::default();
-    let register =
-        |node, name: &str| Command::Register(Registration { node, name: name.into(), epoch: node, boot: 7 * node });
-    [register(1, "a"), register(2, "b"), register(3, "b"), register(4, "d"), register(5, "e")]
-        .into_iter()
-        .for_each(|command| registry.command(command));
-    registry.command(Command::Depart { node: 4 });
-    registry.command(Command::Forget { node: 5, name: "e".into() });
+    let register = |node: NodeId, name: &str| {
+        Command::Register(Registration { node, name: name.into(), epoch: node.get(), boot: 7 * node.get() })
+    };
+    [
+        register(node_id(1), "a"),
+        register(node_id(2), "b"),
+        register(node_id(3), "b"),
+        register(node_id(4), "d"),
+        register(node_id(5), "e"),
+    ]
+    .into_iter()
+    .for_each(|command| registry.command(command));
+    registry.command(Command::Depart { node: node_id(4) });
+    registry.command(Command::Forget { node: node_id(5), name: "e".into() });
     let (mut log, mut flight) = (LogMachine::default(), crate::machine::log::InFlight::default());
     for at in 0..streams {
         let record = Record { stream: format!("stream-{at}"), ..Record::of("v") };
@@ -55,7 +63,7 @@ pub(crate) fn example(index: u64, streams: usize) -> Checkpoint {
         record_bytes_max: 1 << 20,
         configuration: (LogIndex(2), Configuration { voters, ..Configuration::default() }),
         runs: vec![Run { first: LogIndex(1), term: Term(1) }, Run { first: LogIndex(3), term: Term(4) }],
-        boots: vec![(1, 2, 3), (2, 9, 8)],
+        boots: vec![(node_id(1), 2, 3), (node_id(2), 9, 8)],
         state: State { registry, log, keep: RetentionState::after(&last), ..State::default() },
     }
 }
@@ -91,7 +99,7 @@ fn checkpoint_round_trips_with_any_number_of_chunks() {
 #[test]
 fn state_hash_excludes_node_local_data() {
     let one = example(9, 3);
-    let boots = vec![(1, 5, 6), (2, 9, 8), (7, 1, 1)];
+    let boots = vec![(node_id(1), 5, 6), (node_id(2), 9, 8), (node_id(7), 1, 1)];
     let other = Checkpoint { node: NodeId::new(2).unwrap(), boots, ..example(9, 3) };
     assert_ne!(bytes_of(&one), bytes_of(&other));
     assert_eq!(one.state_hash(), other.state_hash());

@@ -2,7 +2,7 @@
 
 use super::sections::ExtraSection;
 use quorate_protocol::codec;
-use quorate_raft::Wall;
+use quorate_raft::{NodeId, Wall};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Absence {
     /// The agent's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// When the agent failed, by the leader's time. `None` if that was too long ago to be known.
     pub since: Option<Wall>,
     /// The agent's last known address, or empty.
@@ -23,15 +23,15 @@ pub struct AbsenceChanges {
     /// The new absences.
     pub absent: Vec<Absence>,
     /// The nodes whose absences have ended.
-    pub returned: Vec<u64>,
+    pub returned: Vec<NodeId>,
 }
 
 /// The absences by node id. An absence ends with the agent's registration, or with a new one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Absences(BTreeMap<u64, Absence>);
+pub(crate) struct Absences(BTreeMap<NodeId, Absence>);
 
 impl Absences {
-    pub(crate) fn get(&self, node: u64) -> Option<&Absence> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Absence> {
         self.0.get(&node)
     }
 
@@ -39,7 +39,7 @@ impl Absences {
         self.0.insert(absence.node, absence);
     }
 
-    pub(super) fn remove(&mut self, node: u64) {
+    pub(super) fn remove(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 }

@@ -3,6 +3,7 @@
 use quorate_protocol::access::{
     CredentialId, DnsNameChange, Grant, NewClusterToken, NewToken, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget,
 };
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ pub struct AccessChange {
 
 impl AccessChange {
     /// Returns the node that this change also removes from the member registry, with its name.
-    pub(crate) fn removed_agent(&self) -> Option<(u64, &str)> {
+    pub(crate) fn removed_agent(&self) -> Option<(NodeId, &str)> {
         match &self.command {
             AccessCommand::Revoke { agent: Some((node, name)), .. } => Some((*node, name)),
             _ => None,
@@ -35,7 +36,7 @@ pub enum AccessCommand {
     Init {
         authority: Authority,
         cert_ttl_secs: u64,
-        node: u64,
+        node: NodeId,
         key: CredentialId,
         expires: i64,
     },
@@ -46,11 +47,11 @@ pub enum AccessCommand {
     /// Revokes credentials. `agent` is the node that is removed by the same entry, with its name.
     Revoke {
         target: RevokeTarget,
-        agent: Option<(u64, String)>,
+        agent: Option<(NodeId, String)>,
     },
     /// Revokes the keys of a node that has departed, without a rotation.
     Retire {
-        node: u64,
+        node: NodeId,
     },
     Grant(Grant),
     RemoveGrant(Grant),
@@ -58,14 +59,14 @@ pub enum AccessCommand {
     SetShare(u8),
     /// Allows a node to fetch the signing key.
     AddHolder {
-        node: u64,
+        node: NodeId,
         name: String,
     },
     /// Switches to the next authority, closes the open one and voids the join tokens other than cluster tokens. `holders` must include every node
     /// that the new key was sent to.
     Rotate {
         authority: Authority,
-        holders: BTreeMap<u64, String>,
+        holders: BTreeMap<NodeId, String>,
     },
     /// Applies a part of the difference to another table, encoded as a `Delta`. Only `quorate recover` writes it.
     Import {
@@ -88,7 +89,7 @@ pub enum AccessCommand {
 /// An initial member of a cluster that a token founds, with the key of its provisional certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) key: CredentialId,
 }

@@ -1,6 +1,6 @@
 //! The bootstrap entry: the first entry of a log, which stores all bootstrap decisions in one write.
 
-use quorate_raft::Configuration;
+use quorate_raft::{Configuration, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The payload of the first entry of a log: its id, initial members and limits.
@@ -32,7 +32,7 @@ impl Bootstrap {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
     /// The node id, which identifies the data directory.
-    pub node: u64,
+    pub node: NodeId,
     /// The member name from the node's certificate.
     pub name: String,
     /// The node's boot epoch, which counts how often the node was started. This is the epoch at registration, or the

@@ -16,8 +16,8 @@ use quorate_protocol::compaction::Compaction;
 use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::topics::{KafkaTraits, TopicOptions};
 use quorate_protocol::{codec, kafka_names};
-use quorate_raft::Wall;
 use quorate_raft::wal::Entry;
+use quorate_raft::{NodeId, Wall};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -90,10 +90,10 @@ pub struct Content {
     pub last_shard: u32,
     pub topics: BTreeMap<String, Topic>,
     pub shards: BTreeMap<u32, Shard>,
-    pub holders: BTreeMap<u64, Holder>,
+    pub holders: BTreeMap<NodeId, Holder>,
     /// The agents that depart once their replicas have moved.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub retiring: BTreeMap<u64, Departure>,
+    pub retiring: BTreeMap<NodeId, Departure>,
 }
 
 /// The topics and the placement of their shards. Clones share the content.
@@ -165,15 +165,15 @@ impl Content {
     }
 
     /// Returns the shards of which `node` holds a replica, without tombstones.
-    pub(crate) fn held_by(&self, node: u64) -> impl Iterator<Item = (u32, &Shard)> {
+    pub(crate) fn held_by(&self, node: NodeId) -> impl Iterator<Item = (u32, &Shard)> {
         self.live_shards().filter(move |(_, shard)| shard.holders.contains(&node))
     }
 
-    pub(crate) fn is_draining(&self, node: u64) -> bool {
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.holders.get(&node).is_some_and(|holder| holder.is_draining)
     }
 
-    pub(crate) fn is_gone(&self, node: u64) -> bool {
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
         self.holders.get(&node).is_some_and(|holder| holder.is_gone)
     }
 
@@ -315,7 +315,7 @@ impl Content {
 
     fn copy_from(&mut self, registry: &Registry) {
         (self.level, self.settings) = (registry.level(), registry.settings().cloned());
-        let is_registered = |node: &u64| registry.node(*node).is_some();
+        let is_registered = |node: &NodeId| registry.node(*node).is_some();
         self.retiring.retain(|node, _| is_registered(node));
         for shard in self.shards.values_mut() {
             shard.former.retain(is_registered);
@@ -323,13 +323,13 @@ impl Content {
             shard.rebuilds.retain(|node, _| is_registered(node));
         }
         let named = self.shards.values().flat_map(Shard::named);
-        let holder = |node: u64| {
+        let holder = |node: NodeId| {
             let registered = registry.node(node).map(|registration| &registration.name);
             let name = registered.or_else(|| self.holders.get(&node).map(|holder| &holder.name));
             let name = name.cloned().unwrap_or_default();
             (node, Holder { name, is_draining: registry.is_draining(node), is_gone: registered.is_none() })
         };
-        self.holders = named.collect::<BTreeSet<u64>>().into_iter().map(holder).collect();
+        self.holders = named.collect::<BTreeSet<NodeId>>().into_iter().map(holder).collect();
     }
 
     /// Removes the tombstones without replicas, and frees the names of deleted topics.
@@ -337,7 +337,7 @@ impl Content {
     /// A removed holder may still run, and form a majority with one that has missed the deletion. It therefore counts
     /// until no other holder remains.
     fn remove_finished(&mut self) {
-        let gone: BTreeSet<u64> = self.holders.keys().copied().filter(|node| self.is_gone(*node)).collect();
+        let gone: BTreeSet<NodeId> = self.holders.keys().copied().filter(|node| self.is_gone(*node)).collect();
         self.shards.retain(|_, shard| {
             if shard.is_deleted && shard.holders.is_subset(&gone) {
                 shard.holders.clear();
@@ -346,13 +346,13 @@ impl Content {
         });
         let may_serve = |topic: &Topic| self.shards.range(topic.shards()).any(|(_, shard)| shard.may_have_quorum());
         self.topics.retain(|_, topic| topic.phase != Phase::Deleting || may_serve(topic));
-        let named: BTreeSet<u64> = self.shards.values().flat_map(Shard::named).collect();
+        let named: BTreeSet<NodeId> = self.shards.values().flat_map(Shard::named).collect();
         self.holders.retain(|node, _| named.contains(node));
     }
 }
 
-fn new_shard(registry: &Registry, nonce: [u8; 16], number: u32, target: Vec<u64>) -> Shard {
-    let name = |node: &u64| registry.node(*node).map(|registration| registration.name.clone()).unwrap_or_default();
+fn new_shard(registry: &Registry, nonce: [u8; 16], number: u32, target: Vec<NodeId>) -> Shard {
+    let name = |node: &NodeId| registry.node(*node).map(|registration| registration.name.clone()).unwrap_or_default();
     Shard {
         log_id: xxh3_128(&[&nonce[..], &number.to_le_bytes()].concat()).to_le_bytes(),
         initial_members: target.iter().map(|node| (*node, name(node))).collect(),
@@ -407,8 +407,8 @@ enum Item {
     Head { version: u64, level: u32, settings: Option<Settings>, last_shard: u32 },
     Topic(String, Topic),
     Shard(u32, Shard),
-    Holder(u64, Holder),
-    Retiring(u64, Departure),
+    Holder(NodeId, Holder),
+    Retiring(NodeId, Departure),
 }
 
 #[cfg(test)]

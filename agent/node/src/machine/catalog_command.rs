@@ -3,6 +3,7 @@
 use quorate_protocol::compaction::Compaction;
 use quorate_protocol::kafka_config::KafkaConfig;
 use quorate_protocol::topics::KafkaTraits;
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// A change of the catalog.
@@ -22,7 +23,7 @@ pub enum CatalogCommand {
         /// The maximum size of a record value, in bytes.
         record_bytes_max: u64,
         /// The initial members of each shard. The first should lead.
-        placement: Vec<Vec<u64>>,
+        placement: Vec<Vec<NodeId>>,
         /// Omitted below feature level 12, because older agents reject a further field.
         #[serde(default, skip_serializing_if = "TopicTraits::is_default")]
         traits: Box<TopicTraits>,
@@ -40,7 +41,7 @@ pub enum CatalogCommand {
     /// Records that an agent has deleted its replicas of these shards, which are tombstones or have moved.
     Released {
         /// The agent's node id.
-        node: u64,
+        node: NodeId,
         /// The numbers of the shards.
         shards: Vec<u32>,
     },
@@ -55,19 +56,19 @@ pub enum CatalogCommand {
         /// The placement in the shard's log.
         placement: Placement,
         /// The shard's voters and learners.
-        members: Vec<u64>,
+        members: Vec<NodeId>,
     },
     /// Orders an agent to delete replicas that it runs although it is not among their holders.
     Evict {
         /// The agent's node id.
-        node: u64,
+        node: NodeId,
         /// The numbers of the shards.
         shards: Vec<u32>,
     },
     /// Starts or cancels moving all replicas away from an agent.
     Retire {
         /// The agent's node id.
-        node: u64,
+        node: NodeId,
         /// What follows the last move, or `None` to cancel.
         departure: Option<Departure>,
     },
@@ -79,7 +80,7 @@ pub enum CatalogCommand {
         #[serde(with = "serde_bytes")]
         log_id: [u8; 16],
         /// The node id of its only member.
-        node: u64,
+        node: NodeId,
     },
     /// Records that a recovered or restored log never replaces that of the shard.
     Decline {
@@ -98,7 +99,7 @@ pub enum CatalogCommand {
     /// Removes an agent from shards whose replicas it has lost, so that it can get them again. Needs feature level 13.
     Rebuild {
         /// The agent's node id.
-        node: u64,
+        node: NodeId,
         /// The numbers of the shards.
         shards: Vec<u32>,
     },
@@ -125,7 +126,7 @@ pub struct TopicSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readmission {
     pub(crate) shard: u32,
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     /// The term of a leader after the removal. The new replica votes only in later terms.
     pub(crate) term: u64,
     /// The index and term of that leader's last entry, which becomes the new replica's vote floor.
@@ -149,9 +150,9 @@ impl TopicTraits {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetChange {
     pub(crate) shard: u32,
-    pub(crate) target: Vec<u64>,
+    pub(crate) target: Vec<NodeId>,
     /// The agents whose replicas are lost.
-    pub(crate) lost: Vec<u64>,
+    pub(crate) lost: Vec<NodeId>,
 }
 
 /// The agents that should hold a shard, as the shard's own log records them.
@@ -159,7 +160,7 @@ pub struct TargetChange {
 pub struct Placement {
     /// The version of the catalog that chose the target. It is zero, without a target, until the first move.
     pub(crate) version: u64,
-    pub(crate) target: Vec<u64>,
+    pub(crate) target: Vec<NodeId>,
 }
 
 /// The command that waits for an agent's replicas to move.

@@ -16,8 +16,8 @@ use super::settings::{AllSettings, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
 use quorate_protocol::levels::LEVEL_BASE;
-use quorate_raft::mutant;
 use quorate_raft::wal::{Entry, EntryKind};
+use quorate_raft::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,27 +30,27 @@ pub enum Command {
     /// Records that a node has left. Its id is never admitted again.
     Depart {
         /// The id of the node that left.
-        node: u64,
+        node: NodeId,
     },
     /// Records that an operator ran `forget` for a failed node. The node is treated as having left. If the node
     /// reconnects, it is rejected with an error that says that the node was forgotten.
     Forget {
         /// The id of the forgotten node.
-        node: u64,
+        node: NodeId,
         /// The node's name, which becomes available again.
         name: String,
     },
     /// Starts or ends a drain, with which an operator moves work away from a node.
     Drain {
         /// The id of the node to drain.
-        node: u64,
+        node: NodeId,
         /// `true` starts the drain and `false` ends it.
         on: bool,
     },
     /// Pins a node as a voter or a learner, or returns that decision to the autopilot.
     Pin {
         /// The id of the node to pin or unpin.
-        node: u64,
+        node: NodeId,
         /// The pinned role, or `None` to unpin.
         seat: Option<PinnedRole>,
     },
@@ -58,11 +58,11 @@ pub enum Command {
     /// after `Forget`, and is notified of the removal.
     Remove {
         /// The id of the removed node.
-        node: u64,
+        node: NodeId,
         /// The node's name, which becomes available again.
         name: String,
         /// The node that replaces the removed node as a voter, in the same membership change.
-        heir: Option<u64>,
+        heir: Option<NodeId>,
     },
     /// Replaces the autopilot settings.
     Configure(Settings),
@@ -92,7 +92,7 @@ pub enum Command {
     /// Like `Register`, for a light agent. Requires feature level 13.
     RegisterLight(Registration),
     /// Deletes the registrations of absent light agents, which may register again. Requires feature level 13.
-    DropLight(Vec<u64>),
+    DropLight(Vec<NodeId>),
 }
 
 impl Command {
@@ -149,18 +149,18 @@ pub enum RegistryItem {
     /// A registered node, with its member name.
     Holds(Registration),
     /// The node has left the cluster.
-    Departed(u64),
+    Departed(NodeId),
     /// The node with the first id lost its member name to the node with the second id.
-    Superseded(u64, u64),
+    Superseded(NodeId, NodeId),
     /// An operator ran `forget` for this failed node. The string is the node's former member name.
-    Forgotten(u64, String),
+    Forgotten(NodeId, String),
     /// An operator is draining the node.
-    Draining(u64),
+    Draining(NodeId),
     /// An operator pinned the node's role.
-    Pinned(u64, PinnedRole),
+    Pinned(NodeId, PinnedRole),
     /// An operator removed the node. The second field is the node that replaces it as a voter, if any. A removed node
     /// also has a `Forgotten` item.
-    Removed(u64, Option<u64>),
+    Removed(NodeId, Option<NodeId>),
     /// The autopilot settings, if they were ever changed.
     Settings(Settings),
     /// The feature level (cluster-wide format version), if it was ever raised.
@@ -172,16 +172,16 @@ pub enum RegistryItem {
 /// The member registry after the commands applied so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registry {
-    nodes: BTreeMap<u64, Registration>,
-    departed: BTreeSet<u64>,
-    superseded: BTreeMap<u64, u64>,
+    nodes: BTreeMap<NodeId, Registration>,
+    departed: BTreeSet<NodeId>,
+    superseded: BTreeMap<NodeId, NodeId>,
     /// The departed nodes that an operator forgot or removed, with their former names.
-    forgotten: BTreeMap<u64, String>,
-    draining: BTreeSet<u64>,
-    pinned: BTreeMap<u64, PinnedRole>,
+    forgotten: BTreeMap<NodeId, String>,
+    draining: BTreeSet<NodeId>,
+    pinned: BTreeMap<NodeId, PinnedRole>,
     /// The nodes in `forgotten` that an operator removed explicitly, each with the node that replaces it as a voter, if
     /// any.
-    removed: BTreeMap<u64, Option<u64>>,
+    removed: BTreeMap<NodeId, Option<NodeId>>,
     settings: Option<Settings>,
     /// `None` if it was never changed. Older releases reject an unknown [`RegistryItem`], so checkpoints store it in
     /// another section.
@@ -190,7 +190,7 @@ pub struct Registry {
     /// Checkpoints store these in a section of their own.
     pub(crate) absences: Absences,
     /// The registered nodes that are light agents. Checkpoints store these in a section of their own.
-    light: BTreeSet<u64>,
+    light: BTreeSet<NodeId>,
     /// The feature level (cluster-wide format version), or zero if it was never raised.
     level: u32,
     /// In the log of a shard, the newest placement.
@@ -240,11 +240,11 @@ impl ExtraSection<0x801B> for Registry {
     }
 
     fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        self.light.iter().try_for_each(|node| sink(&node.to_le_bytes()))
+        self.light.iter().try_for_each(|node| sink(&node.get().to_le_bytes()))
     }
 
     fn load(&mut self, item: &[u8]) -> Option<()> {
-        self.light.insert(u64::from_le_bytes(item.try_into().ok()?));
+        self.light.insert(NodeId::new(u64::from_le_bytes(item.try_into().ok()?))?);
         Some(())
     }
 }
@@ -373,7 +373,7 @@ impl Registry {
         }
     }
 
-    fn forget(&mut self, node: u64, name: String) {
+    fn forget(&mut self, node: NodeId, name: String) {
         self.nodes.remove(&node);
         self.clear_marks(node);
         self.departed.insert(node);
@@ -382,7 +382,7 @@ impl Registry {
 
     /// Clears the node's drain flag, its pinned Raft role, its absence and its mark as a light agent. A new node that
     /// takes over the member name does not inherit them.
-    fn clear_marks(&mut self, node: u64) {
+    fn clear_marks(&mut self, node: NodeId) {
         self.draining.remove(&node);
         self.pinned.remove(&node);
         self.absences.remove(node);
@@ -390,41 +390,41 @@ impl Registry {
     }
 
     /// Returns whether `node` is registered as a light agent.
-    pub(crate) fn is_light(&self, node: u64) -> bool {
+    pub(crate) fn is_light(&self, node: NodeId) -> bool {
         self.light.contains(&node)
     }
 
     /// Returns whether an operator has requested a drain of this node.
     #[must_use]
-    pub fn is_draining(&self, node: u64) -> bool {
+    pub fn is_draining(&self, node: NodeId) -> bool {
         self.draining.contains(&node)
     }
 
     /// Returns all nodes that are draining or drained.
-    pub fn draining(&self) -> impl Iterator<Item = u64> {
+    pub fn draining(&self) -> impl Iterator<Item = NodeId> {
         self.draining.iter().copied()
     }
 
     /// Returns the role that an operator pinned for this node.
     #[must_use]
-    pub fn pinned(&self, node: u64) -> Option<PinnedRole> {
+    pub fn pinned(&self, node: NodeId) -> Option<PinnedRole> {
         self.pinned.get(&node).copied()
     }
 
     /// Returns all pinned roles, by node id.
-    pub fn pins(&self) -> impl Iterator<Item = (u64, PinnedRole)> {
+    pub fn pins(&self) -> impl Iterator<Item = (NodeId, PinnedRole)> {
         self.pinned.iter().map(|(node, seat)| (*node, *seat))
     }
 
     /// Returns whether an operator has removed this node.
     #[must_use]
-    pub fn is_removed(&self, node: u64) -> bool {
+    pub fn is_removed(&self, node: NodeId) -> bool {
         self.removed.contains_key(&node)
     }
 
     /// Returns the successor that was chosen to take over the vote of this removed node.
     #[must_use]
-    pub fn heir_of(&self, node: u64) -> Option<u64> {
+    pub fn heir_of(&self, node: NodeId) -> Option<NodeId> {
         self.removed.get(&node).copied().flatten()
     }
 
@@ -456,18 +456,18 @@ impl Registry {
 
     /// Returns whether an operator has forgotten or removed this node.
     #[must_use]
-    pub fn is_forgotten(&self, node: u64) -> bool {
+    pub fn is_forgotten(&self, node: NodeId) -> bool {
         self.forgotten.contains_key(&node)
     }
 
     /// Returns all nodes that an operator forgot or removed, with their former names.
-    pub fn forgotten(&self) -> impl Iterator<Item = (u64, &str)> {
+    pub fn forgotten(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.forgotten.iter().map(|(node, name)| (*node, name.as_str()))
     }
 
     /// Returns the registration of `node`.
     #[must_use]
-    pub fn node(&self, node: u64) -> Option<&Registration> {
+    pub fn node(&self, node: NodeId) -> Option<&Registration> {
         self.nodes.get(&node)
     }
 
@@ -484,19 +484,19 @@ impl Registry {
 
     /// Returns whether this node has left permanently.
     #[must_use]
-    pub fn has_departed(&self, node: u64) -> bool {
+    pub fn has_departed(&self, node: NodeId) -> bool {
         self.departed.contains(&node)
     }
 
     /// Returns each node whose member name another node took over, with the id of that other node.
-    pub fn superseded(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub fn superseded(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
         self.superseded.iter().map(|(old, new)| (*old, *new))
     }
 
     /// Returns the node that most recently took over the member name of `node`. Follows the whole chain of
     /// replacements, because a data directory may be replaced more than once.
     #[must_use]
-    pub fn superseded_by(&self, node: u64) -> Option<u64> {
+    pub fn superseded_by(&self, node: NodeId) -> Option<NodeId> {
         let mut newest = *self.superseded.get(&node)?;
         while let Some(next) = self.superseded.get(&newest) {
             newest = *next;
@@ -508,23 +508,27 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
-    fn register(node: u64, name: &str, epoch: u64) -> Command {
+    fn register(node: NodeId, name: &str, epoch: u64) -> Command {
         Command::Register(Registration { node, name: name.into(), epoch, boot: epoch })
     }
 
     #[test]
     fn new_node_with_same_name_supersedes_old_node() {
         let mut registry = Registry::default();
-        registry.command(register(1, "a", 4));
-        registry.command(register(2, "a", 1));
-        assert_eq!(registry.holder("a").unwrap().node, 2);
-        assert!(registry.node(1).is_none());
-        assert_eq!(registry.superseded_by(1), Some(2));
-        registry.command(register(3, "a", 1));
-        assert_eq!((registry.superseded_by(1), registry.superseded_by(2)), (Some(3), Some(3)));
-        registry.command(register(1, "a", 5));
-        assert_eq!((registry.superseded_by(1), registry.superseded_by(3)), (None, Some(1)));
+        registry.command(register(node_id(1), "a", 4));
+        registry.command(register(node_id(2), "a", 1));
+        assert_eq!(registry.holder("a").unwrap().node, node_id(2));
+        assert!(registry.node(node_id(1)).is_none());
+        assert_eq!(registry.superseded_by(node_id(1)), Some(node_id(2)));
+        registry.command(register(node_id(3), "a", 1));
+        assert_eq!(
+            (registry.superseded_by(node_id(1)), registry.superseded_by(node_id(2))),
+            (Some(node_id(3)), Some(node_id(3)))
+        );
+        registry.command(register(node_id(1), "a", 5));
+        assert_eq!((registry.superseded_by(node_id(1)), registry.superseded_by(node_id(3))), (None, Some(node_id(1))));
     }
 
     #[test]
@@ -532,33 +536,39 @@ mod tests {
         let light =
             |node, name: &str| Command::RegisterLight(Registration { node, name: name.into(), epoch: 1, boot: 1 });
         let mut registry = Registry::default();
-        registry.command(register(1, "server", 1));
+        registry.command(register(node_id(1), "server", 1));
         let before = registry.clone();
-        for command in [light(2, "web"), light(3, "web"), Command::Drain { node: 3, on: true }] {
+        for command in
+            [light(node_id(2), "web"), light(node_id(3), "web"), Command::Drain { node: node_id(3), on: true }]
+        {
             registry.command(command);
         }
-        assert_eq!([1, 2, 3].map(|node| registry.is_light(node)), [false, false, true]);
-        registry.command(Command::DropLight(vec![1, 3]));
+        assert_eq!([1, 2, 3].map(|node| registry.is_light(node_id(node))), [false, false, true]);
+        registry.command(Command::DropLight(vec![node_id(1), node_id(3)]));
         assert_eq!(registry, before);
-        registry.command(light(3, "web"));
-        assert!(registry.is_light(3));
-        registry.command(register(3, "web", 2));
-        assert!(!registry.is_light(3), "it has restarted without the flag");
+        registry.command(light(node_id(3), "web"));
+        assert!(registry.is_light(node_id(3)));
+        registry.command(register(node_id(3), "web", 2));
+        assert!(!registry.is_light(node_id(3)), "it has restarted without the flag");
     }
 
     #[test]
     fn forgotten_node_is_departed_and_frees_its_name() {
         let mut registry = Registry::default();
-        registry.command(register(1, "a", 4));
+        registry.command(register(node_id(1), "a", 4));
         for _ in 0..2 {
-            registry.command(Command::Forget { node: 1, name: "a".into() });
-            assert!(registry.has_departed(1) && registry.is_forgotten(1) && registry.holder("a").is_none());
+            registry.command(Command::Forget { node: node_id(1), name: "a".into() });
+            assert!(
+                registry.has_departed(node_id(1))
+                    && registry.is_forgotten(node_id(1))
+                    && registry.holder("a").is_none()
+            );
         }
-        registry.command(register(1, "a", 5));
+        registry.command(register(node_id(1), "a", 5));
         assert!(registry.holder("a").is_none());
-        registry.command(register(2, "a", 1));
-        assert_eq!((registry.holder("a").unwrap().node, registry.superseded_by(1)), (2, None));
-        assert_eq!(registry.forgotten().collect::<Vec<_>>(), [(1, "a")]);
+        registry.command(register(node_id(2), "a", 1));
+        assert_eq!((registry.holder("a").unwrap().node, registry.superseded_by(node_id(1))), (node_id(2), None));
+        assert_eq!(registry.forgotten().collect::<Vec<_>>(), [(node_id(1), "a")]);
     }
 
     #[test]
@@ -566,29 +576,36 @@ mod tests {
         let mut registry = Registry::default();
         let (drain, undo) = (|node| Command::Drain { node, on: true }, |node| Command::Drain { node, on: false });
         let pin = |node, seat| Command::Pin { node, seat };
-        registry.command(drain(1));
-        registry.command(pin(1, Some(PinnedRole::Learner { even: false })));
-        assert!(!registry.is_draining(1) && registry.pinned(1).is_none(), "commands for an unknown member are ignored");
+        registry.command(drain(node_id(1)));
+        registry.command(pin(node_id(1), Some(PinnedRole::Learner { even: false })));
+        assert!(
+            !registry.is_draining(node_id(1)) && registry.pinned(node_id(1)).is_none(),
+            "commands for an unknown member are ignored"
+        );
         for node in [1, 2, 3] {
-            registry.command(register(node, ["a", "b", "c"][node as usize - 1], 1));
-            registry.command(drain(node));
-            registry.command(pin(node, Some(PinnedRole::Voter { even: true })));
+            registry.command(register(node_id(node), ["a", "b", "c"][node as usize - 1], 1));
+            registry.command(drain(node_id(node)));
+            registry.command(pin(node_id(node), Some(PinnedRole::Voter { even: true })));
         }
         let mut copy = Registry::default();
         registry.facts().for_each(|registry_item| copy.learn(registry_item));
         assert_eq!(copy, registry, "all of it is in the facts");
-        registry.command(undo(1));
-        registry.command(pin(1, None));
-        assert!(!registry.is_draining(1) && registry.pinned(1).is_none());
-        registry.command(register(9, "b", 1));
-        registry.command(Command::Depart { node: 3 });
+        registry.command(undo(node_id(1)));
+        registry.command(pin(node_id(1), None));
+        assert!(!registry.is_draining(node_id(1)) && registry.pinned(node_id(1)).is_none());
+        registry.command(register(node_id(9), "b", 1));
+        registry.command(Command::Depart { node: node_id(3) });
         assert_eq!((registry.draining().count(), registry.pins().count()), (0, 0));
         for _ in 0..2 {
-            registry.command(Command::Remove { node: 9, name: "b".into(), heir: Some(1) });
-            assert!(registry.is_removed(9) && registry.is_forgotten(9) && registry.has_departed(9));
+            registry.command(Command::Remove { node: node_id(9), name: "b".into(), heir: Some(node_id(1)) });
+            assert!(
+                registry.is_removed(node_id(9))
+                    && registry.is_forgotten(node_id(9))
+                    && registry.has_departed(node_id(9))
+            );
         }
-        registry.command(Command::Remove { node: 9, name: "b".into(), heir: None });
-        assert_eq!(registry.heir_of(9), Some(1), "the first word counts");
+        registry.command(Command::Remove { node: node_id(9), name: "b".into(), heir: None });
+        assert_eq!(registry.heir_of(node_id(9)), Some(node_id(1)), "the first word counts");
         let mut copy = Registry::default();
         registry.facts().for_each(|registry_item| copy.learn(registry_item));
         assert_eq!(copy, registry);
@@ -612,11 +629,11 @@ mod tests {
     #[test]
     fn boot_epoch_never_decreases_and_departure_is_permanent() {
         let mut registry = Registry::default();
-        registry.command(register(1, "a", 4));
-        registry.command(register(1, "a", 3));
-        assert_eq!(registry.node(1).unwrap().epoch, 4);
-        registry.command(Command::Depart { node: 1 });
-        registry.command(register(1, "a", 9));
-        assert!(registry.has_departed(1) && registry.holder("a").is_none());
+        registry.command(register(node_id(1), "a", 4));
+        registry.command(register(node_id(1), "a", 3));
+        assert_eq!(registry.node(node_id(1)).unwrap().epoch, 4);
+        registry.command(Command::Depart { node: node_id(1) });
+        registry.command(register(node_id(1), "a", 9));
+        assert!(registry.has_departed(node_id(1)) && registry.holder("a").is_none());
     }
 }

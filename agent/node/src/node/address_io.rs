@@ -1,5 +1,6 @@
 //! The inputs that keep addresses current while the agent runs.
 
+use quorate_raft::NodeId;
 use std::net::{IpAddr, SocketAddr};
 
 /// What the I/O layer has found out about the addresses of this agent, or of a connection.
@@ -17,7 +18,7 @@ pub enum AddressInput {
     /// The addresses of the connection to a peer. Sent when the peer is up, and when that connection is replaced.
     Connection {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The peer's boot id.
         boot: u64,
         /// The new value of [`Peer::addr`](super::Peer::addr).

@@ -10,7 +10,7 @@ use super::references::Answer;
 use super::starts::{Start, Starts};
 use crate::machine::registry::Registry;
 use quorate_protocol::levels::LEVEL_MIN;
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,11 +36,11 @@ struct AdmissionState {
     /// limited time after that node becomes unreachable.
     held: BTreeMap<String, NameReservation>,
     /// Maps each node (data directory) that lost its member name to the node that took over the name.
-    superseded: BTreeMap<u64, u64>,
+    superseded: BTreeMap<NodeId, NodeId>,
     /// The nodes that an operator has forgotten or removed.
-    forgotten: BTreeSet<u64>,
-    /// This node's own name and id.
-    own: (String, u64),
+    forgotten: BTreeSet<NodeId>,
+    /// This node's own name and id. `None` until the node has started.
+    own: Option<(String, NodeId)>,
     /// The feature level (cluster-wide format version) that a connecting agent must support.
     level: u32,
 }
@@ -55,16 +55,16 @@ pub(crate) struct OwnLineage {
 /// What the gate needs to refuse the agents that have run beside the holders of their names.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Namesakes {
-    pub(super) known: BTreeSet<u64>,
+    pub(super) known: BTreeSet<NodeId>,
     /// The silent nodes that keep their names against namesakes, by name.
-    pub(super) holders: BTreeMap<String, u64>,
+    pub(super) holders: BTreeMap<String, NodeId>,
 }
 
 /// The node that holds a member name, and how much longer the name stays reserved if that node remains unreachable. The
 /// remaining time is `None` while the node is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NameReservation {
-    pub(super) holder: u64,
+    pub(super) holder: NodeId,
     pub(super) remaining: Option<Duration>,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct NameReservation {
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
     /// The agent's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// The member name from the agent's certificate.
     pub name: &'a str,
     /// The agent's boot epoch: how often it was started on its data directory.
@@ -90,11 +90,11 @@ impl Gate {
     /// callback `held` returns the reservation of a node's member name. The callback `needed` returns whether the Raft
     /// group still needs a removed node.
     pub(super) fn build(
-        own: (String, u64),
+        own: (String, NodeId),
         boots: &Boots,
         registry: &Registry,
-        held: impl Fn(u64) -> Option<NameReservation>,
-        needed: impl Fn(u64) -> bool,
+        held: impl Fn(NodeId) -> Option<NameReservation>,
+        needed: impl Fn(NodeId) -> bool,
         (lineage, namesakes, is_light): (Option<OwnLineage>, Namesakes, bool),
     ) -> Self {
         let held = registry.nodes().filter_map(|r| Some((r.name.clone(), held(r.node)?))).collect();
@@ -102,12 +102,22 @@ impl Gate {
         let forgotten = registry.forgotten().map(|(node, _)| node).filter(|node| !needed(*node)).collect();
         let level = registry.level();
         let known = Arc::clone(boots.known());
-        Self(Arc::new(AdmissionState { known, lineage, namesakes, is_light, held, superseded, forgotten, own, level }))
+        Self(Arc::new(AdmissionState {
+            known,
+            lineage,
+            namesakes,
+            is_light,
+            held,
+            superseded,
+            forgotten,
+            own: Some(own),
+            level,
+        }))
     }
 
     /// Returns the question for a caller with the id `node`.
     #[must_use]
-    pub fn question(&self, node: u64) -> Question {
+    pub fn question(&self, node: NodeId) -> Question {
         let references = self.0.known.references(node).cloned().unwrap_or_default();
         Question { references, is_namesake: self.0.namesakes.known.contains(&node) }
     }
@@ -146,8 +156,9 @@ impl Gate {
         if let Some(&holder) = namesakes.holders.get(caller.name).filter(|holder| is_namesake && **holder != node) {
             return Err(Denied::Namesake { holder });
         }
-        let ours = NameReservation { holder: own.1, remaining: None };
-        let held = if caller.name == own.0 { Some(&ours) } else { held.get(caller.name) };
+        let own = own.as_ref().filter(|(name, _)| caller.name == name);
+        let ours = own.map(|(_, me)| NameReservation { holder: *me, remaining: None });
+        let held = ours.as_ref().or_else(|| held.get(caller.name));
         let Some(held) = held.filter(|held| held.holder != node) else { return Ok(()) };
         let holder = held.holder;
         if superseded.contains_key(&node) {
@@ -174,15 +185,16 @@ impl Gate {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
     use crate::machine::registry::{Command, Registration};
 
     const LOG: [u8; 16] = [7; 16];
 
-    fn caller(node: u64, name: &str, epoch: u64, boot: u64) -> Caller<'_> {
+    fn caller(node: NodeId, name: &str, epoch: u64, boot: u64) -> Caller<'_> {
         Caller { node, name, epoch, boot, log_id: None, supports: LEVEL_MIN }
     }
 
-    fn registry(names: &[(u64, &str)]) -> (Registry, Boots) {
+    fn registry(names: &[(NodeId, &str)]) -> (Registry, Boots) {
         let (mut registry, mut boots) = (Registry::default(), Boots::default());
         for (node, name) in names {
             registry.command(Command::Register(Registration { node: *node, name: (*name).into(), epoch: 5, boot: 50 }));
@@ -193,13 +205,13 @@ mod tests {
 
     #[test]
     fn stale_boots_and_reserved_names_are_rejected() {
-        let (registry, boots) = registry(&[(1, "a"), (2, "b"), (4, "d")]);
+        let (registry, boots) = registry(&[(node_id(1), "a"), (node_id(2), "b"), (node_id(4), "d")]);
         let left = Some(Duration::from_secs(11));
         let gate = Gate::build(
-            ("a".into(), 1),
+            ("a".into(), node_id(1)),
             &boots,
             &registry,
-            |holder| match holder {
+            |holder| match holder.get() {
                 1 => Some(NameReservation { holder, remaining: None }),
                 4 => Some(NameReservation { holder, remaining: left }),
                 _ => None,
@@ -208,15 +220,15 @@ mod tests {
             Default::default(),
         );
         let admit = |node, name, epoch, boot| gate.admit(&caller(node, name, epoch, boot), None);
-        assert_eq!(admit(2, "b", 4, 40), Err(Denied::Stale { got: 4, known: 5 }));
-        assert_eq!(admit(2, "b", 5, 50), Ok(()));
-        assert_eq!(admit(2, "b", 5, 51), Err(Denied::Copy { epoch: 5 }));
-        assert_eq!(admit(2, "b", 6, 60), Ok(()));
-        assert_eq!(admit(3, "a", 1, 9), Err(Denied::NameHeld { holder: 1 }));
-        assert_eq!(admit(3, "b", 1, 9), Ok(()), "its holder is gone");
-        assert_eq!(admit(3, "c", 1, 9), Ok(()));
-        let kept = admit(3, "d", 1, 9).unwrap_err();
-        assert_eq!(kept, Denied::NameKept { holder: 4, left: Duration::from_secs(20) });
+        assert_eq!(admit(node_id(2), "b", 4, 40), Err(Denied::Stale { got: 4, known: 5 }));
+        assert_eq!(admit(node_id(2), "b", 5, 50), Ok(()));
+        assert_eq!(admit(node_id(2), "b", 5, 51), Err(Denied::Copy { epoch: 5 }));
+        assert_eq!(admit(node_id(2), "b", 6, 60), Ok(()));
+        assert_eq!(admit(node_id(3), "a", 1, 9), Err(Denied::NameHeld { holder: node_id(1) }));
+        assert_eq!(admit(node_id(3), "b", 1, 9), Ok(()), "its holder is gone");
+        assert_eq!(admit(node_id(3), "c", 1, 9), Ok(()));
+        let kept = admit(node_id(3), "d", 1, 9).unwrap_err();
+        assert_eq!(kept, Denied::NameKept { holder: node_id(4), left: Duration::from_secs(20) });
         assert!(kept.to_string().contains("in about 20 s"), "{kept}");
     }
 
@@ -224,11 +236,11 @@ mod tests {
     /// cluster's level and the agent's level.
     #[test]
     fn agent_below_cluster_feature_level_is_rejected() {
-        let (mut registry, boots) = registry(&[(2, "b")]);
+        let (mut registry, boots) = registry(&[(node_id(2), "b")]);
         let draw = |registry: &Registry| {
-            Gate::build(("a".into(), 1), &boots, registry, |_| None, |_| false, Default::default())
+            Gate::build(("a".into(), node_id(1)), &boots, registry, |_| None, |_| false, Default::default())
         };
-        let old = caller(2, "b", 5, 50);
+        let old = caller(node_id(2), "b", 5, 50);
         assert_eq!(draw(&registry).admit(&old, None), Ok(()));
         registry.command(Command::RaiseLevel { level: 14 });
         let why = draw(&registry).admit(&old, None).unwrap_err();
@@ -239,12 +251,14 @@ mod tests {
 
     #[test]
     fn agent_below_minimum_level_is_rejected_whatever_the_level_of_the_log() {
-        let (mut registry, boots) = registry(&[(2, "b")]);
-        let (old, refused) = (Caller { supports: 12, ..caller(2, "b", 5, 50) }, Denied::Unsupported { supports: 12 });
+        let (mut registry, boots) = registry(&[(node_id(2), "b")]);
+        let (old, refused) =
+            (Caller { supports: 12, ..caller(node_id(2), "b", 5, 50) }, Denied::Unsupported { supports: 12 });
         assert_eq!(Gate::default().admit(&old, None), Err(refused.clone()));
         for level in [1, 12, 13, 14] {
             registry.command(Command::RaiseLevel { level });
-            let gate = Gate::build(("a".into(), 1), &boots, &registry, |_| None, |_| false, Default::default());
+            let gate =
+                Gate::build(("a".into(), node_id(1)), &boots, &registry, |_| None, |_| false, Default::default());
             assert_eq!(gate.admit(&old, None), Err(refused.clone()), "level {level}");
         }
     }
@@ -253,12 +267,13 @@ mod tests {
     /// configuration.
     #[test]
     fn removed_node_is_admitted_while_raft_group_needs_it() {
-        let (mut registry, boots) = registry(&[(1, "a"), (2, "b")]);
-        registry.command(Command::Remove { node: 2, name: "b".into(), heir: None });
-        let draw =
-            |needed| Gate::build(("a".into(), 1), &boots, &registry, |_| None, move |_| needed, Default::default());
-        assert_eq!(draw(true).admit(&caller(2, "b", 5, 50), None), Ok(()));
-        assert_eq!(draw(false).admit(&caller(2, "b", 5, 50), None), Err(Denied::Forgotten));
+        let (mut registry, boots) = registry(&[(node_id(1), "a"), (node_id(2), "b")]);
+        registry.command(Command::Remove { node: node_id(2), name: "b".into(), heir: None });
+        let draw = |needed| {
+            Gate::build(("a".into(), node_id(1)), &boots, &registry, |_| None, move |_| needed, Default::default())
+        };
+        assert_eq!(draw(true).admit(&caller(node_id(2), "b", 5, 50), None), Ok(()));
+        assert_eq!(draw(false).admit(&caller(node_id(2), "b", 5, 50), None), Err(Denied::Forgotten));
     }
 
     /// A node can take over the member name of another node. An out-of-date member registry must not lock out a current
@@ -267,20 +282,24 @@ mod tests {
     #[test]
     fn agent_with_log_is_admitted_unless_superseded() {
         let alive = |holder| Some(NameReservation { holder, remaining: None });
-        let (mut registry, boots) = registry(&[(2, "b")]);
-        let draw =
-            |registry: &Registry| Gate::build(("a".into(), 1), &boots, registry, alive, |_| false, Default::default());
-        let new = Caller { log_id: Some(LOG), ..caller(9, "b", 1, 9) };
+        let (mut registry, boots) = registry(&[(node_id(2), "b")]);
+        let draw = |registry: &Registry| {
+            Gate::build(("a".into(), node_id(1)), &boots, registry, alive, |_| false, Default::default())
+        };
+        let new = Caller { log_id: Some(LOG), ..caller(node_id(9), "b", 1, 9) };
         assert_eq!(draw(&registry).admit(&new, None), Ok(()));
         assert_eq!(
             draw(&registry).admit(&Caller { log_id: Some([8; 16]), ..new }, None),
             Ok(()),
             "a history of its own"
         );
-        assert_eq!(draw(&registry).admit(&Caller { log_id: None, ..new }, None), Err(Denied::NameHeld { holder: 2 }));
-        registry.command(Command::Register(Registration { node: 9, name: "b".into(), epoch: 1, boot: 9 }));
-        let old = Caller { log_id: Some(LOG), ..caller(2, "b", 6, 60) };
-        assert_eq!(draw(&registry).admit(&old, None), Err(Denied::Superseded { holder: 9 }));
+        assert_eq!(
+            draw(&registry).admit(&Caller { log_id: None, ..new }, None),
+            Err(Denied::NameHeld { holder: node_id(2) })
+        );
+        registry.command(Command::Register(Registration { node: node_id(9), name: "b".into(), epoch: 1, boot: 9 }));
+        let old = Caller { log_id: Some(LOG), ..caller(node_id(2), "b", 6, 60) };
+        assert_eq!(draw(&registry).admit(&old, None), Err(Denied::Superseded { holder: node_id(9) }));
         assert_eq!(draw(&registry).admit(&new, None), Ok(()));
     }
 }

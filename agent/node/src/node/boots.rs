@@ -9,8 +9,8 @@ use super::starts::{Rank, Start};
 use crate::checkpoint::{self, Checkpoint};
 use crate::machine::bootstrap::Bootstrap;
 use crate::machine::registry::{Command, Registration};
-use quorate_raft::Position;
 use quorate_raft::wal::{Entry, EntryKind};
+use quorate_raft::{NodeId, Position};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const NODES_MAX: usize = 16_384;
 
 /// The part of the table that is published and stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownStarts(BTreeMap<u64, KnownNode>);
+pub struct KnownStarts(BTreeMap<NodeId, KnownNode>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct KnownNode {
@@ -41,7 +41,7 @@ impl KnownNode {
 }
 
 impl KnownStarts {
-    pub(crate) fn references(&self, node: u64) -> Option<&References> {
+    pub(crate) fn references(&self, node: NodeId) -> Option<&References> {
         self.0.get(&node).map(|known| &known.references)
     }
 
@@ -49,7 +49,7 @@ impl KnownStarts {
         self.0.len()
     }
 
-    pub(crate) fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
+    pub(crate) fn retain(&mut self, is_wanted: impl Fn(NodeId) -> bool) {
         self.0.retain(|node, _| is_wanted(*node));
     }
 }
@@ -58,9 +58,9 @@ impl KnownStarts {
 #[derive(Debug, Default)]
 pub(crate) struct Boots {
     known: Arc<KnownStarts>,
-    answers: BTreeMap<u64, Answer>,
+    answers: BTreeMap<NodeId, Answer>,
     /// The nodes that have changed since `take_changed`.
-    changed: BTreeSet<u64>,
+    changed: BTreeSet<NodeId>,
 }
 
 /// Returns the node registrations in a log entry, and whether they are of light agents: one for a command, or those of the
@@ -103,22 +103,22 @@ impl Boots {
         &self.known
     }
 
-    pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.changed)
     }
 
     /// Changes the references of `node`, unless it is new and the table is full.
-    pub(crate) fn update(&mut self, node: u64, change: impl FnOnce(&mut References)) {
+    pub(crate) fn update(&mut self, node: NodeId, change: impl FnOnce(&mut References)) {
         self.update_known(node, |known| change(&mut known.references));
     }
 
-    fn update_known(&mut self, node: u64, change: impl FnOnce(&mut KnownNode)) {
+    fn update_known(&mut self, node: NodeId, change: impl FnOnce(&mut KnownNode)) {
         if self.known.len() < NODES_MAX || self.known.0.contains_key(&node) {
             self.update_unbounded(node, change);
         }
     }
 
-    fn update_unbounded(&mut self, node: u64, change: impl FnOnce(&mut KnownNode)) {
+    fn update_unbounded(&mut self, node: NodeId, change: impl FnOnce(&mut KnownNode)) {
         let before = self.known.0.get(&node).cloned().unwrap_or_default();
         let mut after = before.clone();
         change(&mut after);
@@ -187,9 +187,9 @@ impl Boots {
     }
 
     /// Evicts the light agents that `is_gone` selects. Returns whether there were any.
-    pub(crate) fn evict_light(&mut self, is_gone: impl Fn(u64) -> bool) -> bool {
+    pub(crate) fn evict_light(&mut self, is_gone: impl Fn(NodeId) -> bool) -> bool {
         let light = self.known.0.iter().filter(|(_, known)| known.is_light).map(|(node, _)| *node);
-        let gone: BTreeSet<u64> = light.filter(|node| is_gone(*node)).collect();
+        let gone: BTreeSet<NodeId> = light.filter(|node| is_gone(*node)).collect();
         if !gone.is_empty() {
             Arc::make_mut(&mut self.known).retain(|node| !gone.contains(&node));
             self.answers.retain(|node, _| !gone.contains(node));
@@ -198,36 +198,36 @@ impl Boots {
     }
 
     /// Returns whether `node` is a light agent, by the answer of its connected process if there is one.
-    pub(crate) fn is_light(&self, node: u64) -> bool {
+    pub(crate) fn is_light(&self, node: NodeId) -> bool {
         let is_marked = || self.known.0.get(&node).is_some_and(|known| known.is_light);
         self.answers.get(&node).map_or_else(is_marked, |answer| answer.is_light)
     }
 
     /// Records a caller that has passed the check.
-    pub(crate) fn admit(&mut self, node: u64, answer: &Answer) {
+    pub(crate) fn admit(&mut self, node: NodeId, answer: &Answer) {
         self.update_known(node, |known| {
             known.references.admit(answer);
             known.is_light = answer.is_light;
         });
     }
 
-    pub(crate) fn set_answer(&mut self, node: u64, answer: Answer) {
+    pub(crate) fn set_answer(&mut self, node: NodeId, answer: Answer) {
         self.answers.insert(node, answer);
     }
 
     /// Returns the answer of the connected process `start`, or `None` if it was not asked.
-    pub(crate) fn answer(&self, node: u64, start: Start) -> Option<&Answer> {
+    pub(crate) fn answer(&self, node: NodeId, start: Start) -> Option<&Answer> {
         self.answers.get(&node).filter(|answer| answer.start == start)
     }
 
-    pub(crate) fn forget_answer(&mut self, node: u64, start: Start) {
+    pub(crate) fn forget_answer(&mut self, node: NodeId, start: Start) {
         if self.answer(node, start).is_some() {
             self.answers.remove(&node);
         }
     }
 
     /// Returns whether the connected process `start` still passes the check, without another question.
-    pub(crate) fn admits(&self, node: u64, start: Start) -> bool {
+    pub(crate) fn admits(&self, node: NodeId, start: Start) -> bool {
         self.known.references(node).is_none_or(|references| match self.answer(node, start) {
             Some(answer) => references.check(answer).is_ok() && references.are_covered_by(answer),
             None => references.check(&Answer::unknown(start)).is_ok(),
@@ -235,14 +235,14 @@ impl Boots {
     }
 
     /// Returns the newest registration of `node`.
-    pub(crate) fn registered(&self, node: u64) -> Option<Rank> {
+    pub(crate) fn registered(&self, node: NodeId) -> Option<Rank> {
         self.known.references(node)?.registered
     }
 
     /// Returns the start with the highest count of each node as `(node id, epoch, boot id)`, ordered by node id.
     ///
     /// Light agents are omitted, because the reader of a checkpoint could not tell that it may evict them.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (u64, u64, u64)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (NodeId, u64, u64)> {
         self.known.0.iter().filter(|(_, known)| !known.is_light).filter_map(|(node, known)| {
             let start = known.listed.into_iter().chain(known.references.newest()).max_by_key(|start| start.epoch)?;
             Some((*node, start.epoch, start.boot))
@@ -250,7 +250,7 @@ impl Boots {
     }
 
     /// Returns the epoch and id of the newest known boot of `node`.
-    pub(crate) fn of(&self, node: u64) -> Option<(u64, u64)> {
+    pub(crate) fn of(&self, node: NodeId) -> Option<(u64, u64)> {
         self.known.references(node)?.newest().map(Into::into)
     }
 }
@@ -258,21 +258,22 @@ impl Boots {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     #[test]
     fn boot_table_keeps_newest_boot_and_is_bounded() {
         let mut boots = Boots::default();
         for start in [(5, 50), (4, 40), (5, 51)] {
-            boots.update(1, |references| references.observe(start.into()));
+            boots.update(node_id(1), |references| references.observe(start.into()));
         }
-        assert_eq!(boots.of(1), Some((5, 50)));
+        assert_eq!(boots.of(node_id(1)), Some((5, 50)));
         for node in 2..19_000 {
-            boots.update(node, |references| references.observe((1, 1).into()));
+            boots.update(node_id(node), |references| references.observe((1, 1).into()));
         }
         assert_eq!(boots.known.len(), NODES_MAX);
-        boots.update_unbounded(20_000, |known| known.references.observe((1, 1).into()));
-        assert_eq!(boots.of(20_000), Some((1, 1)), "the log is believed all the same");
-        boots.update(1, |references| references.observe((6, 60).into()));
-        assert!(!boots.admits(1, (5, 50).into()));
+        boots.update_unbounded(node_id(20_000), |known| known.references.observe((1, 1).into()));
+        assert_eq!(boots.of(node_id(20_000)), Some((1, 1)), "the log is believed all the same");
+        boots.update(node_id(1), |references| references.observe((6, 60).into()));
+        assert!(!boots.admits(node_id(1), (5, 50).into()));
     }
 }

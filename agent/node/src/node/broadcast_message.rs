@@ -7,6 +7,7 @@ use quorate_protocol::events;
 use quorate_protocol::services::ServiceState;
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::shared_facts::{self, Fact};
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +62,7 @@ pub enum BroadcastMessage {
         /// Whether the sender requests any newer changes that the recipient has.
         asks: bool,
         /// For each agent: its node id, its process, and the number of its last known change.
-        next: Vec<(u64, ProcessRun, u64)>,
+        next: Vec<(NodeId, ProcessRun, u64)>,
     },
     /// Sent by 0.1.5: changes to the offers of one agent. They repeat its registrations, and are discarded.
     Services {
@@ -119,7 +120,7 @@ pub enum SyncMessage {
         /// Whether the sender requests the recipient's versions, if the recipient lacks changes.
         asks: bool,
         /// For each agent: its node id, its process, and the number of its last known change.
-        next: Vec<(u64, ProcessRun, u64)>,
+        next: Vec<(NodeId, ProcessRun, u64)>,
     },
     /// Changes to the map of one agent.
     Changes {
@@ -198,7 +199,7 @@ pub type ProcessRun = (u64, u64);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes<T = Registration> {
     /// The agent's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// Identifies the agent process that made the changes, by its boot epoch (start count) and random boot id.
     pub life: ProcessRun,
     /// The number of the last change before this range.
@@ -212,7 +213,7 @@ pub struct Changes<T = Registration> {
 impl Changes {
     fn is_valid(&self) -> bool {
         let is_new = |at: u64| at > self.after && at <= self.version;
-        self.node != 0 && self.after <= self.version && self.offers.iter().all(|(at, it)| is_new(*at) && it.is_legal())
+        self.after <= self.version && self.offers.iter().all(|(at, it)| is_new(*at) && it.is_legal())
     }
 }
 
@@ -220,7 +221,7 @@ impl Changes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BroadcastItem {
     /// The node id of the agent that first sent the event or query (its origin).
-    pub node: u64,
+    pub node: NodeId,
     /// The random boot id of the process that first sent the item. The boot epoch (start count) is not used, because it
     /// can repeat after a data directory is rolled back.
     pub boot: u64,
@@ -253,7 +254,7 @@ pub enum BroadcastKind {
         /// How long the requester waits for replies, in milliseconds.
         timeout_ms: u32,
         /// The ids of the nodes that should reply, or empty for all members.
-        only: Vec<u64>,
+        only: Vec<NodeId>,
     },
 }
 
@@ -270,7 +271,7 @@ pub struct Progress {
     pub asks: bool,
     /// The first sequence number not yet received from each originating process, as
     /// `(node id, boot id, sequence number)`.
-    pub next: Vec<(u64, u64, u64)>,
+    pub next: Vec<(NodeId, u64, u64)>,
 }
 
 impl BroadcastMessage {
@@ -280,27 +281,23 @@ impl BroadcastMessage {
     /// Fails if a field is out of range or inconsistent.
     pub fn check(self) -> Result<Self, Malformed> {
         let is_legal = |item: &BroadcastItem| {
-            item.node != 0
-                && item.oldest <= item.seq
-                && item.seq < u64::MAX
-                && events::check(&item.name, &item.payload).is_ok()
+            item.oldest <= item.seq && item.seq < u64::MAX && events::check(&item.name, &item.payload).is_ok()
         };
         let fits = |answer: &Option<Vec<u8>>| answer.as_ref().is_none_or(|a| a.len() <= events::PAYLOAD_BYTES_MAX);
         let is_valid = match &self {
             Self::CarryDated { items, .. } => {
                 items.iter().all(|dated| is_legal(&dated.item) && dated.origin_name.len() <= NAME_BYTES_MAX)
             }
-            Self::Compare(progress) => progress.next.iter().all(|(node, ..)| *node != 0),
             Self::Reply { answer, .. } => fits(answer),
             Self::PartialReply { output, error, .. } => {
                 output.len().max(error.as_ref().map_or(0, String::len)) <= events::PAYLOAD_BYTES_MAX
             }
             Self::Facts { facts, .. } => facts.iter().all(|(key, fact)| shared_facts::is_legal(key, fact)),
             Self::Registrations(SyncMessage::Changes { changes, .. }) => changes.is_valid(),
-            Self::ServicesHeld { next, .. } | Self::Registrations(SyncMessage::Versions { next, .. }) => {
-                next.iter().all(|(node, ..)| *node != 0)
-            }
-            Self::FactsHash { .. }
+            Self::Compare(_)
+            | Self::ServicesHeld { .. }
+            | Self::Registrations(SyncMessage::Versions { .. })
+            | Self::FactsHash { .. }
             | Self::FactsHeld { .. }
             | Self::FactsWanted { .. }
             | Self::ServicesHash { .. }
@@ -320,7 +317,7 @@ impl BroadcastItem {
     }
 
     /// Returns the node id and boot id of the origin.
-    pub(crate) fn origin(&self) -> (u64, u64) {
+    pub(crate) fn origin(&self) -> (NodeId, u64) {
         (self.node, self.boot)
     }
 }

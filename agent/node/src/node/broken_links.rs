@@ -68,14 +68,14 @@ impl LinkWatch {
         self.is_outmatched = !successors.is_empty();
         if self.is_outmatched {
             // Downtime that was measured to another process, as before a restart, does not count.
-            let boots = cut_off.iter().filter_map(|voter| Some(host.members.member(voter.get())?.boot)).collect();
+            let boots = cut_off.iter().filter_map(|voter| Some(host.members.member(*voter)?.boot)).collect();
             if std::mem::replace(&mut self.cut_off_boots, boots).is_disjoint(&self.cut_off_boots) {
                 self.own = Downtime::default();
             }
         }
         let is_broken = self.own.observe(now.mono, self.is_outmatched);
         // The idle connection of a follower can outlive an agent that has died, but gossip then suspects that agent.
-        if !is_broken || !cut_off.iter().any(|voter| group.is_alive(voter.get())) {
+        if !is_broken || !cut_off.iter().any(|voter| group.is_alive(*voter)) {
             return;
         }
         successors.retain(|voter| would_stay_leader(&group, *voter));
@@ -94,7 +94,7 @@ impl LinkWatch {
     /// Returns whether the `preferred` leader has all its links, and has had no broken one for `time`.
     pub(super) fn allows_return(&self, group: &Group<'_>, preferred: NodeId, time: Duration) -> bool {
         let has_healed = self.preferred_broken_at.is_none_or(|at| group.now.mono.since(at) >= time);
-        has_healed && group.link_down_for(preferred.get()).is_none()
+        has_healed && group.link_down_for(preferred).is_none()
     }
 }
 
@@ -102,12 +102,12 @@ impl LinkWatch {
 fn cut_off_voters(group: &Group<'_>) -> BTreeSet<NodeId> {
     let host = group.host;
     let voters = group.raft.configuration().voters.iter().copied();
-    let is_cut_off = |voter: &NodeId| *voter != host.me && !host.peers.is_up(voter.get()) && is_running(host, *voter);
+    let is_cut_off = |voter: &NodeId| *voter != host.me && !host.peers.is_up(*voter) && is_running(host, *voter);
     voters.filter(|voter| group.is_ready_leader() && is_cut_off(voter)).collect()
 }
 
 fn is_running(host: &Host, voter: NodeId) -> bool {
-    host.members.state_of(voter.get()).is_some_and(|state| state.is_present())
+    host.members.state_of(voter).is_some_and(|state| state.is_present())
 }
 
 /// Returns the connected voters that reach some of those that are `cut_off` from this leader, and all the others.
@@ -116,17 +116,17 @@ fn better_connected(group: &Group<'_>, replica: &Replica, cut_off: &BTreeSet<Nod
         return BTreeSet::new();
     }
     let is_better = |voter: &NodeId| {
-        let reported = replica.tolerance().unreachable.reported_by(voter.get());
+        let reported = replica.tolerance().unreachable.reported_by(*voter);
         let missing: BTreeSet<NodeId> = reported.filter(|other| is_running(group.host, *other)).collect();
         missing.len() < cut_off.len() && missing.is_subset(cut_off)
     };
     let voters = group.raft.configuration().voters.iter().copied();
-    voters.filter(|voter| group.host.peers.is_up(voter.get())).filter(is_better).collect()
+    voters.filter(|voter| group.host.peers.is_up(*voter)).filter(is_better).collect()
 }
 
 /// Returns whether `voter` can lead, and has no reason of its own to hand leadership back.
 fn would_stay_leader(group: &Group<'_>, voter: NodeId) -> bool {
-    let (host, node) = (group.host, voter.get());
+    let (host, node) = (group.host, voter);
     let suits_log = match &group.shard {
         Some(shard) => host.shards.content().shards.get(&shard.number).is_some_and(|it| it.target.contains(&node)),
         None => {

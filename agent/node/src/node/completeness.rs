@@ -8,12 +8,12 @@
 //! It sends nothing: gossip, heartbeats and the leader's views already arrive at least every two seconds.
 
 use super::context::Context;
-use super::host::Host;
+use super::host::{Host, MemberId};
 use super::io::Input;
 use super::light;
 use quorate_membership::{Member, State};
 use quorate_protocol::listing::Completeness;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ impl ContactWatch {
         self.in_contact_since = (reach == Reach::InContact).then(|| self.in_contact_since.unwrap_or(now));
         let in_contact_for = self.in_contact_since.map_or(Duration::ZERO, |since| now.since(since));
         let is_starting = host.completeness == Completeness::Incomplete;
-        let has_members = || host.peers.up().any(|peer| host.members.has_synced_with(peer.node));
+        let has_members = || host.peers.up().any(|peer| host.members.has_synced_with(peer.node.get()));
         let is_complete = match reach {
             Reach::Sole => true,
             Reach::CutOff => false,
@@ -90,10 +90,10 @@ impl ContactWatch {
         if hears_peers && cx.leader(host).is_some() {
             return Reach::InContact;
         }
-        let is_reached = |node: &&u64| {
-            **node == host.me.get() || host.members.is_alive(**node) && (host.paces_dials() || host.peers.is_up(**node))
+        let is_reached = |node: &&NodeId| {
+            **node == host.me || host.members.is_alive(**node) && (host.paces_dials() || host.peers.is_up(**node))
         };
-        let reaches_majority = |nodes: &BTreeSet<u64>| 2 * nodes.iter().filter(is_reached).count() > nodes.len();
+        let reaches_majority = |nodes: &BTreeSet<NodeId>| 2 * nodes.iter().filter(is_reached).count() > nodes.len();
         let (voters, learners) = cx.group(host);
         if hears_peers && reaches_majority(&voters) {
             return Reach::InContact;
@@ -113,14 +113,14 @@ impl ContactWatch {
 
 /// Returns this agent and all members that may be running. An agent without a log knows no voters after its start, and
 /// relies on the peers that it had before.
-fn expected_members(host: &Host, voters: &BTreeSet<u64>, learners: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn expected_members(host: &Host, voters: &BTreeSet<NodeId>, learners: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let is_expected = |member: &Member| member.state.is_present() || !light::has_tag(member);
-    let mut members: BTreeSet<u64> = host.members.members().filter(is_expected).map(|member| member.node).collect();
+    let mut members: BTreeSet<NodeId> = host.members.members().filter(is_expected).map(|member| member.id()).collect();
     members.extend(voters.union(learners));
     if voters.is_empty() {
         members.extend(host.last_known.peers());
     }
     members.retain(|node| !matches!(host.members.state_of(*node), Some(State::Leaving | State::Left)));
-    members.insert(host.me.get());
+    members.insert(host.me);
     members
 }

@@ -4,6 +4,7 @@
 
 use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
+use quorate_raft::NodeId;
 use std::time::Duration;
 
 /// Maps rejection messages to machine-readable reasons. Each message is recognized by a phrase that is unique to it.
@@ -45,11 +46,11 @@ pub enum Denied {
     },
     /// Another node (data directory) has taken over the agent's name.
     #[error(
-        "the name of this data directory is held by node {holder:016x}, which took it over; wipe the directory to join as a new node"
+        "the name of this data directory is held by node {holder}, which took it over; wipe the directory to join as a new node"
     )]
     Superseded {
         /// The id of the node that now holds the name.
-        holder: u64,
+        holder: NodeId,
     },
     /// An operator has permanently removed the node.
     #[error(
@@ -76,17 +77,17 @@ pub enum Denied {
         supports: u32,
     },
     /// The agent's name belongs to another node that is alive.
-    #[error("the name is held by node {holder:016x}, which is alive; stop that agent, or choose another name")]
+    #[error("the name is held by node {holder}, which is alive; stop that agent, or choose another name")]
     NameHeld {
         /// The id of the node that holds the name.
-        holder: u64,
+        holder: NodeId,
     },
     /// The agent's name belongs to another node (data directory). That node is unreachable, but the name stays reserved
     /// for a while longer.
-    #[error("the name is held by node {holder:016x}, which is silent; it is free in about {} s", .left.as_secs())]
+    #[error("the name is held by node {holder}, which is silent; it is free in about {} s", .left.as_secs())]
     NameKept {
         /// The id of the node that holds the name.
-        holder: u64,
+        holder: NodeId,
         /// The time until the name becomes free, if its holder remains unreachable.
         left: Duration,
     },
@@ -102,11 +103,11 @@ pub enum Denied {
     /// The agent has run beside the holder of its name.
     #[doc(hidden)]
     #[error(
-        "the name is held by node {holder:016x} {NAMESAKE_PHRASE}, which keeps it until it is removed; choose another name with --name"
+        "the name is held by node {holder} {NAMESAKE_PHRASE}, which keeps it until it is removed; choose another name with --name"
     )]
     Namesake {
         /// The id of the node that holds the name.
-        holder: u64,
+        holder: NodeId,
     },
 }
 
@@ -122,18 +123,19 @@ impl Denied {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     #[test]
     fn each_rejection_message_maps_to_unique_reason() {
         let all = [
             (Denied::Stale { got: 1, known: 2 }, "stale"),
             (Denied::Copy { epoch: 1 }, "copy"),
-            (Denied::Superseded { holder: 3 }, "superseded"),
+            (Denied::Superseded { holder: node_id(3) }, "superseded"),
             (Denied::Forgotten, "forgotten"),
             (Denied::Duplicate { epoch: 1 }, "copy"),
-            (Denied::Namesake { holder: 3 }, "name_held"),
-            (Denied::NameHeld { holder: 3 }, "name_held"),
-            (Denied::NameKept { holder: 3, left: Duration::from_secs(10) }, "name_kept"),
+            (Denied::Namesake { holder: node_id(3) }, "name_held"),
+            (Denied::NameHeld { holder: node_id(3) }, "name_held"),
+            (Denied::NameKept { holder: node_id(3), left: Duration::from_secs(10) }, "name_kept"),
             (Denied::Level { needed: 3, supports: 2 }, "level"),
             (Denied::Unsupported { supports: 12 }, "level"),
         ];

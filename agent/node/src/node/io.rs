@@ -32,6 +32,7 @@ use quorate_protocol::services::Service;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::shared_facts::Facts;
+use quorate_raft::NodeId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -45,45 +46,45 @@ pub enum Input {
     /// The last connection to a peer has closed.
     PeerDown {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
     },
     /// One of several connections to a peer has closed. Messages in flight on it may be lost.
     FramesLost {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
     },
     /// Entries of a shard did not fit into the queue of the bulk connection.
     EntriesDropped {
         /// The recipient's node id.
-        node: u64,
+        node: NodeId,
         /// The first eight bytes of the shard's log id.
         seed: u64,
     },
     /// A message arrived from a peer.
     Peer {
         /// The sender's node id, authenticated by the connection.
-        node: u64,
+        node: NodeId,
         /// The received message.
         message: PeerMessage,
     },
     /// A peer sent a frame that cannot be decoded.
     Malformed {
         /// The sender's node id, authenticated by the connection.
-        node: u64,
+        node: NodeId,
         /// A local description of the malformed part. Contains no text from the peer.
         what: &'static str,
     },
     /// A gossip packet arrived.
     Datagram {
         /// The sender's node id, authenticated by the connection.
-        node: u64,
+        node: NodeId,
         /// The encoded packet.
         bytes: Vec<u8>,
     },
     /// A gossip push-pull request arrived. The node emits exactly one `ExchangeReply` with this token.
     Exchange {
         /// The requester's node id.
-        node: u64,
+        node: NodeId,
         /// The token that identifies the request.
         token: u64,
         /// The requester's encoded gossip state.
@@ -92,7 +93,7 @@ pub enum Input {
     /// The response to a gossip push-pull exchange that this node started.
     ExchangeReply {
         /// The responder's node id.
-        node: u64,
+        node: NodeId,
         /// The responder's encoded gossip state.
         bytes: Vec<u8>,
     },
@@ -110,7 +111,7 @@ pub enum Input {
         /// The join address as configured.
         seed: String,
         /// The id of the node at that address.
-        node: u64,
+        node: NodeId,
     },
     /// A connection to a join address failed.
     SeedFailed {
@@ -124,7 +125,7 @@ pub enum Input {
     /// This agent rejected a peer that had authenticated with a cluster certificate and a node key.
     PeerRejected {
         /// The rejected peer's node id.
-        node: u64,
+        node: NodeId,
         /// The member name from the peer's certificate.
         name: String,
         /// The peer's address.
@@ -140,7 +141,7 @@ pub enum Input {
     /// A connection attempt that was requested by `Output::Dial` failed.
     DialFailed {
         /// The id of the node that was dialed.
-        node: u64,
+        node: NodeId,
     },
     /// The result of a `SaveTags`.
     TagsSaved {
@@ -161,7 +162,7 @@ pub enum Input {
     LocalAddress(std::net::IpAddr),
     /// The shortest round trip that the transport has measured on its connection to `node`.
     #[doc(hidden)]
-    RoundTrip { node: u64, min: std::time::Duration },
+    RoundTrip { node: NodeId, min: std::time::Duration },
     /// The time that a round trip loses because this agent waits for the CPU. Zero ends the overload.
     #[doc(hidden)]
     Overload { delay: std::time::Duration },
@@ -203,7 +204,7 @@ impl Input {
     /// A forwarded write gets a refusal in the peer's place, so that its outcome is not unknown. Entries of a shard are
     /// reported because all shards share the queue of the bulk connection, and each may have one large entry in it.
     #[must_use]
-    pub fn for_unsent(node: u64, class: Class, message: &PeerMessage) -> Option<Self> {
+    pub fn for_unsent(node: NodeId, class: Class, message: &PeerMessage) -> Option<Self> {
         let PeerMessage::Log(log, message) = message else { return None };
         let never_sent = || not_applied(Code::NoQuorum, "the leader could not be reached", "retry");
         let refusal = match (*log, message) {
@@ -247,7 +248,7 @@ pub enum Output {
     /// Send a message to a peer. Delivery is not guaranteed.
     Send {
         /// The recipient's node id.
-        node: u64,
+        node: NodeId,
         /// The traffic class, which selects the connection.
         class: Class,
         /// The message to send.
@@ -256,7 +257,7 @@ pub enum Output {
     /// Send a gossip packet. Delivery is not guaranteed.
     Datagram {
         /// The recipient's node id.
-        node: u64,
+        node: NodeId,
         /// The recipient's address according to gossip.
         addr: SocketAddr,
         /// The encoded packet.
@@ -265,7 +266,7 @@ pub enum Output {
     /// Start a gossip push-pull exchange over a stream. Respond with `ExchangeReply` if the peer answers.
     Exchange {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The peer's address according to gossip.
         addr: SocketAddr,
         /// This node's encoded gossip state.
@@ -287,36 +288,36 @@ pub enum Output {
     /// Maintain a connection to a node, and reconnect when it drops.
     Keep {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The address to dial.
         addr: SocketAddr,
     },
     /// Stop maintaining the connection to a node, and close it if this agent has dialled it.
     Unkeep {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
     },
     /// Stop maintaining the connection to a node, but leave it open.
     StopRedialling {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
     },
     /// Dial a node once, and respond with `PeerUp` or `DialFailed`.
     Dial {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The address to dial.
         addr: SocketAddr,
     },
     /// Close all connections to a node because they are unused.
     Release {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
     },
     /// Close all connections to a node that has provably violated the protocol, and send it the reason.
     CutOff {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The kind of violation.
         offence: Offence,
     },
@@ -408,7 +409,7 @@ pub enum Output {
     /// Send a message over a connection on which the peer has proved `key`. Drop it if there is none.
     SendSecret {
         /// The recipient's node id.
-        node: u64,
+        node: NodeId,
         /// The key of the recipient's certificate.
         key: CredentialId,
         /// The message, which contains a signing key.
@@ -427,6 +428,7 @@ impl From<Peer> for Input {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
     use quorate_protocol::api::{Append, Effect};
 
     #[test]
@@ -434,10 +436,11 @@ mod tests {
         let log = LogRef::Shard(7);
         let append = Append { timeout_ms: 1, hops: 1, on_behalf_of: "app".into(), batch: bytes::Bytes::new() };
         let forward = PeerMessage::Log(log, LogMessage::Forward { id: 3, append });
-        let Some(Input::Peer { node: 2, message }) = Input::for_unsent(2, Class::Bulk, &forward) else {
+        let Some(Input::Peer { node, message }) = Input::for_unsent(node_id(2), Class::Bulk, &forward) else {
             panic!("the forward is not refused");
         };
-        assert!(Input::for_unsent(2, Class::Bulk, &message).is_none(), "a response is not refused");
+        assert_eq!(node, node_id(2));
+        assert!(Input::for_unsent(node_id(2), Class::Bulk, &message).is_none(), "a response is not refused");
         let PeerMessage::Log(of, LogMessage::Forwarded { id: 3, result: Err(failure) }) = message else {
             panic!("{message:?}");
         };

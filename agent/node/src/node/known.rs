@@ -2,13 +2,14 @@
 //!
 //! They are only hints and never authenticate a peer.
 
+use quorate_raft::NodeId;
 use std::net::SocketAddr;
 
 /// A peer and its last known address, persisted across restarts.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct KnownPeer {
     /// The peer's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// The peer's name.
     pub name: String,
     /// The peer's last known address.

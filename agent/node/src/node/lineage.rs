@@ -11,7 +11,7 @@ use super::references::Answer;
 use super::starts::{Rank, Start, Starts};
 use crate::checkpoint;
 use quorate_protocol::listing::Completeness;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(crate) struct Lineage {
     /// The log to which all ranks in the references belong.
     log_id: Option<[u8; 16]>,
     /// The last notice of a registration, and its sender. It arrives before a starting agent knows the leader.
-    notice: Option<(u64, Rank)>,
+    notice: Option<(NodeId, Rank)>,
     is_unsaved: bool,
     save_at: Mono,
     evict_at: Mono,
@@ -38,7 +38,7 @@ pub(crate) struct Lineage {
 impl Lineage {
     pub(crate) fn new(host: &Host, starts: Option<Starts>, is_namesake: bool) -> Self {
         let current = Start { epoch: host.epoch, boot: host.boot() };
-        let starts = Arc::new(starts.unwrap_or_else(|| Starts::begin(None, host.me.get(), current)));
+        let starts = Arc::new(starts.unwrap_or_else(|| Starts::begin(None, host.me, current)));
         Self {
             own: OwnLineage { starts, is_namesake },
             log_id: None,
@@ -64,7 +64,7 @@ impl Lineage {
                 self.is_unsaved = true;
                 cx.request_tick(now);
             }
-            LineageInput::Disputed if cx.raft.is_leader() => drop(cx.leading.disputed.insert(host.me.get())),
+            LineageInput::Disputed if cx.raft.is_leader() => drop(cx.leading.disputed.insert(host.me)),
             LineageInput::Disputed => {
                 if let Some(leader) = cx.reachable_leader(host).and_then(|leader| host.peers.get(leader)) {
                     send(cx, leader, LineageMessage::Disputed);
@@ -78,7 +78,7 @@ impl Lineage {
         }
     }
 
-    pub(crate) fn handle_message(&mut self, cx: &mut Context, from: u64, message: LineageMessage) {
+    pub(crate) fn handle_message(&mut self, cx: &mut Context, from: NodeId, message: LineageMessage) {
         match message {
             LineageMessage::Registered(rank) => self.notice = Some((from, rank)),
             LineageMessage::Disputed if cx.raft.is_leader() && cx.state.registry.node(from).is_some() => {
@@ -94,7 +94,7 @@ impl Lineage {
         {
             cx.boots.forget_other_logs(checkpoint::seed(&log_id));
         }
-        if let Some(rank) = cx.boots.registered(host.me.get()) {
+        if let Some(rank) = cx.boots.registered(host.me) {
             self.raise_rank(cx, rank);
         }
         if let Some((_, rank)) = self.notice.take_if(|(from, _)| cx.followed_leader(host) == Some(*from)) {
@@ -105,9 +105,8 @@ impl Lineage {
                 recheck(cx, peer);
             }
             // In a large cluster, an agent without the log meets other members all the time.
-            self.is_unsaved |=
-                !host.members.is_sparse() || cx.in_raft(host) || host.members.neighbours().contains(&node);
-            if cx.raft.configuration().voters.iter().any(|voter| voter.get() == node) {
+            self.is_unsaved |= !host.members.is_sparse() || cx.in_raft(host) || host.members.is_neighbour(node);
+            if cx.raft.configuration().voters.iter().any(|voter| *voter == node) {
                 self.save_at = now.mono;
             }
         }
@@ -145,7 +144,7 @@ pub(crate) fn peer_up(cx: &mut Context, peer: &Peer) {
 }
 
 /// Repeats the check of the handshake, which has used a published copy of the references.
-fn admit(cx: &mut Context, node: u64, answer: &Answer) {
+fn admit(cx: &mut Context, node: NodeId, answer: &Answer) {
     if cx.boots.admits(node, answer.start) {
         cx.boots.admit(node, answer);
     } else {
@@ -165,7 +164,7 @@ fn recheck(cx: &mut Context, peer: &Peer) {
 }
 
 /// Records which of two simultaneous processes of `node` has lost.
-fn decide_duplicate(host: &Host, cx: &mut Context, node: u64, running: Start, caller: &Answer) {
+fn decide_duplicate(host: &Host, cx: &mut Context, node: NodeId, running: Start, caller: &Answer) {
     let overruled = cx.boots.known().references(node).and_then(|references| references.overruled_by(caller));
     // The caller's registration may never be committed. If it is, the log will bring it here.
     let is_registered = cx.in_raft(host) && cx.boots.registered(node).is_some_and(|rank| rank.start == running);
@@ -191,7 +190,7 @@ fn save_references(host: &Host, cx: &mut Context) {
     cx.emit(Output::Lineage(LineageOutput::SaveKnown(known)));
 }
 
-fn disconnect(cx: &mut Context, node: u64, start: Start) {
+fn disconnect(cx: &mut Context, node: NodeId, start: Start) {
     cx.emit(Output::Lineage(LineageOutput::Disconnect { node, boot: start.boot }));
 }
 

@@ -2,6 +2,7 @@
 
 use super::references::{Answer, References};
 use super::starts::{Rank, Start, Starts};
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -31,9 +32,9 @@ pub struct Question {
 #[derive(Debug)]
 pub enum LineageInput {
     /// A connection was admitted with this answer. It precedes `Input::PeerUp`.
-    Answered { node: u64, answer: Answer },
+    Answered { node: NodeId, answer: Answer },
     /// A caller was refused, because the connected process `running` has responded to a probe after the caller's answer.
-    Duplicate { node: u64, running: Start, answer: Answer },
+    Duplicate { node: NodeId, running: Start, answer: Answer },
     /// A peer's question shows that it refuses this data directory.
     Disputed,
     /// A peer's question says that this agent is a namesake.
@@ -49,7 +50,7 @@ pub enum LineageOutput {
     SaveNamesake,
     /// Closes the connections to one process, which then needs a new handshake.
     Disconnect {
-        node: u64,
+        node: NodeId,
         boot: u64,
     },
 }

@@ -21,7 +21,7 @@ use quorate_protocol::kv::request::KeysRequest;
 use quorate_protocol::retention::{RetentionRequest, RetentionStatus};
 use quorate_protocol::topics::{TopicRequest, TopicResponse};
 use quorate_raft::wal::Entry;
-use quorate_raft::{LogIndex, Message, Term, Wall};
+use quorate_raft::{LogIndex, Message, NodeId, Term, Wall};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of unreachable members in one report. This exceeds the size of any Raft group.
@@ -45,7 +45,7 @@ pub enum PeerMessage {
         /// The first eight bytes of the log id.
         seed: u64,
         /// The node ids of the unreachable members, at most [`MISSED_MAX`].
-        nodes: Vec<u64>,
+        nodes: Vec<NodeId>,
     },
     /// A message of the protocol by which several agents bootstrap a log together. Sent only to agents that were
     /// started with `--expect`.
@@ -199,7 +199,7 @@ pub enum LeaderRequest {
     /// Permanently removes the requester, which is leaving the cluster.
     Remove {
         /// The node to remove. Must be the requester.
-        node: u64,
+        node: NodeId,
     },
     /// A linearizable read barrier.
     Barrier,
@@ -219,7 +219,7 @@ pub enum LeaderRequest {
         name: String,
         /// The target's node id, if the requester knows it. The id identifies the target's data directory. A retry
         /// therefore cannot affect another node that has taken over the name since.
-        node: Option<u64>,
+        node: Option<NodeId>,
         /// The operation to perform.
         verb: Verb,
     },
@@ -280,7 +280,7 @@ pub enum LeaderResponse {
         /// The agent's former name.
         name: String,
         /// The ids of all removed nodes (data directories) that had this name.
-        nodes: Vec<u64>,
+        nodes: Vec<NodeId>,
     },
     /// The requested role change is complete.
     Operated(Operated),
@@ -315,12 +315,13 @@ pub struct View {
     pub log_id: [u8; 16],
     /// The current Raft term.
     pub term: u64,
-    /// The leader's node id.
-    pub leader: u64,
+    /// The leader, if the sender knows one.
+    #[serde(with = "zero_if_none")]
+    pub leader: Option<NodeId>,
     /// The node ids of the voters.
-    pub voters: Vec<u64>,
+    pub voters: Vec<NodeId>,
     /// The node ids of the learners.
-    pub learners: Vec<u64>,
+    pub learners: Vec<NodeId>,
     /// The commit index.
     pub committed: u64,
     /// The offset of the next record.
@@ -331,11 +332,25 @@ pub struct View {
     pub departed: bool,
     /// The nodes that an operator has permanently removed.
     #[serde(default)]
-    pub forgotten: Vec<u64>,
+    pub forgotten: Vec<NodeId>,
     /// The nodes that are draining or drained.
     #[serde(default)]
-    pub draining: Vec<u64>,
+    pub draining: Vec<NodeId>,
     /// Whether the recipient was removed by an operator instead of leaving voluntarily.
     #[serde(default)]
     pub removed: bool,
+}
+
+/// Encodes an optional id as an integer, with zero for `None`.
+mod zero_if_none {
+    use quorate_raft::NodeId;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(node: &Option<NodeId>, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(node.map_or(0, NodeId::get))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<NodeId>, D::Error> {
+        u64::deserialize(deserializer).map(NodeId::new)
+    }
 }

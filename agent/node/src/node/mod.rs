@@ -39,7 +39,7 @@ mod denied;
 mod failures;
 mod formation;
 mod group;
-mod host;
+pub(crate) mod host;
 mod io;
 mod known;
 pub mod level;
@@ -237,7 +237,7 @@ impl Node {
             Input::Datagram { node, bytes } => self.links.datagram(host, now, node, bytes),
             Input::Exchange { node, token, bytes } => self.links.exchange(host, cx, now, node, token, bytes),
             Input::ExchangeReply { node, bytes } => {
-                host.gossip(now, quorate_membership::Input::ExchangeReply { from: node, bytes });
+                host.gossip(now, quorate_membership::Input::ExchangeReply { from: node.get(), bytes });
             }
             Input::SeedAnswered { seed, node } => self.formation.seed_answered(&seed, node),
             Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(cx, now, &seed, &why, refusal),
@@ -325,7 +325,7 @@ impl Node {
 
     /// Returns the members as `quorate members` lists them, and the ids of the registered nodes.
     #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn member_report(&self, now: Now) -> (Vec<quorate_protocol::api::Member>, Vec<u64>) {
+    pub(crate) fn member_report(&self, now: Now) -> (Vec<quorate_protocol::api::Member>, Vec<quorate_raft::NodeId>) {
         (report::members(self.parts(now)), self.replica.cx.state.registry.nodes().map(|it| it.node).collect())
     }
 

@@ -9,7 +9,7 @@ use super::host::Host;
 use super::io::{Class, Output};
 use super::message::{LeaderRequest, LogMessage};
 use quorate_protocol::wire::enrol::NAMESAKE_PHRASE;
-use quorate_raft::{Mono, Now, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Now, Wall, mutant};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -21,20 +21,20 @@ const APPLICANT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A namesake that has asked for a certificate.
 pub(crate) struct Report {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) why: Denied,
 }
 
 /// Records that `node` has asked for `name`, if another node holds it.
-pub(crate) fn on_request<'a>(cx: &'a mut Context, now: Mono, node: u64, name: &str) -> Option<&'a mut Applicant> {
+pub(crate) fn on_request<'a>(cx: &'a mut Context, now: Mono, node: NodeId, name: &str) -> Option<&'a mut Applicant> {
     let holder = cx.state.registry.holder(name).filter(|holder| holder.node != node)?.node;
     Some(cx.applicants.record(node, holder, now))
 }
 
 /// Records that `node` was refused under `name`. The reason `why` may rest on a finding that the agent has repeated.
-pub(crate) fn on_refusal(cx: &mut Context, now: Mono, node: u64, name: &str, why: &str) {
+pub(crate) fn on_refusal(cx: &mut Context, now: Mono, node: NodeId, name: &str, why: &str) {
     if let Some(applicant) = on_request(cx, now, node, name).filter(|_| why.contains(NAMESAKE_PHRASE)) {
         applicant.finding = Finding::Namesake;
     }
@@ -42,7 +42,7 @@ pub(crate) fn on_refusal(cx: &mut Context, now: Mono, node: u64, name: &str, why
 
 /// Returns whether the registered node `holder` keeps its name against namesakes, however long it has been silent. Outside
 /// the Raft group, it does so until it is dropped from the list of members.
-pub(crate) fn keeps_name(host: &Host, cx: &Context, now: Now, holder: u64) -> bool {
+pub(crate) fn keeps_name(host: &Host, cx: &Context, now: Now, holder: NodeId) -> bool {
     // The registry of a former member misses later removals.
     if !cx.in_raft(host) || mutant!(NamesakeTakesName) {
         return false;
@@ -85,8 +85,8 @@ pub(crate) fn tick(host: &Host, cx: &mut Context, now: Mono) -> Vec<Report> {
 }
 
 /// Sends the holder a request. Any other message could have been under way since before a wipe.
-fn challenge_holder(host: &Host, cx: &mut Context, now: Mono, holder: u64, earlier: Option<u64>) -> Finding {
-    if holder == host.me.get() {
+fn challenge_holder(host: &Host, cx: &mut Context, now: Mono, holder: NodeId, earlier: Option<u64>) -> Finding {
+    if holder == host.me {
         return Finding::Namesake;
     }
     let id = earlier.unwrap_or_else(|| cx.token());
@@ -101,7 +101,7 @@ fn challenge_holder(host: &Host, cx: &mut Context, now: Mono, holder: u64, earli
 }
 
 /// Handles the response `id` of the peer `from`. Returns whether it belongs to a challenge.
-pub(crate) fn on_response(cx: &mut Context, from: u64, id: u64) -> bool {
+pub(crate) fn on_response(cx: &mut Context, from: NodeId, id: u64) -> bool {
     let is_awaited = |it: &&mut Applicant| {
         it.holder == from && matches!(it.finding, Finding::Open { challenge, .. } if challenge == Some(id))
     };

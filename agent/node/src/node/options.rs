@@ -87,11 +87,11 @@ pub struct Options {
 impl Options {
     pub(super) fn local_member(
         &self,
-        node: u64,
+        node: NodeId,
         epoch: u64,
     ) -> Result<quorate_membership::Local, quorate_membership::Error> {
         Ok(quorate_membership::Local {
-            node,
+            node: node.get(),
             name: self.name.clone(),
             addr: self.advertise,
             epoch,
@@ -191,7 +191,7 @@ impl Bootstrap {
     pub fn together(proposal: &Proposal) -> Option<Self> {
         let register = |f: &InitialMember| Registration { node: f.node, name: f.name.clone(), epoch: 0, boot: 0 };
         let mut initial_members = proposal.founders().iter().map(register);
-        let voters = proposal.founders().iter().filter_map(|f| NodeId::new(f.node)).collect();
+        let voters = proposal.founders().iter().map(|f| f.node).collect();
         Some(Self {
             log_id: proposal.id(),
             configuration: Configuration { voters, ..Configuration::default() },

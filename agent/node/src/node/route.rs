@@ -13,7 +13,7 @@ use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use quorate_protocol::events::UserEvent;
 use quorate_protocol::listing::Listing;
 use quorate_protocol::topics::{TopicFilter, TopicRequest, TopicResponse, TopicState};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 
 impl Node {
     /// Processes the outputs of the Raft and gossip cores and dispatches signals, until none are left.
@@ -89,7 +89,7 @@ impl Node {
 
     pub(super) fn peer_up(&mut self, now: Now, peer: Peer) {
         let (host, cx, node) = (&mut self.host, &mut self.replica.cx, peer.node);
-        if node == host.me.get() {
+        if node == host.me {
             return;
         }
         lineage::peer_up(cx, &peer);
@@ -103,7 +103,7 @@ impl Node {
         self.shards.peer_up(host, now, node);
     }
 
-    pub(super) fn peer_down(&mut self, now: Now, node: u64) {
+    pub(super) fn peer_down(&mut self, now: Now, node: NodeId) {
         if let Some(peer) = self.host.peers.get(node) {
             self.replica.cx.boots.forget_answer(node, peer.start());
         }
@@ -116,7 +116,7 @@ impl Node {
     }
 
     /// Handles the loss of one of several connections to `node`.
-    pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
+    pub(super) fn frames_lost(&mut self, now: Now, node: NodeId) {
         self.links.frames_lost(node);
         self.autopilot.connection_changed(node);
         self.access.connection_changed(node);
@@ -125,7 +125,7 @@ impl Node {
         self.operations.peer_lost(&mut self.replica.cx, node);
     }
 
-    pub(super) fn peer_message(&mut self, now: Now, node: u64, message: PeerMessage) {
+    pub(super) fn peer_message(&mut self, now: Now, node: NodeId, message: PeerMessage) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match message {
             PeerMessage::Log(LogRef::Main, message) => self.main_log_message(now, node, message),
@@ -152,7 +152,7 @@ impl Node {
         }
     }
 
-    fn main_log_message(&mut self, now: Now, node: u64, message: LogMessage) {
+    fn main_log_message(&mut self, now: Now, node: NodeId, message: LogMessage) {
         let (host, cx) = (&self.host, &mut self.replica.cx);
         match message {
             // A leader may have added this agent to its group before the agent restarted as a light one.
@@ -171,7 +171,7 @@ impl Node {
     }
 
     /// Handles a request from a peer, addressed either to the leader or to this agent specifically.
-    fn peer_request(&mut self, now: Now, node: u64, PeerRequest { requester, deadline, request }: PeerRequest) {
+    fn peer_request(&mut self, now: Now, node: NodeId, PeerRequest { requester, deadline, request }: PeerRequest) {
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
         match request {
             LeaderRequest::Remove { node: which } if which != node => {

@@ -5,7 +5,7 @@ use crate::machine::catalog_command::Placement;
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::compaction::CompactionStatus;
 use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
-use quorate_raft::{Term, Wall};
+use quorate_raft::{NodeId, Term, Wall};
 use serde::{Deserialize, Serialize};
 
 /// A message about shards in general.
@@ -137,16 +137,16 @@ pub(crate) struct OfferedLog {
 pub(crate) struct LedShard {
     pub(crate) seed: u64,
     pub(crate) term: u64,
-    pub(crate) voters: Vec<u64>,
-    pub(crate) learners: Vec<u64>,
+    pub(crate) voters: Vec<NodeId>,
+    pub(crate) learners: Vec<NodeId>,
     /// The voters that would not acknowledge an append now.
-    pub(crate) impaired: Vec<u64>,
+    pub(crate) impaired: Vec<NodeId>,
     pub(crate) first: u64,
     pub(crate) next: u64,
     pub(crate) bytes: u64,
     /// The members that are not connected and do not respond.
     #[serde(default)]
-    pub(crate) silent: Vec<u64>,
+    pub(crate) silent: Vec<NodeId>,
     /// The newest committed placement in the shard's log.
     #[serde(default)]
     pub(crate) placement: Placement,
@@ -174,9 +174,9 @@ impl LedShard {
 /// The links between the running members of a log that are down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DownLinks {
-    pub(crate) all: Vec<[u64; 2]>,
+    pub(crate) all: Vec<[NodeId; 2]>,
     /// Those that have been down for longer than a restart explains.
-    pub(crate) broken: Vec<[u64; 2]>,
+    pub(crate) broken: Vec<[NodeId; 2]>,
 }
 
 impl DownLinks {
@@ -189,7 +189,7 @@ impl DownLinks {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MoveProgress {
     /// The new members that cannot become voters yet.
-    pub(crate) lagging: Vec<u64>,
+    pub(crate) lagging: Vec<NodeId>,
     /// The part of the log's entries that the slowest of them has.
     pub(crate) percent: u8,
     /// The time since the slowest of them last received an entry.

@@ -4,6 +4,7 @@
 use crate::bootstrap::PublicKey;
 use crate::machine::access::Authority;
 use quorate_protocol::access::{ApiCertificateRequest, CredentialId, NewClusterToken, Owner};
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -110,7 +111,7 @@ pub enum SigningInput {
     /// changed.
     PeerKey {
         /// The peer's node id.
-        node: u64,
+        node: NodeId,
         /// The hash of the key.
         key: CredentialId,
     },
@@ -142,7 +143,7 @@ pub struct EnrolCall {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoiningAgent {
-    pub node: u64,
+    pub node: NodeId,
     /// Whether it has run beside another holder of its name.
     pub is_namesake: bool,
     pub addr: std::net::SocketAddr,

@@ -1,6 +1,7 @@
 //! A data directory's record of its own starts, by which it shows that it has not forked from the directory that its peers
 //! know. `references.rs` has the rule.
 
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The number of starts that are stored on each side of the last registered one. That covers a day of crash loops.
@@ -62,7 +63,7 @@ impl Rank {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starts {
     /// Version 0.1.4 leaves the file behind when it archives a node.
-    node: u64,
+    node: NodeId,
     rank: Option<Rank>,
     /// Ordered by epoch. A start that could not be stored leaves a gap.
     earlier: Vec<Start>,
@@ -75,7 +76,7 @@ impl Starts {
     /// The epoch must already be durable. Otherwise version 0.1.4 could use it again after a crash, and the directory
     /// would later deny that start.
     #[must_use]
-    pub fn begin(stored: Option<Self>, node: u64, current: Start) -> Self {
+    pub fn begin(stored: Option<Self>, node: NodeId, current: Start) -> Self {
         // A record that is ahead of the log's count does not describe this log.
         let Some(mut starts) = stored.filter(|it| it.node == node && it.current.epoch < current.epoch) else {
             return Self { node, rank: (current.epoch == 1).then_some(Rank::LOWEST), earlier: Vec::new(), current };
@@ -113,6 +114,7 @@ impl Starts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     fn start(epoch: u64) -> Start {
         Start { epoch, boot: epoch * 10 }
@@ -120,16 +122,16 @@ mod tests {
 
     #[test]
     fn gap_is_unknown_and_future_epoch_is_denied() {
-        let starts = Starts::begin(Some(Starts::begin(None, 1, start(1))), 1, start(3));
+        let starts = Starts::begin(Some(Starts::begin(None, node_id(1), start(1))), node_id(1), start(3));
         assert_eq!([1, 2, 3, 4].map(|epoch| starts.owns(start(epoch))), [Some(true), None, Some(true), Some(false)]);
         assert_eq!(starts.owns(Start { epoch: 1, boot: 11 }), Some(false));
     }
 
     #[test]
     fn record_of_another_node_or_of_a_later_epoch_counts_as_lost() {
-        let stored = Starts::begin(Some(Starts::begin(None, 1, start(1))), 1, start(2));
+        let stored = Starts::begin(Some(Starts::begin(None, node_id(1), start(1))), node_id(1), start(2));
         for (node, epoch) in [(2, 3), (1, 2)] {
-            let starts = Starts::begin(Some(stored.clone()), node, Start { epoch, boot: 7 });
+            let starts = Starts::begin(Some(stored.clone()), node_id(node), Start { epoch, boot: 7 });
             assert_eq!((starts.owns(Start { epoch: 1, boot: 7 }), starts.rank), (None, None));
         }
     }
@@ -137,8 +139,9 @@ mod tests {
     #[test]
     fn record_is_bounded_on_both_sides_of_the_registered_start() {
         let rank = Some(Rank { log: 1, term: 1, index: 1, start: start(50_000) });
-        let stored = Starts { node: 1, rank, earlier: (1..99_999).map(start).collect(), current: start(99_999) };
-        let starts = Starts::begin(Some(stored), 1, start(100_000));
+        let stored =
+            Starts { node: node_id(1), rank, earlier: (1..99_999).map(start).collect(), current: start(99_999) };
+        let starts = Starts::begin(Some(stored), node_id(1), start(100_000));
         assert_eq!(starts.earlier.len() as u64, 2 * STARTS_EACH_SIDE_MAX + 1);
         assert_eq!([1, 50_000, 99_999].map(|epoch| starts.owns(start(epoch))), [None, Some(true), None]);
     }

@@ -2,6 +2,7 @@
 
 use crate::machine::catalog::Catalog;
 use quorate_protocol::codec::{self, Malformed};
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ pub struct StoredCatalog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptVote {
     pub(crate) term: u64,
-    pub(crate) vote: Option<u64>,
+    pub(crate) vote: Option<NodeId>,
     /// The index and term of the last entry that the replica may have acknowledged.
     pub(crate) last: (u64, u64),
 }

@@ -143,11 +143,8 @@ impl World {
     fn send_enrolment(&mut self, enrolment: Enrolment, joining: Option<usize>) -> Option<usize> {
         let joining = joining.map(|agent| &self.machines[agent]);
         let agent_name = joining.map(|it| it.name.clone());
-        let agent = joining.map(|it| JoiningAgent {
-            node: it.node.get(),
-            is_namesake: it.lineage.stored.is_namesake,
-            addr: it.addr,
-        });
+        let agent =
+            joining.map(|it| JoiningAgent { node: it.node, is_namesake: it.lineage.stored.is_namesake, addr: it.addr });
         let machine = self.any_running_agent()?;
         self.checker.on_enrolment_sent(enrolment);
         let call = EnrolCall { proof: enrolment.proof, csr: enrolment.key.0.into(), agent_name };

@@ -48,7 +48,7 @@ impl Machine {
         let boot = random.next().max(1);
         let (epoch, log_id) = (found.opened.meta.boot_epoch, found.opened.meta.log_id);
         let node_options = self.options(knobs, boot, random);
-        let record = bootstrap_file::load(&*disk, self.node.get())?;
+        let record = bootstrap_file::load(&*disk, self.node)?;
         let expects = self.expect > 0 || !record.is_empty();
         let (known, tags, facts) = (self.known.clone(), self.tags.clone(), self.facts.clone());
         // A failing disk leaves gaps in the record of starts. A clone with a gap could be undetectable.
@@ -58,7 +58,7 @@ impl Machine {
             self.lineage.sightings.clear();
         }
         let remembered = PersistedState {
-            lineage: self.lineage.begin(self.node.get(), (epoch, boot).into(), is_stored),
+            lineage: self.lineage.begin(self.node, (epoch, boot).into(), is_stored),
             known,
             tags,
             record,
@@ -133,7 +133,7 @@ impl Machine {
                 look_for: LOOK_FOR_DEFAULT,
                 expect: self.expect,
             },
-            keys: Arc::new(SymbolicKeys(self.node.get())),
+            keys: Arc::new(SymbolicKeys(self.node)),
             fresh_log_id,
             boot: BootId(boot),
             seed: random.next(),

@@ -4,6 +4,7 @@
 
 use super::exit_reason::ExitReason;
 use crate::bootstrap::Record;
+use quorate_raft::NodeId;
 use quorate_raft::wal::{self, Disk};
 use std::io;
 
@@ -27,7 +28,7 @@ pub(super) fn replace_file(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Res
 
 /// Loads the node's bootstrap record (its persisted bootstrap vote) at startup. Returns an empty record if the file is
 /// missing, and an error if the file is unreadable.
-pub(super) fn load(disk: &dyn Disk, node: u64) -> Result<Record, ExitReason> {
+pub(super) fn load(disk: &dyn Disk, node: NodeId) -> Result<Record, ExitReason> {
     let failed = |source| ExitReason::Log(wal::Error::Io { action: "read", file: NAME.into(), source });
     let file = match disk.open(NAME) {
         Ok(file) => file,
@@ -39,7 +40,7 @@ pub(super) fn load(disk: &dyn Disk, node: u64) -> Result<Record, ExitReason> {
     file.read_at(&mut bytes, 0).map_err(failed)?;
     match Record::decode(&bytes) {
         Ok((owner, record)) if owner == node => Ok(record),
-        Ok((owner, _)) => Err(ExitReason::DataLost(format!("the formation file belongs to node {owner:016x}"))),
+        Ok((owner, _)) => Err(ExitReason::DataLost(format!("the formation file belongs to node {owner}"))),
         Err(error) => Err(ExitReason::BootstrapFile(format!("cannot decode the formation file: {error}"))),
     }
 }

@@ -23,7 +23,7 @@ impl World {
         if record.bootstrap_vote.is_none() && record.floor > 0 {
             self.counters.count("bootstrap votes released");
         }
-        let bytes = record.encode(self.machines[machine].node.get());
+        let bytes = record.encode(self.machines[machine].node);
         let Some(process) = &mut self.machines[machine].process else { return };
         // There is one writer thread, so writes complete in request order.
         let done = process.reading_until.max(at) + delay_us;

@@ -73,8 +73,8 @@ pub(super) struct InvariantChecker {
     /// The log that this checker observes.
     log: LogName,
     seed: Option<u64>,
-    leaders: BTreeMap<(u64, Term), u64>,
-    votes: BTreeMap<(u64, Term), u64>,
+    leaders: BTreeMap<(u64, Term), NodeId>,
+    votes: BTreeMap<(NodeId, Term), NodeId>,
     ledger: Vec<CommittedEntry>,
     retention: observations::RetentionObservations,
     configurations: BTreeMap<u64, Configuration>,
@@ -87,16 +87,16 @@ pub(super) struct InvariantChecker {
     taken: Vec<u64>,
     failed: BTreeSet<u64>,
     /// Node ids whose disk is gone.
-    dead: BTreeSet<u64>,
-    departed: BTreeSet<u64>,
+    dead: BTreeSet<NodeId>,
+    departed: BTreeSet<NodeId>,
     /// The nodes that an operator is draining.
-    draining: BTreeSet<u64>,
+    draining: BTreeSet<NodeId>,
     /// The roles (voter or learner) that operators have fixed with `promote` or `demote`, by node ID.
-    pinned: BTreeMap<u64, PinnedRole>,
+    pinned: BTreeMap<NodeId, PinnedRole>,
     /// The nodes whose agent name was taken over by a new node. A node is one data directory, so an agent with a new
     /// disk is a new node.
-    superseded: BTreeSet<u64>,
-    holders: BTreeMap<String, u64>,
+    superseded: BTreeSet<NodeId>,
+    holders: BTreeMap<String, NodeId>,
     /// The highest log index at which any node has written a Raft configuration.
     newest: u64,
     elections: observations::Elections,
@@ -181,17 +181,17 @@ impl InvariantChecker {
     }
 
     /// Whether an operator has fixed the node's role as voter or learner, with `promote` or `demote`.
-    pub(super) fn is_pinned(&self, node: u64) -> bool {
+    pub(super) fn is_pinned(&self, node: NodeId) -> bool {
         self.pinned.contains_key(&node)
     }
 
     /// Whether an operator is draining the node.
-    pub(super) fn is_draining(&self, node: u64) -> bool {
+    pub(super) fn is_draining(&self, node: NodeId) -> bool {
         self.draining.contains(&node)
     }
 
     /// Whether the log records that the node has left.
-    pub(super) fn has_departed(&self, node: u64) -> bool {
+    pub(super) fn has_departed(&self, node: NodeId) -> bool {
         self.departed.contains(&node)
     }
 
@@ -210,7 +210,7 @@ impl InvariantChecker {
     pub(super) fn voters_replaced(&self) -> u64 {
         let joint = self.configurations.values().filter(|c| !c.outgoing.is_empty());
         let lost = |c: &Configuration, v: &NodeId| !c.voters.contains(v) && !c.learners.contains(v);
-        let dead = |v: &NodeId| !self.superseded.contains(&v.get()) && !self.departed.contains(&v.get());
+        let dead = |v: &NodeId| !self.superseded.contains(&v) && !self.departed.contains(&v);
         let gone = |c: &Configuration| c.outgoing.iter().filter(|v| lost(c, v) && dead(v)).count();
         let lost = joint.filter(|c| c.voters.len() == c.outgoing.len()).map(gone).sum::<usize>();
         lost as u64
@@ -225,7 +225,7 @@ impl InvariantChecker {
 
     /// Records that a node's disk is permanently lost. Its node ID must never be used again.
     pub(super) fn disk_gone(&mut self, node: NodeId) {
-        self.dead.insert(node.get());
+        self.dead.insert(node);
     }
 
     /// Checks an outgoing Raft message against the hard state and the number of entries that the sender has synced.
@@ -236,19 +236,19 @@ impl InvariantChecker {
     pub(super) fn on_raft_send(
         &mut self,
         from: NodeId,
-        to: u64,
+        to: NodeId,
         raft: &RaftMessage,
         (hard_state, entries): (HardState, u64),
         counts: bool,
     ) {
         let (message, term) = (&raft.message, raft.message.term());
-        self.check(!self.dead.contains(&from.get()), Invariant::DeadDisk, || {
+        self.check(!self.dead.contains(&from), Invariant::DeadDisk, || {
             format!("{from} sends a message although its disk is gone")
         });
         if matches!(message.kind(), "append" | "heartbeat" | "timeout-now") {
-            let leader = *self.leaders.entry((raft.seed, term)).or_insert(from.get());
-            self.check(leader == from.get(), Invariant::OneLeader, || {
-                format!("two leaders in term {term}: {leader:016x} and {from}")
+            let leader = *self.leaders.entry((raft.seed, term)).or_insert(from);
+            self.check(leader == from, Invariant::OneLeader, || {
+                format!("two leaders in term {term}: {leader} and {from}")
             });
         }
         if message.kind() == "vote" || message.kind() == "append" {
@@ -259,7 +259,7 @@ impl InvariantChecker {
         }
         if message.kind() == "vote" {
             if counts {
-                self.vote(from.get(), term, from.get());
+                self.vote(from, term, from);
             }
             let is_persisted = hard_state.term > term || hard_state.vote == Some(from);
             self.check(is_persisted, Invariant::VoteDurable, || {
@@ -268,11 +268,11 @@ impl InvariantChecker {
         }
         if message.grants_vote() {
             if counts {
-                self.vote(from.get(), term, to);
+                self.vote(from, term, to);
             }
-            let given = hard_state.term > term || hard_state.vote.map(NodeId::get) == Some(to);
+            let given = hard_state.term > term || hard_state.vote == Some(to);
             self.check(given, Invariant::VoteDurable, || {
-                format!("{from} gave {to:016x} a vote in term {term} that is not on its disk")
+                format!("{from} gave {to} a vote in term {term} that is not on its disk")
             });
         }
         if let Some(index) = message.acknowledges() {
@@ -282,9 +282,9 @@ impl InvariantChecker {
         }
     }
 
-    fn vote(&mut self, node: u64, term: Term, candidate: u64) {
+    fn vote(&mut self, node: NodeId, term: Term, candidate: NodeId) {
         let first = *self.votes.entry((node, term)).or_insert(candidate);
-        let what = || format!("{node:016x} voted twice in term {term}: for {first:016x} and {candidate:016x}");
+        let what = || format!("{node} voted twice in term {term}: for {first} and {candidate}");
         self.check(first == candidate, Invariant::OneVote, what);
     }
 
@@ -436,7 +436,7 @@ impl InvariantChecker {
         self.check(is_allowed, Invariant::LevelForAll, || format!("entry {index} is written at feature level {level}"));
     }
 
-    fn on_departure(&mut self, node: u64) {
+    fn on_departure(&mut self, node: NodeId) {
         self.departed.insert(node);
         self.draining.remove(&node);
         self.pinned.remove(&node);
@@ -569,7 +569,7 @@ impl InvariantChecker {
 
     /// Checks a change to the members of the main log against the rules of the autopilot.
     fn check_main_members(&mut self, index: u64, before: &Configuration, next: &Configuration) {
-        let drained = next.voters.difference(&before.voters).find(|v| self.draining.contains(&v.get()));
+        let drained = next.voters.difference(&before.voters).find(|v| self.draining.contains(&v));
         self.check(drained.is_none(), Invariant::SafeMembership, || {
             format!("entry {index} gives a vote to {drained:?}, which is drained")
         });
@@ -578,14 +578,14 @@ impl InvariantChecker {
         self.check(wrong.is_none(), Invariant::SafeMembership, || {
             format!("entry {index} removes {wrong:?}, which neither left nor lost its disk nor was replaced")
         });
-        let back = next.members().into_iter().find(|m| !before.is_member(*m) && self.departed.contains(&m.get()));
+        let back = next.members().into_iter().find(|m| !before.is_member(*m) && self.departed.contains(&m));
         self.check(back.is_none(), Invariant::SafeMembership, || {
             format!("entry {index} readmits {back:?}, which has left permanently")
         });
         let grows = before.outgoing.is_empty() && next.voters.len() > before.voters.len();
         let odd = next.voters.len() % 2 == 1;
-        let grown: Vec<_> = next.voters.difference(&before.voters).map(|v| v.get()).collect();
-        let pinned = |n: &u64| matches!(self.pinned.get(n), Some(PinnedRole::Voter { even: true }));
+        let grown: Vec<_> = next.voters.difference(&before.voters).copied().collect();
+        let pinned = |n: &NodeId| matches!(self.pinned.get(n), Some(PinnedRole::Voter { even: true }));
         let allows_even = grown.iter().all(pinned);
         self.check(!grows || odd || allows_even, Invariant::SafeMembership, || {
             format!("entry {index} grows the group to {} voters", next.voters.len())

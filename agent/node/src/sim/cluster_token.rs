@@ -39,7 +39,7 @@ impl World {
     pub(super) fn prepare_with_token(&mut self, machine: usize) {
         let (expect, m) = (self.plan.agents.get(machine).map_or(0, |it| it.expect), &mut self.machines[machine]);
         if m.identity.certified.is_none() && expect > 0 && !m.identity.has_met_cluster {
-            let key = CredentialId(SymbolicKeys(m.node.get()).public());
+            let key = CredentialId(SymbolicKeys(m.node).public());
             m.identity.certified = Some((key, Authority::PROVISIONAL_GENERATION));
             m.identity.renew_at_us = u64::MAX;
         }
@@ -65,7 +65,7 @@ impl World {
             if !m.is_up() || !m.is_provisional() || m.log_id().is_some() {
                 continue;
             }
-            let record = bootstrap_file::load(&*LogName::Main.folder(&m.disk), m.node.get()).ok();
+            let record = bootstrap_file::load(&*LogName::Main.folder(&m.disk), m.node).ok();
             let vote = record.and_then(|record| Some(record.bootstrap_vote?.proposal.id()));
             let holders = self.machines.iter().filter(|other| !other.identity.lacks_token);
             let logs: Vec<_> = holders.filter_map(Machine::log_id).collect();

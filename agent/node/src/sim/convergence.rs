@@ -250,7 +250,7 @@ impl World {
     fn has_connected_candidate(&self) -> bool {
         self.candidates(|candidate, voter| {
             let (m, node) = (&self.machines[candidate], self.machines[voter].node);
-            candidate == voter || self.reaches(candidate, m.start_count, node.get())
+            candidate == voter || self.reaches(candidate, m.start_count, node)
         })
         .next()
         .is_some()
@@ -284,7 +284,7 @@ impl World {
     /// log knows only the id of a member that died before the agent started.
     fn named<'a>(&'a self, members: &'a [String]) -> Vec<&'a str> {
         let name = |shown: &'a String| {
-            let retired = self.machines.iter().find(|m| m.retired && format!("{:016x}", m.node.get()) == *shown);
+            let retired = self.machines.iter().find(|m| m.retired && m.node.to_string() == *shown);
             retired.map_or(shown, |machine| &machine.name).as_str()
         };
         let mut names: Vec<&str> = members.iter().map(name).collect();
@@ -326,23 +326,21 @@ impl World {
             return Err(format!("{} has no state", machine.name));
         }
         let ours = || self.machines.iter().filter(|m| m.is_participant());
-        let present: BTreeSet<u64> = ours().map(|m| m.node.get()).collect();
+        let present: BTreeSet<NodeId> = ours().map(|m| m.node).collect();
         self.check_lost_voters_replaced(&configuration, &present)?;
-        if let Some(leaver) = ours().find(|m| self.checker.has_departed(m.node.get())) {
+        if let Some(leaver) = ours().find(|m| self.checker.has_departed(m.node)) {
             return Err(format!("{} has left, but is still running", leaver.name));
         }
-        if let Some(held) =
-            ours().find(|m| self.checker.is_draining(m.node.get()) || self.checker.is_pinned(m.node.get()))
-        {
+        if let Some(held) = ours().find(|m| self.checker.is_draining(m.node) || self.checker.is_pinned(m.node)) {
             return Err(format!("{} is drained, or its role is pinned", held.name));
         }
-        let lost_members = configuration.members().iter().filter(|n| !present.contains(&n.get())).count();
+        let lost_members = configuration.members().iter().filter(|n| !present.contains(&n)).count();
         let capacity = self.plan.knobs.replicas_max.min(ours().count() + lost_members);
         if configuration.members().len() < capacity || !configuration.outgoing.is_empty() {
             return Err(format!("{} of {capacity} agents are in the group", configuration.members().len()));
         }
         // As many agents as possible must be voters, provided that their number is odd.
-        let idle = configuration.learners.iter().filter(|n| !present.contains(&n.get())).count();
+        let idle = configuration.learners.iter().filter(|n| !present.contains(&n)).count();
         let most = (capacity - idle.min(capacity)).min(5);
         let target = if most.is_multiple_of(2) { most - 1 } else { most };
         if configuration.voters.len() < target {
@@ -364,13 +362,17 @@ impl World {
     }
 
     /// Checks that a permanently lost node remains a voter only while no standby learner can replace it.
-    fn check_lost_voters_replaced(&self, configuration: &Configuration, present: &BTreeSet<u64>) -> Result<(), String> {
-        let is_lost = |n: &&NodeId| !present.contains(&n.get());
+    fn check_lost_voters_replaced(
+        &self,
+        configuration: &Configuration,
+        present: &BTreeSet<NodeId>,
+    ) -> Result<(), String> {
+        let is_lost = |n: &&NodeId| !present.contains(&n);
         // A member whose disk is gone must normally have left the Raft group. Skip that check if any machine is
         // permanently lost. That machine may have been wiped and then died before it announced its new node ID, so the
         // cluster still lists its old ID.
         let lost = self.machines.iter().any(|m| m.lost);
-        let standby = configuration.learners.iter().any(|n| present.contains(&n.get()));
+        let standby = configuration.learners.iter().any(|n| present.contains(&n));
         let all = configuration.members();
         if let Some(gone) = all.iter().find(is_lost).filter(|_| !lost) {
             return Err(format!("{gone} is in the Raft group, but its disk is gone"));
@@ -448,7 +450,7 @@ impl World {
             let served = served && self.is_served(machine, OperationKind::Read);
             // A removed agent need not serve requests. Check for removal only after the attempts: if the operator's
             // request ended with an unknown outcome, the removal may have taken effect just now.
-            let is_removed = self.checker.has_departed(self.machines[machine].node.get());
+            let is_removed = self.checker.has_departed(self.machines[machine].node);
             if !served && !is_removed && self.checker.violation().is_none() {
                 let end = self.operations.last().and_then(|o| o.outcome.clone());
                 let what = format!("{} does not serve after healing: {end:?}", letter(machine));

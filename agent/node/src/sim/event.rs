@@ -10,8 +10,8 @@ use crate::node::{AccessCopy, Class, Input, ShardInput, ShardKey, SigningKey, St
 use bytes::Bytes;
 use quorate_protocol::kv::locks::LockCommand;
 use quorate_protocol::kv::request::KeysRequest;
-use quorate_raft::LogIndex;
 use quorate_raft::wal::{Batch, Entry, Proven, Start};
+use quorate_raft::{LogIndex, NodeId};
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -82,7 +82,7 @@ pub(super) enum Event {
     /// An operator undoes a drain, a promotion or a demotion.
     Undo { kind: OperationKind },
     /// An operator checks whether a removal has completed.
-    PollRemoval { machine: usize, node: u64, polls_left: u64 },
+    PollRemoval { machine: usize, node: NodeId, polls_left: u64 },
     /// The process running on a disk copy exits permanently.
     StopCopy { copy: usize },
     /// The transport's timers fire.
@@ -104,13 +104,13 @@ pub(super) enum ProcessEvent {
     /// A connection attempt times out.
     DialTimeout { dial: Dial, addr: SocketAddr },
     /// The delay before redialing `node` has elapsed. The agent keeps a permanent connection to this peer.
-    Redial { node: u64 },
+    Redial { node: NodeId },
     /// A gossip packet arrives.
-    Datagram { link: u64, from: u64, bytes: Vec<u8> },
+    Datagram { link: u64, from: NodeId, bytes: Vec<u8> },
     /// A request to exchange membership tables arrives.
-    ExchangeRequest { from: usize, from_run_id: u64, from_node: u64, bytes: Vec<u8> },
+    ExchangeRequest { from: usize, from_run_id: u64, from_node: NodeId, bytes: Vec<u8> },
     /// The response to a membership table exchange arrives.
-    ExchangeResponse { from: u64, bytes: Vec<u8> },
+    ExchangeResponse { from: NodeId, bytes: Vec<u8> },
     /// An event for the opening of `log` that has this epoch. The event is dropped if the log is closed first.
     Log { log: LogName, epoch: u64, what: LogEvent },
     /// An operation on the catalog file or on the folder of a shard takes its next step.
@@ -194,7 +194,7 @@ pub(super) enum Dial {
     Seed(String),
     /// Connects to a peer to which the agent keeps a permanent connection. The peer is redialed when the connection is
     /// lost.
-    Persistent(u64),
+    Persistent(NodeId),
     /// Connects to a node once, without retries.
-    Once(u64),
+    Once(NodeId),
 }

@@ -3,6 +3,7 @@
 
 use super::handler_lists::HandlerLists;
 use crate::node::QueryId;
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// By how much the agents may misjudge the time of an event, in microseconds.
@@ -24,9 +25,9 @@ pub(super) struct EventHistory {
     /// The node ids of the members that each process has reported as present, and not yet as departed.
     pub(super) present: BTreeSet<(ProcessRun, u64)>,
     /// When a process has last dropped the member with this node id.
-    pub(super) dropped: BTreeMap<(ProcessRun, u64), u64>,
+    pub(super) dropped: BTreeMap<(ProcessRun, NodeId), u64>,
     /// When a process of each node was last running and not paused.
-    pub(super) last_running: BTreeMap<u64, u64>,
+    pub(super) last_running: BTreeMap<NodeId, u64>,
     /// The processes that are neither paused nor unplugged, and since when they have all been able to reach each other.
     pub(super) reachable: BTreeSet<ProcessRun>,
     pub(super) quiet_since: u64,

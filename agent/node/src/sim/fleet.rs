@@ -9,9 +9,11 @@ use super::invariant::Invariant;
 use super::machine::Process;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
+use crate::node::host::{MemberId, gossiped_id};
 use quorate_membership::Member;
 use quorate_protocol::events::{Event, MemberChange, ServiceChange};
 use quorate_protocol::services::ServiceState;
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 /// The time without faults after which all agents must agree. It covers an unconfirmed suspicion, and a redial.
@@ -47,9 +49,9 @@ impl World {
     }
 
     /// Returns for how long no process of `node` has run.
-    fn dead_for(&self, node: u64) -> u64 {
+    fn dead_for(&self, node: NodeId) -> u64 {
         let is_awake = |process: &Process| process.paused_until <= self.at;
-        let runs = self.machines.iter().any(|m| m.node.get() == node && m.process.as_ref().is_some_and(is_awake));
+        let runs = self.machines.iter().any(|m| m.node == node && m.process.as_ref().is_some_and(is_awake));
         self.event_history.last_running.get(&node).filter(|_| !runs).map_or(0, |at| self.at - at)
     }
 
@@ -78,7 +80,9 @@ impl World {
                     )
                 })
             }
-            Event::Member { change: MemberChange::Joined, member } if self.dead_for(member.id) > TEN_MINUTES_US => {
+            Event::Member { change: MemberChange::Joined, member }
+                if self.dead_for(gossiped_id(member.id)) > TEN_MINUTES_US =>
+            {
                 // A process that wakes from a pause handles the messages from before it. Until it has detected a death
                 // that it missed, it also repeats that member's join if another with the same name or address departs.
                 let grace_us = if was_present { DETECTION_US } else { SECOND };
@@ -89,7 +93,7 @@ impl World {
             }
             Event::Member { change: MemberChange::Reaped, member } => {
                 self.counters.count("members dropped");
-                self.event_history.dropped.insert((run, member.id), self.at);
+                self.event_history.dropped.insert((run, gossiped_id(member.id)), self.at);
                 None
             }
             _ => None,
@@ -104,7 +108,7 @@ impl World {
         self.push(self.at + SECOND, Next::CheckFleet);
         for machine in &self.machines {
             if machine.process.as_ref().is_some_and(|process| process.paused_until <= self.at) {
-                self.event_history.last_running.insert(machine.node.get(), self.at);
+                self.event_history.last_running.insert(machine.node, self.at);
             }
         }
         if let Some(what) = self.resurrected_member() {
@@ -144,14 +148,14 @@ impl World {
             let (run, age_us) = ((machine, process.run_id), self.at - process.started_at);
             let listed: Vec<_> = self.membership(machine)?.members().collect();
             for member in listed {
-                let dead_us = self.dead_for(member.node);
-                let dropped_at = self.event_history.dropped.get(&(run, member.node));
+                let dead_us = self.dead_for(member.id());
+                let dropped_at = self.event_history.dropped.get(&(run, member.id()));
                 if dropped_at.is_some_and(|at| dead_us > self.at - at + DETECTION_US) {
                     return Some(format!("{} lists {} again, which it has dropped", letter(machine), member.name));
                 }
                 if dead_us > age_us.max(TEN_MINUTES_US + DETECTION_US) {
                     let (who, Member { name, node, state, .. }) = (letter(machine), member);
-                    return Some(format!("{who} lists {name} ({node:016x}) as {state:?}, which died before its start"));
+                    return Some(format!("{who} lists {name} ({node}) as {state:?}, which died before its start"));
                 }
             }
         }
@@ -173,11 +177,11 @@ impl World {
     fn wrong_member(&mut self, run: ProcessRun) -> Option<String> {
         let identity = |(machine, _): ProcessRun| {
             let machine = &self.machines[machine];
-            (machine.node.get(), machine.name.clone(), machine.addr)
+            (machine.node, machine.name.clone(), machine.addr)
         };
         let expected: BTreeSet<_> = self.reachable().into_iter().map(identity).collect();
         let live = self.membership(run.0)?.members().filter(|member| member.state.is_present());
-        let listed: BTreeSet<_> = live.map(|member| (member.node, member.name.to_string(), member.addr)).collect();
+        let listed: BTreeSet<_> = live.map(|member| (member.id(), member.name.to_string(), member.addr)).collect();
         let differs = listed.symmetric_difference(&expected).next()?;
         Some(format!(
             "it is wrong about {differs:x?}, which it {}",
@@ -204,10 +208,10 @@ impl World {
         let process = machine.process.as_ref().filter(|it| it.node.is_leader() && self.plan.knobs.tombstone_us == 0)?;
         let (members, registered) = process.node.member_report(machine.clock(self.at));
         // An agent that has never restarted does not list a member again that it has dropped.
-        let was_dropped = |node: u64| process.epoch == 1 && self.event_history.dropped.contains_key(&(run, node));
-        let is_listed = |node: u64| members.iter().any(|member| member.id == node);
+        let was_dropped = |node: NodeId| process.epoch == 1 && self.event_history.dropped.contains_key(&(run, node));
+        let is_listed = |node: NodeId| members.iter().any(|member| member.id == node.get());
         if let Some(node) = registered.iter().find(|node| !is_listed(**node) && !was_dropped(**node)) {
-            return Some(format!("it leads, and does not list the registered node {node:016x}"));
+            return Some(format!("it leads, and does not list the registered node {node}"));
         }
         let gossip = self.membership(run.0)?;
         let missing = members.iter().filter(|it| it.state == "failed" && gossip.member(it.id).is_none()).count();

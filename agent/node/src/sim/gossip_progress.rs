@@ -3,6 +3,7 @@
 use super::invariant::Invariant;
 use super::plan::SECOND;
 use super::world::World;
+use crate::node::host::MemberId;
 use quorate_membership::{Membership, State};
 use std::collections::BTreeSet;
 
@@ -24,13 +25,13 @@ impl World {
     /// Describes a running agent that does not list exactly the running agents as alive, if there is one.
     pub(super) fn members_differ(&mut self) -> Option<String> {
         let running = self.running();
-        let expected: BTreeSet<_> = running.iter().map(|m| (self.machines[*m].node.get(), State::Alive)).collect();
+        let expected: BTreeSet<_> = running.iter().map(|m| (self.machines[*m].node, State::Alive)).collect();
         running.into_iter().find_map(|machine| {
             let live = self.membership(machine)?.members().filter(|member| member.state.is_present());
-            let listed: BTreeSet<_> = live.map(|member| (member.node, member.state)).collect();
+            let listed: BTreeSet<_> = live.map(|member| (member.id(), member.state)).collect();
             let (node, _) = listed.symmetric_difference(&expected).next()?;
-            let state = self.membership(machine)?.member(*node).map(|member| (member.name, member.state));
-            Some(format!("{} lists {node:016x} as {state:?}", self.machines[machine].name))
+            let state = self.membership(machine)?.member(node.get()).map(|member| (member.name, member.state));
+            Some(format!("{} lists {node} as {state:?}", self.machines[machine].name))
         })
     }
 

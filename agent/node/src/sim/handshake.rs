@@ -6,6 +6,7 @@ use super::lineage::Sighting;
 use super::plan::{MS, letter};
 use super::world::World;
 use crate::node::{Answer, Denied, Input, LineageInput, LineageOutput, Rank, Start};
+use quorate_raft::NodeId;
 use std::sync::Arc;
 
 /// The time within which a running agent must have stored what it has seen.
@@ -18,7 +19,7 @@ impl World {
             let machine = &self.machines[machine];
             machine.process.as_ref().filter(|_| !machine.runs_old_version()).map(|process| &process.gate)
         };
-        gate(who)?.answer(&gate(at)?.question(self.machines[who].node.get()))
+        gate(who)?.answer(&gate(at)?.question(self.machines[who].node))
     }
 
     /// Returns the rank that `at` gives to `who`.
@@ -26,7 +27,7 @@ impl World {
         let process = self.machines[who].process.as_ref()?;
         let unknown = || Answer::unknown(Start { epoch: process.epoch, boot: process.boot });
         let answer = self.answer(at, who).map_or_else(unknown, |(answer, _)| answer);
-        self.machines[at].process.as_ref()?.gate.question(self.machines[who].node.get()).references.rank_of(&answer)
+        self.machines[at].process.as_ref()?.gate.question(self.machines[who].node).references.rank_of(&answer)
     }
 
     fn feed_soon(&mut self, machine: usize, input: Input) {
@@ -56,8 +57,7 @@ impl World {
             }
             Some("name_held" | "name_kept") => {
                 let name = caller.name.clone();
-                let input =
-                    Input::PeerRejected { node: caller.node.get(), name, addr: caller.addr, why: why.to_string() };
+                let input = Input::PeerRejected { node: caller.node, name, addr: caller.addr, why: why.to_string() };
                 self.feed_soon(at, input);
             }
             _ => {}
@@ -70,7 +70,7 @@ impl World {
         if answer.start.epoch > running.epoch {
             self.record_sighting(at, Sighting::Duplicate { boot: answer.start.boot });
         }
-        let node = self.machines[who].node.get();
+        let node = self.machines[who].node;
         self.feed_soon(at, Input::Lineage(LineageInput::Duplicate { node, running, answer }));
     }
 
@@ -85,7 +85,7 @@ impl World {
         }
     }
 
-    pub(super) fn deliver_answer(&mut self, at: usize, node: u64, link: u64) {
+    pub(super) fn deliver_answer(&mut self, at: usize, node: NodeId, link: u64) {
         if let Some(answer) = self.machines[at].process.as_mut().and_then(|process| process.answers.remove(&link)) {
             self.record_sighting(at, Sighting::Admitted { node, boot: answer.start.boot });
             self.feed(at, Input::Lineage(LineageInput::Answered { node, answer }));
@@ -110,7 +110,7 @@ impl World {
     pub(super) fn has_seen_fork(&self, at: usize, clone: usize) -> bool {
         let clone = &self.machines[clone];
         self.machines[at].lineage.sightings.iter().any(|sighting| match sighting {
-            Sighting::Admitted { node, boot } => *node == clone.node.get() && !clone.lineage.boots.contains(boot),
+            Sighting::Admitted { node, boot } => *node == clone.node && !clone.lineage.boots.contains(boot),
             Sighting::Duplicate { boot } => clone.lineage.boots.contains(boot),
         })
     }

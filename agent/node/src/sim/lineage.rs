@@ -1,6 +1,7 @@
 //! The true history of each data directory, and what its agent has stored about starts.
 
 use crate::node::{Start, Starts, StoredLineage};
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 /// The lineage of one machine's disk.
@@ -23,7 +24,7 @@ pub(super) struct DiskLineage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sighting {
     Admitted {
-        node: u64,
+        node: NodeId,
         boot: u64,
     },
     /// The process was refused because another with its node id responded.
@@ -34,7 +35,7 @@ pub(super) enum Sighting {
 
 impl DiskLineage {
     /// Records a start as the server does, and returns what the node is given.
-    pub(super) fn begin(&mut self, node: u64, start: Start, is_stored: bool) -> StoredLineage {
+    pub(super) fn begin(&mut self, node: NodeId, start: Start, is_stored: bool) -> StoredLineage {
         self.boots.insert(start.boot);
         self.recent_sightings.clear();
         let starts = Some(Starts::begin(self.stored.starts.clone(), node, start));

@@ -73,7 +73,7 @@ impl World {
     }
 
     /// Whether this process has a connection to `node` whose remote end is also up.
-    pub(super) fn reaches(&self, machine: usize, run_id: u64, node: u64) -> bool {
+    pub(super) fn reaches(&self, machine: usize, run_id: u64, node: NodeId) -> bool {
         self.network.route(machine, run_id, node).is_some_and(|(link, to)| {
             let end = &self.network.links[&link].ends[to];
             end.up && self.is_alive(end.machine, end.run_id) && !self.network.links[&link].is_severed
@@ -98,9 +98,7 @@ impl World {
             twins.filter_map(|m| m.process.as_ref()).find(|twin| me.retired || twin.started_at < mine.started_at);
         let knows_me = there.peer_boots.get(&me.node).is_some_and(|(_, boot, ..)| *boot == mine.boot);
         match earlier {
-            Some(twin) => {
-                knows_me || (twin.paused_until <= self.at && self.reaches(other, there.run_id, me.node.get()))
-            }
+            Some(twin) => knows_me || (twin.paused_until <= self.at && self.reaches(other, there.run_id, me.node)),
             None => !me.retired,
         }
     }
@@ -108,12 +106,10 @@ impl World {
     /// Records that the process on `machine` has seen the current boot (process start) of the peer at `other`.
     fn record_peer_boot(&mut self, machine: usize, other: &LinkEnd) {
         let started = self.machines[other.machine].process.as_ref().filter(|p| p.run_id == other.run_id);
-        let (Some(node), Some((epoch, boot))) = (NodeId::new(other.node), started.map(|p| (p.epoch, p.boot))) else {
-            return;
-        };
+        let Some((epoch, boot)) = started.map(|p| (p.epoch, p.boot)) else { return };
         let (at, rank) = (self.at, self.rank_at(machine, other.machine));
         if let Some(process) = &mut self.machines[machine].process {
-            let known = process.peer_boots.entry(node).or_insert((epoch, boot, at, rank));
+            let known = process.peer_boots.entry(other.node).or_insert((epoch, boot, at, rank));
             if known.0 < epoch || (known.1 != boot && is_preferred(rank, known.3)) {
                 *known = (epoch, boot, at, rank);
             }
@@ -166,7 +162,7 @@ impl World {
             // address in the join list.
             return match dial {
                 Dial::Seed(seed) => {
-                    let node = self.machines[machine].node.get();
+                    let node = self.machines[machine].node;
                     self.feed(machine, Input::SeedAnswered { seed, node });
                 }
                 Dial::Persistent(_) | Dial::Once(_) => {
@@ -186,8 +182,8 @@ impl World {
                 dial => self.dial_failed(machine, run_id, dial, why),
             };
         }
-        let node = self.machines[to].node.get();
-        if node == self.machines[machine].node.get() {
+        let node = self.machines[to].node;
+        if node == self.machines[machine].node {
             // The peer has this agent's own node ID, so one of the two disks is a copy. The real transport also checks
             // this first, before it asks the node whether to admit the peer.
             self.counters.count("copies refused");
@@ -197,7 +193,7 @@ impl World {
         if let Dial::Persistent(expected) | Dial::Once(expected) = dial
             && expected != node
         {
-            let why = format!("node {expected:016x} was expected, node {node:016x} answers");
+            let why = format!("node {expected} was expected, node {node} answers");
             return self.dial_failed(machine, run_id, dial, &why);
         }
         for (at, who) in [(to, machine), (machine, to)] {
@@ -259,7 +255,7 @@ impl World {
         }
     }
 
-    fn update_persistent_peer(&mut self, machine: usize, node: u64, change: impl FnOnce(&mut PersistentPeer)) {
+    fn update_persistent_peer(&mut self, machine: usize, node: NodeId, change: impl FnOnce(&mut PersistentPeer)) {
         if let Some(peer) = self.machines[machine].process.as_mut().and_then(|p| p.persistent_peers.get_mut(&node)) {
             change(peer);
         }
@@ -273,7 +269,7 @@ impl World {
             machine,
             run_id,
             boot: m.process.as_ref().map_or(0, |p| p.boot),
-            node: m.node.get(),
+            node: m.node,
             addr: m.addr,
             advertised: advertised.filter(|addr| !m.learns_address && !addr.ip().is_unspecified()),
             up: false,
@@ -289,7 +285,7 @@ impl World {
         // Both processes are running: one is dialing, and the other was found at its address.
         let (Some(gate), Some(process)) = (&gate.process, &other.process) else { return Ok(()) };
         let caller = Caller {
-            node: other.node.get(),
+            node: other.node,
             name: &other.name,
             epoch: process.epoch,
             boot: process.boot,
@@ -348,7 +344,7 @@ impl World {
         }
     }
 
-    pub(super) fn add_persistent_peer(&mut self, machine: usize, node: u64, addr: SocketAddr) {
+    pub(super) fn add_persistent_peer(&mut self, machine: usize, node: NodeId, addr: SocketAddr) {
         let Some(process) = &mut self.machines[machine].process else { return };
         let run_id = process.run_id;
         let peer = process.persistent_peers.entry(node).or_insert(PersistentPeer {
@@ -363,7 +359,7 @@ impl World {
         }
     }
 
-    pub(super) fn remove_persistent_peer(&mut self, machine: usize, node: u64) {
+    pub(super) fn remove_persistent_peer(&mut self, machine: usize, node: NodeId) {
         let Some(process) = &mut self.machines[machine].process else { return };
         process.persistent_peers.remove(&node);
         let run_id = process.run_id;
@@ -376,7 +372,7 @@ impl World {
     }
 
     /// Closes all connections to `node`, both inbound and outbound.
-    pub(super) fn release(&mut self, machine: usize, run_id: u64, node: u64) {
+    pub(super) fn release(&mut self, machine: usize, run_id: u64, node: NodeId) {
         for (link, side) in self.network.links_of(machine, run_id) {
             if self.network.links.get(&link).is_some_and(|l| l.ends[1 - side].node == node) {
                 self.link_down(link, side, "no longer used");
@@ -384,9 +380,9 @@ impl World {
         }
     }
 
-    pub(super) fn redial(&mut self, machine: usize, run_id: u64, node: u64) {
+    pub(super) fn redial(&mut self, machine: usize, run_id: u64, node: NodeId) {
         let has = self.network.route(machine, run_id, node).is_some();
-        let me = self.machines[machine].node.get();
+        let me = self.machines[machine].node;
         let Some(process) = self.machines[machine].process.as_mut().filter(|p| p.run_id == run_id) else { return };
         let Some(peer) = process.persistent_peers.get_mut(&node) else { return };
         peer.busy = !has;
@@ -449,7 +445,7 @@ impl World {
     }
 
     /// Reports the addresses of the connection on which the process sends to `node`.
-    fn notify_addresses(&mut self, machine: usize, run_id: u64, node: u64) {
+    fn notify_addresses(&mut self, machine: usize, run_id: u64, node: NodeId) {
         let Some((link, to)) = self.network.route(machine, run_id, node) else { return };
         let ends = &self.network.links[&link].ends;
         let LinkEnd { boot, addr, advertised, .. } = ends[to];
@@ -486,7 +482,7 @@ impl World {
     }
 
     /// Tells `machine` the shortest round trip that the network now has, as the transport measures it.
-    pub(super) fn report_round_trip(&mut self, machine: usize, node: u64) {
+    pub(super) fn report_round_trip(&mut self, machine: usize, node: NodeId) {
         let min = std::time::Duration::from_micros(2 * self.network.delay_us_min);
         self.feed(machine, Input::RoundTrip { node, min });
     }
@@ -510,14 +506,14 @@ impl World {
 
     /// Reports a closed connection to the local node: `PeerDown` if it was the last connection to the peer `node`,
     /// otherwise `FramesLost`. Connections to the process `except` are still being established and do not count.
-    fn notify_peer_down(&mut self, machine: usize, run_id: u64, node: u64, except: Option<&LinkEnd>) {
+    fn notify_peer_down(&mut self, machine: usize, run_id: u64, node: NodeId, except: Option<&LinkEnd>) {
         let others = self.network.links_of(machine, run_id);
         let remaining = others.iter().filter_map(|(id, side)| Some(&self.network.links.get(id)?.ends[1 - side]));
         let remaining = remaining
             .filter(|their| their.node == node && except.is_none_or(|except| !their.is_same_process(except)))
             .count();
         if self.is_alive(machine, run_id) && remaining == 0 {
-            self.log(format_args!("{} is no longer connected with {node:016x}", letter(machine)));
+            self.log(format_args!("{} is no longer connected with {node}", letter(machine)));
             self.counters.count("connections lost");
             self.feed(machine, Input::PeerDown { node });
         } else if self.is_alive(machine, run_id) && remaining > 0 {

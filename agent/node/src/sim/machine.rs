@@ -142,7 +142,7 @@ pub(super) struct Process {
     pub(super) gate: Gate,
     pub(super) clock: Clock,
     /// The peers to which the process maintains a connection, by node ID.
-    pub(super) persistent_peers: BTreeMap<u64, PersistentPeer>,
+    pub(super) persistent_peers: BTreeMap<NodeId, PersistentPeer>,
     pub(super) wake_at: Option<u64>,
     pub(super) drain_at: Option<u64>,
     pub(super) paused_until: u64,
@@ -156,7 +156,7 @@ pub(super) struct Process {
     /// The peers' answers on the connections that are not up yet, by link.
     pub(super) answers: BTreeMap<u64, Answer>,
     /// For each peer, the shards that its pulses have declared, by seed, and their terms.
-    pub(super) declared: BTreeMap<u64, BTreeMap<u64, Term>>,
+    pub(super) declared: BTreeMap<NodeId, BTreeMap<u64, Term>>,
     /// The events that arrived while the process was suspended.
     pub(super) deferred_events: VecDeque<Event>,
     /// Maps the ID of each pending request to the index of its operation.
@@ -323,7 +323,7 @@ impl Machine {
 
     /// Whether the catalog file names this node as a holder of the shard, and does not mark the shard as deleted.
     pub(super) fn is_saved_holder(&self, key: ShardKey) -> bool {
-        let mut held = self.catalog.iter().flat_map(|saved| saved.catalog.content().held_by(self.node.get()));
+        let mut held = self.catalog.iter().flat_map(|saved| saved.catalog.content().held_by(self.node));
         held.any(|(number, shard)| (number, shard.seed()) == (key.number, key.seed))
     }
 

@@ -6,6 +6,7 @@ use super::plan::{Knobs, SECOND};
 use super::random::Random;
 use crate::node::{Class, Declarations, LogMessage, LogRef, PeerMessage, Pulse, ShardsMessage};
 use bytes::Bytes;
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
@@ -15,7 +16,7 @@ pub(super) struct LinkEnd {
     pub(super) machine: usize,
     pub(super) run_id: u64,
     pub(super) boot: u64,
-    pub(super) node: u64,
+    pub(super) node: NodeId,
     pub(super) addr: SocketAddr,
     /// The configured address that this side has announced in the handshake.
     pub(super) advertised: Option<SocketAddr>,
@@ -55,7 +56,7 @@ pub(super) struct Link {
 pub(super) struct Network {
     pub(super) links: BTreeMap<u64, Link>,
     /// The machine, the id of the peer and the connection id for each end of `links`.
-    index: BTreeSet<(usize, u64, u64)>,
+    index: BTreeSet<(usize, NodeId, u64)>,
     next: u64,
     /// The blocked directions, as (sender, receiver) pairs.
     pub(super) cut: BTreeSet<(usize, usize)>,
@@ -93,7 +94,7 @@ pub(super) struct RecordedGossip {
     pub(super) sent: u64,
     /// The sender's node ID when the packet was sent. The sending machine may have been wiped and become another node
     /// since then.
-    pub(super) node: u64,
+    pub(super) node: NodeId,
     pub(super) bytes: Vec<u8>,
 }
 
@@ -176,7 +177,7 @@ impl Network {
     }
 
     /// Iterates over the connections of `machine` to the peers with ids from `first` to `last`.
-    fn between(&self, machine: usize, first: u64, last: u64) -> impl Iterator<Item = (&u64, &Link)> {
+    fn between(&self, machine: usize, first: NodeId, last: NodeId) -> impl Iterator<Item = (&u64, &Link)> {
         let ids = self.index.range((machine, first, 0)..=(machine, last, u64::MAX));
         ids.filter_map(|(_, _, id)| self.links.get_key_value(id))
     }
@@ -194,7 +195,7 @@ impl Network {
     }
 
     /// Records a gossip packet for replay. The buffer retains the earliest and the most recent packets.
-    pub(super) fn record_gossip(&mut self, from: usize, to: usize, at: u64, node: u64, bytes: &[u8]) {
+    pub(super) fn record_gossip(&mut self, from: usize, to: usize, at: u64, node: NodeId, bytes: &[u8]) {
         let recorded = self.recorded_gossip.entry((from, to)).or_default();
         if recorded.len() >= RECORDED_GOSSIP_MAX {
             // Evict from the middle, so that the oldest half stays.
@@ -237,7 +238,7 @@ impl Network {
 
     /// Returns the connection and remote end through which a process reaches `node`. Prefers the connection that the
     /// process dialed.
-    pub(super) fn route(&self, machine: usize, run_id: u64, node: u64) -> Option<(u64, usize)> {
+    pub(super) fn route(&self, machine: usize, run_id: u64, node: NodeId) -> Option<(u64, usize)> {
         let mine = |end: &LinkEnd| end.machine == machine && end.run_id == run_id && end.up;
         let side = |side: usize| {
             let found = self.between(machine, node, node).find(|(_, l)| mine(&l.ends[side]));
@@ -249,7 +250,7 @@ impl Network {
     /// Returns the ID and local side of each open connection of a process.
     pub(super) fn links_of(&self, machine: usize, run_id: u64) -> Vec<(u64, usize)> {
         let mut all = Vec::new();
-        for (id, link) in self.between(machine, 0, u64::MAX) {
+        for (id, link) in self.between(machine, NodeId::MIN, NodeId::MAX) {
             for (side, end) in link.ends.iter().enumerate() {
                 if end.machine == machine && end.run_id == run_id && end.up {
                     all.push((*id, side));

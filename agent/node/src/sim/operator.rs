@@ -86,12 +86,12 @@ impl World {
         }
         // If several members depart at once, the leader removes them in turn, and needs the votes of those that wait.
         let mut departing = self.checker.configuration().map(|c| c.members()).unwrap_or_default();
-        departing.retain(|node| self.checker.has_departed(node.get()));
+        departing.retain(|node| self.checker.has_departed(*node));
         let is_needed = departing.len() > 1 && departing.contains(&machine.node);
-        if self.checker.has_departed(machine.node.get()) && !is_needed {
+        if self.checker.has_departed(machine.node) && !is_needed {
             return Some("it was forgotten, or has left");
         }
-        if self.checker.is_revoked(machine) && !self.checker.has_departed(machine.node.get()) {
+        if self.checker.is_revoked(machine) && !self.checker.has_departed(machine.node) {
             return Some("its key was revoked before it became a member");
         }
         let is_rejected = machine.corrupted && machine.is_up() && !machine.admitted;

@@ -168,7 +168,7 @@ impl World {
     fn can_serve_alone(&self, running: &[usize]) -> bool {
         let machines = || running.iter().map(|machine| &self.machines[*machine]);
         let is_intact = |m: &&super::machine::Machine| {
-            !m.corrupted && !m.copied && m.start_error.is_none() && !self.checker.has_departed(m.node.get())
+            !m.corrupted && !m.copied && m.start_error.is_none() && !self.checker.has_departed(m.node)
         };
         let intact: BTreeSet<NodeId> = machines().filter(is_intact).map(|m| m.node).collect();
         let active = self.active_configurations();

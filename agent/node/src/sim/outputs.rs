@@ -15,6 +15,7 @@ use crate::node::{
 };
 use crate::wire::{decode_peer, encode_peer};
 use bytes::Bytes;
+use quorate_raft::NodeId;
 
 impl World {
     pub(super) fn output(&mut self, machine: usize, output: Output) {
@@ -54,7 +55,7 @@ impl World {
                 let end = self.network.links[&link].ends[to].clone();
                 let is_open = self.network.is_open(machine, end.machine) && !self.network.links[&link].is_severed;
                 if is_open && !self.is_gossip_lost(machine) {
-                    let from_node = self.machines[machine].node.get();
+                    let from_node = self.machines[machine].node;
                     let asked = ProcessEvent::ExchangeRequest { from: machine, from_run_id: run_id, from_node, bytes };
                     self.push_to(delivery.arrives, end.machine, end.run_id, asked);
                 }
@@ -79,7 +80,7 @@ impl World {
             Output::Release { node } => self.release(machine, run_id, node),
             Output::CutOff { node, offence } => {
                 let text = format!(
-                    "{} disconnected the correct node {node:016x} for a protocol violation: {offence:?}",
+                    "{} disconnected the correct node {node} for a protocol violation: {offence:?}",
                     letter(machine)
                 );
                 self.checker.report_violation(Invariant::NoFalseOffence, text);
@@ -173,7 +174,7 @@ impl World {
 
     // ---- messages ----
 
-    fn send(&mut self, machine: usize, run_id: u64, node: u64, class: Class, message: &PeerMessage) {
+    fn send(&mut self, machine: usize, run_id: u64, node: NodeId, class: Class, message: &PeerMessage) {
         if let Some((log, raft)) = raft_message(&self.machines[machine], message)
             && !self.machines[machine].foreign
         {
@@ -208,7 +209,13 @@ impl World {
         self.push(delivery.arrives, Event::Frame { link, to, class, bytes, bulk_epoch });
     }
 
-    fn check_raft_send(&mut self, machine: usize, log: LogName, (node, is_connected): (u64, bool), raft: &RaftMessage) {
+    fn check_raft_send(
+        &mut self,
+        machine: usize,
+        log: LogName,
+        (node, is_connected): (NodeId, bool),
+        raft: &RaftMessage,
+    ) {
         let at = self.at;
         self.check_log(log, |checker, machines| {
             let from = &machines[machine];
@@ -223,14 +230,14 @@ impl World {
 
     /// Counts the entries in a Raft message, and two signs of wasted traffic: entries that the receiver already has on
     /// disk, and conflict responses caused by a gap in the receiver's log.
-    fn count_entries(&mut self, log: LogName, node: u64, raft: &RaftMessage) {
+    fn count_entries(&mut self, log: LogName, node: NodeId, raft: &RaftMessage) {
         if raft.message.kind() == "conflict" {
             self.counters.count("conflicts");
         }
         let (Some(first), Some(last)) = (raft.entries.first(), raft.entries.last()) else { return };
         let (first, last) = (first.header().index.0, last.header().index.0);
         self.counters.add("entries sent", last + 1 - first);
-        if let Some(to) = self.machines.iter().find(|m| m.node.get() == node) {
+        if let Some(to) = self.machines.iter().find(|m| m.node == node) {
             let held = to.stored(log).map_or(0, |stored| stored.durable.log.len() as u64);
             self.counters.add("entries sent again", (held.min(last) + 1).saturating_sub(first));
         }
@@ -280,7 +287,7 @@ impl World {
     }
 
     /// Counts a pulse from `node` as contact, but only for the shards that `node` has declared in the recipient's term.
-    fn observe_pulse(&mut self, machine: usize, node: u64, Pulse(_, _, declarations, _): &Pulse) {
+    fn observe_pulse(&mut self, machine: usize, node: NodeId, Pulse(_, _, declarations, _): &Pulse) {
         let Some(process) = &mut self.machines[machine].process else { return };
         let declared = process.declared.entry(node).or_default();
         match declarations {
@@ -324,7 +331,7 @@ impl World {
         }
     }
 
-    fn datagram(&mut self, machine: usize, run_id: u64, node: u64, bytes: Vec<u8>) {
+    fn datagram(&mut self, machine: usize, run_id: u64, node: NodeId, bytes: Vec<u8>) {
         let Some((link, to)) = self.network.route(machine, run_id, node) else { return };
         self.network.mark_sent(link, to, self.at);
         self.count_message(&bytes);
@@ -332,7 +339,7 @@ impl World {
             let ends = &self.network.links[&link].ends;
             (ends[to].clone(), ends[1 - to].node)
         };
-        let node = self.machines[machine].node.get();
+        let node = self.machines[machine].node;
         self.network.record_gossip(machine, end.machine, self.at, node, &bytes);
         let random = &mut self.streams.network[machine];
         let copies = if random.chance(self.network.duplicate) { 2 } else { 1 };
@@ -369,7 +376,7 @@ impl World {
         &mut self,
         machine: usize,
         run_id: u64,
-        requester: (usize, u64, u64),
+        requester: (usize, u64, NodeId),
         bytes: Vec<u8>,
     ) {
         let (from, from_run_id, node) = requester;
@@ -392,7 +399,7 @@ impl World {
         self.count_message(&bytes);
         if self.network.is_open(machine, to) && !self.is_gossip_lost(machine) {
             let arrives = self.at + self.network.delay(&mut self.streams.network[machine]);
-            let from = self.machines[machine].node.get();
+            let from = self.machines[machine].node;
             self.push_to(arrives, to, run_id, ProcessEvent::ExchangeResponse { from, bytes });
         }
     }

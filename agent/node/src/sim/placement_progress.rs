@@ -8,6 +8,7 @@ use super::plan::{Action, MS, SECOND, letter};
 use super::random::{Random, random_index};
 use super::world::World;
 use crate::machine::catalog::Shard;
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 /// The time limit for all moves, in addition to the autopilot's delays. A new replica of a trimmed shard may wait two
@@ -77,7 +78,7 @@ impl World {
 
     /// Describes a shard that has a majority and whose replicas should still move, or an agent that has yet to join.
     pub(super) fn unsettled_placement(&self) -> Option<String> {
-        let is_waiting = |m: &&Machine| m.is_participant() && !self.checker.is_registered(m.node.get());
+        let is_waiting = |m: &&Machine| m.is_participant() && !self.checker.is_registered(m.node);
         if let Some(machine) = self.machines.iter().find(is_waiting) {
             return Some(format!("{} is not a member", machine.name));
         }
@@ -90,8 +91,8 @@ impl World {
     }
 
     fn pending_move(&self, known: &KnownShard, shard: &Shard, intact: &[usize]) -> Option<String> {
-        let (catalog, node_of) = (self.checker.catalog(), |machine: &usize| self.machines[*machine].node.get());
-        let is_intact = |node: &u64| intact.iter().any(|machine| node_of(machine) == *node);
+        let (catalog, node_of) = (self.checker.catalog(), |machine: &usize| self.machines[*machine].node);
+        let is_intact = |node: &NodeId| intact.iter().any(|machine| node_of(machine) == *node);
         let has_had_fault = |machine: &usize| {
             let m = &self.machines[*machine];
             m.has_lost_catalog || m.had_disk_fault() || m.shards.get(&known.key).is_some_and(|folder| folder.is_erased)
@@ -110,21 +111,21 @@ impl World {
             !shard.target.contains(&node) && !shard.lost.contains(&node) && !catalog.retiring.contains_key(&node)
         };
         let takers: Vec<usize> = self.available_members().filter(may_take).collect();
-        let is_majority = |nodes: &[u64]| nodes.iter().filter(|node| is_intact(node)).count() * 2 > nodes.len();
+        let is_majority = |nodes: &[NodeId]| nodes.iter().filter(|node| is_intact(node)).count() * 2 > nodes.len();
         let waits_for_dead = self.plan.knobs.replace_after_us > REPLACE_AFTER_US_MAX;
-        let is_dead = |node: &u64| {
+        let is_dead = |node: &NodeId| {
             self.checker.is_registered(*node) && !self.available_members().any(|machine| node_of(&machine) == *node)
         };
         if waits_for_dead && shard.target.iter().any(is_dead) {
             return None;
         }
         // Without a free agent, a move has no safe end if neither its old nor its new members can form a majority.
-        let has_failed = |node: &u64| {
+        let has_failed = |node: &NodeId| {
             let has_lost_replica =
                 |m: usize| node_of(&m) == *node && has_had_fault(&m) && !self.has_folder(m, known.key);
             is_dead(node) || self.available_members().any(has_lost_replica)
         };
-        let lacks_majority = |nodes: Vec<&u64>| nodes.iter().filter(|it| has_failed(it)).count() * 2 >= nodes.len();
+        let lacks_majority = |nodes: Vec<&NodeId>| nodes.iter().filter(|it| has_failed(it)).count() * 2 >= nodes.len();
         if takers.is_empty()
             && shard.is_moving()
             && lacks_majority(shard.target.iter().collect())
@@ -133,15 +134,15 @@ impl World {
             return None;
         }
         let configuration = self.checker_of(LogName::Shard(known.key))?.configuration();
-        let members: BTreeSet<u64> = configuration.iter().flat_map(|c| c.members()).map(|node| node.get()).collect();
+        let members: BTreeSet<NodeId> = configuration.iter().flat_map(|c| c.members()).collect();
         if shard.is_moving() || members != shard.target.iter().copied().collect() {
             return Some(format!("it has the members {members:x?}, and the target {:x?}", shard.target));
         }
         for node in &shard.target {
-            let others: Vec<u64> = shard.target.iter().copied().filter(|other| other != node).collect();
+            let others: Vec<NodeId> = shard.target.iter().copied().filter(|other| other != node).collect();
             let departs = catalog.retiring.contains_key(node) || !self.checker.is_registered(*node);
             if (departs || !is_intact(node)) && !takers.is_empty() || departs && is_majority(&others) {
-                return Some(format!("{node:016x} has failed or departs, but is still a member"));
+                return Some(format!("{node} has failed or departs, but is still a member"));
             }
         }
         let wanted = (shard.target.len() + 1) | 1;
@@ -157,7 +158,7 @@ impl World {
     /// narrow a difference of two replicas.
     fn imbalance(&self, known: &KnownShard, members: &[usize], takers: &[usize]) -> Option<String> {
         let count = |machine: usize, is_counted: &dyn Fn(u32) -> bool| {
-            let node = self.machines[machine].node.get();
+            let node = self.machines[machine].node;
             self.checker
                 .catalog()
                 .live_shards()

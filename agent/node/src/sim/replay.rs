@@ -18,7 +18,7 @@ use quorate_protocol::codec;
 use quorate_protocol::compaction::RoundProtocol;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
 use quorate_raft::wal::{Entry, EntryKind};
-use quorate_raft::{Configuration, LogIndex, Run, Wall};
+use quorate_raft::{Configuration, LogIndex, NodeId, Run, Wall};
 use std::collections::BTreeMap;
 
 /// The state machines after the entries replayed so far.
@@ -31,7 +31,7 @@ pub(super) struct ReplayState {
     record_bytes_max: u64,
     configuration: Option<(LogIndex, Configuration)>,
     runs: Vec<Run>,
-    epochs: BTreeMap<u64, u64>,
+    epochs: BTreeMap<NodeId, u64>,
     error: Option<String>,
 }
 
@@ -134,7 +134,7 @@ impl ReplayState {
     /// Names the first part of the state in which the checkpoint `from` differs from the replay, if any. The replay
     /// must have been advanced exactly to the checkpoint's index.
     pub(super) fn differs(&self, from: &Checkpoint) -> Option<String> {
-        let boots: BTreeMap<u64, u64> = from.boots.iter().map(|(node, epoch, _)| (*node, *epoch)).collect();
+        let boots: BTreeMap<NodeId, u64> = from.boots.iter().map(|(node, epoch, _)| (*node, *epoch)).collect();
         let knows_boots = self.epochs.iter().all(|(node, epoch)| boots.get(node).unwrap_or(&0) >= epoch);
         let parts = [
             (self.entries as u64 == from.index().0, "the index"),

@@ -39,7 +39,7 @@ struct Watch {
     /// The term and the voters of each log, as last seen.
     seen: BTreeMap<LogName, (Term, BTreeSet<NodeId>)>,
     /// The shards that have returned to their preferred leader, each with that leader.
-    returned: BTreeSet<(LogName, u64)>,
+    returned: BTreeSet<(LogName, NodeId)>,
 }
 
 impl World {
@@ -139,18 +139,17 @@ impl World {
     }
 
     /// Returns the preferred leader of `log`, if that agent leads it.
-    fn preferred_if_leading(&self, log: LogName) -> Option<u64> {
+    fn preferred_if_leading(&self, log: LogName) -> Option<NodeId> {
         let LogName::Shard(key) = log else { return None };
         let preferred = *self.checker.known_shard(key)?.target.first()?;
         let (_, leader) = self.shard_leader_among(key, None)?;
-        (self.machines[leader].node.get() == preferred).then_some(preferred)
+        (self.machines[leader].node == preferred).then_some(preferred)
     }
 
     /// Checks that every agent is registered, and lists the true addresses.
     fn check_members(&mut self) {
         self.expect_within(SETTLE_WITHIN_US, Invariant::Settles, |w| {
-            let unregistered =
-                w.machines.iter().find(|it| it.is_participant() && !w.checker.is_registered(it.node.get()));
+            let unregistered = w.machines.iter().find(|it| it.is_participant() && !w.checker.is_registered(it.node));
             unregistered
                 .map(|machine| format!("{} is not a member", machine.name))
                 .or_else(|| w.check_addresses().err())
@@ -181,7 +180,7 @@ impl World {
         let mut stuck_shards = self.live_shards();
         stuck_shards.retain(|shard| !self.has_majority(shard, &self.expected_holders(shard)));
         let is_stuck = |machine: &usize| {
-            let node = self.machines[*machine].node.get();
+            let node = self.machines[*machine].node;
             let is_held = |number| catalog.shards.get(&number).is_some_and(|shard| shard.holders.contains(&node));
             catalog.retiring.contains_key(&node) && stuck_shards.iter().any(|shard| is_held(shard.key.number))
         };
@@ -222,7 +221,7 @@ impl World {
         self.expect_within(COPY_WITHIN_US, Invariant::NewAgentGetsCopies, |w| {
             let members = w.checker.configuration().map(|it| it.members()).unwrap_or_default();
             let is_placed = members.contains(&node) || members.len() >= w.plan.knobs.replicas_max;
-            (!is_placed || !w.checker.is_registered(node.get())).then(|| "the new agent is not admitted".into())
+            (!is_placed || !w.checker.is_registered(node)).then(|| "the new agent is not admitted".into())
         });
         if self.checker.configuration().is_some_and(|it| it.is_member(node)) {
             self.await_copy(agent, LogName::Main);

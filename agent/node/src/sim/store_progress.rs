@@ -60,7 +60,7 @@ impl World {
         for &machine in machines {
             let deadline = self.at + SERVE_WITHIN_US;
             while self.uses_keys()
-                && !self.checker.has_departed(self.machines[machine].node.get())
+                && !self.checker.has_departed(self.machines[machine].node)
                 && let Err(outcome) = self.write_and_read(machine)
             {
                 if self.at >= deadline {

@@ -11,6 +11,7 @@ use super::random::{Random, random_index};
 use super::shard_files;
 use super::world::World;
 use crate::node::ShardKey;
+use quorate_raft::NodeId;
 
 /// The time limit for a majority of a shard to serve. It allows dead connections to close, a leader to be elected, and
 /// a replica to reset its log and fetch a snapshot.
@@ -182,8 +183,8 @@ impl World {
         self.checker.known_shards().filter(|shard| shard.is_deleted).find_map(|shard| {
             let tombstone = self.checker.catalog().shards.get(&shard.key.number);
             let is_awaited =
-                |node: u64| tombstone.is_some_and(|it| it.holders.contains(&node) || it.former.contains(&node));
-            let remains = |m: &usize| self.has_folder(*m, shard.key) || is_awaited(self.machines[*m].node.get());
+                |node: NodeId| tombstone.is_some_and(|it| it.holders.contains(&node) || it.former.contains(&node));
+            let remains = |m: &usize| self.has_folder(*m, shard.key) || is_awaited(self.machines[*m].node);
             let machine = self.available_members().find(remains)?;
             Some(format!("{} has not deleted shard {}, or has not confirmed it", letter(machine), shard.key))
         })
@@ -193,7 +194,7 @@ impl World {
     pub(super) fn unsettled_shard(&mut self) -> Option<String> {
         self.live_shards().into_iter().find_map(|shard| {
             let holders = self.expected_holders(&shard);
-            let is_first = |machine: &&usize| shard.target.first() == Some(&self.machines[**machine].node.get());
+            let is_first = |machine: &&usize| shard.target.first() == Some(&self.machines[**machine].node);
             let preferred = *holders.iter().find(is_first).filter(|_| self.has_majority(&shard, &holders))?;
             let status = self.status_of(preferred, LogName::Shard(shard.key));
             let leader = status.and_then(|status| status.leader);
@@ -237,7 +238,7 @@ impl World {
     pub(super) fn available_members(&self) -> impl Iterator<Item = usize> {
         (0..self.machines.len()).filter(|machine| {
             let m = &self.machines[*machine];
-            m.is_participant() && !self.held_down.contains(machine) && self.checker.is_registered(m.node.get())
+            m.is_participant() && !self.held_down.contains(machine) && self.checker.is_registered(m.node)
         })
     }
 

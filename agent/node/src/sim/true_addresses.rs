@@ -12,10 +12,10 @@ impl World {
             let Some(process) = &self.machines[at].process else { continue };
             let (listed, _) = process.node.member_report(now);
             for &other in &running {
-                let node = self.machines[other].node.get();
-                let dialled = self.membership(at).and_then(|it| it.member(node)).filter(|_| at != other);
+                let node = self.machines[other].node;
+                let dialled = self.membership(at).and_then(|it| it.member(node.get())).filter(|_| at != other);
                 let (agent, member) = (&self.machines[at], &self.machines[other]);
-                let Some(listing) = listed.iter().find(|it| it.id == node) else {
+                let Some(listing) = listed.iter().find(|it| it.id == node.get()) else {
                     return Err(format!("{} does not list {}", agent.name, member.name));
                 };
                 let stored = agent.known.iter().find(|known| known.node == node);

@@ -453,7 +453,7 @@ impl World {
                 // Datagrams are dropped until the handshake has completed.
                 let up = |l: &Link| l.ends.iter().any(|e| e.machine == machine && e.up);
                 if self.network.links.get(&link).is_some_and(up) {
-                    self.log(format_args!("{} gossip of {from:016x}, {} bytes", letter(machine), bytes.len()));
+                    self.log(format_args!("{} gossip of {from}, {} bytes", letter(machine), bytes.len()));
                     self.feed(machine, Input::Datagram { node: from, bytes });
                 }
             }

@@ -23,6 +23,7 @@
 use crate::api::Failure;
 use crate::codec::{Malformed, decode, encode_named};
 use bytes::Bytes;
+use quorate_raft::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +50,7 @@ pub const NAMESAKE_PHRASE: &str = "on another machine";
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applicant {
-    pub node: u64,
+    pub node: NodeId,
     /// Whether an earlier refusal has contained [`NAMESAKE_PHRASE`].
     pub is_namesake: bool,
 }

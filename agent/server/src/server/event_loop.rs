@@ -37,7 +37,7 @@ use quorate_protocol::services::directory::Directory;
 use quorate_protocol::shared_facts::Facts;
 use quorate_protocol::wire::enrol::{INQUIRY, Standing};
 use quorate_protocol::wire::rpc::Response;
-use quorate_raft::{Mono, Now, Wall};
+use quorate_raft::{Mono, NodeId, Now, Wall};
 use quorate_transport::{Endpoint, Event as Heard, Events, PeerInfo};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -351,7 +351,7 @@ impl EventLoop {
             Heard::PeerAnswered { node, answer } => self.input(network::answered(node, &answer)),
             Heard::PeerRenewed { node } => self.update_peer_key(node),
             Heard::PeerDown { node, reason } => {
-                log::debug!("connection to node {node:016x} ended: {reason}");
+                log::debug!("connection to node {node} ended: {reason}");
                 self.round_trips.forget(node);
                 self.input(Input::PeerDown { node });
             }
@@ -407,7 +407,7 @@ impl EventLoop {
         peer
     }
 
-    fn update_peer_key(&mut self, node: u64) {
+    fn update_peer_key(&mut self, node: NodeId) {
         if let Some(key) = self.endpoint.peer_key(node) {
             self.input(Input::Signing(SigningInput::PeerKey { node, key: CredentialId(key.to_bytes()) }));
         }
@@ -480,7 +480,7 @@ impl EventLoop {
             Output::SendSecret { node, key, message } => network::send_secret(&self.endpoint, node, key, &message),
             Output::Datagram { node, bytes, .. } => {
                 if let Err(error) = self.endpoint.datagram(node, bytes.into()) {
-                    log::trace!("gossip to node {node:016x} dropped: {error}");
+                    log::trace!("gossip to node {node} dropped: {error}");
                 }
             }
             Output::Exchange { node, bytes, .. } => {
@@ -701,7 +701,8 @@ impl EventLoop {
 
     fn fill_rtts(&self, members: &mut [Member]) {
         for member in members {
-            member.rtt_ms = self.endpoint.rtt(member.id).map(|d| d.as_secs_f64() * 1e3);
+            member.rtt_ms =
+                NodeId::new(member.id).and_then(|node| self.endpoint.rtt(node)).map(|d| d.as_secs_f64() * 1e3);
         }
     }
 

@@ -13,6 +13,7 @@ use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::diagnostics::ConnectFailure;
 use quorate_protocol::{codec, log};
+use quorate_raft::NodeId;
 use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, LineageGate, PeerHello, PeerInfo, Refused};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -98,7 +99,7 @@ impl LineageGate for SharedGate {
         self.rules().admit(&caller(peer), Some(&answer)).map_err(refused)
     }
 
-    fn duplicate(&self, node: u64, epoch: u64, boot: u64, answer: &[u8]) {
+    fn duplicate(&self, node: NodeId, epoch: u64, boot: u64, answer: &[u8]) {
         if let Ok(answer) = decode_answer(answer) {
             let running = Start { epoch, boot };
             let _ = self.inputs.send(Input::Lineage(LineageInput::Duplicate { node, running, answer }));
@@ -111,7 +112,7 @@ fn decode_answer(bytes: &[u8]) -> Result<Answer, codec::Malformed> {
 }
 
 /// Converts the answer with which a peer was admitted into a node input.
-pub(super) fn answered(node: u64, answer: &[u8]) -> Input {
+pub(super) fn answered(node: NodeId, answer: &[u8]) -> Input {
     match decode_answer(answer) {
         Ok(answer) => Input::Lineage(LineageInput::Answered { node, answer }),
         Err(error) => Input::Malformed { node, what: error.0 },
@@ -194,7 +195,7 @@ pub(super) fn source_address(remote: SocketAddr) -> Option<std::net::IpAddr> {
 }
 
 /// Decodes a peer's frame into a node input.
-pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
+pub(super) fn frame(node: NodeId, bytes: Bytes) -> Input {
     match decode_peer(bytes) {
         Ok(message) => Input::Peer { node, message },
         Err(error) => Input::Malformed { node, what: error.0 },
@@ -215,21 +216,21 @@ pub(super) fn count_written_records(endpoint: &Endpoint, output: &StorageOutput)
 }
 
 /// Sends a message to a peer. If it cannot even be queued, returns the input that the node needs about that, if any.
-pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerMessage) -> Option<Input> {
+pub(super) fn send(endpoint: &Endpoint, node: NodeId, class: Class, message: &PeerMessage) -> Option<Input> {
     let parts = encode_peer(message);
     let sent = match class {
         Class::Bulk => endpoint.send_bulk(node, &parts),
         Class::Peer => endpoint.send_parts(node, &parts),
     };
     let error = sent.err()?;
-    log::debug!("message to node {node:016x} dropped: {error}");
+    log::debug!("message to node {node} dropped: {error}");
     Input::for_unsent(node, class, message)
 }
 
 /// Sends a message only if the peer has proved `key`. The node repeats it if necessary.
-pub(super) fn send_secret(endpoint: &Endpoint, node: u64, key: CredentialId, message: &PeerMessage) {
+pub(super) fn send_secret(endpoint: &Endpoint, node: NodeId, key: CredentialId, message: &PeerMessage) {
     if let Err(error) = endpoint.send_to_key(node, KeyHash::from_bytes(key.0), &encode_peer(message)) {
-        log::debug!("message to the key {key} of node {node:016x} dropped: {error}");
+        log::debug!("message to the key {key} of node {node} dropped: {error}");
     }
 }
 
@@ -310,18 +311,18 @@ fn refusal(error: &DialError) -> Option<String> {
 
 /// Dials a node for which gossip has a message. Only a failure is reported here; the transport reports success as an
 /// event.
-pub(super) async fn dial(endpoint: Endpoint, node: u64, addr: SocketAddr, inputs: mpsc::UnboundedSender<Input>) {
+pub(super) async fn dial(endpoint: Endpoint, node: NodeId, addr: SocketAddr, inputs: mpsc::UnboundedSender<Input>) {
     if let Err(error) = endpoint.dial(addr, Some(node)).await {
-        log::debug!("cannot connect to node {node:016x}: {error}");
+        log::debug!("cannot connect to node {node}: {error}");
         let _ = inputs.send(Input::DialFailed { node });
     }
 }
 
 /// Runs a gossip push-pull exchange with a peer. The response becomes a node input; a failure is only logged.
-pub(super) async fn exchange(endpoint: Endpoint, node: u64, request: Vec<u8>, inputs: mpsc::UnboundedSender<Input>) {
+pub(super) async fn exchange(endpoint: Endpoint, node: NodeId, request: Vec<u8>, inputs: mpsc::UnboundedSender<Input>) {
     match endpoint.exchange(node, request.into()).await {
         Ok(bytes) => drop(inputs.send(Input::ExchangeReply { node, bytes: bytes.to_vec() })),
-        Err(error) => log::debug!("push-pull with node {node:016x} failed: {error}"),
+        Err(error) => log::debug!("push-pull with node {node} failed: {error}"),
     }
 }
 

@@ -3,6 +3,7 @@
 //! The node's own measurements include syncs and the wait for the CPU. QUIC's minimum over a whole connection does not.
 
 use quorate_node::node::Input;
+use quorate_raft::NodeId;
 use quorate_transport::Endpoint;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ const FRAMES_PER_READING: u32 = 64;
 
 /// The readings for the connected peers.
 #[derive(Debug, Default)]
-pub(super) struct RoundTrips(BTreeMap<u64, Reading>);
+pub(super) struct RoundTrips(BTreeMap<NodeId, Reading>);
 
 #[derive(Debug, Default)]
 struct Reading {
@@ -22,7 +23,7 @@ struct Reading {
 
 impl RoundTrips {
     /// Counts a frame from `node`. Returns an input if the round trip has changed.
-    pub(super) fn on_frame(&mut self, endpoint: &Endpoint, node: u64) -> Option<Input> {
+    pub(super) fn on_frame(&mut self, endpoint: &Endpoint, node: NodeId) -> Option<Input> {
         let reading = self.0.entry(node).or_default();
         reading.frames = reading.frames.wrapping_add(1);
         if !reading.frames.is_power_of_two() && !reading.frames.is_multiple_of(FRAMES_PER_READING) {
@@ -32,7 +33,7 @@ impl RoundTrips {
         (std::mem::replace(&mut reading.reported, min) != min).then_some(Input::RoundTrip { node, min })
     }
 
-    pub(super) fn forget(&mut self, node: u64) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.0.remove(&node);
     }
 }

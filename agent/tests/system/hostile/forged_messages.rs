@@ -1,7 +1,7 @@
 //! Tests how agents handle malformed and forged messages from one malicious member.
 
 use crate::harness::cluster::Cluster;
-use crate::hostile::malicious_peer::{GOSSIP_VERSION, MaliciousPeer, NAME, identity, member, record};
+use crate::hostile::malicious_peer::{GOSSIP_VERSION, MaliciousPeer, NAME, id, identity, member, record};
 use bytes::Bytes;
 use quorate::record::Record;
 use quorate_node::node::{LeaderRequest, LeaderResponse, LogMessage, LogRef, PeerMessage, RaftMessage, View};
@@ -125,14 +125,14 @@ fn protocol_violation_closes_connection_and_is_logged_once() {
             }),
         ];
         for (what, make) in frames {
-            let say = async |e: &mut MaliciousPeer, to: u64| e.endpoint.send(to, make(e, to, term)).unwrap();
+            let say = async |e: &mut MaliciousPeer, to: u64| e.endpoint.send(id(to), make(e, to, term)).unwrap();
             assert_eq!(attacker.expect_disconnect(addr, say).await, Code::Malformed, "{what}");
             log(&[what]);
         }
         // A gossip packet's source must match the peer that authenticated the connection.
         let spoof_source = async |e: &mut MaliciousPeer, to: u64| {
             let packet = e.packet(&identity(0xabcd, 1, 1, 0), to, &[], &[]);
-            e.endpoint.datagram(to, packet).unwrap();
+            e.endpoint.datagram(id(to), packet).unwrap();
         };
         assert_eq!(attacker.expect_disconnect(addr, spoof_source).await, Code::IdentityMismatch);
         log(&["whose sender differs from the connection's peer"]);
@@ -141,18 +141,18 @@ fn protocol_violation_closes_connection_and_is_logged_once() {
         let escape = record(7, 7, 7, attacker.addr(), "n7", &[("k", "\u{1b}]0;pwn\u{7}")]);
         let by_datagram = async |e: &mut MaliciousPeer, to: u64| {
             let packet = e.packet(&e.own_identity(), to, &[], std::slice::from_ref(&escape));
-            e.endpoint.datagram(to, packet).unwrap();
+            e.endpoint.datagram(id(to), packet).unwrap();
         };
         assert_eq!(attacker.expect_disconnect(addr, by_datagram).await, Code::Malformed);
         log(&["illegal tags"]);
         let by_table = async |e: &mut MaliciousPeer, to: u64| {
             let endpoint = e.endpoint.clone();
-            tokio::spawn(async move { drop(endpoint.exchange(to, Bytes::from_static(b"\x02\x01\x00")).await) });
+            tokio::spawn(async move { drop(endpoint.exchange(id(to), Bytes::from_static(b"\x02\x01\x00")).await) });
         };
         assert_eq!(attacker.expect_disconnect(addr, by_table).await, Code::Malformed);
         // A repeated violation is logged only once.
         for _ in 0..20 {
-            let again = async |e: &mut MaliciousPeer, to: u64| e.endpoint.send(to, Bytes::from_static(b"\xee")).unwrap();
+            let again = async |e: &mut MaliciousPeer, to: u64| e.endpoint.send(id(to), Bytes::from_static(b"\xee")).unwrap();
             assert_eq!(attacker.expect_disconnect(addr, again).await, Code::Malformed);
         }
         attacker.endpoint.close(&Code::Ok.into()).await;
@@ -264,17 +264,17 @@ fn send_forged_raft(attacker: &MaliciousPeer, to: u64, before: &quorate::client:
     for (kind, body) in bodies(index, term).iter().enumerate() {
         let ahead = if matches!(kind, 0 | 3 | 4 | 6 | 7) { [0, 1, 1_000][round as usize % 3] } else { 0 };
         let message = attacker.raft(to, term + ahead, body);
-        let _ = attacker.endpoint.send(to, frame(&raft(seed, message, vec![])));
+        let _ = attacker.endpoint.send(id(to), frame(&raft(seed, message, vec![])));
         // Send the message again with another log's checksum seed, so that it appears to come from an agent of a
         // different log. Agents of different logs must never exchange Raft messages.
         let message = attacker.raft(to, term, body);
-        let _ = attacker.endpoint.send(to, frame(&raft(seed ^ 1, message, vec![])));
+        let _ = attacker.endpoint.send(id(to), frame(&raft(seed ^ 1, message, vec![])));
     }
     // Send entries with a wrong checksum chain, another log's seed, or a timestamp far in the future.
     for (of, lamport, time) in [(seed, 1, 1), (seed ^ 1, 1, 1), (seed, 1 << 62, 1), (seed, (1 << 62) + 1, i64::MAX)] {
         let forged = entry(of, index + 1, term, lamport, time);
         let body = json!({"a": {"prev": {"index": index, "term": term}, "last": {"index": index + 1, "term": term}, "commit": index + 1, "round": 0, "quiet": false}});
-        let _ = attacker.endpoint.send(to, frame(&raft(seed, attacker.raft(to, term, &body), vec![forged])));
+        let _ = attacker.endpoint.send(id(to), frame(&raft(seed, attacker.raft(to, term, &body), vec![forged])));
     }
 }
 
@@ -285,8 +285,8 @@ fn send_forged_node_messages(attacker: &MaliciousPeer, to: u64, before: &quorate
     let view = View {
         log_id: attacker.connected[&to].log_id.unwrap_or_default(),
         term: u64::MAX,
-        leader: attacker.node(),
-        voters: vec![attacker.node()],
+        leader: Some(attacker.endpoint.node()),
+        voters: vec![attacker.endpoint.node()],
         committed: u64::MAX,
         next: u64::MAX,
         departed: true,
@@ -302,12 +302,12 @@ fn send_forged_node_messages(attacker: &MaliciousPeer, to: u64, before: &quorate
         main_log(LogMessage::Forwarded { id: 1, result: Ok(appended) }),
         main_log(LogMessage::Answered { id: 1, result: Ok(LeaderResponse::Removed) }),
         main_log(LogMessage::Answered { id: 2, result: Ok(LeaderResponse::Readable { next: u64::MAX }) }),
-        main_log(LogMessage::Ask { id: 3, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node: to } }),
+        main_log(LogMessage::Ask { id: 3, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node: id(to) } }),
         main_log(LogMessage::Ask { id: 4, timeout_ms: u32::MAX, ask: LeaderRequest::Barrier }),
         main_log(LogMessage::Forward { id: 5, append }),
         PeerMessage::View(view),
     ] {
-        let _ = attacker.endpoint.send(to, frame(&message));
+        let _ = attacker.endpoint.send(id(to), frame(&message));
     }
 }
 
@@ -330,9 +330,10 @@ fn send_forged_gossip(
         record(*n, info.boot_id, lamport, attacker.addr(), info.name.as_str(), &[("owned", "yes")])
     });
     let forged_records: Vec<_> = forged_records.collect();
-    let _ = attacker.endpoint.datagram(to, attacker.packet(&attacker.own_identity(), to, &updates, &forged_records));
+    let _ =
+        attacker.endpoint.datagram(id(to), attacker.packet(&attacker.own_identity(), to, &updates, &forged_records));
     let bumped: Vec<_> = others.iter().map(|n| member(&attacker.identity_of(*n, (1 << 31) - 1), 0, state)).collect();
-    let _ = attacker.endpoint.datagram(to, attacker.packet(&attacker.own_identity(), to, &bumped, &[]));
+    let _ = attacker.endpoint.datagram(id(to), attacker.packet(&attacker.own_identity(), to, &bumped, &[]));
     let mut table = vec![GOSSIP_VERSION, 1];
     for _ in 0..100 {
         *fake_members += 1;
@@ -348,5 +349,5 @@ fn send_forged_gossip(
         }
     }
     let endpoint = attacker.endpoint.clone();
-    tokio::spawn(async move { drop(endpoint.exchange(to, table.into()).await) })
+    tokio::spawn(async move { drop(endpoint.exchange(id(to), table.into()).await) })
 }

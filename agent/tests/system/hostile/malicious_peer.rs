@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_certs::{Identity, Subject, Validity};
 use quorate_membership::{Input, Local, Membership, Mono, Now, Options, Output, Tags};
 use quorate_node::node;
-use quorate_raft::Message;
+use quorate_raft::{Message, NodeId};
 use quorate_transport::{
     Code, Endpoint, Event, Events, Limits, LocalNode, NodeKey, OpenGate, PeerInfo, Reason, Secrets,
 };
@@ -40,7 +40,7 @@ impl MaliciousPeer {
         let subject = Subject::agent(cluster.id(), name_of(NAME));
         let issued = cluster.authority().issue(&subject, Validity::default()).unwrap();
         let (key, _) = NodeKey::generate().unwrap();
-        let (node, boot) = (key.node(), key.node() | 1);
+        let (node, boot) = (key.node().get(), key.node().get() | 1);
         let local = LocalNode {
             key,
             name: name_of(NAME),
@@ -70,7 +70,7 @@ impl MaliciousPeer {
     }
 
     pub(crate) fn node(&self) -> u64 {
-        self.endpoint.node()
+        self.endpoint.node().get()
     }
 
     fn gossip(&mut self, input: Input) -> Option<Vec<u8>> {
@@ -79,7 +79,7 @@ impl MaliciousPeer {
         let mut reply = None;
         while let Some(output) = self.gossip.poll_output() {
             match output {
-                Output::Datagram { to, bytes, .. } => drop(self.endpoint.datagram(to, bytes.into())),
+                Output::Datagram { to, bytes, .. } => drop(self.endpoint.datagram(id(to), bytes.into())),
                 Output::ExchangeReply { bytes, .. } => reply = Some(bytes),
                 _ => {}
             }
@@ -99,30 +99,30 @@ impl MaliciousPeer {
             match event {
                 Event::PeerUp(info) => {
                     self.gossip(Input::Contact {
-                        node: info.node,
+                        node: info.node.get(),
                         name: info.name.to_string(),
                         addr: info.remote,
                         epoch: info.boot_epoch,
                         boot: info.boot_id,
                         version: info.version.clone(),
                     });
-                    self.connected.insert(info.node, info);
+                    self.connected.insert(info.node.get(), info);
                 }
                 Event::PeerDown { node, reason } => {
-                    self.connected.remove(&node);
-                    self.closed.push((node, reason));
-                    self.gossip(Input::Lost { node });
+                    self.connected.remove(&node.get());
+                    self.closed.push((node.get(), reason));
+                    self.gossip(Input::Lost { node: node.get() });
                 }
                 Event::PeerFrame { node, bytes } | Event::BulkFrame { node, bytes } => {
-                    self.received.push((node, bytes));
+                    self.received.push((node.get(), bytes));
                     let excess = self.received.len().saturating_sub(1_000);
                     self.received.drain(..excess);
                 }
                 Event::Datagram { node, bytes } => {
-                    self.gossip(Input::Datagram { from: node, bytes: bytes.to_vec() });
+                    self.gossip(Input::Datagram { from: node.get(), bytes: bytes.to_vec() });
                 }
                 Event::Exchange { node, request, reply } => {
-                    let response = self.gossip(Input::Exchange { from: node, bytes: request.to_vec() });
+                    let response = self.gossip(Input::Exchange { from: node.get(), bytes: request.to_vec() });
                     let _ = reply.send(response.unwrap_or_default().into());
                 }
                 _ => {}
@@ -145,8 +145,8 @@ impl MaliciousPeer {
         loop {
             // Retry, because the agent may still be closing the previous connection.
             if let Ok(info) = self.endpoint.dial(addr, None).await {
-                self.run_until("it is a peer", |attacker| attacker.connected.contains_key(&info.node)).await;
-                return info.node;
+                self.run_until("it is a peer", |attacker| attacker.connected.contains_key(&info.node.get())).await;
+                return info.node.get();
             }
             assert!(started.elapsed() < WAIT_TIMEOUT, "{addr} does not let the liar in");
             self.run_for(Duration::from_millis(50)).await;
@@ -275,4 +275,9 @@ pub(crate) fn record(
         out.extend(value.as_bytes());
     }
     out
+}
+
+/// Converts an id for the transport. The forged packets need it as an integer.
+pub(crate) fn id(node: u64) -> NodeId {
+    NodeId::new(node).unwrap()
 }

@@ -123,7 +123,7 @@ impl Proxy {
     ) -> Arc<Self> {
         let upstream = gate.connect(own).await.unwrap();
         let (welcome, (key, _)) = (upstream.welcome(), NodeKey::generate().unwrap());
-        let secrets = Secrets { reset: key.public(), connection_id: key.node() };
+        let secrets = Secrets { reset: key.public(), connection_id: key.node().get() };
         let local = LocalNode {
             key,
             name: AgentName::new("n1").unwrap(),

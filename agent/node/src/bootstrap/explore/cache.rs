@@ -14,6 +14,7 @@ use super::bounds::{Bounds, Visibility};
 use super::machine::{Logs, Machine, may_bootstrap, proposals, restart, round_above, save};
 use super::reduction::{can_affect, reduce, without_statements};
 use super::sent_statements::SentStatements;
+use quorate_raft::NodeId;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
@@ -210,7 +211,7 @@ impl TransitionCache {
             for statements in sent.receivable_sets(member.me().node) {
                 let report = report(Some((sent.proposal.clone(), statements)), None);
                 let mut changed = member.clone();
-                changed.hear(0, &report, allowed);
+                changed.hear(NodeId::MAX, &report, allowed);
                 self.outcomes(machine, changed, &mut into);
             }
             for (from, signature) in &sent.rejections {
@@ -281,7 +282,7 @@ impl TransitionCache {
         // Deliver the proposal twice. On the first delivery, a machine that has a log only records that it will never
         // sign this round. It sends the rejection on the second delivery, after that record is durable.
         for _ in 0..2 {
-            if let Some((_, signature)) = member.hear(0, &request, false).never {
+            if let Some((_, signature)) = member.hear(NodeId::MAX, &request, false).never {
                 updated.rejections.insert(member.me().node, signature);
             }
             save(&mut member);

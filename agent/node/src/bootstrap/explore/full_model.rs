@@ -10,6 +10,7 @@ use super::machine::{
     Logs, Machine, fingerprint_of, initial_machines, joinable_logs, may_bootstrap, may_join, proposals, restart,
     round_above, save, strip_current_state, wiped,
 };
+use quorate_raft::NodeId;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -18,7 +19,7 @@ use xxhash_rust::xxh3::Xxh3;
 pub(super) enum Step {
     Start(u8),
     Propose(u8),
-    Deliver { to: u8, from: u64 },
+    Deliver { to: u8, from: NodeId },
     StartAbort(u8),
     Join(u8),
     Crash(u8),
@@ -28,7 +29,7 @@ pub(super) enum Step {
 
 #[derive(Clone)]
 struct SentReport {
-    from: u64,
+    from: NodeId,
     report: Report,
     fingerprint: u64,
 }
@@ -68,7 +69,7 @@ impl FullState {
         hasher.digest128()
     }
 
-    fn send(&mut self, from: u64, report: Report) {
+    fn send(&mut self, from: NodeId, report: Report) {
         let report = strip_current_state(report);
         let fingerprint = fingerprint_of(&(from, &report));
         if let Err(at) = self.sent.binary_search_by_key(&fingerprint, |t| t.fingerprint) {

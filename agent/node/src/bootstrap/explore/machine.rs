@@ -10,6 +10,7 @@ use super::super::record::Record;
 use super::super::report::Report;
 use super::super::view::{BootstrapPreconditions, PeerReport, PeerView};
 use super::bounds::{Bounds, Visibility};
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ const RECORD_BYTES_MAX: u64 = 1 << 20;
 const FIRST_NODE: u64 = 100;
 
 /// The initial members of every log that was ever created.
-pub(super) type Logs = BTreeMap<ProposalId, BTreeSet<u64>>;
+pub(super) type Logs = BTreeMap<ProposalId, BTreeSet<NodeId>>;
 
 /// A modelled machine that runs one agent.
 #[derive(Clone, Debug)]
@@ -38,7 +39,7 @@ impl Machine {
         Self { member, up, fingerprint }
     }
 
-    pub(super) fn node(&self) -> u64 {
+    pub(super) fn node(&self) -> NodeId {
         self.member.me().node
     }
 }
@@ -49,7 +50,7 @@ pub(super) fn fingerprint_of(what: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-pub(super) fn member_of(name: String, node: u64, expect: usize, record: Record, log: Option<[u8; 16]>) -> Member {
+pub(super) fn member_of(name: String, node: NodeId, expect: usize, record: Record, log: Option<[u8; 16]>) -> Member {
     let keys = SymbolicKeys(node);
     let me = InitialMember { node, key: keys.public(), name };
     let mut member = Member::restore(Arc::new(keys), me, CLUSTER, (expect, RECORD_BYTES_MAX), record, log);
@@ -72,7 +73,7 @@ pub(super) fn restart(member: &Member) -> Member {
 /// Returns the machines in their initial state.
 pub(super) fn initial_machines(bounds: &Bounds, up: bool) -> Vec<Arc<Machine>> {
     let fresh = |at: usize| {
-        let node = FIRST_NODE + at as u64;
+        let node = NodeId::new(FIRST_NODE + at as u64).expect("not zero");
         Arc::new(Machine::new(member_of(format!("m{at}"), node, bounds.expect, Record::default(), None), up))
     };
     (0..bounds.machines).map(fresh).collect()
@@ -82,7 +83,7 @@ pub(super) fn initial_machines(bounds: &Bounds, up: bool) -> Vec<Arc<Machine>> {
 /// follow.
 pub(super) fn wiped(member: &Member, left: u8, bounds: &Bounds) -> Member {
     let node = if bounds.reborn_low { 10 + u64::from(left) } else { 1000 - u64::from(left) };
-    member_of(member.me().name.clone(), node, bounds.expect, Record::default(), None)
+    member_of(member.me().name.clone(), NodeId::new(node).expect("not zero"), bounds.expect, Record::default(), None)
 }
 
 /// Clears the `expect`, `floor` and `log` fields of a sent report. The model reads these values from the sender's
@@ -98,7 +99,7 @@ fn hidden(machines: &[Arc<Machine>], at: usize) -> impl Iterator<Item = u32> + u
 
 /// Returns what machine `at` knows about its peers, and their reports, when the peers in the bitmask `hidden` are
 /// unreachable.
-pub(super) fn peer_view(machines: &[Arc<Machine>], at: usize, hidden: u32) -> (PeerView, BTreeMap<u64, PeerReport>) {
+pub(super) fn peer_view(machines: &[Arc<Machine>], at: usize, hidden: u32) -> (PeerView, BTreeMap<NodeId, PeerReport>) {
     let (mut peer_view, mut reports) = (PeerView::default(), BTreeMap::new());
     for (other, machine) in machines.iter().enumerate().filter(|(other, _)| *other != at) {
         let (name, node) = (machine.member.me().name.clone(), machine.node());
@@ -190,7 +191,7 @@ pub(super) fn safety_violation(logs: &Logs, visibility: Visibility) -> Option<St
 
 /// Returns whether an undecided proposal has permanently lost a majority of its initial members.
 pub(super) fn is_blocked(machines: &[Arc<Machine>]) -> bool {
-    let exists = |node: u64| machines.iter().any(|m| m.node() == node);
+    let exists = |node: NodeId| machines.iter().any(|m| m.node() == node);
     machines.iter().filter_map(|m| m.member.open()).any(|open| {
         let left = open.proposal.founders().iter().filter(|member| exists(member.node)).count();
         left < open.proposal.quorum()
@@ -203,7 +204,7 @@ pub(super) fn describe(member: &Member) -> String {
     match (&record.bootstrap_vote, member.log()) {
         (_, Some(log)) => format!("{node} belongs to log {}", hex::encode(&log[..2])),
         (Some(p), None) => {
-            let initial_members: Vec<u64> = p.proposal.founders().iter().map(|member| member.node).collect();
+            let initial_members: Vec<NodeId> = p.proposal.founders().iter().map(|member| member.node).collect();
             let output = p
                 .words
                 .of(node)

@@ -8,6 +8,7 @@ use super::super::statement::Verdict;
 use super::super::statement_set::{MemberStatements, StatementSet};
 use super::machine::{Machine, member_of};
 use super::sent_statements::SentStatements;
+use quorate_raft::NodeId;
 use std::collections::BTreeMap;
 
 /// Returns the signed votes and promises that a member must keep: its own, and those of other members that justify
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 /// A vote to commit is justified by the signatures of all initial members on the proposal (the certificate). Taking
 /// part in a ballot is justified by the promise of the ballot's owner. If `with_proof` is set and the decision is
 /// known, all votes are kept too.
-fn minimal_statements(vote: &BootstrapVote, me: u64, with_proof: bool) -> StatementSet {
+fn minimal_statements(vote: &BootstrapVote, me: NodeId, with_proof: bool) -> StatementSet {
     let own = vote.words.of(me);
     let voted_to_commit = own.and_then(|signed| signed.voted).is_some_and(|(_, verdict, _)| verdict == Verdict::Lives);
     let keep_proof = with_proof && vote.lives;

@@ -7,15 +7,16 @@ use super::super::keys::Signature;
 use super::super::proposal::Proposal;
 use super::super::statement::{Ballot, Verdict, Vote};
 use super::super::statement_set::{MemberStatements, StatementSet};
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All signed votes, promises and rejections ever sent about one proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SentStatements {
     pub(super) proposal: Proposal,
-    by_member: BTreeMap<u64, StatementHistory>,
+    by_member: BTreeMap<NodeId, StatementHistory>,
     /// Signed rejections of the proposal, by node id.
-    pub(super) rejections: BTreeMap<u64, Signature>,
+    pub(super) rejections: BTreeMap<NodeId, Signature>,
 }
 
 /// All signed votes and promises that one initial member has sent. `MemberStatements`, in contrast, holds only the
@@ -65,11 +66,11 @@ impl SentStatements {
 
     /// Returns every set of signed votes and promises that node `me` could hold after receiving any of the sent ones,
     /// in any order.
-    pub(super) fn receivable_sets(&self, me: u64) -> Vec<StatementSet> {
+    pub(super) fn receivable_sets(&self, me: NodeId) -> Vec<StatementSet> {
         let mut all = vec![BTreeMap::new()];
         for (node, history) in self.by_member.iter().filter(|(node, _)| **node != me) {
             let combinations = history.combinations();
-            let with = |known: &BTreeMap<u64, MemberStatements>| -> Vec<BTreeMap<u64, MemberStatements>> {
+            let with = |known: &BTreeMap<NodeId, MemberStatements>| -> Vec<BTreeMap<NodeId, MemberStatements>> {
                 let extended = combinations.iter().map(|by_member| {
                     let mut known = known.clone();
                     if *by_member != MemberStatements::default() {

@@ -12,7 +12,7 @@ use quorate_protocol::access::{
     TEAM_SHARE_PERCENT_DEFAULT,
 };
 use quorate_protocol::codec;
-use quorate_raft::{Wall, mutant};
+use quorate_raft::{NodeId, Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -55,7 +55,7 @@ impl AccessTable {
 
     /// Binds the keys of the agent `name` to the node that has registered under that name. The leader has checked that
     /// a new node proves one of them.
-    fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
+    fn apply_registration(&mut self, time: Wall, name: &str, node: NodeId) {
         let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
         // Earlier holders of the name may have left any number of dropped keys, which must still expire.
         let needs_binding = |it: &&Credential| match it.key() {
@@ -73,7 +73,7 @@ impl AccessTable {
 
     /// Records that `node` has left or was removed. Its keys stay valid until the leader retires it, because its votes
     /// may be needed to commit the configuration without it.
-    pub(super) fn apply_departure(&mut self, time: Wall, node: u64) {
+    pub(super) fn apply_departure(&mut self, time: Wall, node: NodeId) {
         if self.has_key_of_node(node) && self.head_mut().departed.insert(node) {
             self.raise_version(time);
         }
@@ -297,7 +297,7 @@ impl AccessTable {
         Ok(())
     }
 
-    fn rotate(&mut self, authority: &Authority, holders: &BTreeMap<u64, String>) -> Result<(), Rejection> {
+    fn rotate(&mut self, authority: &Authority, holders: &BTreeMap<NodeId, String>) -> Result<(), Rejection> {
         let open = self.authority().ok_or(Rejection::OutsideAuthority)?;
         if open == authority {
             return Ok(());

@@ -6,6 +6,7 @@ use super::rows::{Credential, Detail, IssuedKey};
 use super::table::AccessTable;
 use crate::machine::access_command::Authority;
 use quorate_protocol::access::{CredentialId, CredentialKind, Owner, OwnerRole};
+use quorate_raft::NodeId;
 
 impl AccessTable {
     /// Removes all join tokens and API tokens.
@@ -30,7 +31,7 @@ impl AccessTable {
     }
 
     /// Lists a key that the open authority has signed for the agent `name`, and revokes the earlier keys of that name.
-    pub fn add_agent_key(&mut self, (node, name): (u64, &str), id: CredentialId, created: i64, expires: i64) {
+    pub fn add_agent_key(&mut self, (node, name): (NodeId, &str), id: CredentialId, created: i64, expires: i64) {
         let owner = Owner::new(name, OwnerRole::Agent);
         self.revoke_all(name, Field::Owner(name), |it| it.owner == owner);
         let generation = self.authority().map_or(0, |open| open.generation);
@@ -40,8 +41,8 @@ impl AccessTable {
     }
 
     /// Records that all nodes except `node` have departed, so that the leader revokes their keys.
-    pub fn depart_all_except(&mut self, node: u64) {
-        let others: Vec<u64> = self.credentials().filter_map(|it| it.key()?.node).filter(|it| *it != node).collect();
+    pub fn depart_all_except(&mut self, node: NodeId) {
+        let others: Vec<NodeId> = self.credentials().filter_map(|it| it.key()?.node).filter(|it| *it != node).collect();
         self.head_mut().departed.extend(others);
     }
 

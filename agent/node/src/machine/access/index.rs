@@ -3,6 +3,7 @@
 use super::rows::{Credential, Revocation};
 use crate::machine::paged_map::{Item, NEVER, PagedMap};
 use quorate_protocol::access::CredentialId;
+use quorate_raft::NodeId;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -14,7 +15,7 @@ pub(crate) enum Field<'a> {
     Creator(&'a str),
     Origin(CredentialId),
     Successor(CredentialId),
-    Node(u64),
+    Node(NodeId),
     Chain(CredentialId),
 }
 
@@ -25,7 +26,7 @@ impl Field<'_> {
             Self::Creator(name) => xxh3_64_with_seed(name.as_bytes(), 1),
             Self::Origin(id) => xxh3_64_with_seed(&id.0, 2),
             Self::Successor(id) => xxh3_64_with_seed(&id.0, 3),
-            Self::Node(node) => xxh3_64_with_seed(&node.to_le_bytes(), 4),
+            Self::Node(node) => xxh3_64_with_seed(&node.get().to_le_bytes(), 4),
             Self::Chain(id) => xxh3_64_with_seed(&id.0, 5),
         };
         hash.to_le_bytes()

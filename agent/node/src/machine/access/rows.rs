@@ -2,6 +2,7 @@
 
 use crate::machine::access_command::Authority;
 use quorate_protocol::access::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Grant, Owner, RowKey};
+use quorate_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,13 @@ pub struct Head {
     /// The cluster's own authorities, oldest first. All but the last are closed. Empty with an outside authority.
     pub authorities: Vec<Authority>,
     /// The nodes that may have the open authority's key, with their names.
-    pub holders: BTreeMap<u64, String>,
+    pub holders: BTreeMap<NodeId, String>,
     /// Whether a holder was revoked since the last rotation.
     pub(crate) is_rotation_due: bool,
     /// The lifetime of agents' certificates.
     pub cert_ttl_secs: u64,
     /// The nodes that have left or were removed, and whose keys are not revoked yet.
-    pub departed: BTreeSet<u64>,
+    pub departed: BTreeSet<NodeId>,
     /// The percentage of each shared table that one team can fill, if it is not the default.
     #[serde(default)]
     pub(crate) team_share_percent: Option<u8>,
@@ -72,7 +73,7 @@ pub struct IssuedKey {
     /// Whether a renewal of this key or a predecessor was attempted a second time.
     pub is_reused: bool,
     /// The node of an agent, once it is registered.
-    pub node: Option<u64>,
+    pub node: Option<NodeId>,
     /// Whether a light token has enrolled this key or a predecessor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_light: bool,

@@ -7,6 +7,7 @@ use crate::machine::access_command::Authority;
 use crate::machine::paged_map::PagedMap;
 use quorate_protocol::access::team_of;
 use quorate_protocol::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
+use quorate_raft::NodeId;
 use std::sync::Arc;
 
 /// Who may connect, and what teams may do. Clones share the content.
@@ -73,7 +74,7 @@ impl AccessTable {
     }
 
     /// Returns whether a key of an agent is bound to `node`.
-    pub(crate) fn has_key_of_node(&self, node: u64) -> bool {
+    pub(crate) fn has_key_of_node(&self, node: NodeId) -> bool {
         self.credentials_by(Field::Node(node)).any(Credential::is_agent_key)
     }
 
@@ -155,7 +156,7 @@ impl AccessTable {
     }
 
     /// Returns whether the agent `name` has a listed key, has registered as `node`, and has not departed.
-    pub(crate) fn is_listed_agent(&self, node: u64, name: &str) -> bool {
+    pub(crate) fn is_listed_agent(&self, node: NodeId, name: &str) -> bool {
         let is_its_key = |it: &Credential| it.key().is_some_and(|key| key.node == Some(node));
         !self.head.departed.contains(&node) && self.keys_of_agent(name).any(is_its_key)
     }

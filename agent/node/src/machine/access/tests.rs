@@ -2,6 +2,7 @@
 
 use super::apply::new_key;
 use super::{AccessTable, Credential, Delta, Detail, Field, IssuedKey, Revocation, Row};
+use crate::id_for_tests::node_id;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::{Command, Registration};
 use crate::machine::traits::Machine;
@@ -13,7 +14,7 @@ use quorate_protocol::access::{
 };
 use quorate_protocol::codec;
 use quorate_protocol::levels::LEVEL_MIN;
-use quorate_raft::Wall;
+use quorate_raft::{NodeId, Wall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -43,8 +44,13 @@ fn run_at_level(table: &mut AccessTable, level: u32, now: i64, command: AccessCo
 /// Returns a table whose first agent, `a`, has the key 1.
 fn initialized() -> AccessTable {
     let mut table = AccessTable::default();
-    let init =
-        AccessCommand::Init { authority: authority(1), cert_ttl_secs: TTL as u64, node: 1, key: id(1), expires: TTL };
+    let init = AccessCommand::Init {
+        authority: authority(1),
+        cert_ttl_secs: TTL as u64,
+        node: node_id(1),
+        key: id(1),
+        expires: TTL,
+    };
     assert_eq!(run(&mut table, 0, init), Ok(true));
     table
 }
@@ -228,7 +234,8 @@ fn revoking_a_holder_revokes_its_unused_tokens_and_requires_a_rotation_without_i
     assert_eq!(run(&mut table, 0, revoke("nobody")), Err(Rejection::Unknown));
     assert_eq!([1, 2, 3].map(|number| table.is_revoked(&id(number), "a")), [true, true, false]);
     assert!(table.head().is_rotation_due);
-    let rotate = |name: &str| AccessCommand::Rotate { authority: authority(2), holders: [(9, name.into())].into() };
+    let rotate =
+        |name: &str| AccessCommand::Rotate { authority: authority(2), holders: [(node_id(9), name.into())].into() };
     assert_eq!(run(&mut table, 0, rotate("a")), Err(Rejection::Revoked));
     assert_eq!(run(&mut table, 0, rotate("b")), Ok(true));
     assert!(!table.head().is_rotation_due && table.is_listed(&id(3), &Owner::new("b", OwnerRole::Agent), 0));
@@ -237,7 +244,7 @@ fn revoking_a_holder_revokes_its_unused_tokens_and_requires_a_rotation_without_i
 
 #[test]
 fn fifth_rotation_or_a_lost_signing_key_locks_out_clients_that_have_not_renewed() {
-    let rotate = |authority| AccessCommand::Rotate { authority, holders: [(1, "a".into())].into() };
+    let rotate = |authority| AccessCommand::Rotate { authority, holders: [(node_id(1), "a".into())].into() };
     let mut table = renewed_twice();
     for generation in 2..=5 {
         run(&mut table, TTL, rotate(authority(generation))).unwrap();
@@ -256,10 +263,10 @@ fn fifth_rotation_or_a_lost_signing_key_locks_out_clients_that_have_not_renewed(
 #[test]
 fn departed_agent_keeps_its_key_until_it_is_retired_but_cannot_renew() {
     let mut table = initialized();
-    table.apply_departure(Wall(0), 1);
+    table.apply_departure(Wall(0), node_id(1));
     assert_eq!(run(&mut table, TTL / 2, issue(1, 2, "")), Err(Rejection::Revoked));
     assert!(!table.is_revoked(&id(1), "a"));
-    run(&mut table, 0, AccessCommand::Retire { node: 1 }).unwrap();
+    run(&mut table, 0, AccessCommand::Retire { node: node_id(1) }).unwrap();
     assert!(table.is_revoked(&id(1), "a") && !table.head().is_rotation_due);
 }
 
@@ -396,7 +403,11 @@ fn linked_row((kind, number, names, links): (u8, u8, [u8; 2], [Option<u8>; 3])) 
             });
         }
         2 => Detail::JoinToken { uses_left: 1, cert_ttl_secs: 10 },
-        _ => Detail::Key(IssuedKey { successor, node: links[2].map(u64::from), ..new_key(1, 10, origin) }),
+        _ => Detail::Key(IssuedKey {
+            successor,
+            node: links[2].map(|node| node_id(u64::from(node) + 1)),
+            ..new_key(1, 10, origin)
+        }),
     };
     Row::Credential(Credential { id: id(number), owner, by, created: 0, expires: 0, detail })
 }
@@ -439,7 +450,7 @@ proptest! {
             table.remove(&RowKey::Revocation(id(number)));
         }
         for number in 0..24 {
-            let (name, node, id) = (number.to_string(), u64::from(number), id(number));
+            let (name, node, id) = (number.to_string(), node_id(u64::from(number) + 1), id(number));
             let finds = |field, selects: &dyn Fn(&Credential) -> bool| {
                 table.credentials_by(field).eq(table.credentials().filter(|it| selects(it)))
             };
@@ -516,7 +527,7 @@ fn with_light_key() -> AccessTable {
     table
 }
 
-fn register_web(table: &mut AccessTable, node: u64, now: i64) {
+fn register_web(table: &mut AccessTable, node: NodeId, now: i64) {
     let command = Command::RegisterLight(Registration { node, name: "web".into(), epoch: 1, boot: 1 });
     table.apply_registry_command(Wall(now * 1_000_000), LEVEL_MIN, &command);
 }
@@ -525,25 +536,26 @@ fn register_web(table: &mut AccessTable, node: u64, now: i64) {
 fn light_key_expires_unless_its_agent_is_registered() {
     let mut table = with_light_key();
     let lasts = |table: &AccessTable| (table.may_enrol(&id(3), 2 * TTL), table.row_count(2 * TTL) - 2);
-    let drop_web = |table: &mut AccessTable| table.apply_registry_command(Wall(0), 0, &Command::DropLight(vec![7]));
+    let drop_web =
+        |table: &mut AccessTable| table.apply_registry_command(Wall(0), 0, &Command::DropLight(vec![node_id(7)]));
     assert_eq!(lasts(&table), (false, 0));
-    register_web(&mut table, 7, 0);
+    register_web(&mut table, node_id(7), 0);
     assert_eq!(lasts(&table), (true, 1));
     drop_web(&mut table);
     assert_eq!((lasts(&table), table.row_count(TTL)), ((false, 0), 3));
-    register_web(&mut table, 7, TTL);
+    register_web(&mut table, node_id(7), TTL);
     assert_eq!(lasts(&table), (true, 1));
     drop_web(&mut table);
-    register_web(&mut table, 7, TTL + 1);
+    register_web(&mut table, node_id(7), TTL + 1);
     assert_eq!(lasts(&table), (false, 0), "an expired key stays expired");
 }
 
 #[test]
 fn reused_light_name_revokes_nothing_but_its_revocation_covers_all_keys() {
     let mut table = with_light_key();
-    register_web(&mut table, 7, 0);
+    register_web(&mut table, node_id(7), 0);
     assert_eq!(run(&mut table, 0, issue(2, 4, "web")), Ok(true));
-    register_web(&mut table, 8, 0);
+    register_web(&mut table, node_id(8), 0);
     assert_eq!([3, 4].map(|key| table.may_enrol(&id(key), 2 * TTL)), [false, true]);
     assert_eq!(table.revocation_count(0), 0);
     let empty = AccessTable::default();

@@ -13,11 +13,11 @@ pub struct Shard {
     #[serde(with = "serde_bytes")]
     pub log_id: [u8; 16],
     /// The members that the log's first entry names, with their names at that time.
-    pub initial_members: BTreeMap<u64, String>,
+    pub initial_members: BTreeMap<NodeId, String>,
     /// The agents that should hold the replicas. The first should lead.
-    pub target: Vec<u64>,
+    pub target: Vec<NodeId>,
     /// All agents that may be members of the shard's Raft group.
-    pub holders: BTreeSet<u64>,
+    pub holders: BTreeSet<NodeId>,
     /// Whether this is a tombstone. It stays until every replica is deleted.
     pub is_deleted: bool,
     /// The version of the catalog that last changed the members of the target, or zero.
@@ -25,17 +25,17 @@ pub struct Shard {
     pub placed: u64,
     /// The members before the current move. Empty if the shard is not moving.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub previous: BTreeSet<u64>,
+    pub previous: BTreeSet<NodeId>,
     /// The agents that are no longer members, and have yet to confirm that they have deleted their replicas.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub former: BTreeSet<u64>,
+    pub former: BTreeSet<NodeId>,
     /// The agents that have lost a replica, and with it their votes. They get this shard again only by a rebuild.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub lost: BTreeSet<u64>,
+    pub lost: BTreeSet<NodeId>,
     /// The agents whose replicas are being rebuilt. Once the shard has removed one, it has a readmission, with the
     /// version of the catalog that has granted that.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub rebuilds: BTreeMap<u64, Option<(u64, Readmission)>>,
+    pub rebuilds: BTreeMap<NodeId, Option<(u64, Readmission)>>,
     /// The seeds of the logs that a recovery has replaced, or that were declined, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub superseded: Vec<u64>,
@@ -58,9 +58,9 @@ impl Shard {
     /// Returns the payload of the log's first entry, which is the same on all initial members.
     pub(crate) fn bootstrap(&self, record_bytes_max: u64) -> Option<Bootstrap> {
         let register =
-            |(node, name): (&u64, &String)| Registration { node: *node, name: name.clone(), epoch: 0, boot: 0 };
+            |(node, name): (&NodeId, &String)| Registration { node: *node, name: name.clone(), epoch: 0, boot: 0 };
         let mut members = self.initial_members.iter().map(register);
-        let voters = self.initial_members.keys().copied().filter_map(NodeId::new).collect();
+        let voters = self.initial_members.keys().copied().collect();
         Some(Bootstrap {
             log_id: self.log_id,
             configuration: Configuration { voters, ..Configuration::default() },
@@ -81,18 +81,18 @@ impl Shard {
     }
 
     /// Returns the agents that the current move adds.
-    pub(crate) fn newcomers(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn newcomers(&self) -> impl Iterator<Item = NodeId> {
         self.target.iter().copied().filter(|node| self.is_moving() && !self.previous.contains(node))
     }
 
     /// Returns every agent whose name and condition the catalog must list for this shard.
-    pub(super) fn named(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn named(&self) -> impl Iterator<Item = NodeId> {
         self.holders.iter().chain(&self.target).chain(&self.former).copied()
     }
 
     /// Sets the target. Other members start a move with the given `version`, and another order does not.
-    pub(super) fn set_target(&mut self, target: Vec<u64>, version: u64) {
-        let (old, new): (BTreeSet<u64>, BTreeSet<u64>) =
+    pub(super) fn set_target(&mut self, target: Vec<NodeId>, version: u64) {
+        let (old, new): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             (self.target.iter().copied().collect(), target.iter().copied().collect());
         self.target = target;
         if old != new {
@@ -104,7 +104,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn add_holders(&mut self, nodes: impl IntoIterator<Item = u64>) {
+    pub(super) fn add_holders(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.holders.extend(nodes);
         self.former.retain(|node| !self.holders.contains(node));
     }
@@ -118,8 +118,8 @@ impl Shard {
     }
 
     /// Starts the move that removes the lost replica of `node`, if that is still a member.
-    pub(super) fn begin_rebuild(&mut self, node: u64, version: u64) {
-        let others: Vec<u64> = self.target.iter().copied().filter(|member| *member != node).collect();
+    pub(super) fn begin_rebuild(&mut self, node: NodeId, version: u64) {
+        let others: Vec<NodeId> = self.target.iter().copied().filter(|member| *member != node).collect();
         if !others.is_empty() && !self.is_moving() {
             self.set_target(others, version);
             self.lost.insert(node);
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Returns the agents whose lost replicas are removed and deleted, and that await their readmission.
-    pub(crate) fn removed_for_rebuild(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn removed_for_rebuild(&self) -> impl Iterator<Item = NodeId> {
         let waiting = self.rebuilds.iter().filter(|(_, readmission)| readmission.is_none()).map(|(node, _)| *node);
         waiting.filter(|node| !self.holders.contains(node) && !self.former.contains(node))
     }

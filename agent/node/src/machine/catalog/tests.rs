@@ -1,6 +1,7 @@
 //! Tests the catalog's commands, and its checkpoint section.
 
 use super::*;
+use crate::id_for_tests::node_id;
 use crate::machine::registry::{Command, Registration};
 
 /// A catalog with the registry that it follows.
@@ -15,7 +16,12 @@ impl Cluster {
     fn with_topic() -> Self {
         let mut cluster = Self::default();
         for node in 1..=3 {
-            cluster.apply(Command::Register(Registration { node, name: format!("n{node}"), epoch: 1, boot: 1 }));
+            cluster.apply(Command::Register(Registration {
+                node: node_id(node),
+                name: format!("n{node}"),
+                epoch: 1,
+                boot: 1,
+            }));
         }
         assert!(!cluster.catalog.is_enabled(), "only a command for the catalog enables it");
         cluster.create("orders", 7);
@@ -29,7 +35,8 @@ impl Cluster {
     }
 
     fn create(&mut self, name: &str, nonce: u8) {
-        let (name, nonce, placement) = (name.into(), [nonce; 16], vec![vec![1, 2, 3], vec![2, 3, 1]]);
+        let (name, nonce, placement) =
+            (name.into(), [nonce; 16], [[1, 2, 3], [2, 3, 1]].map(|it| it.map(node_id).to_vec()).to_vec());
         self.apply(Command::Catalog(CatalogCommand::Create {
             traits: Default::default(),
             name,
@@ -40,7 +47,7 @@ impl Cluster {
         }));
     }
 
-    fn release(&mut self, node: u64) {
+    fn release(&mut self, node: NodeId) {
         self.apply(Command::Catalog(CatalogCommand::Released { node, shards: vec![1, 2] }));
     }
 
@@ -54,12 +61,12 @@ fn version_rises_with_each_change_and_only_then() {
     let mut cluster = Cluster::with_topic();
     let created = cluster.catalog.clone();
     cluster.create("orders", 8);
-    cluster.release(1);
-    cluster.apply(Command::Register(Registration { node: 9, name: "n9".into(), epoch: 1, boot: 1 }));
+    cluster.release(node_id(1));
+    cluster.apply(Command::Register(Registration { node: node_id(9), name: "n9".into(), epoch: 1, boot: 1 }));
     assert_eq!(cluster.catalog, created);
-    cluster.apply(Command::Drain { node: 2, on: true });
+    cluster.apply(Command::Drain { node: node_id(2), on: true });
     assert_eq!((created.version(), cluster.catalog.version()), (1_000, 1_001));
-    assert!(cluster.catalog.content().is_draining(2));
+    assert!(cluster.catalog.content().is_draining(node_id(2)));
 }
 
 #[test]
@@ -67,27 +74,30 @@ fn name_is_free_once_most_replicas_are_gone_and_tombstones_stay_until_all_are() 
     let mut cluster = Cluster::with_topic();
     let old_id = cluster.catalog.content().shards[&1].log_id;
     cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
-    cluster.release(1);
+    cluster.release(node_id(1));
     cluster.create("orders", 7);
     assert_eq!((cluster.catalog.content().topics["orders"].phase, cluster.numbers()), (Phase::Deleting, vec![1, 2]));
-    cluster.release(2);
+    cluster.release(node_id(2));
     cluster.create("orders", 7);
     assert_eq!((cluster.catalog.content().topics["orders"].first_shard, cluster.numbers()), (3, vec![1, 2, 3, 4]));
     assert_ne!(cluster.catalog.content().shards[&3].log_id, old_id, "even with the same random bytes");
     cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
-    cluster.apply(Command::Remove { node: 3, name: "n3".into(), heir: None });
+    cluster.apply(Command::Remove { node: node_id(3), name: "n3".into(), heir: None });
     assert_eq!(cluster.numbers(), [3, 4]);
-    assert_eq!(cluster.catalog.content().holders[&3], Holder { name: "n3".into(), is_draining: false, is_gone: true });
+    assert_eq!(
+        cluster.catalog.content().holders[&node_id(3)],
+        Holder { name: "n3".into(), is_draining: false, is_gone: true }
+    );
 }
 
 #[test]
 fn removed_holder_keeps_the_name_taken_while_it_could_form_a_majority_with_another() {
     let mut cluster = Cluster::with_topic();
     cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
-    cluster.release(1);
-    cluster.apply(Command::Remove { node: 3, name: "n3".into(), heir: None });
+    cluster.release(node_id(1));
+    cluster.apply(Command::Remove { node: node_id(3), name: "n3".into(), heir: None });
     assert_eq!(cluster.catalog.content().topics["orders"].phase, Phase::Deleting);
-    cluster.release(2);
+    cluster.release(node_id(2));
     assert!(cluster.catalog.content().topics.is_empty() && cluster.numbers().is_empty());
 }
 
@@ -142,8 +152,12 @@ impl Cluster {
 
     /// Registers `n4`, and changes the target of the first shard. Returns the shard.
     fn retarget(&mut self, target: &[u64]) -> Shard {
-        self.apply(Command::Register(Registration { node: 4, name: "n4".into(), epoch: 1, boot: 1 }));
-        self.execute(CatalogCommand::Place(vec![TargetChange { shard: 1, target: target.into(), lost: Vec::new() }]));
+        self.apply(Command::Register(Registration { node: node_id(4), name: "n4".into(), epoch: 1, boot: 1 }));
+        self.execute(CatalogCommand::Place(vec![TargetChange {
+            shard: 1,
+            target: target.iter().copied().map(node_id).collect(),
+            lost: Vec::new(),
+        }]));
         self.first()
     }
 
@@ -158,25 +172,28 @@ fn old_holder_is_dropped_only_when_the_current_move_has_finished() {
     assert!(!cluster.retarget(&[3, 2, 1]).is_moving(), "another order is no move");
     let abandoned = cluster.retarget(&[1, 2, 4]).placed;
     let current = cluster.retarget(&[1, 3, 4]);
-    assert_eq!((&current.holders, &current.previous), (&[1, 2, 3, 4].into(), &[1, 2, 3].into()));
+    assert_eq!(
+        (&current.holders, &current.previous),
+        (&[1, 2, 3, 4].map(node_id).into(), &[1, 2, 3].map(node_id).into())
+    );
     cluster.execute(CatalogCommand::Settled(vec![(1, abandoned)]));
-    cluster.release(2);
+    cluster.release(node_id(2));
     assert_eq!(cluster.first(), current);
     cluster.execute(CatalogCommand::Settled(vec![(1, current.placed)]));
-    assert_eq!((cluster.first().holders, cluster.first().former), ([1, 3, 4].into(), [2].into()));
+    assert_eq!((cluster.first().holders, cluster.first().former), ([1, 3, 4].map(node_id).into(), [node_id(2)].into()));
 
     cluster.execute(CatalogCommand::Delete { first_shard: 1 });
-    [1, 3, 4].into_iter().for_each(|node| cluster.release(node));
+    [1, 3, 4].map(node_id).into_iter().for_each(|node| cluster.release(node));
     assert!(cluster.numbers().contains(&1), "the former holder still has its replica");
-    cluster.release(2);
+    cluster.release(node_id(2));
     assert!(cluster.numbers().is_empty());
 }
 
 #[test]
 fn recovered_catalog_overtakes_a_placement_from_the_future() {
     let mut cluster = Cluster::with_topic();
-    let placement = Placement { version: 9_000_000, target: vec![4, 2, 3] };
-    cluster.execute(CatalogCommand::Follow { shard: 1, placement, members: vec![2, 3, 4] });
-    assert_eq!((cluster.first().placed, cluster.first().holders), (9_000_000, [1, 2, 3, 4].into()));
+    let placement = Placement { version: 9_000_000, target: vec![node_id(4), node_id(2), node_id(3)] };
+    cluster.execute(CatalogCommand::Follow { shard: 1, placement, members: vec![node_id(2), node_id(3), node_id(4)] });
+    assert_eq!((cluster.first().placed, cluster.first().holders), (9_000_000, [1, 2, 3, 4].map(node_id).into()));
     assert!(cluster.retarget(&[1, 2, 3]).placed > 9_000_000);
 }

@@ -1,5 +1,6 @@
 //! A log that leaves something in every section of a checkpoint.
 
+use crate::id_for_tests::node_id;
 use crate::machine::State;
 use crate::machine::absences::{Absence, AbsenceChanges};
 use crate::machine::access_command::{AccessChange, AccessCommand};
@@ -72,21 +73,21 @@ impl FullLog {
         self.change_registry(&Command::RaiseLevel { level: LEVEL });
         for node in 1..=2 {
             self.change_registry(&Command::Register(Registration {
-                node,
+                node: node_id(node),
                 name: format!("n{node}"),
                 epoch: 1,
                 boot: 1,
             }));
         }
         self.change_registry(&Command::ConfigureUrgent { settings: Settings::default(), replace_urgent_after_ms: 7 });
-        let absent = vec![Absence { node: 2, since: Some(Wall(5)), addr: "192.0.2.2:7946".into() }];
+        let absent = vec![Absence { node: node_id(2), since: Some(Wall(5)), addr: "192.0.2.2:7946".into() }];
         self.change_registry(&Command::RecordAbsences(AbsenceChanges { absent, returned: Vec::new() }));
         self.change_registry(&Command::Catalog(CatalogCommand::Create {
             name: "orders".into(),
             replicas: 3,
             nonce: [7; 16],
             record_bytes_max: 1 << 20,
-            placement: vec![vec![1, 2]],
+            placement: vec![vec![node_id(1), node_id(2)]],
             traits: Default::default(),
         }));
         let command = AccessCommand::Grant(Grant::new("red", Right::Read, Resource::Stream, "blue/"));

@@ -14,7 +14,7 @@ use crate::node::message::PeerMessage;
 use bytes::Bytes;
 use quorate_primitives::Backoff;
 use quorate_protocol::codec;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub(super) struct Distribution {
     history: VecDeque<AccessTable>,
     /// The encoded deltas to the current version, by the version that they apply to and whether they are for light agents.
     deltas: BTreeMap<(u64, bool), Bytes>,
-    recipients: BTreeMap<u64, Recipient>,
+    recipients: BTreeMap<NodeId, Recipient>,
     /// The version that all agents must have now, and when the later ones are due.
     due: u64,
     batch_at: Mono,
@@ -97,7 +97,7 @@ impl Distribution {
     }
 
     /// Sends `node` the changes that it lacks, or a probe if its response is overdue.
-    fn advance(&mut self, host: &Host, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
+    fn advance(&mut self, host: &Host, cx: &mut Context, now: Mono, log_id: [u8; 16], node: NodeId) {
         let Some(table) = self.history.back() else { return };
         let new =
             || Recipient { phase: Phase::Unknown, base: None, saved: None, probe_at: now, timeouts: PROBE_TIMEOUTS };
@@ -127,7 +127,7 @@ impl Distribution {
         }
     }
 
-    pub(super) fn on_report(&mut self, host: &Host, cx: &mut Context, now: Mono, node: u64, report: &AccessMessage) {
+    pub(super) fn on_report(&mut self, host: &Host, cx: &mut Context, now: Mono, node: NodeId, report: &AccessMessage) {
         let &AccessMessage::Report { log_id, version, saved, received } = report else { return };
         let Some((recipient, own_log)) = self.recipients.get_mut(&node).zip(cx.log_id) else { return };
         let (version, saved) = if log_id == own_log { (version, saved) } else { (None, None) };
@@ -146,18 +146,18 @@ impl Distribution {
     }
 
     /// Forgets what was sent to `node`, because messages may have been lost or it may have restarted.
-    pub(super) fn reset(&mut self, node: u64) {
+    pub(super) fn reset(&mut self, node: NodeId) {
         self.recipients.remove(&node);
     }
 
     /// Returns whether `node` enforces `version` or a later one, and has stored it.
-    pub(super) fn has_confirmed(&self, node: u64, version: u64) -> bool {
+    pub(super) fn has_confirmed(&self, node: NodeId, version: u64) -> bool {
         self.recipients.get(&node).is_some_and(|recipient| recipient.saved >= Some(version))
     }
 }
 
 impl Recipient {
-    fn send_chunk(&mut self, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
+    fn send_chunk(&mut self, cx: &mut Context, now: Mono, log_id: [u8; 16], node: NodeId) {
         let Phase::Receiving { delta, sent, .. } = &mut self.phase else { return };
         let (offset, total) = (*sent, delta.len());
         *sent = total.min(offset + CHUNK_BYTES_MAX);

@@ -7,7 +7,7 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
 use quorate_protocol::codec;
-use quorate_raft::{Mono, mutant};
+use quorate_raft::{Mono, NodeId, mutant};
 use std::time::Duration;
 
 /// The maximum size of a delta. A full table of grants with the longest prefixes takes a third of it.
@@ -132,7 +132,14 @@ impl LocalCopy {
     }
 
     /// Handles a probe or a chunk. Only the leader's are accepted, and no agent passes them on.
-    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, now: Mono, node: u64, message: AccessMessage) {
+    pub(super) fn on_message(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Mono,
+        node: NodeId,
+        message: AccessMessage,
+    ) {
         let (AccessMessage::Probe { log_id, .. } | AccessMessage::Chunk { log_id, .. }) = message else { return };
         if cx.followed_leader(host) != Some(node) || cx.followed_log_id(host).is_some_and(|own| own != log_id) {
             return;
@@ -170,7 +177,7 @@ impl LocalCopy {
         delta.apply_to(&self.table().cloned().unwrap_or_default())
     }
 
-    fn report(&self, cx: &mut Context, leader: u64) {
+    fn report(&self, cx: &mut Context, leader: NodeId) {
         let log_id = self.current.as_ref().map(|copy| copy.log_id).unwrap_or_default();
         let (version, saved) = (self.table().map(AccessTable::version), self.saved_version(log_id));
         let saved = if mutant!(AccessConfirmedUnsaved) { version } else { saved };
@@ -196,7 +203,7 @@ mod tests {
         let size = |row: Row| codec::encode_named(&row).len();
         let grants = (0..).map(|len| Grant::new(&label, Right::Write, Resource::Key, "x".repeat(len)).in_store(&label));
         let grant = grants.take_while(|grant| grant.check().is_ok()).last().unwrap();
-        let (cert_ttl_secs, node, expires) = (u64::MAX, Some(u64::MAX), i64::MAX);
+        let (cert_ttl_secs, node, expires) = (u64::MAX, Some(NodeId::MAX), i64::MAX);
         let key = IssuedKey {
             generation: u32::MAX,
             cert_ttl_secs,

@@ -23,7 +23,7 @@ use local_copy::LocalCopy;
 use quorate_protocol::access::{AccessCall, AccessRequest};
 use quorate_protocol::api::Code;
 use quorate_protocol::codec;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use requests::Requests;
 use revocation::Departures;
 use signing::Signing;
@@ -72,7 +72,7 @@ impl Access {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         message: AccessMessage,
     ) {
         match message {
@@ -101,7 +101,7 @@ impl Access {
     }
 
     /// Handles a new, lost or interrupted connection to `node`.
-    pub(crate) fn connection_changed(&mut self, node: u64) {
+    pub(crate) fn connection_changed(&mut self, node: NodeId) {
         self.distribution.reset(node);
         if let Some(signing) = &mut self.signing {
             signing.connection_changed(node);
@@ -123,7 +123,7 @@ impl Access {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         message: KeyMessage,
     ) {
         if let Some((signing, table)) = self.signing.as_mut().zip(self.copy.table_of_own_log(cx)) {
@@ -180,7 +180,7 @@ impl Access {
             }
         }
         let own = cx.log_id.and_then(|log_id| self.copy.saved_version(log_id));
-        let has_confirmed = |node, version| match node == host.me.get() {
+        let has_confirmed = |node, version| match node == host.me {
             true => own >= Some(version),
             false => self.distribution.has_confirmed(node, version),
         };

@@ -16,7 +16,7 @@ use crate::node::replica::confirmations::{Confirmation, Waiter};
 use quorate_protocol::access::{AccessCall, AccessRequest, AccessResponse, Revoked};
 use quorate_protocol::api::{Code, Failure, WriteEffect};
 use quorate_protocol::codec;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether a node has confirmed a version of the table.
-pub(super) type HasConfirmed<'a> = &'a dyn Fn(u64, u64) -> bool;
+pub(super) type HasConfirmed<'a> = &'a dyn Fn(NodeId, u64) -> bool;
 
 /// The requests that are pending on this leader: revocations, and then the others.
 #[derive(Debug, Default)]
@@ -168,8 +168,8 @@ fn confirmed(
             return None;
         }
         // An absent light agent has no data to serve, and a fleet that scales down always has some.
-        let is_awaited = |node: &u64| !registry.is_light(*node) || registry.absences.get(*node).is_none();
-        let agents: BTreeSet<u64> = registry.nodes().map(|it| it.node).filter(is_awaited).chain(connected).collect();
+        let is_awaited = |node: &NodeId| !registry.is_light(*node) || registry.absences.get(*node).is_none();
+        let agents: BTreeSet<NodeId> = registry.nodes().map(|it| it.node).filter(is_awaited).chain(connected).collect();
         for node in agents {
             let list = if has_confirmed(node, version) { &mut revoked.confirmed } else { &mut revoked.silent };
             list.push(group.name_of(node));

@@ -66,29 +66,31 @@ fn agent_name(group: &Group<'_>, target: &RevokeTarget) -> Option<String> {
 }
 
 /// Returns the registered member that `target` belongs to, with its name.
-fn agent_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+fn agent_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(NodeId, String)> {
     let name = agent_name(group, target)?;
     Some((group.state.registry.holder(&name)?.node, name))
 }
 
 /// Returns the voter that `target` belongs to, if that voter is leaving and so no longer registered.
-fn leaving_voter_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+fn leaving_voter_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(NodeId, String)> {
     let name = printable(&agent_name(group, target)?);
-    let mut voters = group.status().configuration.voters.iter().map(|voter| voter.get());
+    let mut voters = group.status().configuration.voters.iter().copied();
     let node = voters.find(|node| group.state.registry.has_departed(*node) && group.name_of(*node) == name)?;
     Some((node, name))
 }
 
 /// Returns why the agent cannot be revoked now. It is cut off at once, so the other voters must be able to remove it.
-fn obstacle(group: &Group<'_>, pending: &Pending, node: u64, name: &str) -> Option<Verdict> {
+fn obstacle(group: &Group<'_>, pending: &Pending, node: NodeId, name: &str) -> Option<Verdict> {
     // Outgoing voters need no check, because the leader proposes no revocation during a joint configuration.
     let voters = &group.status().configuration.voters;
-    let id = NodeId::new(node).filter(|id| voters.contains(id))?;
+    if !voters.contains(&node) {
+        return None;
+    }
     if !group.is_health_known_since(pending.since) {
         return Some(Verdict::Wait("the voters to respond".into()));
     }
     let is_usable =
-        |voter: &&NodeId| **voter != id && group.is_healthy(**voter) && !group.state.registry.has_departed(voter.get());
+        |voter: &&NodeId| **voter != node && group.is_healthy(**voter) && !group.state.registry.has_departed(**voter);
     let (others, needed) = (voters.iter().filter(is_usable).count(), voters.len() / 2 + 1);
     if others < needed {
         let total = voters.len();
@@ -96,7 +98,7 @@ fn obstacle(group: &Group<'_>, pending: &Pending, node: u64, name: &str) -> Opti
         let hint = format!("start the other voters or add agents first; or stop {name}, and see `quorate recover`");
         return Some(Verdict::Refused(not_applied(Code::Refused, what, hint)));
     }
-    match id == group.host.me {
+    match node == group.host.me {
         true if !pending.has_transferred && group.successor().is_some() => Some(Verdict::TransferFirst),
         true => Some(Verdict::Wait("another voter to take over as the leader".into())),
         false => None,
@@ -146,7 +148,7 @@ fn made_by<'a>(table: &'a AccessTable, target: &RevokeTarget) -> Vec<&'a Credent
 #[derive(Debug, Default)]
 pub(super) struct Departures {
     /// When this leader first found each departed node outside the group.
-    outside_since: BTreeMap<u64, Mono>,
+    outside_since: BTreeMap<NodeId, Mono>,
 }
 
 impl Departures {

@@ -9,7 +9,7 @@ use crate::machine::absences::{Absence, AbsenceChanges};
 use crate::machine::old_levels;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
-use quorate_raft::{Mono, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Wall, mutant};
 use std::time::Duration;
 
 /// The interval between checks. A mass failure therefore costs a few entries.
@@ -36,7 +36,7 @@ impl AbsenceRecorder {
         let (host, registry) = (group.host, &group.state.registry);
         self.check_at = group.now.mono.after(CHECK_INTERVAL);
         let mut changes = AbsenceChanges::default();
-        for node in registry.nodes().map(|it| it.node).filter(|node| *node != host.me.get()) {
+        for node in registry.nodes().map(|it| it.node).filter(|node| *node != host.me) {
             let (is_connected, is_alive) = (host.peers.is_up(node), host.members.is_alive(node));
             if registry.absences.get(node).is_some() {
                 changes.returned.extend((is_connected && is_alive).then_some(node));
@@ -62,7 +62,7 @@ impl AbsenceRecorder {
     }
 
     /// Returns the record for an agent that is not running, or `None` if it is too early to say.
-    fn absence_of(&self, group: &Group<'_>, node: u64) -> Option<Absence> {
+    fn absence_of(&self, group: &Group<'_>, node: NodeId) -> Option<Absence> {
         let (host, now) = (group.host, group.now);
         let addr = host.last_addr_of(node);
         let since = match host.members.member(node) {
@@ -85,9 +85,10 @@ fn drop_light_agents(group: &Group<'_>) -> Option<Step> {
         if mutant!(LightAgentDroppedEarly) { 0 } else { host.options.membership.tombstone_timeout.as_micros() };
     // A time in the future comes from a wrong clock, and must not keep the agent registered until then.
     let is_old = |since: Wall| u128::from(group.cluster_time(host, group.now).0.abs_diff(since.0)) >= retention_us;
-    let stays_away = |node: &u64| registry.absences.get(*node).is_some_and(|absence| absence.since.is_none_or(is_old));
+    let stays_away =
+        |node: &NodeId| registry.absences.get(*node).is_some_and(|absence| absence.since.is_none_or(is_old));
     let light = registry.nodes().map(|it| it.node).filter(|node| registry.is_light(*node) && !host.peers.is_up(*node));
-    let nodes: Vec<u64> = light.filter(stays_away).take(CHANGES_MAX).collect();
+    let nodes: Vec<NodeId> = light.filter(stays_away).take(CHANGES_MAX).collect();
     let why = match nodes[..] {
         [] => return None,
         [node] => format!("dropping the absent light agent {}", group.name_of(node)),

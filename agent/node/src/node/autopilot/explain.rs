@@ -28,8 +28,8 @@ pub(super) fn decision_inputs(group: &Group<'_>, step: &Step) -> (String, BTreeS
         Step::Change { voters, learners, .. } => (voters, learners),
         Step::Registry(command, _) => {
             let about = match command {
-                Command::Register(new) | Command::RegisterLight(new) => NodeId::new(new.node),
-                Command::Depart { node } | Command::Forget { node, .. } => NodeId::new(*node),
+                Command::Register(new) | Command::RegisterLight(new) => Some(new.node),
+                Command::Depart { node } | Command::Forget { node, .. } => Some(*node),
                 _ => None,
             };
             return (format!("level {}", group.state.registry.level()), about.into_iter().collect());
@@ -45,7 +45,7 @@ pub(super) fn decision_inputs(group: &Group<'_>, step: &Step) -> (String, BTreeS
 
 /// Summarizes one agent's role and health in a line.
 fn describe_member(group: &Group<'_>, node: NodeId) -> String {
-    let member = member(group, node.get());
+    let member = member(group, node);
     let health = match member.gone_ms {
         Some(gone) => format!("gone {}", format_duration(Duration::from_millis(gone))),
         None if member.healthy => format!("stable {}", format_duration(Duration::from_millis(member.stable_ms))),
@@ -58,10 +58,10 @@ fn describe_member(group: &Group<'_>, node: NodeId) -> String {
 
 pub(super) fn state(group: &Group<'_>, decisions: &Decisions, step: Option<String>) -> AutopilotState {
     let members = group.status().configuration.members();
-    let registered = group.state.registry.nodes().filter_map(|r| NodeId::new(r.node));
+    let registered = group.state.registry.nodes().map(|r| r.node);
     let others = registered.filter(|n| !members.contains(n));
     let all = members.iter().copied().chain(others).take(MEMBERS_MAX);
-    let mut all: Vec<AutopilotMember> = all.map(|node| member(group, node.get())).collect();
+    let mut all: Vec<AutopilotMember> = all.map(|node| member(group, node)).collect();
     all.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     let leads = group.leading.since.map_or(Duration::ZERO, |(_, at)| group.now.mono.since(at));
     AutopilotState {
@@ -82,29 +82,28 @@ pub(super) fn explain_member(
     decisions: &Decisions,
     name: &str,
 ) -> Result<AutopilotExplained, Failure> {
-    let Some(node) = group.node_named(group.host, name).and_then(NodeId::new) else {
+    let Some(node) = group.node_named(group.host, name) else {
         if group.state.registry.forgotten().any(|(_, gone)| gone == name) {
             let what = format!("{} was removed from the cluster", printable(name));
             return Err(not_applied(Code::NotFound, what, REJOIN_HINT));
         }
         return Err(group.unknown_name(group.host, name));
     };
-    let member = member(group, node.get());
+    let member = member(group, node);
     Ok(AutopilotExplained { member, decisions: decisions.about(node, DECISIONS_SHOWN) })
 }
 
-fn member(group: &Group<'_>, node: u64) -> AutopilotMember {
-    let id = NodeId::new(node);
+fn member(group: &Group<'_>, node: NodeId) -> AutopilotMember {
     let configuration = &group.status().configuration;
-    let votes = id.is_some_and(|id| configuration.is_voter(id));
-    let is_learner = id.is_some_and(|id| configuration.learners.contains(&id));
-    let answers = id.is_none_or(|id| !(votes || is_learner) || group.is_healthy(id));
-    let (desired_role, why) = match id {
-        Some(id) if votes => explain_voter(group, id),
-        Some(id) if is_learner => explain_learner(group, id),
+    let votes = configuration.is_voter(node);
+    let is_learner = configuration.learners.contains(&node);
+    let answers = !(votes || is_learner) || group.is_healthy(node);
+    let (desired_role, why) = match (votes, is_learner) {
+        (true, _) => explain_voter(group, node),
+        (_, true) => explain_learner(group, node),
         _ => explain_non_member(group, node),
     };
-    let is_me = node == group.host.me.get();
+    let is_me = node == group.host.me;
     let raft = match (is_me, votes, is_learner) {
         (true, ..) => "leader",
         (_, true, _) => "voter",
@@ -113,7 +112,7 @@ fn member(group: &Group<'_>, node: u64) -> AutopilotMember {
     };
     AutopilotMember {
         name: group.name_of(node),
-        id: node,
+        id: node.get(),
         raft: raft.into(),
         healthy: group.is_present(node) && answers,
         stable_ms: millis(if is_me { group.host.liveness.clock() } else { group.host.liveness.stable_for(node) }),
@@ -130,18 +129,17 @@ fn member(group: &Group<'_>, node: u64) -> AutopilotMember {
 /// Returns the desired role of a voter, and the reason.
 fn explain_voter(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
     let registry = &group.state.registry;
-    if registry.has_departed(node.get()) {
+    if registry.has_departed(node) {
         return ("none", "it is leaving".into());
     }
-    if let Some(successor) = registry.superseded_by(node.get()).and_then(NodeId::new) {
+    if let Some(successor) = registry.superseded_by(node) {
         return ("none", format!("the agent has a new disk, node {successor}, which gets its vote"));
     }
-    if group.host.liveness.down_for(node.get()).is_none() {
+    if group.host.liveness.down_for(node).is_none() {
         if group.is_unreachable(node) {
             return ("voter", "it keeps its vote: the leader cannot reach it, but it is not gone".into());
         }
-        let flaps =
-            if group.is_flapping(node.get()) { "; it fails often, so it is the first to lose its vote" } else { "" };
+        let flaps = if group.is_flapping(node) { "; it fails often, so it is the first to lose its vote" } else { "" };
         return ("voter", format!("it votes{flaps}"));
     }
     let (urgent_after, has_standby) = (urgent_after(group), !group.ready(Vacancy::Replaced).is_empty());
@@ -165,7 +163,7 @@ fn explain_voter(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
 
 /// Returns the desired role of a learner, and the reason.
 fn explain_learner(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
-    if group.state.registry.has_departed(node.get()) {
+    if group.state.registry.has_departed(node) {
         return ("none", "it is leaving".into());
     }
     let voters = &group.status().configuration.voters;
@@ -191,7 +189,7 @@ fn explain_learner(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
 }
 
 /// Returns the desired role of an agent outside the Raft group, and the reason.
-fn explain_non_member(group: &Group<'_>, node: u64) -> (&'static str, String) {
+fn explain_non_member(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
     if let Some(why) = group.leading.not_admitted.get(&node) {
         return ("none", format!("not admitted: {why}"));
     }

@@ -27,11 +27,11 @@ pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
     let is_newcomer = |n: &NodeId| {
         let is_outside = !voters.contains(n) && !learners.contains(n);
         is_outside
-            && group.is_present(n.get())
-            && !group.is_of_another_log(group.host, n.get())
-            && !group.host.peers.is_bootstrapping(n.get())
+            && group.is_present(*n)
+            && !group.is_of_another_log(group.host, *n)
+            && !group.host.peers.is_bootstrapping(*n)
     };
-    let newcomers = group.storing_agents().filter_map(NodeId::new).filter(is_newcomer);
+    let newcomers = group.storing_agents().filter(is_newcomer);
     let (successors, others): (Vec<NodeId>, Vec<NodeId>) = newcomers.partition(|n| succeeds_a_voter(group, *n));
     if !group.is_healthy_majority(voters) {
         return None;
@@ -48,7 +48,7 @@ pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
 /// Returns whether `node` is the new disk of a voter.
 fn succeeds_a_voter(group: &Group<'_>, node: NodeId) -> bool {
     let voters = &group.status().configuration.voters;
-    voters.iter().any(|voter| group.state.registry.superseded_by(voter.get()) == Some(node.get()))
+    voters.iter().any(|voter| group.state.registry.superseded_by(*voter) == Some(node))
 }
 
 /// Makes space for a waiting agent in a full Raft group by replacing a learner. The learner must have been dead for a
@@ -58,7 +58,7 @@ fn replace_learner(group: &Group<'_>, waiting: &[NodeId]) -> Option<Step> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
     let dead_after = group.settings(group.host).replace_after();
     // A sole voter whose learners are all dead has no member that could confirm that.
-    let has_no_witness = voters.len() == 1 && learners.iter().all(|l| group.seems_dead(l.get()));
+    let has_no_witness = voters.len() == 1 && learners.iter().all(|l| group.seems_dead(*l));
     let dead = learners.iter().copied().find(|l| has_no_witness || group.why_not_dead(*l, dead_after).is_none());
     let newest = waiting.iter().copied().max_by_key(|n| group.parsed_version(*n))?;
     let version = group.parsed_version(newest).filter(|_| group.settings(group.host).upgrade);
@@ -67,7 +67,7 @@ fn replace_learner(group: &Group<'_>, waiting: &[NodeId]) -> Option<Step> {
     let evictable = learners.iter().copied().filter(|l| !succeeds_a_voter(group, *l));
     let oldest = || evictable.filter(is_older).min_by_key(|l| group.parsed_version(*l));
     let evicted = dead.or_else(oldest)?;
-    let (new, old) = (group.name_of(newest.get()), group.name_of(evicted.get()));
+    let (new, old) = (group.name_of(newest), group.name_of(evicted));
     let learners = learners.iter().copied().filter(|l| *l != evicted).chain([newest]).collect();
     Some(Step::Change {
         voters: voters.clone(),
@@ -121,5 +121,5 @@ fn completes_new_cluster(group: &Group<'_>, candidates: &BTreeSet<NodeId>) -> bo
     let zones = group.zones(voters.union(candidates));
     let has_no_zones = zones.keys().all(Option::is_none);
     let has_distinct_zones = zones.iter().all(|(zone, count)| zone.is_some() && *count == 1);
-    is_new && (has_no_zones || has_distinct_zones) && candidates.iter().all(|node| group.flap_count(node.get()) == 0)
+    is_new && (has_no_zones || has_distinct_zones) && candidates.iter().all(|node| group.flap_count(*node) == 0)
 }

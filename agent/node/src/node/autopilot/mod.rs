@@ -85,12 +85,19 @@ impl Autopilot {
     }
 
     /// Repeats this agent's counts of failures to `node`, which may have missed them.
-    pub(crate) fn connection_changed(&mut self, node: u64) {
+    pub(crate) fn connection_changed(&mut self, node: NodeId) {
         self.reporter.repeat_to(node);
     }
 
     /// Records that group member `by` reports `nodes` as unreachable.
-    pub(crate) fn on_unreachable_report(&self, host: &mut Host, cx: &mut Context, by: u64, seed: u64, nodes: &[u64]) {
+    pub(crate) fn on_unreachable_report(
+        &self,
+        host: &mut Host,
+        cx: &mut Context,
+        by: NodeId,
+        seed: u64,
+        nodes: &[NodeId],
+    ) {
         observe::on_unreachable_report(host, cx, by, seed, nodes);
     }
 

@@ -31,7 +31,7 @@ impl Observer {
             let agents = cx.state.catalog.is_enabled().then(|| group.storing_agents()).into_iter().flatten();
             // The holders in a restored catalog are not registered until they rejoin.
             let agents = agents.chain(cx.state.catalog.content().holders.keys().copied());
-            let agents = agents.filter_map(NodeId::new).filter(|n| *n != host.me && is_gone(&group, *n));
+            let agents = agents.filter(|n| *n != host.me && is_gone(&group, *n));
             let gone_agents: BTreeSet<NodeId> = agents.chain(gone.iter().copied()).collect();
             (gone, gone_agents, unresponsive(&group))
         };
@@ -45,13 +45,13 @@ impl Observer {
     }
 
     fn report_to_leader(&mut self, host: &Host, cx: &mut Context, now: Now, gone: &BTreeSet<NodeId>) {
-        let leader = cx.raft.leader().filter(|leader| *leader != host.me && cx.in_raft(host)).map(NodeId::get);
+        let leader = cx.raft.leader().filter(|leader| *leader != host.me && cx.in_raft(host));
         let (Some(leader), Some(seed)) = (leader, cx.log_seed()) else { return };
         if gone.is_empty() || !host.peers.is_up(leader) || now.mono < self.next_report_at {
             return;
         }
         self.next_report_at = now.mono.after(REPORT_INTERVAL);
-        let nodes = gone.iter().take(MISSED_MAX).map(|n| n.get()).collect();
+        let nodes = gone.iter().take(MISSED_MAX).copied().collect();
         cx.send(leader, Class::Peer, PeerMessage::Missed { seed, nodes });
     }
 }
@@ -59,7 +59,7 @@ impl Observer {
 /// Returns whether this agent is in contact with the cluster: it has a leader, and its gossip reaches most voters.
 fn has_contact(host: &Host, cx: &Context) -> bool {
     let (voters, _) = cx.group(host);
-    let is_alive = |voter: &&u64| **voter == host.me.get() || host.members.state_of(**voter) == Some(State::Alive);
+    let is_alive = |voter: &&NodeId| **voter == host.me || host.members.state_of(**voter) == Some(State::Alive);
     cx.leader(host).is_some() && voters.iter().filter(is_alive).count() > voters.len() / 2
 }
 
@@ -69,9 +69,9 @@ fn has_contact(host: &Host, cx: &Context) -> bool {
 /// - The node is not connected.
 /// - If this agent is the leader, the node has not responded for an election timeout.
 fn is_gone(group: &Group<'_>, node: NodeId) -> bool {
-    let has_failed = group.host.members.state_of(node.get()).is_none_or(|state| state == State::Failed);
+    let has_failed = group.host.members.state_of(node).is_none_or(|state| state == State::Failed);
     let answers = group.raft.is_leader() && group.is_healthy(node);
-    has_failed && !group.host.peers.is_up(node.get()) && !answers
+    has_failed && !group.host.peers.is_up(node) && !answers
 }
 
 /// Returns the members that do not respond to this leader. They count as unstable even if gossip lists them as alive.
@@ -86,9 +86,8 @@ fn unresponsive(group: &Group<'_>) -> Vec<NodeId> {
 }
 
 /// Records that group member `by` reports `nodes` as unreachable. Reports from non-members or other logs are ignored.
-pub(super) fn on_unreachable_report(host: &mut Host, cx: &mut Context, by: u64, seed: u64, nodes: &[u64]) {
-    let is_member = NodeId::new(by).is_some_and(|by| cx.raft.configuration().is_member(by));
-    if is_member && cx.log_seed() == Some(seed) {
+pub(super) fn on_unreachable_report(host: &mut Host, cx: &mut Context, by: NodeId, seed: u64, nodes: &[NodeId]) {
+    if cx.raft.configuration().is_member(by) && cx.log_seed() == Some(seed) {
         nodes.iter().filter(|node| **node != by).for_each(|node| host.liveness.record_down_report(*node, by));
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn upgrade(group: &Group<'_>) -> Option<Step> {
         return None;
     }
     // The leader is replaced last. It transfers leadership once a majority of voters runs the newer version.
-    older.sort_by_key(|v| (*v == group.host.me, Reverse(group.is_flapping(v.get())), group.parsed_version(*v), *v));
+    older.sort_by_key(|v| (*v == group.host.me, Reverse(group.is_flapping(*v)), group.parsed_version(*v), *v));
     older.truncate(ready.len());
     let victims: BTreeSet<NodeId> = older.into_iter().filter(|v| *v != group.host.me).collect();
     let rest = voters.difference(&victims).copied().collect();
@@ -39,7 +39,7 @@ pub(super) fn upgrade(group: &Group<'_>) -> Option<Step> {
     if victims.is_empty() || standbys.len() != victims.len() {
         return None;
     }
-    let version = standbys.first().map(|n| group.host.version_of(n.get())).unwrap_or_default();
+    let version = standbys.first().map(|n| group.host.version_of(*n)).unwrap_or_default();
     let (new, old) = (group.names_of(&standbys).join(", "), group.names_of(&victims).join(", "));
     let why = format!("{new} of version {version} replace {old} as voters");
     if_safe(group, Step::swap((voters, learners), &victims, &standbys, why))
@@ -64,21 +64,20 @@ pub(super) fn zones(group: &Group<'_>) -> Option<Step> {
     if !all_healthy || zones.keys().chain(group.zones(learners).keys()).all(Option::is_none) {
         return None;
     }
-    let voters_in_zone = |node: &NodeId| zones.get(&group.zone_of(node.get())).copied().unwrap_or(0);
+    let voters_in_zone = |node: &NodeId| zones.get(&group.zone_of(*node)).copied().unwrap_or(0);
     let standby = group.choose_across_zones(&group.ready(Vacancy::Replaced), voters, 1, None).pop_first()?;
     // Never replace a voter with a learner that runs an older version.
     let is_newer =
         |v: &NodeId| group.settings(group.host).upgrade && group.parsed_version(standby) < group.parsed_version(*v);
     let may_lose = |v: &NodeId| *v != group.host.me && group.may_demote(*v) && !is_newer(v);
     let victims = voters.iter().copied().filter(may_lose);
-    let victim = victims.max_by_key(|v| (voters_in_zone(v), group.is_flapping(v.get()), *v))?;
+    let victim = victims.max_by_key(|v| (voters_in_zone(v), group.is_flapping(*v), *v))?;
     if voters_in_zone(&victim) < voters_in_zone(&standby) + 2 {
         return None;
     }
     let describe = |node: NodeId| {
-        let zone =
-            group.zone_of(node.get()).map_or_else(|| "none".into(), |zone| quorate_protocol::limits::printable(&zone));
-        (group.name_of(node.get()), zone)
+        let zone = group.zone_of(node).map_or_else(|| "none".into(), |zone| quorate_protocol::limits::printable(&zone));
+        (group.name_of(node), zone)
     };
     let ((new, to), (old, from)) = (describe(standby), describe(victim));
     let why =

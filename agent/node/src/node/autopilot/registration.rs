@@ -21,10 +21,10 @@ use std::time::Duration;
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The time of the last such registration, by node id.
-pub(super) type Repetitions = BTreeMap<u64, Mono>;
+pub(super) type Repetitions = BTreeMap<NodeId, Mono>;
 
 /// The name and rejection reason of each connected agent that is not admitted, by node id.
-pub(super) type Rejections = BTreeMap<u64, (String, String)>;
+pub(super) type Rejections = BTreeMap<NodeId, (String, String)>;
 
 /// Returns the next registration step, if any, and the agents that were rejected.
 pub(super) fn registration(group: &Group<'_>, repetitions: &mut Repetitions) -> (Option<Step>, Rejections) {
@@ -46,7 +46,7 @@ pub(super) fn registration(group: &Group<'_>, repetitions: &mut Repetitions) -> 
         } else if is_eligible() {
             let new = Registration { node: *node, name: name.clone(), epoch: *epoch, boot: *boot };
             let Some(why) = rejection_reason(group, &new, *log_id) else {
-                let why = format!("registering {name} as node {node:016x}");
+                let why = format!("registering {name} as node {node}");
                 return (Some(register(group, new, why)), refused);
             };
             refused.insert(*node, (name.clone(), why));
@@ -54,7 +54,7 @@ pub(super) fn registration(group: &Group<'_>, repetitions: &mut Repetitions) -> 
     }
     // Without a peer, no agent could use the registration of the leader's own start.
     let start = Start { epoch: group.host.epoch, boot: group.host.boot() };
-    let own = registry.node(group.host.me.get()).filter(|_| !group.host.peers.is_empty());
+    let own = registry.node(group.host.me).filter(|_| !group.host.peers.is_empty());
     let own = own.filter(|known| is_outdated(group, known, start, repetitions));
     (own.map(|known| renewal(group, known, start, repetitions)), refused)
 }
@@ -92,7 +92,7 @@ fn register(group: &Group<'_>, new: Registration, why: String) -> Step {
 }
 
 /// If the connected agent `node` is light, returns why it cannot be registered as such.
-fn light_obstacle(group: &Group<'_>, node: u64, name: &str) -> Option<String> {
+fn light_obstacle(group: &Group<'_>, node: NodeId, name: &str) -> Option<String> {
     let registry = &group.state.registry;
     if registry.is_light(node) || !light::is_light_peer(group.host, group, node) {
         return None;
@@ -109,7 +109,7 @@ fn light_obstacle(group: &Group<'_>, node: u64, name: &str) -> Option<String> {
 }
 
 /// Returns whether `node` is the agent that has restored this log, which no entry names, and `name` is free for it.
-fn is_unnamed_member(group: &Group<'_>, node: u64, name: &str) -> bool {
+fn is_unnamed_member(group: &Group<'_>, node: NodeId, name: &str) -> bool {
     let registry = &group.state.registry;
     let is_unknown =
         registry.node(node).is_none() && !registry.has_departed(node) && registry.superseded_by(node).is_none();
@@ -118,12 +118,12 @@ fn is_unnamed_member(group: &Group<'_>, node: u64, name: &str) -> bool {
 
 /// Registers the leader of a restored log once another agent could take its name, or it is needed for shards.
 fn own_registration(group: &Group<'_>) -> Option<Step> {
-    let (node, name) = (group.host.me.get(), &group.host.options.name);
+    let (node, name) = (group.host.me, &group.host.options.name);
     let is_needed = group.state.catalog.is_enabled() || !group.host.peers.is_empty();
     (is_needed && is_unnamed_member(group, node, name)).then(|| {
         // Epoch zero names no boot. The current one is registered once the leader has a peer.
         let own = Registration { node, name: name.clone(), epoch: 0, boot: 0 };
-        Step::Registry(Command::Register(own), format!("registering {name} as node {node:016x}"))
+        Step::Registry(Command::Register(own), format!("registering {name} as node {node}"))
     })
 }
 
@@ -143,20 +143,18 @@ fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 1
         return Some(format!("the cluster has issued another key for this name; {advice}"));
     }
     let holder = group.state.registry.holder(&new.name).filter(|h| h.node != new.node)?.node;
-    if holder == group.host.me.get() || group.is_alive(holder) || group.host.peers.is_up(holder) {
-        return Some(format!("the name belongs to node {holder:016x}, which is alive"));
+    if holder == group.host.me || group.is_alive(holder) || group.host.peers.is_up(holder) {
+        return Some(format!("the name belongs to node {holder}, which is alive"));
     }
     let answer = group.boots.answer(new.node, Start { epoch: new.epoch, boot: new.boot });
     let is_namesake = group.applicants.is_namesake(new.node) || answer.is_some_and(|answer| answer.is_namesake);
     if is_namesake && namesakes::keeps_name(group.host, group, group.now, holder) {
         return Some(Denied::Namesake { holder }.to_string());
     }
-    let (silent, hold) = (group.silent_for(NodeId::new(holder)?), group.host.options.name_hold);
+    let (silent, hold) = (group.silent_for(holder), group.host.options.name_hold);
     (silent < hold).then(|| {
         let (silent, hold) = (silent.as_secs(), hold.as_secs());
-        format!(
-            "the name belongs to node {holder:016x}, which has been silent for {silent} s and keeps it for {hold} s"
-        )
+        format!("the name belongs to node {holder}, which has been silent for {silent} s and keeps it for {hold} s")
     })
 }
 
@@ -175,9 +173,9 @@ pub(super) fn report_rejections(cx: &mut Context, now: Mono, refused: Rejections
     }
     for (node, (name, why)) in refused {
         namesakes::on_refusal(cx, now, node, &name, &why);
-        if cx.notes.is_due(now, node, "not admitted", LOG_REPEAT_INTERVAL) {
+        if cx.notes.is_due(now, Some(node), "not admitted", LOG_REPEAT_INTERVAL) {
             let name = printable(&name);
-            cx.note(Level::Warn, format!("agent {name} ({node:016x}) is not admitted: {why}"));
+            cx.note(Level::Warn, format!("agent {name} ({node}) is not admitted: {why}"));
         }
         cx.leading.not_admitted.insert(node, why);
     }

@@ -17,9 +17,8 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
     }
     let registry = &group.state.registry;
     let before = &group.status().configuration.voters;
-    let has_failed = |n: u64| group.host.members.member(n).is_some_and(|m| m.state == State::Failed);
-    let must_be_removed =
-        |n: &NodeId| registry.has_departed(n.get()) || has_failed(n.get()) && mutant!(RemovedByGossip);
+    let has_failed = |n: NodeId| group.host.members.member(n).is_some_and(|m| m.state == State::Failed);
+    let must_be_removed = |n: &NodeId| registry.has_departed(*n) || has_failed(*n) && mutant!(RemovedByGossip);
     let (leaving, (voters, learners)) = next_to_remove(group, must_be_removed)?;
     let since = known.filter(|(same, _)| *same == leaving).map_or(group.now.mono, |(_, since)| since);
     *known = Some((leaving, since));
@@ -31,16 +30,16 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
     if responsive <= voters.len() / 2 && !mutant!(StepWithoutMajority) {
         return None;
     }
-    let how = if registry.is_removed(leaving.get()) {
+    let how = if registry.is_removed(leaving) {
         "as an operator asked"
-    } else if registry.is_forgotten(leaving.get()) {
+    } else if registry.is_forgotten(leaving) {
         "which has failed, as an operator asked"
     } else {
         "which is leaving"
     };
-    let mut why = format!("removing {}, {how}", group.name_of(leaving.get()));
+    let mut why = format!("removing {}, {how}", group.name_of(leaving));
     if let Some(successor) = voters.difference(before).next() {
-        why += &format!(": {} gets its vote", group.name_of(successor.get()));
+        why += &format!(": {} gets its vote", group.name_of(*successor));
     } else if responsive == voters.len() / 2 + 1 && voters.len() < before.len() {
         why += &format!(": {responsive} of the {} remaining voters have just answered, which is enough", voters.len());
     }
@@ -62,8 +61,8 @@ fn next_to_remove(group: &Group<'_>, must_be_removed: impl Fn(&NodeId) -> bool) 
 /// Removes a learner that has since joined another log, because it can never catch up with this one.
 fn foreign_learner(group: &Group<'_>) -> Option<Step> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
-    let foreign = learners.iter().find(|n| group.is_of_another_log(group.host, n.get()))?;
-    let why = format!("removing {}, which belongs to another log", group.name_of(foreign.get()));
+    let foreign = learners.iter().find(|n| group.is_of_another_log(group.host, **n))?;
+    let why = format!("removing {}, which belongs to another log", group.name_of(*foreign));
     let learners = learners.iter().copied().filter(|n| n != foreign).collect();
     Some(Step::Change { voters: voters.clone(), learners, why })
 }
@@ -73,7 +72,7 @@ fn foreign_learner(group: &Group<'_>) -> Option<Step> {
 /// `name_hold`.
 pub(super) fn superseded(group: &Group<'_>) -> Option<Step> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
-    let successor = |old: &NodeId| group.state.registry.superseded_by(old.get()).and_then(NodeId::new);
+    let successor = |old: &NodeId| group.state.registry.superseded_by(*old);
     if let Some(old) = learners.iter().find(|n| successor(n).is_some()) {
         let learners = learners.iter().copied().filter(|n| n != old).collect();
         let why = format!("removing node {old}, the old disk of a learner");
@@ -86,15 +85,15 @@ pub(super) fn superseded(group: &Group<'_>) -> Option<Step> {
 
 fn transfer_vote(group: &Group<'_>, old: NodeId, new: NodeId) -> Option<Step> {
     let registry = &group.state.registry;
-    let name = group.name_of(new.get());
+    let name = group.name_of(new);
     let Configuration { mut voters, mut learners, .. } = group.status().configuration.clone();
-    if voters.contains(&new) || registry.has_departed(new.get()) {
+    if voters.contains(&new) || registry.has_departed(new) {
         // The new node that took over the member name is already a voter, or has left the cluster. So only remove the
         // old node.
         let (voters, learners) = group.without(old)?;
         return Some(Step::Change { voters, learners, why: format!("removing node {old}, the old disk of {name}") });
     }
-    if !learners.remove(&new) || registry.is_draining(new.get()) || !group.is_caught_up(new) {
+    if !learners.remove(&new) || registry.is_draining(new) || !group.is_caught_up(new) {
         return None;
     }
     voters.remove(&old);

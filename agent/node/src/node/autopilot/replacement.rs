@@ -28,14 +28,14 @@ pub(super) fn replacement(group: &Group<'_>) -> Option<Step> {
     let dead_after = urgent_after.unwrap_or(group.settings(group.host).replace_after());
     let dead = voters.iter().copied().filter(|v| group.why_not_dead(*v, dead_after).is_none());
     // Replace one voter at a time: a flapping one first, otherwise the one that has been gone the longest.
-    let victim = dead.max_by_key(|v| (group.is_flapping(v.get()), group.host.liveness.down_for(v.get())))?;
+    let victim = dead.max_by_key(|v| (group.is_flapping(*v), group.host.liveness.down_for(*v)))?;
     let mut voters: BTreeSet<NodeId> = voters.iter().copied().filter(|v| *v != victim).collect();
-    let zone = group.zone_of(victim.get());
+    let zone = group.zone_of(victim);
     let standby = group.choose_across_zones(&group.ready(Vacancy::Replaced), &voters, 1, Some(&zone)).pop_first()?;
     voters.insert(standby);
     let learners = learners.iter().copied().filter(|l| *l != standby).collect();
-    let gone = format_duration(group.host.liveness.down_for(victim.get()).unwrap_or_default());
-    let (standby, victim) = (group.name_of(standby.get()), group.name_of(victim.get()));
+    let gone = format_duration(group.host.liveness.down_for(victim).unwrap_or_default());
+    let (standby, victim) = (group.name_of(standby), group.name_of(victim));
     let reason = urgent_after.map_or(String::new(), |_| format!(", {URGENT_REASON}"));
     let why = format!("{standby} gets the vote of {victim}, which has been gone for {gone}{reason}");
     group.is_healthy_majority(&voters).then_some(Step::Change { voters, learners, why })
@@ -51,7 +51,7 @@ pub(super) fn shrink(group: &Group<'_>, removed: &mut Option<Duration>) -> Optio
     let Configuration { voters, learners, .. } = &group.status().configuration;
     // Consider only members that gossip knows, because gossip can list only those as failed. A member that is unknown
     // to gossip has not necessarily failed.
-    let mut known = voters.iter().copied().filter(|v| group.host.members.member(v.get()).is_some());
+    let mut known = voters.iter().copied().filter(|v| group.host.members.member(*v).is_some());
     let victim = known.find(|v| group.why_not_dead(*v, dead_after).is_none())?;
     let rest: BTreeSet<NodeId> = voters.iter().copied().filter(|v| *v != victim).collect();
     let responsive = rest.iter().filter(|v| group.is_responsive(**v)).count();
@@ -61,8 +61,8 @@ pub(super) fn shrink(group: &Group<'_>, removed: &mut Option<Duration>) -> Optio
         return None;
     }
     *removed = Some(group.host.liveness.clock());
-    let gone = format_duration(group.host.liveness.down_for(victim.get()).unwrap_or_default());
-    let name = group.name_of(victim.get());
+    let gone = format_duration(group.host.liveness.down_for(victim).unwrap_or_default());
+    let name = group.name_of(victim);
     let why =
         format!("removing {name}, which has been gone for {gone}; no agent can replace it (setting remove_after)");
     Some(Step::Change { voters: rest, learners: learners.clone(), why })

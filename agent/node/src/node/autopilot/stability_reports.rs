@@ -6,12 +6,13 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{PeerMessage, StabilityReport};
+use quorate_raft::NodeId;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct StabilityReporter {
     /// The last report to each member that has had one. It is `None` if the member may have missed it.
-    sent: BTreeMap<u64, Option<StabilityReport>>,
+    sent: BTreeMap<NodeId, Option<StabilityReport>>,
 }
 
 impl StabilityReporter {
@@ -35,7 +36,7 @@ impl StabilityReporter {
         }
     }
 
-    pub(super) fn repeat_to(&mut self, node: u64) {
+    pub(super) fn repeat_to(&mut self, node: NodeId) {
         self.sent.entry(node).and_modify(|sent| *sent = None);
     }
 }

@@ -4,12 +4,12 @@ use super::map_sync::MapSync;
 use super::owners::{is_superseded, names_in_use, published_ip};
 use super::service_map::ServiceMap;
 use crate::node::context::Context;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::Output;
 use quorate_membership::{Member, State};
 use quorate_protocol::services::directory::{AgentEntry, Directory, DirectoryMember, DirectoryStatus, differences};
 use quorate_protocol::services::registration::Registration;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ pub(super) struct DirectoryBuilder {
     /// Whether the published directory has a change that events may report. The caller clears it.
     pub(super) has_new_instances: bool,
     /// The nodes whose entries may differ from the published ones.
-    pub(super) outdated: BTreeSet<u64>,
+    pub(super) outdated: BTreeSet<NodeId>,
     pub(super) published: Arc<Directory>,
     /// The members at the last pass. Empty until the directory may be published.
-    members: BTreeMap<u64, Arc<DirectoryMember>>,
+    members: BTreeMap<NodeId, Arc<DirectoryMember>>,
     are_members_current: bool,
     /// Whether this agent was in the Raft group at the last tick. Only then does its registry decide who has a name.
     was_in_raft: bool,
@@ -54,7 +54,7 @@ impl DirectoryBuilder {
         self.leader_heard_at = self.leader_heard_at.max(heard_at.unwrap_or_default());
         let status = &mut self.status;
         status.node = host.me.get();
-        status.leader = cx.leader(host);
+        status.leader = cx.leader(host).map(NodeId::get);
         let lost_at = now.wall.0.saturating_sub_unsigned(now.mono.0.saturating_sub(self.leader_heard_at.0));
         status.leader_lost_at = status.leader.is_none().then(|| status.leader_lost_at.unwrap_or(lost_at));
 
@@ -76,9 +76,9 @@ impl DirectoryBuilder {
         self.unconfirmed_since = None;
         for member in host.members.members().filter(|member| member.state != State::Left) {
             let described = self.describe(host, cx, &member);
-            if !is_superseded(host, cx, &names, member.node, &described.name) {
-                let unchanged = self.members.get(&member.node).filter(|known| ***known == described).cloned();
-                members.insert(member.node, unchanged.unwrap_or_else(|| Arc::new(described)));
+            if !is_superseded(host, cx, &names, member.id(), &described.name) {
+                let unchanged = self.members.get(&member.id()).filter(|known| ***known == described).cloned();
+                members.insert(member.id(), unchanged.unwrap_or_else(|| Arc::new(described)));
             }
         }
         self.outdated.extend(self.members.keys().chain(members.keys()));
@@ -97,10 +97,10 @@ impl DirectoryBuilder {
         }
         DirectoryMember {
             node: member.node,
-            name: cx.name_of(host, member.node),
+            name: cx.name_of(host, member.id()),
             addr: SocketAddr::new(published_ip(host, member), host.member_addr(member).port()),
             tags: member.tags.as_map().clone(),
-            epoch: member.epoch.max(cx.boots.of(member.node).map_or(0, |run| run.0)),
+            epoch: member.epoch.max(cx.boots.of(member.id()).map_or(0, |run| run.0)),
             failed_at: has_failed.then_some(member.since_wall_us),
             is_failure_confirmed,
         }
@@ -120,15 +120,15 @@ impl DirectoryBuilder {
         let mut next = Directory { status: self.status.clone(), agents: self.published.agents.clone() };
         for node in std::mem::take(&mut self.outdated) {
             let Some(member) = self.members.get(&node).cloned() else {
-                self.has_new_instances |= next.agents.remove(&node).is_some() && maps.has_announced(node);
+                self.has_new_instances |= next.agents.remove(&node.get()).is_some() && maps.has_announced(node);
                 continue;
             };
             let announced = maps.current(host, cx, node).into_iter().flat_map(ServiceMap::entries);
             let registrations = announced.filter(|it| it.state.is_some()).cloned().collect();
             let entry = AgentEntry { member, registrations };
-            if next.agents.get(&node).is_none_or(|known| **known != entry) {
+            if next.agents.get(&node.get()).is_none_or(|known| **known != entry) {
                 let entry = Arc::new(entry);
-                let before = next.agents.insert(node, Arc::clone(&entry));
+                let before = next.agents.insert(node.get(), Arc::clone(&entry));
                 self.has_new_instances |= affects_events(before.as_ref(), &entry);
             }
         }

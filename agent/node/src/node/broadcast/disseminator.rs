@@ -23,7 +23,7 @@ use crate::node::io::{Class, Peer};
 use crate::node::message::PeerMessage;
 use quorate_membership::NAME_BYTES_MAX;
 use quorate_protocol::limits::printable;
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, NodeId, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ enum StartupSync {
 /// The peer from which a frame of events came, and whether this agent must forward the new ones.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Relay {
-    pub(super) from: u64,
+    pub(super) from: NodeId,
     pub(super) pass_on: bool,
 }
 
@@ -91,7 +91,7 @@ pub(super) struct Disseminator {
     /// This agent's own events, to be sent at the next flush. Other agents' events wait in `forwarding`, grouped by
     /// sender.
     own: Vec<DatedItem>,
-    forwarding: BTreeMap<u64, Vec<DatedItem>>,
+    forwarding: BTreeMap<NodeId, Vec<DatedItem>>,
     /// The state of the random number generator that picks peers.
     rng_state: u64,
 }
@@ -128,7 +128,7 @@ impl Disseminator {
         payload: Vec<u8>,
         kind: BroadcastKind,
     ) -> BroadcastItem {
-        let (node, boot, seq) = (host.me.get(), host.boot(), self.next);
+        let (node, boot, seq) = (host.me, host.boot(), self.next);
         self.next += 1;
         let clock = self.clock(&kind);
         *clock = clock.saturating_add(1);
@@ -199,7 +199,7 @@ impl Disseminator {
         send_message(cx, peer.node, BroadcastMessage::Compare(self.progress(now, true)));
     }
 
-    fn send_clock(&self, host: &Host, cx: &mut Context, now: Now, to: u64, asks: bool) {
+    fn send_clock(&self, host: &Host, cx: &mut Context, now: Now, to: NodeId, asks: bool) {
         send_message(cx, to, BroadcastMessage::Clock { clock: self.reading(host, now), asks, request: None });
     }
 
@@ -209,7 +209,7 @@ impl Disseminator {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (from, clock): (u64, ClockReading),
+        (from, clock): (NodeId, ClockReading),
         asks: bool,
         request: Option<ClockReading>,
     ) {
@@ -228,7 +228,7 @@ impl Disseminator {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (from, clock): (u64, ClockReading),
+        (from, clock): (NodeId, ClockReading),
         probed_at: Option<Uptime>,
     ) -> Uptime {
         let uptime = self.uptime(now);
@@ -272,8 +272,8 @@ impl Disseminator {
                 continue;
             }
             let is_earlier = dated.sent < own_start && !mutant!(EarlierEventDelivered);
-            let is_due = !is_earlier && dated.item.node != host.me.get();
-            if dated.item.origin() == (host.me.get(), host.boot()) || is_earlier && mutant!(EarlierEventDiscarded) {
+            let is_due = !is_earlier && dated.item.node != host.me;
+            if dated.item.origin() == (host.me, host.boot()) || is_earlier && mutant!(EarlierEventDiscarded) {
                 continue;
             }
             let sent = dated.sent.min(clock.uptime).plus(origin);
@@ -319,7 +319,7 @@ impl Disseminator {
 
     /// Handles a peer's summary of the events that the peer has received. Resends the events that the peer lacks, and
     /// replies with this agent's own summary if necessary.
-    pub(super) fn on_progress(&mut self, host: &Host, cx: &mut Context, now: Now, peer: u64, theirs: &Progress) {
+    pub(super) fn on_progress(&mut self, host: &Host, cx: &mut Context, now: Now, peer: NodeId, theirs: &Progress) {
         self.ltime = self.ltime.max(theirs.ltime);
         self.query_ltime = self.query_ltime.max(theirs.query_ltime);
         if theirs.is_settled {
@@ -336,7 +336,7 @@ impl Disseminator {
     }
 
     /// Resends the retained events that the peer `to` has missed.
-    fn resend_missed(&mut self, host: &Host, cx: &mut Context, now: Now, to: u64, next: &BTreeMap<OriginId, u64>) {
+    fn resend_missed(&mut self, host: &Host, cx: &mut Context, now: Now, to: NodeId, next: &BTreeMap<OriginId, u64>) {
         let uptime = self.uptime(now);
         self.retained.evict(uptime);
         // A peer also retains the events of its earlier processes.
@@ -373,13 +373,13 @@ impl Disseminator {
     }
 
     /// Returns up to `count` random connected peers.
-    pub(super) fn random_peers(&mut self, host: &Host, count: usize) -> Vec<u64> {
+    pub(super) fn random_peers(&mut self, host: &Host, count: usize) -> Vec<NodeId> {
         self.choose(&partners(host), count)
     }
 
     /// Chooses the recipients of an update that came from the peer `from`, or from this agent if `from` is `None`. Also
     /// returns whether the recipients should forward the update.
-    pub(super) fn recipients(&mut self, host: &Host, from: Option<u64>) -> (Vec<u64>, bool) {
+    pub(super) fn recipients(&mut self, host: &Host, from: Option<NodeId>) -> (Vec<NodeId>, bool) {
         let mut peers = partners(host);
         peers.retain(|peer| Some(*peer) != from);
         let is_sample = from.is_some() && !host.members.is_sparse();
@@ -406,7 +406,7 @@ impl Disseminator {
     }
 
     /// Sends `items` to the peers in `to`, in frames small enough not to delay other traffic.
-    fn send_all(&self, host: &Host, cx: &mut Context, now: Now, to: &[u64], items: Vec<DatedItem>, pass_on: bool) {
+    fn send_all(&self, host: &Host, cx: &mut Context, now: Now, to: &[NodeId], items: Vec<DatedItem>, pass_on: bool) {
         let clock = self.reading(host, now);
         for (bytes, items) in frames(items) {
             for node in to {
@@ -418,7 +418,7 @@ impl Disseminator {
     }
 
     /// Returns up to `count` random elements of `among`.
-    fn choose(&mut self, among: &[u64], count: usize) -> Vec<u64> {
+    fn choose(&mut self, among: &[NodeId], count: usize) -> Vec<NodeId> {
         if among.len() <= count {
             return among.to_vec();
         }
@@ -490,8 +490,8 @@ fn in_lamport_order(mut items: Vec<BroadcastItem>) -> Vec<BroadcastItem> {
 }
 
 /// Returns the connected neighbours. If there are none, as in a mesh, returns all connected peers.
-fn partners(host: &Host) -> Vec<u64> {
-    let neighbours = Vec::from_iter(host.members.neighbours().iter().copied().filter(|node| host.peers.is_up(*node)));
+fn partners(host: &Host) -> Vec<NodeId> {
+    let neighbours = Vec::from_iter(host.members.neighbours().filter(|node| host.peers.is_up(*node)));
     if neighbours.is_empty() { host.peers.up().map(|peer| peer.node).collect() } else { neighbours }
 }
 
@@ -516,6 +516,6 @@ fn frames(items: Vec<DatedItem>) -> Vec<(usize, Vec<DatedItem>)> {
     frames
 }
 
-pub(super) fn send_message(cx: &mut Context, node: u64, message: BroadcastMessage) {
+pub(super) fn send_message(cx: &mut Context, node: NodeId, message: BroadcastMessage) {
     cx.send(node, Class::Peer, PeerMessage::News(Box::new(message)));
 }

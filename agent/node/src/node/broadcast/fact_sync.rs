@@ -14,7 +14,7 @@ use quorate_protocol::codec::encode;
 use quorate_protocol::events::{Event, FactEvent, Notification};
 use quorate_protocol::limits::shown;
 use quorate_protocol::shared_facts::{FACTS_BYTES_MAX, Fact, FactValue, Facts, VALUE_BYTES_MAX, check_key};
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub(super) struct FactSync {
     hash: Option<u64>,
     /// The keys of the changed facts to broadcast at the next flush, grouped by the peer that sent the change (`None`
     /// for local writes).
-    pending: BTreeMap<Option<u64>, BTreeSet<String>>,
+    pending: BTreeMap<Option<NodeId>, BTreeSet<String>>,
     /// The request id and key of each write that is waiting to be saved.
     waiting: Vec<(u64, String)>,
     saving: Option<Save>,
@@ -105,9 +105,11 @@ impl FactSync {
         self.write_count += 1;
         let write = (host.epoch << EPOCH_SHIFT) + self.write_count;
         let ltime = disseminator.next_ltime(self.ltime);
-        let (node, writer) = (host.me.get(), host.options.name.clone());
+        let (node, writer) = (host.me, host.options.name.clone());
         let before = self.values_of(&key);
-        self.update(&key, |facts| facts.write(&key, FactValue { node, write, ltime, writer, time: now.wall.0, value }));
+        self.update(&key, |facts| {
+            facts.write(&key, FactValue { node: node.get(), write, ltime, writer, time: now.wall.0, value })
+        });
         self.report_change(cx, &key, &before);
         self.mark_changed(Some(None), key.clone());
         self.waiting.push((request, key));
@@ -147,7 +149,7 @@ impl FactSync {
 
     /// Marks the fact `key` as changed. `forward` selects whether to queue the change for broadcast: `None` for no
     /// broadcast, `Some(None)` for a local write, and `Some(Some(peer))` for a change received from that peer.
-    fn mark_changed(&mut self, forward: Option<Option<u64>>, key: String) {
+    fn mark_changed(&mut self, forward: Option<Option<NodeId>>, key: String) {
         self.hash = None;
         self.is_changed = true;
         self.unsaved.insert(key.clone());
@@ -178,7 +180,7 @@ impl FactSync {
     }
 
     /// Starts comparing the key-value facts with those of a newly connected peer.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64, is_on_demand: bool) {
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: NodeId, is_on_demand: bool) {
         // If both agents dialed each other, the other connection may replace this one. The hash sent below may then be
         // lost, so schedule another comparison soon.
         self.is_changed |= !is_on_demand;
@@ -188,7 +190,7 @@ impl FactSync {
 
     /// Handles a peer's hash of all its key-value facts. If that differs from the local hash, replies with a hash for
     /// each key.
-    pub(super) fn on_hash(&mut self, cx: &mut Context, node: u64, hash: u64) {
+    pub(super) fn on_hash(&mut self, cx: &mut Context, node: NodeId, hash: u64) {
         if self.hash() != hash && !mutant!(FactsStayApart) {
             let keys = self.facts.all().map(|(key, fact)| (key.clone(), hash_of(fact))).collect();
             send_sized(cx, node, BroadcastMessage::FactsHeld { keys });
@@ -196,7 +198,7 @@ impl FactSync {
     }
 
     /// Handles a peer's per-key hashes: sends the local facts that differ, and requests the peer's versions of them.
-    pub(super) fn on_key_hashes(&mut self, cx: &mut Context, node: u64, keys: &BTreeMap<String, u64>) {
+    pub(super) fn on_key_hashes(&mut self, cx: &mut Context, node: NodeId, keys: &BTreeMap<String, u64>) {
         let differs = |(key, fact): &(&String, &Fact)| keys.get(*key) != Some(&hash_of(*fact));
         let to_send: Vec<String> = self.facts.all().filter(differs).map(|(key, _)| key.clone()).collect();
         let lacks = |(key, hash): &(&String, &u64)| self.facts.get(key).is_none_or(|fact| hash_of(fact) != **hash);
@@ -208,7 +210,7 @@ impl FactSync {
     }
 
     /// Sends the facts for `keys` to the peers in `to`, in frames small enough not to delay other traffic.
-    pub(super) fn send_facts(&self, cx: &mut Context, to: &[u64], keys: Vec<String>, pass_on: bool) {
+    pub(super) fn send_facts(&self, cx: &mut Context, to: &[NodeId], keys: Vec<String>, pass_on: bool) {
         let mut frame: Vec<(String, Fact)> = Vec::new();
         let mut bytes = 0;
         let facts = keys.into_iter().filter_map(|key| Some((self.facts.get(&key)?.clone(), key)));
@@ -230,7 +232,7 @@ impl FactSync {
     }
 
     /// Merges key-value facts received from a peer into the local copy.
-    pub(super) fn on_facts(&mut self, cx: &mut Context, from: u64, facts: Vec<(String, Fact)>, pass_on: bool) {
+    pub(super) fn on_facts(&mut self, cx: &mut Context, from: NodeId, facts: Vec<(String, Fact)>, pass_on: bool) {
         // The merged facts may exceed the size limit, because each side of a network partition may have filled up to
         // the limit on its own. Only a faulty peer can push the size far beyond the limit. Stop merging when that
         // happens.
@@ -315,7 +317,7 @@ impl FactSync {
 }
 
 /// Sends a message that may be large.
-fn send_sized(cx: &mut Context, node: u64, message: BroadcastMessage) {
+fn send_sized(cx: &mut Context, node: NodeId, message: BroadcastMessage) {
     cx.send(node, Class::for_size(encode(&message).len()), PeerMessage::News(Box::new(message)));
 }
 

@@ -3,7 +3,7 @@
 use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::events::Event;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::time::Duration;
 
 /// How long an agent may take to reach a leader that a peer has named, once it is its turn to dial.
@@ -13,7 +13,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct LeaderWatch {
     /// The last known leader.
-    leader: Option<u64>,
+    leader: Option<NodeId>,
     /// The time since which no leader has been known.
     leaderless_since: Option<Mono>,
     is_lost: bool,

@@ -13,7 +13,7 @@ use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use quorate_protocol::codec::encode;
 use quorate_protocol::services::registration::Registration;
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The approximate maximum frame size.
@@ -24,18 +24,18 @@ const SERVICE_MAPS_MAX: usize = 10_000;
 /// This agent's replica of all agents' maps, and the state of its synchronization with peers.
 #[derive(Debug, Default)]
 pub(super) struct MapSync {
-    pub(super) maps: BTreeMap<u64, ServiceMap>,
+    pub(super) maps: BTreeMap<NodeId, ServiceMap>,
     /// The cached hash of all maps' versions.
     hash: Option<u64>,
     /// The changes to broadcast at the next flush. The key is a pair: the peer that sent the changes (`None` if they are
     /// local), and the node that owns the map. All changes after the version in the value are sent.
-    pending: BTreeMap<(Option<u64>, u64), u64>,
+    pending: BTreeMap<(Option<NodeId>, NodeId), u64>,
     /// The nodes whose maps have changed. The caller clears it.
-    pub(super) changed: BTreeSet<u64>,
+    pub(super) changed: BTreeSet<NodeId>,
     first_list: FirstList,
     is_startup_over: bool,
     /// The processes that have outlived a start of their node with a higher epoch, which was that of a copy.
-    survivors: BTreeMap<u64, ProcessRun>,
+    survivors: BTreeMap<NodeId, ProcessRun>,
 }
 
 /// The data that this agent still awaits from peers after startup. The first service list waits for it briefly, because
@@ -43,10 +43,10 @@ pub(super) struct MapSync {
 #[derive(Debug, Default)]
 struct FirstList {
     /// The peers that have not yet reported which version of each agent's services they have.
-    uncompared: BTreeSet<u64>,
+    uncompared: BTreeSet<NodeId>,
     /// For each agent, the newest version of its services that any peer has announced. Versions restart with each
     /// process of the agent, so the process's boot epoch (start count) and boot id are stored too.
-    announced: BTreeMap<u64, (ProcessRun, u64)>,
+    announced: BTreeMap<NodeId, (ProcessRun, u64)>,
 }
 
 impl MapSync {
@@ -54,28 +54,28 @@ impl MapSync {
         self.maps.is_empty()
     }
 
-    pub(super) fn has_announced(&self, node: u64) -> bool {
+    pub(super) fn has_announced(&self, node: NodeId) -> bool {
         self.maps.contains_key(&node)
     }
 
     /// Returns the map of `node`, unless that is from an earlier process.
-    pub(super) fn current(&self, host: &Host, cx: &Context, node: u64) -> Option<&ServiceMap> {
+    pub(super) fn current(&self, host: &Host, cx: &Context, node: NodeId) -> Option<&ServiceMap> {
         self.maps.get(&node).filter(|map| !has_restarted_since(host, cx, node, map.run))
     }
 
     /// Changes this agent's own map.
     pub(super) fn update_local(&mut self, host: &Host, registration: Registration) {
-        let map = self.maps.entry(host.me.get()).or_default();
+        let map = self.maps.entry(host.me).or_default();
         map.run = (host.epoch, host.boot());
         let before = map.version;
         if map.change(registration) {
-            self.queue_changes(None, host.me.get(), before);
+            self.queue_changes(None, host.me, before);
         }
     }
 
     /// Iterates over this agent's own registrations, without tombstones.
     pub(super) fn own(&self, host: &Host) -> impl Iterator<Item = &Registration> {
-        let all = self.maps.get(&host.me.get()).into_iter().flat_map(ServiceMap::entries);
+        let all = self.maps.get(&host.me).into_iter().flat_map(ServiceMap::entries);
         all.map(|it| &**it).filter(|it| it.state.is_some())
     }
 
@@ -89,14 +89,14 @@ impl MapSync {
         has_changed
     }
 
-    fn mark_changed(&mut self, node: u64) {
+    fn mark_changed(&mut self, node: NodeId) {
         self.hash = None;
         self.changed.insert(node);
     }
 
     /// Drops the maps of the members that gossip has forgotten.
     pub(super) fn drop_forgotten(&mut self, host: &Host) {
-        let is_gone = |node: &u64| *node != host.me.get() && host.members.member(*node).is_none();
+        let is_gone = |node: &NodeId| *node != host.me && host.members.member(*node).is_none();
         self.survivors.retain(|node, _| !is_gone(node));
         for node in Vec::from_iter(self.maps.keys().copied().filter(is_gone)) {
             self.maps.remove(&node);
@@ -106,7 +106,7 @@ impl MapSync {
 
     /// Queues the changes of `node` after version `before` for broadcast. `from` is the peer that sent them, or `None`
     /// for local changes.
-    fn queue_changes(&mut self, from: Option<u64>, node: u64, before: u64) {
+    fn queue_changes(&mut self, from: Option<NodeId>, node: NodeId, before: u64) {
         self.mark_changed(node);
         let earliest = self.pending.entry((from, node)).or_insert(before);
         *earliest = before.min(*earliest);
@@ -120,19 +120,19 @@ impl MapSync {
         })
     }
 
-    fn send_versions(&self, cx: &mut Context, peer: u64, wants_reply: bool) {
+    fn send_versions(&self, cx: &mut Context, peer: NodeId, wants_reply: bool) {
         let next = self.maps.iter().map(|(node, map)| (*node, map.run, map.version)).collect();
         send(cx, peer, Class::Peer, SyncMessage::Versions { asks: wants_reply, next });
     }
 
     /// Starts a comparison with `node`.
-    pub(super) fn send_hash(&mut self, cx: &mut Context, node: u64) {
+    pub(super) fn send_hash(&mut self, cx: &mut Context, node: NodeId) {
         send(cx, node, Class::Peer, SyncMessage::Hash(self.hash()));
     }
 
     /// Drops the map of `node` if it is that of a copy. The higher epoch would otherwise hide the map of the connected
     /// process.
-    fn drop_map_of_copy(&mut self, host: &Host, cx: &Context, node: u64) {
+    fn drop_map_of_copy(&mut self, host: &Host, cx: &Context, node: NodeId) {
         let Some(run) = connected_run(host, node).filter(|run| cx.boots.of(node) == Some(*run)) else { return };
         if self.maps.get(&node).is_some_and(|map| map.run.0 > run.0) {
             self.maps.remove(&node);
@@ -141,7 +141,7 @@ impl MapSync {
         }
     }
 
-    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage) {
+    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: NodeId, message: SyncMessage) {
         self.drop_map_of_copy(host, cx, from);
         match message {
             SyncMessage::Hash(hash) => self.on_hash(cx, from, hash),
@@ -152,7 +152,7 @@ impl MapSync {
 
     /// Handles a peer's hash of its service versions. If the hash differs from the local one, replies with this agent's
     /// versions.
-    fn on_hash(&mut self, cx: &mut Context, node: u64, hash: u64) {
+    fn on_hash(&mut self, cx: &mut Context, node: NodeId, hash: u64) {
         if self.hash() == hash {
             self.first_list.uncompared.remove(&node);
         } else if !mutant!(ServicesStayApart) {
@@ -165,11 +165,11 @@ impl MapSync {
         &mut self,
         host: &Host,
         cx: &mut Context,
-        peer: u64,
+        peer: NodeId,
         wants_reply: bool,
-        next: &[(u64, ProcessRun, u64)],
+        next: &[(NodeId, ProcessRun, u64)],
     ) {
-        let theirs: BTreeMap<u64, (ProcessRun, u64)> =
+        let theirs: BTreeMap<NodeId, (ProcessRun, u64)> =
             next.iter().map(|(node, run, version)| (*node, (*run, *version))).collect();
         for (node, map) in &self.maps {
             let (run, version) = theirs.get(node).copied().unwrap_or_default();
@@ -200,15 +200,15 @@ impl MapSync {
 
     /// Returns whether this agent's copy of the services of `node` is older than the given version. `run` identifies
     /// the process of `node` that produced `version`, by boot epoch (start count) and boot id.
-    fn lacks(&self, host: &Host, cx: &Context, node: u64, (run, version): (ProcessRun, u64)) -> bool {
+    fn lacks(&self, host: &Host, cx: &Context, node: NodeId, (run, version): (ProcessRun, u64)) -> bool {
         let (local_run, local_version) =
             self.maps.get(&node).map_or_else(Default::default, |map| (map.run, map.version));
-        node != host.me.get()
+        node != host.me
             && if local_run == run { local_version < version } else { is_later_run(cx, node, run, local_run) }
     }
 
     /// Returns the peers that have not reported their versions, and the agents whose announced changes are missing.
-    pub(super) fn awaited_agents(&self, host: &Host, cx: &Context) -> impl Iterator<Item = u64> {
+    pub(super) fn awaited_agents(&self, host: &Host, cx: &Context) -> impl Iterator<Item = NodeId> {
         let FirstList { uncompared, announced } = &self.first_list;
         let missing = announced.iter().filter(move |(node, state)| {
             !has_restarted_since(host, cx, **node, state.0) && self.lacks(host, cx, **node, **state)
@@ -217,7 +217,7 @@ impl MapSync {
     }
 
     /// Requests the versions of `node`, and awaits them during the startup.
-    pub(super) fn request_versions(&mut self, cx: &mut Context, node: u64) {
+    pub(super) fn request_versions(&mut self, cx: &mut Context, node: NodeId) {
         if !self.is_startup_over {
             self.first_list.uncompared.insert(node);
         }
@@ -226,7 +226,7 @@ impl MapSync {
     }
 
     /// Starts a comparison with a newly connected peer. A peer that has services starts one too.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: NodeId) {
         if !self.is_startup_over {
             self.request_versions(cx, node);
         } else if !self.is_empty() {
@@ -240,9 +240,9 @@ impl MapSync {
     }
 
     /// Handles a batch of service changes from a peer.
-    fn on_changes(&mut self, host: &Host, cx: &mut Context, from: u64, changes: Changes, pass_on: bool) {
+    fn on_changes(&mut self, host: &Host, cx: &mut Context, from: NodeId, changes: Changes, pass_on: bool) {
         let Changes { node, life: run, after, version, offers } = changes;
-        if node == host.me.get() || has_restarted_since(host, cx, node, run) {
+        if node == host.me || has_restarted_since(host, cx, node, run) {
             return;
         }
         if self.survivors.get(&node).is_some_and(|it| *it != run && connected_run(host, node) == Some(*it)) {
@@ -282,7 +282,7 @@ impl MapSync {
         }
         for ((from, node), after) in std::mem::take(&mut self.pending) {
             let (to, pass_on) = disseminator.recipients(host, from);
-            let to: Vec<u64> = to.into_iter().filter(|to| *to != node).collect();
+            let to: Vec<NodeId> = to.into_iter().filter(|to| *to != node).collect();
             if let Some(map) = self.maps.get(&node) {
                 send_changes(cx, &to, node, map, after, pass_on);
             }
@@ -290,19 +290,19 @@ impl MapSync {
     }
 }
 
-fn connected_run(host: &Host, node: u64) -> Option<ProcessRun> {
+fn connected_run(host: &Host, node: NodeId) -> Option<ProcessRun> {
     host.peers.get(node).map(|peer| peer.start().into())
 }
 
 /// Returns whether `run` identifies a later start of `node` than `other` does. Each is a boot epoch (start count) and a
 /// random boot id.
-fn is_later_run(cx: &Context, node: u64, run: ProcessRun, other: ProcessRun) -> bool {
+fn is_later_run(cx: &Context, node: NodeId, run: ProcessRun, other: ProcessRun) -> bool {
     run.0 > other.0 || (run.0 == other.0 && cx.boots.of(node) == Some(run))
 }
 
 /// Sends the peers in `to` all changes to this service map after version `after`, in frames small enough not to delay
 /// other traffic.
-fn send_changes(cx: &mut Context, to: &[u64], node: u64, map: &ServiceMap, mut after: u64, pass_on: bool) {
+fn send_changes(cx: &mut Context, to: &[NodeId], node: NodeId, map: &ServiceMap, mut after: u64, pass_on: bool) {
     let mut changed = map.changes_after(after).into_iter().peekable();
     loop {
         let (mut bytes, mut offers) = (0, Vec::new());
@@ -324,6 +324,6 @@ fn send_changes(cx: &mut Context, to: &[u64], node: u64, map: &ServiceMap, mut a
     }
 }
 
-fn send(cx: &mut Context, node: u64, class: Class, message: SyncMessage) {
+fn send(cx: &mut Context, node: NodeId, class: Class, message: SyncMessage) {
     cx.send(node, class, PeerMessage::News(Box::new(BroadcastMessage::Registrations(message))));
 }

@@ -6,11 +6,11 @@
 
 use super::list_keys::{MemberKeys, members_to_restore};
 use crate::node::context::Context;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::Output;
 use quorate_membership::{Event as Gossip, Member, State, Text};
 use quorate_protocol::events::{Event, EventMember, MemberChange};
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -35,9 +35,9 @@ impl Listing {
 /// The members as local listeners know them.
 #[derive(Debug, Default)]
 pub(super) struct MemberEvents {
-    listed: BTreeMap<u64, Listing>,
+    listed: BTreeMap<NodeId, Listing>,
     /// The members whose joins are delayed, each with the start of the delay on the clock of `Host::liveness`.
-    delayed: BTreeMap<u64, Duration>,
+    delayed: BTreeMap<NodeId, Duration>,
     has_ticked: bool,
     /// This agent's advertised address at the time of the last member event about itself, or `None` before the first
     /// such event.
@@ -46,8 +46,8 @@ pub(super) struct MemberEvents {
 
 impl MemberEvents {
     /// Returns whether events about the services of `node` may be emitted. They name its agent, and follow its join.
-    pub(super) fn is_introduced(&self, host: &Host, cx: &Context, node: u64) -> bool {
-        if node == host.me.get() {
+    pub(super) fn is_introduced(&self, host: &Host, cx: &Context, node: NodeId) -> bool {
+        if node == host.me {
             return true;
         }
         if let Some(listing) = self.listed.get(&node) {
@@ -55,7 +55,7 @@ impl MemberEvents {
             let has_moved =
                 |it: Member| it.state.is_present() && !it.addr.ip().is_unspecified() && it.addr != listing.addr;
             // Once this agent has left, gossip ignores restarts, and would never report a new address.
-            let has_left = host.members.state_of(host.me.get()) == Some(State::Left);
+            let has_left = host.members.state_of(host.me) == Some(State::Left);
             let is_outdated = |it: &Member| has_left && cx.boots.of(node).is_some_and(|(epoch, _)| it.epoch < epoch);
             return !host.members.member(node).is_some_and(|it| is_outdated(&it) || has_moved(it));
         }
@@ -75,7 +75,7 @@ impl MemberEvents {
             _ => return,
         };
         // The first event about this agent is its join, which a tick reports.
-        if member.node == host.me.get() && self.advertised.is_none() {
+        if member.id() == host.me && self.advertised.is_none() {
             return;
         }
         let member = with_usable_addr(host, member);
@@ -103,9 +103,9 @@ impl MemberEvents {
         if is_too_early || self.advertised == Some(advertised) {
             return;
         }
-        let Some(me) = host.members.member(host.me.get()) else { return };
+        let Some(me) = host.members.member(host.me) else { return };
         self.advertised = Some(advertised);
-        if self.listed.get(&me.node).is_none_or(|listing| listing.addr != me.addr) {
+        if self.listed.get(&me.id()).is_none_or(|listing| listing.addr != me.addr) {
             self.report_present(host, cx, MemberChange::Updated, with_usable_addr(host, me));
         }
     }
@@ -117,10 +117,10 @@ impl MemberEvents {
             return;
         }
         let listing = Listing { name: member.name.clone(), addr: member.addr };
-        if self.listed.get(&member.node) == Some(&listing) {
+        if self.listed.get(&member.id()) == Some(&listing) {
             return cx.emit_event(member_event(change, member));
         }
-        let previous = self.listed.remove(&member.node);
+        let previous = self.listed.remove(&member.id());
         if let Some(previous) = previous.clone().filter(|_| !mutant!(OldAddressStaysListed)) {
             let moved = Member { name: previous.name.clone(), addr: previous.addr, ..member.clone() };
             // The metrics do not count this as a failure.
@@ -128,11 +128,11 @@ impl MemberEvents {
             self.restore_keys(host, cx, &previous);
         }
         if self.must_wait(host, &member) {
-            self.delayed.entry(member.node).or_insert(host.liveness.clock());
+            self.delayed.entry(member.id()).or_insert(host.liveness.clock());
             return;
         }
-        self.delayed.remove(&member.node);
-        self.listed.insert(member.node, listing);
+        self.delayed.remove(&member.id());
+        self.listed.insert(member.id(), listing);
         cx.emit_event(member_event(MemberChange::Joined, member.clone()));
         if previous.is_some() {
             cx.emit_event(member_event(MemberChange::Updated, member));
@@ -142,14 +142,14 @@ impl MemberEvents {
     /// Returns whether the join of `member` must wait for the failure of another member with the same address.
     fn must_wait(&self, host: &Host, member: &Member) -> bool {
         let delay_max = host.options.membership.suspicion * JOIN_DELAY_SUSPICIONS;
-        let is_overdue = self.delayed.get(&member.node).is_some_and(|since| host.liveness.since(*since) >= delay_max);
-        let is_exempt = member.node == host.me.get() || member.addr.ip().is_unspecified() || is_overdue;
+        let is_overdue = self.delayed.get(&member.id()).is_some_and(|since| host.liveness.since(*since) >= delay_max);
+        let is_exempt = member.id() == host.me || member.addr.ip().is_unspecified() || is_overdue;
         !is_exempt && self.listed.values().any(|other| other.addr == member.addr) && !mutant!(SuccessorReportedFirst)
     }
 
     /// Reports the delayed joins that need not wait any more, and returns whether there were any.
     fn report_delayed(&mut self, host: &Host, cx: &mut Context) -> bool {
-        let delayed: Vec<u64> = self.delayed.keys().copied().collect();
+        let delayed: Vec<NodeId> = self.delayed.keys().copied().collect();
         for node in &delayed {
             // Gossip may have changed further than the events so far show. A departure ends the delay with its event.
             if let Some(member) = host.members.member(*node).filter(|member| member.state.is_present()) {
@@ -160,8 +160,8 @@ impl MemberEvents {
     }
 
     fn report_departure(&mut self, host: &Host, cx: &mut Context, change: MemberChange, member: Member) {
-        self.delayed.remove(&member.node);
-        let listing = self.listed.remove(&member.node);
+        self.delayed.remove(&member.id());
+        let listing = self.listed.remove(&member.id());
         let listing = listing.unwrap_or_else(|| Listing { name: member.name.clone(), addr: member.addr });
         if listing.name.is_empty() {
             return;

@@ -42,7 +42,7 @@ use quorate_protocol::events::{self, Event, Notification, QueryEvent, UserEvent}
 use quorate_protocol::services::Service;
 use quorate_protocol::services::registration::Registration;
 use quorate_protocol::shared_facts::Facts;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use replies::Replies;
 use services::ServiceSync;
 use std::time::Duration;
@@ -84,11 +84,11 @@ impl Broadcaster {
     }
 
     /// Starts synchronizing with a newly connected peer.
-    pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64) {
+    pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId) {
         if let Some(peer) = host.peers.get(node) {
             self.disseminator.peer_up(host, cx, now, peer);
             // Connections on demand are frequent in a large cluster, and no sign that this agent has missed anything.
-            let is_on_demand = host.members.is_sparse() && !host.members.neighbours().contains(&node);
+            let is_on_demand = host.members.is_sparse() && !host.members.is_neighbour(node);
             self.fact_sync.peer_up(cx, node, is_on_demand);
             self.services.peer_up(cx, node, is_on_demand);
         }
@@ -111,7 +111,14 @@ impl Broadcaster {
         self.members.on_gossip(host, cx, event);
     }
 
-    pub(crate) fn on_message(&mut self, host: &Host, cx: &mut Context, now: Now, from: u64, message: BroadcastMessage) {
+    pub(crate) fn on_message(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        from: NodeId,
+        message: BroadcastMessage,
+    ) {
         match message {
             BroadcastMessage::CarryDated { items, pass_on, clock, recipient_start } => {
                 let relay = Relay { from, pass_on };
@@ -232,7 +239,7 @@ impl Broadcaster {
 
     /// Sends this agent's response to a query. The response is empty if the agent has no handler for it.
     pub(crate) fn respond_to_query(&mut self, host: &Host, cx: &mut Context, id: QueryId, response: QueryResponse) {
-        if id.node == host.me.get() {
+        if id.node == host.me {
             return self.queries.on_response(host, cx, id.node, id.seq, response);
         }
         self.replies.respond(host, cx, id, response);
@@ -276,7 +283,7 @@ impl Broadcaster {
                     cx.emit_event(Event::User(event));
                 }
                 BroadcastKind::Query { timeout_ms, only } => {
-                    if timeout_ms > 0 && (only.is_empty() || only.contains(&host.me.get())) {
+                    if timeout_ms > 0 && (only.is_empty() || only.contains(&host.me)) {
                         let query = QueryEvent { name, payload, ltime, from, timeout_ms };
                         let (id, timeout) = (QueryId { node, boot, seq }, Duration::from_millis(timeout_ms.into()));
                         self.replies.on_query(host, now.mono, id, timeout, only.is_empty());

@@ -8,9 +8,10 @@ use super::disseminator::send_message;
 use crate::node::broadcast_message::BroadcastMessage;
 use crate::node::context::Context;
 use crate::node::host::Host;
+use quorate_raft::NodeId;
 
 /// Sends `echo` to the peer `node` if that runs 0.1.5.
-pub(super) fn send(host: &Host, cx: &mut Context, node: u64, echo: BroadcastMessage) {
+pub(super) fn send(host: &Host, cx: &mut Context, node: NodeId, echo: BroadcastMessage) {
     // An echo can reach the upgraded successor of the process that caused it. The two would echo each other forever.
     if host.peers.get(node).is_some_and(|peer| peer.version == "0.1.5") {
         send_message(cx, node, echo);

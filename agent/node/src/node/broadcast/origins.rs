@@ -3,6 +3,7 @@
 use super::replay_buffer::RETENTION;
 use super::seen::SeenSet;
 use crate::node::broadcast_message::{BroadcastItem, Uptime};
+use quorate_raft::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use std::time::Duration;
 const REMEMBER_FOR: Duration = Duration::from_hours(1);
 
 /// Identifies a process that sends events, as `(node id, boot id)`.
-pub(super) type OriginId = (u64, u64);
+pub(super) type OriginId = (NodeId, u64);
 
 #[derive(Debug, Default)]
 struct Origin {

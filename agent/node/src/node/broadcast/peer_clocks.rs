@@ -6,7 +6,7 @@
 //! Wall clocks are not used, because they may be wrong by any amount.
 
 use crate::node::broadcast_message::{ClockReading, Uptime};
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,11 +38,11 @@ impl PeerClock {
 
 /// The clocks of the peers that this agent has been connected to, by node id.
 #[derive(Debug, Default)]
-pub(super) struct PeerClocks(BTreeMap<u64, PeerClock>);
+pub(super) struct PeerClocks(BTreeMap<NodeId, PeerClock>);
 
 impl PeerClocks {
     /// Records a new connection to the process `boot` of `node`.
-    pub(super) fn peer_up(&mut self, node: u64, boot: u64, now: Uptime) {
+    pub(super) fn peer_up(&mut self, node: NodeId, boot: u64, now: Uptime) {
         let started = self.0.get(&node).filter(|known| known.boot == boot).map_or(now, |known| known.started);
         self.0.insert(node, PeerClock { boot, started, origin: None, probed_at: None, has_responded: false });
     }
@@ -51,7 +51,7 @@ impl PeerClocks {
     /// sent that. Returns the time at which the peer's clock read zero.
     pub(super) fn observe(
         &mut self,
-        node: u64,
+        node: NodeId,
         reading: ClockReading,
         probed_at: Option<Uptime>,
         now: Uptime,
@@ -71,24 +71,24 @@ impl PeerClocks {
     }
 
     /// Returns whether the clock of `node` may be probed now, and if so records the probe.
-    pub(super) fn start_probe(&mut self, node: u64, now: Uptime) -> bool {
+    pub(super) fn start_probe(&mut self, node: NodeId, now: Uptime) -> bool {
         let is_due = |clock: &&mut PeerClock| clock.probed_at.is_none_or(|at| now.since(at) >= PROBE_INTERVAL);
         self.0.get_mut(&node).filter(is_due).map(|clock| clock.probed_at = Some(now)).is_some()
     }
 
     /// Returns whether `node` is known to have more than this agent's first reading, which may have been delayed.
-    pub(super) fn has_responded(&self, node: u64) -> bool {
+    pub(super) fn has_responded(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(|clock| clock.has_responded)
     }
 
     /// Returns the boot id of the process of `node` and the time at which it started, once it has sent a reading.
-    pub(super) fn start_of(&self, node: u64) -> Option<ClockReading> {
+    pub(super) fn start_of(&self, node: NodeId) -> Option<ClockReading> {
         let clock = self.0.get(&node).filter(|clock| clock.origin.is_some())?;
         Some(ClockReading { boot: clock.boot, uptime: clock.started })
     }
 
     /// Forgets the clocks of the nodes for which `is_member` returns `false`.
-    pub(super) fn retain(&mut self, is_member: impl Fn(u64) -> bool) {
+    pub(super) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.0.retain(|node, _| is_member(*node));
     }
 }
@@ -96,6 +96,7 @@ impl PeerClocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     fn ms(ms: i64) -> Uptime {
         Uptime(ms * 1000)
@@ -108,35 +109,35 @@ mod tests {
     /// Returns the clocks of an agent that has learned at 10 s that node 1 started at 4 s.
     fn connected() -> PeerClocks {
         let mut clocks = PeerClocks::default();
-        clocks.peer_up(1, 7, ms(10_000));
-        assert_eq!(clocks.start_of(1), None);
-        assert_eq!(clocks.observe(1, reading(6_000), None, ms(10_000)), ms(4_000));
+        clocks.peer_up(node_id(1), 7, ms(10_000));
+        assert_eq!(clocks.start_of(node_id(1)), None);
+        assert_eq!(clocks.observe(node_id(1), reading(6_000), None, ms(10_000)), ms(4_000));
         clocks
     }
 
     #[test]
     fn delayed_message_is_dated_by_earlier_readings() {
         let mut clocks = connected();
-        assert_eq!(clocks.observe(1, reading(7_000), None, ms(20_000)), ms(4_010), "only the drift is added");
-        assert!(clocks.start_probe(1, ms(20_000)));
-        assert!(!clocks.start_probe(1, ms(20_001)) && !clocks.has_responded(1));
-        assert_eq!(clocks.observe(1, reading(16_001), Some(ms(20_000)), ms(20_002)), ms(4_001));
-        assert!(clocks.has_responded(1));
+        assert_eq!(clocks.observe(node_id(1), reading(7_000), None, ms(20_000)), ms(4_010), "only the drift is added");
+        assert!(clocks.start_probe(node_id(1), ms(20_000)));
+        assert!(!clocks.start_probe(node_id(1), ms(20_001)) && !clocks.has_responded(node_id(1)));
+        assert_eq!(clocks.observe(node_id(1), reading(16_001), Some(ms(20_000)), ms(20_002)), ms(4_001));
+        assert!(clocks.has_responded(node_id(1)));
     }
 
     #[test]
     fn probe_corrects_a_clock_that_stood_still_but_not_the_start_of_its_process() {
         let mut clocks = connected();
-        assert_eq!(clocks.observe(1, reading(7_000), Some(ms(69_990)), ms(70_000)), ms(63_000));
-        clocks.peer_up(1, 7, ms(80_000));
-        clocks.observe(1, reading(17_000), None, ms(80_000));
-        assert_eq!(clocks.start_of(1), Some(reading(4_000)));
+        assert_eq!(clocks.observe(node_id(1), reading(7_000), Some(ms(69_990)), ms(70_000)), ms(63_000));
+        clocks.peer_up(node_id(1), 7, ms(80_000));
+        clocks.observe(node_id(1), reading(17_000), None, ms(80_000));
+        assert_eq!(clocks.start_of(node_id(1)), Some(reading(4_000)));
     }
 
     #[test]
     fn reading_of_an_earlier_process_is_ignored() {
         let mut clocks = connected();
-        clocks.observe(1, ClockReading { boot: 6, uptime: ms(900_000) }, None, ms(10_001));
-        assert_eq!(clocks.start_of(1), Some(reading(4_000)));
+        clocks.observe(node_id(1), ClockReading { boot: 6, uptime: ms(900_000) }, None, ms(10_001));
+        assert_eq!(clocks.start_of(node_id(1)), Some(reading(4_000)));
     }
 }

@@ -4,11 +4,11 @@ use super::disseminator::Disseminator;
 use crate::node::broadcast_message::{BroadcastItem, BroadcastKind};
 use crate::node::context::{Context, Timer};
 use crate::node::failures::not_applied;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::{Output, QueryResponse, Reply};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::events::{Notification, QueryEnd, QueryReply};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of queries in progress at once.
@@ -28,7 +28,7 @@ struct OpenQuery {
     request: u64,
     deadline: Mono,
     /// The queried members that have not responded yet.
-    silent: BTreeSet<u64>,
+    silent: BTreeSet<NodeId>,
     unhandled: Vec<String>,
     answered: u32,
 }
@@ -75,7 +75,14 @@ impl Queries {
     }
 
     /// Handles a member's response, or its notice that it has no handler for the query.
-    pub(super) fn on_response(&mut self, host: &Host, cx: &mut Context, from: u64, seq: u64, response: QueryResponse) {
+    pub(super) fn on_response(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        from: NodeId,
+        seq: u64,
+        response: QueryResponse,
+    ) {
         let Some(open) = self.open.get_mut(&seq) else { return };
         if !open.silent.remove(&from) {
             return;
@@ -121,16 +128,16 @@ impl Queries {
 
 /// Returns whether `node` may still respond to a query. This includes a connected member that gossip still lists as
 /// failed. It also includes a suspected member, since most suspected members do respond.
-fn may_respond(host: &Host, node: u64) -> bool {
+fn may_respond(host: &Host, node: NodeId) -> bool {
     let is_present = host.members.member(node).is_some_and(|member| member.state.is_present());
-    node == host.me.get() || host.peers.is_up(node) || is_present
+    node == host.me || host.peers.is_up(node) || is_present
 }
 
 /// Resolves member names to node ids. An empty list selects all members that may respond.
-fn resolve_targets(host: &Host, cx: &Context, names: &[String]) -> Result<BTreeSet<u64>, Failure> {
+fn resolve_targets(host: &Host, cx: &Context, names: &[String]) -> Result<BTreeSet<NodeId>, Failure> {
     if names.is_empty() {
-        let others = host.members.members().map(|member| member.node).filter(|node| may_respond(host, *node));
-        return Ok(others.chain([host.me.get()]).collect());
+        let others = host.members.members().map(|member| member.id()).filter(|node| may_respond(host, *node));
+        return Ok(others.chain([host.me]).collect());
     }
     let nodes = names.iter().map(|name| cx.node_named(host, name).ok_or_else(|| cx.unknown_name(host, name)));
     nodes.collect::<Result<_, _>>().map_err(|failure| Failure { effect: Effect::NotApplied, ..failure })

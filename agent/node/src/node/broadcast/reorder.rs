@@ -1,7 +1,7 @@
 //! Delivers the events of each originating agent in the order in which it sent them, even if the network reorders them.
 
 use crate::node::broadcast_message::BroadcastItem;
-use quorate_raft::{Mono, mutant};
+use quorate_raft::{Mono, NodeId, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// Buffers events that arrived before an earlier event of the same origin.
 #[derive(Debug, Default)]
 pub(super) struct ReorderBuffer {
-    early: BTreeMap<(u64, u64), OriginQueue>,
+    early: BTreeMap<(NodeId, u64), OriginQueue>,
     bytes: usize,
 }
 
@@ -44,7 +44,7 @@ impl ReorderBuffer {
     }
 
     /// Stops waiting for the events of `origin` below `next`, and returns the events that can now be delivered.
-    pub(super) fn skip_before(&mut self, origin: (u64, u64), next: u64) -> Vec<BroadcastItem> {
+    pub(super) fn skip_before(&mut self, origin: (NodeId, u64), next: u64) -> Vec<BroadcastItem> {
         let Some(early) = self.early.get_mut(&origin) else { return Vec::new() };
         let delivered = early.release(next);
         if early.waiting.is_empty() && early.next <= next {
@@ -78,7 +78,7 @@ impl ReorderBuffer {
 
     /// Drops the queue of each event origin for which `is_known` returns `false`, unless the queue still has buffered
     /// events.
-    pub(super) fn retain(&mut self, is_known: impl Fn(&(u64, u64)) -> bool) {
+    pub(super) fn retain(&mut self, is_known: impl Fn(&(NodeId, u64)) -> bool) {
         self.early.retain(|origin, early| !early.waiting.is_empty() || is_known(origin));
     }
 }
@@ -104,11 +104,12 @@ impl OriginQueue {
 mod tests {
     use super::super::seen::SeenSet;
     use super::*;
+    use crate::id_for_tests::node_id;
     use crate::node::broadcast_message::BroadcastKind;
 
     fn item(seq: u64, payload: usize) -> BroadcastItem {
         let (name, payload, kind) = (String::new(), vec![0; payload], BroadcastKind::Event { coalesce: false });
-        BroadcastItem { node: 1, boot: 1, seq, oldest: 0, ltime: seq, name, payload, kind }
+        BroadcastItem { node: node_id(1), boot: 1, seq, oldest: 0, ltime: seq, name, payload, kind }
     }
 
     /// A test receiver that returns the sequence numbers delivered after each arrival.

@@ -1,7 +1,7 @@
 //! Retains recent events, so that they can be resent to members that missed them.
 
 use crate::node::broadcast_message::{BroadcastItem, Uptime};
-use quorate_raft::mutant;
+use quorate_raft::{NodeId, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(super) struct ReplayBuffer {
     events: BTreeMap<(Uptime, u64), Retained>,
     arrivals: u64,
     bytes: usize,
-    origins: BTreeMap<(u64, u64), OriginState>,
+    origins: BTreeMap<(NodeId, u64), OriginState>,
 }
 
 impl ReplayBuffer {
@@ -68,7 +68,7 @@ impl ReplayBuffer {
     }
 
     /// Returns the number of retained events from `origin`.
-    pub(super) fn count_of(&self, origin: (u64, u64)) -> usize {
+    pub(super) fn count_of(&self, origin: (NodeId, u64)) -> usize {
         self.origins.get(&origin).map_or(0, |origin| origin.count)
     }
 

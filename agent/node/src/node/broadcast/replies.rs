@@ -29,7 +29,7 @@ pub(super) struct Replies(BTreeMap<QueryId, Pending>);
 
 impl Replies {
     pub(super) fn on_query(&mut self, host: &Host, now: Mono, id: QueryId, timeout: Duration, is_for_all: bool) {
-        if id.node != host.me.get() && self.0.len() < PENDING_MAX {
+        if id.node != host.me && self.0.len() < PENDING_MAX {
             let spread = if is_for_all { host.dial_spread().min(timeout / 2) } else { Duration::ZERO };
             let dial_at = now.after(host.random_delay(spread, id.seq));
             self.0.insert(id, Pending { deadline: now.after(timeout), dial_at, response: None });

@@ -6,19 +6,20 @@ use super::member_events::MemberEvents;
 use super::owners::published_ip;
 use super::service_map::ServiceMap;
 use crate::node::context::Context;
-use crate::node::host::Host;
+use crate::node::host::{Host, gossiped_id};
 use crate::node::io::{Level, Output};
 use quorate_protocol::events::{Event, ServiceChange};
 use quorate_protocol::limits::printable;
 use quorate_protocol::services::directory::Directory;
 use quorate_protocol::services::registration::Description;
 use quorate_protocol::services::{Service, ServiceState, is_loopback};
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Identifies a service instance: its name, its node, and its address as configured on that node.
-type ServiceKey = (String, u64, String);
+type ServiceKey = (String, NodeId, String);
 
 #[derive(Debug, Default)]
 pub(super) struct ServiceList {
@@ -41,7 +42,7 @@ impl ServiceList {
     /// Updates the IP address at which this agent's services are published. If it has changed, emits it and returns
     /// `true`.
     pub(super) fn update_own_address(&mut self, host: &Host, cx: &mut Context) -> bool {
-        let Some(ip) = host.members.member(host.me.get()).map(|me| published_ip(host, &me)) else { return false };
+        let Some(ip) = host.members.member(host.me).map(|me| published_ip(host, &me)) else { return false };
         let has_changed = self.own_address.replace(ip) != Some(ip);
         if has_changed {
             cx.emit(Output::ServiceAddress(ip));
@@ -61,23 +62,23 @@ impl ServiceList {
         let (mut current, mut at_loopback, mut stopped) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let has_remote_peer = host.peers.up().any(|peer| !peer.addr.ip().to_canonical().is_loopback());
         let (mut withheld, mut withdrawn) = (BTreeSet::new(), BTreeMap::new());
-        for (node, agent) in directory.agents.iter().filter(|(node, _)| maps.has_announced(**node)) {
-            for tombstone in maps.current(host, cx, *node).into_iter().flat_map(ServiceMap::withdrawn_by_stop) {
+        let agents = directory.agents.iter().map(|(node, agent)| (gossiped_id(*node), agent));
+        for (node, agent) in agents.filter(|(node, _)| maps.has_announced(*node)) {
+            for tombstone in maps.current(host, cx, node).into_iter().flat_map(ServiceMap::withdrawn_by_stop) {
                 let Description { name, address, .. } = &tombstone.description;
                 stopped.insert(name.clone());
-                withdrawn.insert((name.clone(), *node, address.clone()), tombstone.reason.as_str());
+                withdrawn.insert((name.clone(), node, address.clone()), tombstone.reason.as_str());
             }
-            let has_remote_readers =
-                !agent.member.addr.ip().is_loopback() || (*node == host.me.get() && has_remote_peer);
+            let has_remote_readers = !agent.member.addr.ip().is_loopback() || (node == host.me && has_remote_peer);
             for (address, service) in agent.endpoints() {
-                let key = (service.name.clone(), *node, address.to_owned());
+                let key = (service.name.clone(), node, address.to_owned());
                 if has_remote_readers && is_loopback(&service.address) {
                     at_loopback.insert(key.clone());
                 }
                 current.insert(key, service);
             }
             // The services of an agent whose join has not been reported yet are listed, but their events wait.
-            withheld.extend((!members.is_introduced(host, cx, *node)).then_some(*node));
+            withheld.extend((!members.is_introduced(host, cx, node)).then_some(node));
         }
         if stopped != self.stopped {
             cx.emit(Output::StoppedServices(stopped.iter().cloned().collect()));
@@ -170,7 +171,7 @@ fn is_healthy(service: &Service) -> bool {
 }
 
 /// Returns the reason why a service of `node` is no longer listed. `stated` is the one that its agent has given.
-fn removal_reason(host: &Host, cx: &Context, maps: &MapSync, node: u64, stated: Option<&str>) -> String {
+fn removal_reason(host: &Host, cx: &Context, maps: &MapSync, node: NodeId, stated: Option<&str>) -> String {
     let is_present = host.members.member(node).is_some_and(|member| member.state.is_present());
     match stated {
         _ if !is_present => format!("agent {} has left", cx.name_of(host, node)),

@@ -14,7 +14,7 @@ use crate::node::host::Host;
 use quorate_protocol::listing::Completeness;
 use quorate_protocol::services::Service;
 use quorate_protocol::services::registration::{Description, Registration, WHOLE_AGENT};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ impl ServiceSync {
     }
 
     /// Starts comparing service versions with a newly connected peer.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64, is_on_demand: bool) {
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: NodeId, is_on_demand: bool) {
         if !is_on_demand {
             self.members_changed();
         }
@@ -125,7 +125,7 @@ impl ServiceSync {
         self.maps.peer_up(cx, node);
     }
 
-    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: u64, message: SyncMessage) {
+    pub(super) fn on_message(&mut self, host: &Host, cx: &mut Context, from: NodeId, message: SyncMessage) {
         self.maps.on_message(host, cx, from, message);
         self.note_changes();
     }
@@ -189,7 +189,7 @@ impl ServiceSync {
             self.is_changed |= self.maps.has_new_liveness(host);
             self.directory.iter_mut().for_each(DirectoryBuilder::members_changed);
         }
-        if self.maps.has_announced(host.me.get()) && self.list.update_own_address(host, cx) {
+        if self.maps.has_announced(host.me) && self.list.update_own_address(host, cx) {
             self.members_changed();
         }
         self.tick_startup(host, cx, now.mono);

@@ -1,6 +1,6 @@
 //! The agents that have asked for a name that another node holds. `namesakes.rs` decides which are other machines.
 
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -9,12 +9,12 @@ const APPLICANTS_MAX: usize = 1_024;
 
 /// The applicants by node id.
 #[derive(Debug, Default)]
-pub(crate) struct Applicants(pub(crate) BTreeMap<u64, Applicant>);
+pub(crate) struct Applicants(pub(crate) BTreeMap<NodeId, Applicant>);
 
 #[derive(Debug)]
 pub(crate) struct Applicant {
     /// The node that holds the name.
-    pub(crate) holder: u64,
+    pub(crate) holder: NodeId,
     pub(crate) asked_at: Mono,
     /// The address of a request for a certificate that has not been reported to operators yet.
     pub(crate) unreported: Option<SocketAddr>,
@@ -32,7 +32,7 @@ pub(crate) enum Finding {
 
 impl Applicants {
     /// Records a request of `node` for the name of `holder`.
-    pub(crate) fn record(&mut self, node: u64, holder: u64, now: Mono) -> &mut Applicant {
+    pub(crate) fn record(&mut self, node: NodeId, holder: NodeId, now: Mono) -> &mut Applicant {
         if self.0.get(&node).is_some_and(|known| known.holder != holder) {
             self.0.remove(&node);
         }
@@ -46,11 +46,11 @@ impl Applicants {
         applicant
     }
 
-    pub(crate) fn is_namesake(&self, node: u64) -> bool {
+    pub(crate) fn is_namesake(&self, node: NodeId) -> bool {
         self.0.get(&node).is_some_and(|applicant| applicant.finding == Finding::Namesake)
     }
 
-    pub(crate) fn namesakes(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn namesakes(&self) -> impl Iterator<Item = NodeId> {
         self.0.keys().copied().filter(|node| self.is_namesake(*node))
     }
 }

@@ -5,7 +5,7 @@
 //! does not shift them. Readings expire quickly, because clocks are adjusted and drift.
 
 use quorate_protocol::units::whole_units;
-use quorate_raft::{Mono, Now, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Now, Wall, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const CLOCK_SKEW_MAX_US: i64 = 10_000_000;
 /// The latest wall clock reading of each peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Clocks {
-    readings: BTreeMap<u64, Reading>,
+    readings: BTreeMap<NodeId, Reading>,
     /// The age after which a reading is ignored.
     reading_ttl: Duration,
 }
@@ -72,38 +72,38 @@ impl Clocks {
     }
 
     /// Records a peer's wall clock from a message that arrived at `at`.
-    pub(crate) fn record(&mut self, node: u64, theirs: Wall, at: Mono) {
+    pub(crate) fn record(&mut self, node: NodeId, theirs: Wall, at: Mono) {
         self.readings.insert(node, Reading { offset: theirs.0.saturating_sub(micros(at)), at });
     }
 
     /// Records a peer's wall clock from a pulse that arrived at `at`, unless a message has arrived since.
-    pub(crate) fn record_unless_older(&mut self, node: u64, theirs: Wall, at: Mono) {
+    pub(crate) fn record_unless_older(&mut self, node: NodeId, theirs: Wall, at: Mono) {
         if self.readings.get(&node).is_none_or(|reading| reading.at < at) {
             self.record(node, theirs, at);
         }
     }
 
     /// Discards the reading of a disconnected peer.
-    pub(crate) fn forget(&mut self, node: u64) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.readings.remove(&node);
     }
 
     /// Estimates a peer's current wall clock. Returns `None` if there is no recent reading.
-    fn read(&self, node: u64, now: Now) -> Option<i64> {
+    fn read(&self, node: NodeId, now: Now) -> Option<i64> {
         let reading = self.readings.get(&node).filter(|reading| now.mono.since(reading.at) <= self.reading_ttl)?;
         Some(reading.offset.saturating_add(micros(now.mono)))
     }
 
     /// Returns how far a peer's clock is ahead of the local one, in microseconds, or `None` if there is no recent
     /// reading.
-    pub(crate) fn ahead(&self, node: u64, now: Now) -> Option<i64> {
+    pub(crate) fn ahead(&self, node: NodeId, now: Now) -> Option<i64> {
         self.read(node, now).map(|theirs| theirs.saturating_sub(now.wall.0))
     }
 
     /// Returns the median of the voters' clocks, including the local one if `own` is a voter. Voters without a recent
     /// reading are ignored. Returns `None` unless a majority has readings, so that a disconnected node does not rely on
     /// its own clock alone.
-    pub(crate) fn median(&self, now: Now, own: u64, voters: impl Iterator<Item = u64>) -> Option<Wall> {
+    pub(crate) fn median(&self, now: Now, own: NodeId, voters: impl Iterator<Item = NodeId>) -> Option<Wall> {
         let (clocks, _) = self.of_majority(now, own, voters)?;
         // Use the lower median. With two clocks the slower one decides, so a faulty fast clock cannot push log time
         // ahead.
@@ -112,13 +112,13 @@ impl Clocks {
 
     /// Returns the bounds of true time, or `None` unless a majority has readings. Any majority of readings includes a
     /// right clock, even if all voters without a reading have right clocks too.
-    pub(super) fn true_time(&self, now: Now, own: u64, voters: impl Iterator<Item = u64>) -> Option<TrueTime> {
+    pub(super) fn true_time(&self, now: Now, own: NodeId, voters: impl Iterator<Item = NodeId>) -> Option<TrueTime> {
         let (clocks, majority) = self.of_majority(now, own, voters)?;
         Some(TrueTime { earliest: Wall(clocks[clocks.len() - majority]), latest: Wall(clocks[majority - 1]) })
     }
 
     /// Returns the voters' sorted clocks and the size of a majority, if that many are known.
-    fn of_majority(&self, now: Now, own: u64, voters: impl Iterator<Item = u64>) -> Option<(Vec<i64>, usize)> {
+    fn of_majority(&self, now: Now, own: NodeId, voters: impl Iterator<Item = NodeId>) -> Option<(Vec<i64>, usize)> {
         let mut all = 0;
         let read = |v| if v == own { Some(now.wall.0) } else { self.read(v, now) };
         let mut clocks: Vec<i64> = voters.inspect(|_| all += 1).filter_map(read).collect();
@@ -164,6 +164,7 @@ pub(crate) fn format_skew(ahead_us: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     fn now(mono: u64, wall: i64) -> Now {
         Now { mono: Mono(mono), wall: Wall(wall) }
@@ -172,9 +173,9 @@ mod tests {
     #[test]
     fn log_time_is_monotonic_and_ignores_one_fast_clock() {
         let mut clocks = Clocks::new(Duration::from_millis(500));
-        clocks.record(2, Wall(100), Mono(7));
-        clocks.record(3, Wall(110), Mono(7));
-        let median = clocks.median(now(7, 1_000_000_100), 1, [1, 2, 3].into_iter());
+        clocks.record(node_id(2), Wall(100), Mono(7));
+        clocks.record(node_id(3), Wall(110), Mono(7));
+        let median = clocks.median(now(7, 1_000_000_100), node_id(1), [1, 2, 3].map(node_id).into_iter());
         assert_eq!(median, Some(Wall(110)));
         assert_eq!(Clocks::log_time(Wall(1_000_000_100), median, None), Wall(1_000_110));
         assert_eq!(Clocks::log_time(Wall(5), Some(Wall(5)), Some(Wall(9))), Wall(10));
@@ -198,13 +199,13 @@ mod tests {
     #[test]
     fn local_clock_jump_does_not_shift_peer_readings() {
         let mut clocks = Clocks::new(Duration::from_millis(500));
-        clocks.record(2, Wall(1_000), Mono(50));
-        clocks.record(3, Wall(1_001), Mono(50));
+        clocks.record(node_id(2), Wall(1_000), Mono(50));
+        clocks.record(node_id(3), Wall(1_001), Mono(50));
         let jumped = now(60, 1 << 60);
-        let median = clocks.median(jumped, 1, [1, 2, 3].into_iter());
+        let median = clocks.median(jumped, node_id(1), [1, 2, 3].map(node_id).into_iter());
         assert_eq!(median, Some(Wall(1_011)));
         assert_eq!(Clocks::log_time(jumped.wall, median, Some(Wall(1_000))), Wall(1_001_011));
-        assert_eq!(clocks.ahead(2, now(60, 1_000)), Some(10));
+        assert_eq!(clocks.ahead(node_id(2), now(60, 1_000)), Some(10));
     }
 
     /// One local clock is not a majority of three voters, so entry timestamps barely advance until the clocks of a
@@ -213,14 +214,14 @@ mod tests {
     fn log_time_stalls_without_majority_of_clock_readings() {
         let mut clocks = Clocks::new(Duration::from_millis(500));
         let jumped = now(60, 1 << 60);
-        assert_eq!(clocks.median(jumped, 1, [1].into_iter()), Some(jumped.wall));
-        let alone = clocks.median(jumped, 1, [1, 2, 3].into_iter());
+        assert_eq!(clocks.median(jumped, node_id(1), [node_id(1)].into_iter()), Some(jumped.wall));
+        let alone = clocks.median(jumped, node_id(1), [1, 2, 3].map(node_id).into_iter());
         assert_eq!(alone, None);
         assert_eq!(Clocks::log_time(jumped.wall, alone, Some(Wall(1_000))), Wall(1_001));
-        clocks.record(2, Wall(1_000), Mono(50));
-        assert_eq!(clocks.median(jumped, 1, [1, 2, 3].into_iter()), Some(Wall(1_010)));
-        clocks.forget(2);
-        assert_eq!(clocks.median(jumped, 1, [1, 2, 3].into_iter()), None);
+        clocks.record(node_id(2), Wall(1_000), Mono(50));
+        assert_eq!(clocks.median(jumped, node_id(1), [1, 2, 3].map(node_id).into_iter()), Some(Wall(1_010)));
+        clocks.forget(node_id(2));
+        assert_eq!(clocks.median(jumped, node_id(1), [1, 2, 3].map(node_id).into_iter()), None);
     }
 
     /// Two of three clocks were an hour ahead at the last election and have since been corrected. Their stale readings
@@ -229,14 +230,17 @@ mod tests {
     fn stale_clock_readings_are_ignored() {
         const HOUR: i64 = 3_600_000_000;
         let mut clocks = Clocks::new(Duration::from_millis(500));
-        clocks.record(2, Wall(HOUR), Mono(0));
-        clocks.record(3, Wall(HOUR), Mono(0));
+        clocks.record(node_id(2), Wall(HOUR), Mono(0));
+        clocks.record(node_id(3), Wall(HOUR), Mono(0));
         let lasts = now(2_000_000, 2_000_000);
-        assert_eq!(clocks.median(lasts, 1, [1, 2, 3].into_iter()), Some(Wall(HOUR + 2_000_000)));
+        assert_eq!(clocks.median(lasts, node_id(1), [1, 2, 3].map(node_id).into_iter()), Some(Wall(HOUR + 2_000_000)));
         let later = now(2_000_001, 2_000_001);
-        assert_eq!((clocks.median(later, 1, [1, 2, 3].into_iter()), clocks.ahead(2, later)), (None, None));
-        clocks.record(2, Wall(2_000_000), later.mono);
-        assert_eq!(clocks.median(later, 1, [1, 2, 3].into_iter()), Some(Wall(2_000_000)));
+        assert_eq!(
+            (clocks.median(later, node_id(1), [1, 2, 3].map(node_id).into_iter()), clocks.ahead(node_id(2), later)),
+            (None, None)
+        );
+        clocks.record(node_id(2), Wall(2_000_000), later.mono);
+        assert_eq!(clocks.median(later, node_id(1), [1, 2, 3].map(node_id).into_iter()), Some(Wall(2_000_000)));
     }
 
     /// The median of three of five clocks can be wrong, although a majority of the five is right.
@@ -245,12 +249,12 @@ mod tests {
         let mut clocks = Clocks::new(Duration::from_millis(500));
         let mut bounds_with = |node, wall| {
             clocks.record(node, Wall(wall), Mono(0));
-            clocks.true_time(now(0, 100), 1, 1..=5).map(|time| (time.earliest.0, time.latest.0))
+            clocks.true_time(now(0, 100), node_id(1), (1..=5).map(node_id)).map(|time| (time.earliest.0, time.latest.0))
         };
-        assert_eq!(bounds_with(2, 900), None);
-        assert_eq!(bounds_with(3, 900), Some((100, 900)));
-        assert_eq!(bounds_with(4, 100), Some((100, 900)));
-        assert_eq!(bounds_with(5, 100), Some((100, 100)));
+        assert_eq!(bounds_with(node_id(2), 900), None);
+        assert_eq!(bounds_with(node_id(3), 900), Some((100, 900)));
+        assert_eq!(bounds_with(node_id(4), 100), Some((100, 900)));
+        assert_eq!(bounds_with(node_id(5), 100), Some((100, 100)));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::Context;
 use super::log_limiter::LOG_REPEAT_INTERVAL;
 use crate::node::host::Host;
 use crate::node::io::Level;
-use quorate_raft::Now;
+use quorate_raft::{NodeId, Now};
 use std::net::{IpAddr, SocketAddr};
 
 /// The first unprivileged port. Lower ports belong to system services.
@@ -16,7 +16,7 @@ const PRIVILEGED_PORTS: u16 = 1024;
 impl Context {
     /// Returns whether this agent may dial `addr`. Loopback addresses, link-local addresses and ports below 1024 are
     /// allowed only if this agent's own configuration uses the same kind of address or port.
-    pub(crate) fn may_dial(&mut self, host: &Host, now: Now, node: u64, addr: SocketAddr) -> bool {
+    pub(crate) fn may_dial(&mut self, host: &Host, now: Now, node: NodeId, addr: SocketAddr) -> bool {
         if addr.port() == 0 || addr.ip().is_unspecified() {
             return false;
         }
@@ -26,7 +26,7 @@ impl Context {
         };
         // Rate-limit the warning per reason instead of per node, so that warnings about many fake members cannot
         // displace other log messages.
-        if self.notes.is_due(now.mono, 0, why, LOG_REPEAT_INTERVAL) {
+        if self.notes.is_due(now.mono, None, why, LOG_REPEAT_INTERVAL) {
             let name = self.name_of(host, node);
             self.note(
                 Level::Warn,

@@ -23,7 +23,7 @@ pub(crate) enum Requester {
     /// The reads of keys that share the read barrier with this id.
     KeyReads(u64),
     /// Another agent, with its own request id.
-    Agent { node: u64, id: u64 },
+    Agent { node: NodeId, id: u64 },
 }
 
 /// The reason for a leadership transfer.
@@ -110,7 +110,7 @@ pub(crate) enum NodeSignal {
     /// The response to a request that this agent made for itself or on behalf of an operator.
     Answered { requester: Requester, result: Result<LeaderResponse, Failure> },
     /// Dial a member, or keep its connection from being closed as idle.
-    Connect { node: u64 },
+    Connect { node: NodeId },
     /// Gossip has reported a membership event.
     Member(Box<quorate_membership::Event>),
     /// Gossip sees no other member, so retry the join addresses.

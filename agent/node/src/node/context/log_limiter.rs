@@ -1,6 +1,6 @@
 //! Rate limiting for log messages, so that a peer that repeats a fault cannot fill the disk with this agent's output.
 
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,15 +15,15 @@ const UNVERIFIED_MAX: u32 = 16;
 /// The time at which each message was last logged, by node id (zero for none) and text.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimiter {
-    last_logged: BTreeMap<(u64, String), Mono>,
+    last_logged: BTreeMap<(Option<NodeId>, String), Mono>,
     /// The number of log messages in the current interval about members that are known only from gossip, and the start
     /// of that interval.
     unverified: (u32, Mono),
 }
 
 impl LogLimiter {
-    /// Returns whether this message about `node` has not been logged within `interval`. If so, records it as logged.
-    pub(crate) fn is_due(&mut self, now: Mono, node: u64, what: &str, interval: Duration) -> bool {
+    /// Returns whether this message, which may be about a `node`, has not been logged within `interval`. If so, records it as logged.
+    pub(crate) fn is_due(&mut self, now: Mono, node: Option<NodeId>, what: &str, interval: Duration) -> bool {
         let key = (node, what.to_owned());
         if self.last_logged.get(&key).is_some_and(|at| now.since(*at) < interval) {
             return false;
@@ -49,16 +49,17 @@ impl LogLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     #[test]
     fn repeated_log_message_is_suppressed_within_interval() {
         let mut notes = LogLimiter::default();
-        let mut is_due = |at, node, what| notes.is_due(Mono(at), node, what, LOG_REPEAT_INTERVAL);
-        assert!(is_due(0, 1, "a") && is_due(0, 1, "b") && is_due(0, 2, "a"));
-        assert!(!is_due(29_999_999, 1, "a"));
-        assert!(is_due(30_000_000, 1, "a"));
+        let mut is_due = |at, node, what| notes.is_due(Mono(at), Some(node), what, LOG_REPEAT_INTERVAL);
+        assert!(is_due(0, node_id(1), "a") && is_due(0, node_id(1), "b") && is_due(0, node_id(2), "a"));
+        assert!(!is_due(29_999_999, node_id(1), "a"));
+        assert!(is_due(30_000_000, node_id(1), "a"));
         for n in 0..10 * REMEMBERED_MAX as u64 {
-            notes.is_due(Mono(0), n, "c", LOG_REPEAT_INTERVAL);
+            notes.is_due(Mono(0), NodeId::new(n), "c", LOG_REPEAT_INTERVAL);
         }
         assert!(notes.last_logged.len() <= REMEMBERED_MAX);
     }

@@ -96,9 +96,9 @@ pub(crate) struct Context {
     /// The leader's own state about leases. Written by `commands`.
     pub(crate) leases: Leases,
     /// The members that have reported that they have the log but need a snapshot. Written by `log`.
-    pub(crate) awaiting_snapshot: BTreeSet<u64>,
+    pub(crate) awaiting_snapshot: BTreeSet<NodeId>,
     /// The links between running members that are down, each with the lower node id first. Written by `unreachable`.
-    pub(crate) links_down_since: BTreeMap<[u64; 2], Mono>,
+    pub(crate) links_down_since: BTreeMap<[NodeId; 2], Mono>,
     /// The commit index of one to five seconds ago, if it was sampled. Written by `tolerance`.
     pub(crate) recent_commit: Option<LogIndex>,
     /// The leader-only state. Written by `autopilot` and `leadership`.
@@ -200,15 +200,15 @@ pub(crate) struct LeaderState {
     /// voter counts as full until the given time, even if it reports free space.
     pub(crate) using_reserve: BTreeMap<NodeId, Mono>,
     /// The recent reports of the members whose disks are full, including this one.
-    pub(crate) snapshot_space: BTreeMap<u64, SnapshotSpace>,
+    pub(crate) snapshot_space: BTreeMap<NodeId, SnapshotSpace>,
     /// The voters that failed to take over in a leadership transfer, with the time of that failure.
     pub(crate) declined: BTreeMap<NodeId, Mono>,
     /// The reason why each connected agent has not been added to the Raft group.
-    pub(crate) not_admitted: BTreeMap<u64, String>,
+    pub(crate) not_admitted: BTreeMap<NodeId, String>,
     /// The agents that a peer refuses as copies, and that have not been registered since.
-    pub(crate) disputed: BTreeSet<u64>,
+    pub(crate) disputed: BTreeSet<NodeId>,
     /// The members that requested entries to repair their own log, with the time of the last request.
-    pub(crate) damaged: BTreeMap<u64, Mono>,
+    pub(crate) damaged: BTreeMap<NodeId, Mono>,
     /// Written by `access`.
     pub(crate) signing_key: KeyCopies,
     pub(crate) compaction_turn: SharedTurn,
@@ -220,22 +220,22 @@ pub(crate) struct LeaderState {
 #[derive(Debug, Default)]
 pub(crate) struct KeyCopies {
     /// The agents that have confirmed that they have stored it.
-    pub(crate) stored: BTreeSet<u64>,
+    pub(crate) stored: BTreeSet<NodeId>,
     /// These, and the connected holders that have not reported yet.
-    pub(crate) possible: BTreeSet<u64>,
+    pub(crate) possible: BTreeSet<NodeId>,
     /// Whether the leader lacks the key, and cannot fetch it.
     pub(crate) is_missing: bool,
 }
 
 impl KeyCopies {
     /// Returns whether the key can be fetched, and fewer than two of several `voters` have stored it.
-    pub(crate) fn awaits_second_copy(&self, voters: &BTreeSet<u64>) -> bool {
+    pub(crate) fn awaits_second_copy(&self, voters: &BTreeSet<NodeId>) -> bool {
         !self.possible.is_empty() && self.stored.intersection(voters).count() < voters.len().min(2)
     }
 
     /// Returns whether `leaving` may have the key while none of the `remaining` voters is known to have it.
     pub(crate) fn is_last_source(&self, leaving: NodeId, remaining: &BTreeSet<NodeId>) -> bool {
-        self.possible.contains(&leaving.get()) && !remaining.iter().any(|voter| self.stored.contains(&voter.get()))
+        self.possible.contains(&leaving) && !remaining.iter().any(|voter| self.stored.contains(&voter))
     }
 }
 
@@ -256,7 +256,7 @@ pub(crate) struct Leases {
 const DAMAGED_FOR: Duration = Duration::from_secs(10);
 
 impl LeaderState {
-    pub(crate) fn is_damaged(&self, now: Mono, node: u64) -> bool {
+    pub(crate) fn is_damaged(&self, now: Mono, node: NodeId) -> bool {
         self.damaged.get(&node).is_some_and(|at| now.since(*at) < DAMAGED_FOR)
     }
 
@@ -345,7 +345,7 @@ impl Context {
     /// Returns the highest feature level that all members and all connected agents support, or `None` if a member is
     /// disconnected.
     pub(crate) fn common_level(&self, host: &Host) -> Option<u32> {
-        let members = self.raft.configuration().members().into_iter().map(NodeId::get);
+        let members = self.raft.configuration().members().into_iter();
         let others = host.peers.up().map(|peer| peer.node).filter(|node| !self.is_of_another_log(host, *node));
         members.chain(others).map(|node| host.supports(node)).min()?
     }
@@ -380,7 +380,7 @@ impl Context {
     }
 
     /// Schedules a tick for a change of the member `node`. In a large cluster, many changes share one tick.
-    pub(crate) fn request_tick_for(&mut self, host: &Host, now: Now, node: u64) {
+    pub(crate) fn request_tick_for(&mut self, host: &Host, now: Now, node: NodeId) {
         if host.members.is_sparse() && !self.is_in_configuration(node) {
             return self.timers.wake_soon(now.mono);
         }

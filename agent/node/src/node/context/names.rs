@@ -2,7 +2,7 @@
 
 use super::Context;
 use crate::node::failures::not_applied;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::limits::printable;
 use quorate_protocol::spelling::nearest;
@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 
 impl Context {
     /// Returns the name of a node, escaped for printing, or else its id.
-    pub(crate) fn name_of(&self, host: &Host, node: u64) -> String {
-        self.known_name(host, node).unwrap_or_else(|| format!("{node:016x}"))
+    pub(crate) fn name_of(&self, host: &Host, node: NodeId) -> String {
+        self.known_name(host, node).unwrap_or_else(|| node.to_string())
     }
 
     /// Returns the name of a node, escaped for printing, if any source has it.
-    pub(crate) fn known_name(&self, host: &Host, node: u64) -> Option<String> {
-        if node == host.me.get() {
+    pub(crate) fn known_name(&self, host: &Host, node: NodeId) -> Option<String> {
+        if node == host.me {
             return Some(host.options.name.clone());
         }
         let gossip = host.members.member(node).map(|m| String::from(m.name)).filter(|n| !n.is_empty());
@@ -29,20 +29,20 @@ impl Context {
 
     /// Returns the names of several nodes, in the order given.
     pub(crate) fn names_of<'a>(&self, host: &Host, nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<String> {
-        nodes.into_iter().map(|node| self.name_of(host, node.get())).collect()
+        nodes.into_iter().map(|node| self.name_of(host, *node)).collect()
     }
 
     /// Resolves a member name to a node id. Several nodes (data directories) may have used the same name. The order of
     /// preference is: the node that holds the name in the member registry, a gossip member that has not failed or left,
     /// and the most recent gossip member.
-    pub(crate) fn node_named(&self, host: &Host, name: &str) -> Option<u64> {
+    pub(crate) fn node_named(&self, host: &Host, name: &str) -> Option<NodeId> {
         if name == host.options.name {
-            return Some(host.me.get());
+            return Some(host.me);
         }
         let named = || host.members.members().filter(|m| m.name == name);
         let held = self.state.registry.holder(name).map(|r| r.node);
-        let here = || named().find(|m| m.state.is_present()).map(|m| m.node);
-        held.or_else(here).or_else(|| named().max_by_key(|m| m.since).map(|m| m.node))
+        let here = || named().find(|m| m.state.is_present()).map(|m| m.id());
+        held.or_else(here).or_else(|| named().max_by_key(|m| m.since).map(|m| m.id()))
     }
 
     /// Builds the failure for an unknown agent name. The hint suggests the closest known name.

@@ -9,7 +9,7 @@ use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage, PeerMessag
 use crate::node::replica::confirmations::Waiter;
 use quorate_protocol::api::{Failure, ResponseKind};
 use quorate_protocol::events::Event;
-use quorate_raft::Now;
+use quorate_raft::{NodeId, Now};
 use std::cmp::Ordering;
 
 /// A larger response of a state machine or about topics goes over the bulk connection, so that it does not delay heartbeats.
@@ -42,26 +42,26 @@ impl Context {
         ticket
     }
 
-    pub(crate) fn send(&mut self, node: u64, class: Class, message: PeerMessage) {
+    pub(crate) fn send(&mut self, node: NodeId, class: Class, message: PeerMessage) {
         self.emit(Output::Send { node, class, message });
     }
 
     /// Sends a message to the replica of this log on `node`.
-    pub(crate) fn send_to_replica(&mut self, node: u64, class: Class, message: LogMessage) {
+    pub(crate) fn send_to_replica(&mut self, node: NodeId, class: Class, message: LogMessage) {
         self.send(node, class, PeerMessage::Log(self.log_ref(), message));
     }
 
     /// Sends `node` the id of this agent's log, if this agent joined the log after startup. In that case the agent's
     /// handshake message (Hello) may have lacked the id. Without the id, the leader of another log would keep treating
     /// this agent as available to join.
-    pub(crate) fn announce_log_id(&mut self, node: u64) {
+    pub(crate) fn announce_log_id(&mut self, node: NodeId) {
         if let (Some(log_id), false) = (self.log_id, self.had_log) {
             self.send(node, Class::Peer, PeerMessage::Joined { log_id });
         }
     }
 
     /// Sends a one-way notification to another agent.
-    pub(crate) fn notify(&mut self, node: u64, what: LeaderRequest) {
+    pub(crate) fn notify(&mut self, node: NodeId, what: LeaderRequest) {
         let id = self.token();
         self.send_to_replica(node, Class::Peer, LogMessage::Ask { id, timeout_ms: 0, ask: what });
     }
@@ -108,8 +108,8 @@ impl Context {
     }
 
     /// Logs a rate-limited warning about a peer.
-    pub(crate) fn warn_about_peer(&mut self, host: &Host, now: Now, node: u64, what: &str) {
-        if self.notes.is_due(now.mono, node, what, LOG_REPEAT_INTERVAL) {
+    pub(crate) fn warn_about_peer(&mut self, host: &Host, now: Now, node: NodeId, what: &str) {
+        if self.notes.is_due(now.mono, Some(node), what, LOG_REPEAT_INTERVAL) {
             let name = self.name_of(host, node);
             self.note(Level::Warn, format!("agent {name}: {what}"));
         }
@@ -136,7 +136,7 @@ impl Context {
 
     /// Closes the connections of a peer that has provably violated the protocol. The peer may reconnect. This lets a
     /// correct peer recover from a corrupted message, while each violation costs a malicious peer a new handshake.
-    pub(crate) fn cut_off(&mut self, host: &Host, now: Now, node: u64, offence: Offence, what: &str) {
+    pub(crate) fn cut_off(&mut self, host: &Host, now: Now, node: NodeId, offence: Offence, what: &str) {
         // Act only while the peer is connected. After the first violation has closed its connections, more of its
         // invalid messages may still be queued.
         if host.peers.is_up(node) {

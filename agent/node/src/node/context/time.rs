@@ -14,7 +14,7 @@ impl Context {
     /// returns the lower of the two medians, so that the smaller configuration cannot decide alone.
     pub(crate) fn median_clock(&self, host: &Host, now: Now) -> Option<Wall> {
         let Configuration { voters, outgoing, .. } = self.raft.configuration();
-        let median = |set: &BTreeSet<NodeId>| self.clocks.median(now, host.me.get(), set.iter().map(|v| v.get()));
+        let median = |set: &BTreeSet<NodeId>| self.clocks.median(now, host.me, set.iter().copied());
         let next = median(voters)?;
         if outgoing.is_empty() { Some(next) } else { Some(next.min(median(outgoing)?)) }
     }
@@ -23,7 +23,7 @@ impl Context {
     /// for both configurations.
     pub(super) fn true_time(&self, host: &Host, now: Now) -> Option<TrueTime> {
         let Configuration { voters, outgoing, .. } = self.raft.configuration();
-        let bounds = |set: &BTreeSet<NodeId>| self.clocks.true_time(now, host.me.get(), set.iter().map(|v| v.get()));
+        let bounds = |set: &BTreeSet<NodeId>| self.clocks.true_time(now, host.me, set.iter().copied());
         let next = bounds(voters)?;
         let old = if outgoing.is_empty() { next } else { bounds(outgoing)? };
         Some(TrueTime { earliest: next.earliest.min(old.earliest), latest: next.latest.max(old.latest) })
@@ -56,7 +56,7 @@ impl Context {
             return None;
         }
         if !self.raft.is_leader() {
-            let leader = self.raft.leader()?.get();
+            let leader = self.raft.leader()?;
             return self.clocks.ahead(leader, now).map(i64::saturating_neg);
         }
         self.median_clock(host, now).map(|median| now.wall.0.saturating_sub(median.0))
@@ -90,7 +90,7 @@ impl Context {
     }
 
     /// Describes the skew between a voter's clock and the voters' median, if it exceeds the limit.
-    pub(crate) fn skew_of(&self, host: &Host, now: Now, node: u64) -> Option<String> {
+    pub(crate) fn skew_of(&self, host: &Host, now: Now, node: NodeId) -> Option<String> {
         let theirs = now.wall.0.saturating_add(self.clocks.ahead(node, now)?);
         let ahead = theirs.saturating_sub(self.median_clock(host, now)?.0);
         is_skewed(ahead).then(|| format_skew(ahead))

@@ -4,13 +4,13 @@
 use super::seeds::{PresentAgents, Seeds};
 use crate::bootstrap::{self, Bootstrapper, InitialMember, Input, Member, PeerView, Record, Report};
 use crate::node::context::{Context, ReplicaSignal};
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::{Class, Level, Output};
 use crate::node::light;
 use crate::node::message::PeerMessage;
 use crate::node::options::{Boot, Options};
 use quorate_membership::State;
-use quorate_raft::{LogIndex, Mono, Now, Term, mutant};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -25,7 +25,7 @@ pub(super) struct JointBootstrap {
 impl JointBootstrap {
     /// Restores the bootstrap protocol's state from disk.
     pub(super) fn restore(options: &Options, boot: &Boot, now: Mono) -> Self {
-        let me = InitialMember { node: boot.meta.node.get(), key: options.keys.public(), name: options.name.clone() };
+        let me = InitialMember { node: boot.meta.node, key: options.keys.public(), name: options.name.clone() };
         let parameters = (options.formation.expect, options.record_bytes_max as u64);
         let log = boot.meta.log_id.filter(|_| !boot.is_interrupted_joint_bootstrap());
         let member = Member::restore(options.keys.clone(), me, boot.meta.cluster, parameters, boot.record.clone(), log);
@@ -56,7 +56,7 @@ impl JointBootstrap {
         cx: &mut Context,
         now: Now,
         seeds: &Seeds,
-        node: u64,
+        node: NodeId,
         report: Box<Report>,
     ) {
         if self.protocol.is_idle() {
@@ -135,7 +135,7 @@ pub(super) fn possible_cluster(host: &Host, seeds: &Seeds) -> Option<String> {
 
 fn present_agents(host: &Host) -> PresentAgents<'_> {
     PresentAgents {
-        me: host.me.get(),
+        me: host.me,
         name: &host.options.name,
         own: host.options.advertise,
         peers: host.peers.up().map(|peer| (peer.node, (&*peer.name, peer.addr))).collect(),
@@ -150,14 +150,14 @@ fn silent(host: &Host, cx: &Context, seeds: &Seeds) -> Vec<String> {
     let here: BTreeSet<SocketAddr> = host.peers.up().map(|p| p.addr).chain([host.options.advertise]).collect();
     let names: BTreeSet<&str> = host.peers.up().map(|p| &*p.name).chain([&*host.options.name]).collect();
     let is_missing = |m: &quorate_membership::Member| {
-        let is_present = m.node == host.me.get() || host.peers.is_up(m.node) || here.contains(&m.addr);
+        let is_present = m.id() == host.me || host.peers.is_up(m.id()) || here.contains(&m.addr);
         m.state != State::Left && !is_present && !names.contains(&*m.name) && !light::has_tag(m)
     };
     let text = |m: &quorate_membership::Member| {
-        format!("{} ({}) is {} and not connected", cx.name_of(host, m.node), m.addr, m.state)
+        format!("{} ({}) is {} and not connected", cx.name_of(host, m.id()), m.addr, m.state)
     };
-    let missing = host.members.members().filter(is_missing).map(|m| (m.node, (m.addr, text(&m))));
-    let mut missing: BTreeMap<u64, (SocketAddr, String)> = missing.collect();
+    let missing = host.members.members().filter(is_missing).map(|m| (m.id(), (m.addr, text(&m))));
+    let mut missing: BTreeMap<NodeId, (SocketAddr, String)> = missing.collect();
     let mut silent = Vec::new();
     for endpoint in seeds.unanswered(&present_agents(host)) {
         missing.retain(|node, (addr, _)| !endpoint.nodes.contains(&Some(*node)) && endpoint.addr != Some(*addr));

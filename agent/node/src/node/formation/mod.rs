@@ -15,7 +15,7 @@ use crate::bootstrap::{Input, Proposal, Report};
 use crate::node::host::Host;
 use joint_bootstrap::JointBootstrap;
 use quorate_protocol::diagnostics::{FormationDiagnostics, NOT_ADMITTED};
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, NodeId, Now, mutant};
 use seeds::Seeds;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -128,7 +128,7 @@ impl Formation {
         host: &mut Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         report: Box<Report>,
     ) {
         self.joint_bootstrap.on_report(host, cx, now, &self.seeds, node, report);
@@ -165,7 +165,7 @@ impl Formation {
         cx.request_tick(now);
     }
 
-    pub(crate) fn seed_answered(&mut self, seed: &str, node: u64) {
+    pub(crate) fn seed_answered(&mut self, seed: &str, node: NodeId) {
         self.seeds.answered(seed, node);
     }
 
@@ -193,7 +193,7 @@ impl Formation {
         if let Some(at) = self.bootstrap_at {
             // If several bootstrapping agents see each other, the one with the lowest id bootstraps and the others join
             // it.
-            let yields = host.peers.up().any(|p| p.founder && p.node < host.me.get());
+            let yields = host.peers.up().any(|p| p.founder && p.node < host.me);
             // A join address whose DNS lookup is still pending may lead to an existing cluster, so wait for the lookup
             // before bootstrapping.
             let is_resolving =
@@ -227,13 +227,13 @@ impl Formation {
             return;
         }
         let configuration = cx.raft.configuration();
-        let is_missing = configuration.members().into_iter().any(|m| m != host.me && !host.peers.is_up(m.get()));
+        let is_missing = configuration.members().into_iter().any(|m| m != host.me && !host.peers.is_up(m));
         let has_leader = cx.followed_leader(host).is_some();
         if has_leader && !is_missing && !host.peers.is_empty() {
             return;
         }
-        let own = (!has_leader).then_some(host.me.get());
-        let is_connected = |node| host.peers.is_up(node) || (node == host.me.get() && has_leader);
+        let own = (!has_leader).then_some(host.me);
+        let is_connected = |node| host.peers.is_up(node) || (node == host.me && has_leader);
         for seed in self.seeds.due(now.mono, own, is_connected) {
             cx.emit(Output::DialSeed { seed });
         }
@@ -298,7 +298,7 @@ impl Formation {
         } else if let Some(why) = joint_bootstrap::possible_cluster(host, &self.seeds) {
             format!("the agent founds no cluster while one may run at a join address: {why}")
         } else if let Some(protocol_reason) = self.joint_bootstrap.protocol.status().waits {
-            let self_only_hint = self.seeds.self_only_names(host.me.get());
+            let self_only_hint = self.seeds.self_only_names(host.me);
             std::iter::once(protocol_reason).chain(self_only_hint).collect::<Vec<_>>().join("; ")
         } else if self.will_bootstrap() {
             "the agent looks for members before it bootstraps a log".into()
@@ -306,7 +306,7 @@ impl Formation {
             "the agent waits for a cluster: start one agent with --bootstrap, or this one with --join, or all with --expect"
                 .into()
         } else if host.peers.is_empty() {
-            let reasons = self.seeds.reasons(host.me.get()).join("; ");
+            let reasons = self.seeds.reasons(host.me).join("; ");
             let why =
                 if cx.awaits_log(host) && host.options.formation.bootstrap { NO_SECOND_BOOTSTRAP_HINT } else { "" };
             format!("not connected with an agent at any join address ({reasons}){why}")
@@ -326,7 +326,7 @@ impl Formation {
             seeds: self.seeds.list().take(SEEDS_REPORTED_MAX).collect(),
             founding: self.will_bootstrap(),
             expect: expect.filter(|n| *n > 0 && cx.log_id.is_none()),
-            seen: std::iter::once(host.me.get())
+            seen: std::iter::once(host.me)
                 .chain(host.peers.up().map(|p| p.node).filter(|node| !cx.boots.is_light(*node)))
                 .map(|n| cx.name_of(host, n))
                 .collect(),

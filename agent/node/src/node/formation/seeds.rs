@@ -9,7 +9,7 @@ pub(crate) use unanswered::PresentAgents;
 
 use crate::node::denied::Denied;
 use quorate_primitives::Backoff;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -86,13 +86,13 @@ struct SeedAddress {
     /// remembered from before a restart.
     is_configured: bool,
     /// The node that last responded at this address.
-    node: Option<u64>,
+    node: Option<NodeId>,
     /// The time and reason of the rejection, if the peer at this address rejected this agent.
     refusal: Option<(Mono, String)>,
     /// Whether the agent at this address was rejected as too old. It may belong to a cluster.
     has_old_agent: bool,
     /// The id and name of the node that was last seen at this address before this agent restarted.
-    last_seen: Option<(u64, String)>,
+    last_seen: Option<(NodeId, String)>,
 }
 
 /// The set of join addresses, with their resolution and retry state.
@@ -107,7 +107,7 @@ impl Seeds {
     /// peer.
     pub(crate) fn new(
         configured: &[String],
-        known: impl Iterator<Item = (SocketAddr, u64, String)>,
+        known: impl Iterator<Item = (SocketAddr, NodeId, String)>,
         now: Mono,
     ) -> Self {
         let mut seeds = Self { names: BTreeMap::new(), addresses: BTreeMap::new() };
@@ -151,7 +151,7 @@ impl Seeds {
     ///
     /// Pass this agent's node id as `own` to occasionally retry addresses that led back to this agent: a load balancer
     /// may route the next connection to another agent.
-    pub(crate) fn due(&mut self, now: Mono, own: Option<u64>, is_connected: impl Fn(u64) -> bool) -> Vec<String> {
+    pub(crate) fn due(&mut self, now: Mono, own: Option<NodeId>, is_connected: impl Fn(NodeId) -> bool) -> Vec<String> {
         let mut due = Vec::new();
         for (name, state) in self.names.iter_mut().filter(|(_, name)| name.retry.is_due(now)) {
             state.retry.begin(now);
@@ -225,7 +225,7 @@ impl Seeds {
     }
 
     /// Records that `node` responded at `seed`, and resets the address's backoff.
-    pub(crate) fn answered(&mut self, seed: &str, node: u64) {
+    pub(crate) fn answered(&mut self, seed: &str, node: NodeId) {
         if let Some(entry) = seed.parse().ok().and_then(|addr| self.addresses.get_mut(&addr)) {
             entry.node = Some(node);
             entry.refusal = None;
@@ -257,7 +257,7 @@ impl Seeds {
     }
 
     /// Describes each join address at which no other agent has responded, with the reason.
-    pub(crate) fn reasons(&self, me: u64) -> Vec<String> {
+    pub(crate) fn reasons(&self, me: NodeId) -> Vec<String> {
         let names = self.names.iter().filter_map(|(name, state)| Some(format!("{name}: {}", state.retry.why()?)));
         let addresses = self.addresses.iter().filter_map(|(addr, entry)| {
             let why = match entry.retry.why() {
@@ -272,7 +272,7 @@ impl Seeds {
     }
 
     /// Returns a message for each host name that resolves only to this agent.
-    pub(crate) fn self_only_names(&self, me: u64) -> impl Iterator<Item = String> {
+    pub(crate) fn self_only_names(&self, me: NodeId) -> impl Iterator<Item = String> {
         let is_mine = move |addr: &SocketAddr| self.addresses.get(addr).is_some_and(|entry| entry.node == Some(me));
         let self_only_names =
             self.names.iter().filter(move |(_, name)| !name.addrs.is_empty() && name.addrs.iter().all(is_mine));

@@ -22,18 +22,17 @@ impl Group<'_> {
     /// Returns why the learner `node` cannot be promoted to fill `vacancy`, or `None` if it can. The reason is worded
     /// to follow "it", as in "is leaving".
     pub(crate) fn promotion_blocker(&self, node: NodeId, vacancy: Vacancy) -> Option<String> {
-        let id = node.get();
-        if self.state.registry.node(id).is_none() {
+        if self.state.registry.node(node).is_none() {
             return Some("has no registered name".into());
         }
-        if self.state.registry.has_departed(id) {
+        if self.state.registry.has_departed(node) {
             return Some("is leaving".into());
         }
         if !self.may_vote(node) {
             return Some("is drained or was demoted by an operator".into());
         }
-        if !self.is_present(id) {
-            return Some(self.why_not_present(id));
+        if !self.is_present(node) {
+            return Some(self.why_not_present(node));
         }
         if !self.has_state(node) {
             return Some("has the log, but not yet the matching snapshot".into());
@@ -47,18 +46,18 @@ impl Group<'_> {
         if self.status().peers.get(&node).is_some_and(|peer| peer.full) {
             return Some("has a disk that is nearly full".into());
         }
-        if self.leading.is_damaged(self.now.mono, id) {
+        if self.leading.is_damaged(self.now.mono, node) {
             return Some("cannot read all of its log".into());
         }
-        let flaps = self.flap_count(id);
-        if self.is_flapping(id) && !mutant!(FlapperPromoted) {
+        let flaps = self.flap_count(node);
+        if self.is_flapping(node) && !mutant!(FlapperPromoted) {
             let window = format_duration(self.settings(self.host).flap_window());
             return Some(format!("fails too often: {flaps} times within {window}"));
         }
         if vacancy == Vacancy::New && flaps == 0 {
             return None;
         }
-        let (stable, needed) = (self.host.liveness.stable_for(id), self.settings(self.host).stabilization(flaps));
+        let (stable, needed) = (self.host.liveness.stable_for(node), self.settings(self.host).stabilization(flaps));
         let flap_note =
             if flaps == 0 { String::new() } else { format!(" (twice as long for each of {flaps} failures)") };
         (stable < needed).then(|| {
@@ -79,18 +78,18 @@ impl Group<'_> {
     /// Returns whether `node` may vote, meaning that it is not demoted, drained or departed.
     pub(crate) fn may_vote(&self, node: NodeId) -> bool {
         let registry = &self.state.registry;
-        let pinned = matches!(registry.pinned(node.get()), Some(PinnedRole::Learner { .. }));
-        let drained = registry.is_draining(node.get()) && !mutant!(PromotesTheDrained);
-        !pinned && !drained && !registry.has_departed(node.get())
+        let pinned = matches!(registry.pinned(node), Some(PinnedRole::Learner { .. }));
+        let drained = registry.is_draining(node) && !mutant!(PromotesTheDrained);
+        !pinned && !drained && !registry.has_departed(node)
     }
 
     /// Returns whether the autopilot may demote this voter, meaning that no operator has pinned it as a voter.
     pub(crate) fn may_demote(&self, node: NodeId) -> bool {
-        !matches!(self.state.registry.pinned(node.get()), Some(PinnedRole::Voter { .. }))
+        !matches!(self.state.registry.pinned(node), Some(PinnedRole::Voter { .. }))
     }
 
     /// Returns an agent's zone, if a zone tag is configured and the agent has it.
-    pub(crate) fn zone_of(&self, node: u64) -> Option<String> {
+    pub(crate) fn zone_of(&self, node: NodeId) -> Option<String> {
         let key = self.settings(self.host).zone_tag.as_str();
         let member = self.host.members.member(node).filter(|_| !key.is_empty())?;
         member.tags.as_map().get(key).filter(|zone| !zone.is_empty()).cloned()
@@ -100,7 +99,7 @@ impl Group<'_> {
     pub(crate) fn zones<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeMap<Option<String>, usize> {
         let mut zones = BTreeMap::new();
         for node in nodes {
-            *zones.entry(self.zone_of(node.get())).or_insert(0) += 1;
+            *zones.entry(self.zone_of(*node)).or_insert(0) += 1;
         }
         zones
     }
@@ -119,17 +118,17 @@ impl Group<'_> {
         let mut chosen = BTreeSet::new();
         while chosen.len() < count {
             let best = remaining.iter().copied().min_by_key(|node| {
-                let zone = self.zone_of(node.get());
+                let zone = self.zone_of(*node);
                 let voters_in_zone = if mutant!(ZonesIgnored) { 0 } else { zones.get(&zone).copied().unwrap_or(0) };
                 let elsewhere = instead_of.is_some_and(|same| *same != zone) && !mutant!(ZonesIgnored);
-                let stable = self.host.liveness.stable_for(node.get()).as_secs();
+                let stable = self.host.liveness.stable_for(*node).as_secs();
                 // To replace a voter, prefer the most stable learner. To add voters, take the lowest node ids.
-                let instability = instead_of.map(|_| (self.flap_count(node.get()), Reverse(stable)));
+                let instability = instead_of.map(|_| (self.flap_count(*node), Reverse(stable)));
                 (voters_in_zone, elsewhere, instability, *node)
             });
             let Some(best) = best else { break };
             remaining.retain(|node| *node != best);
-            *zones.entry(self.zone_of(best.get())).or_insert(0) += 1;
+            *zones.entry(self.zone_of(best)).or_insert(0) += 1;
             chosen.insert(best);
         }
         chosen
@@ -138,9 +137,8 @@ impl Group<'_> {
     /// Returns the learners that could become voters now, the most up-to-date first.
     pub(crate) fn standbys(&self) -> Vec<NodeId> {
         let is_standby = |l: &NodeId| {
-            let id = l.get();
-            let is_ours = self.state.registry.node(id).is_some() && !self.is_of_another_log(self.host, id);
-            self.may_vote(*l) && is_ours && self.is_present(id) && self.is_caught_up(*l)
+            let is_ours = self.state.registry.node(*l).is_some() && !self.is_of_another_log(self.host, *l);
+            self.may_vote(*l) && is_ours && self.is_present(*l) && self.is_caught_up(*l)
         };
         let mut standbys: Vec<NodeId> =
             self.status().configuration.learners.iter().copied().filter(is_standby).collect();
@@ -151,6 +149,6 @@ impl Group<'_> {
     /// Returns the best standby learner to replace `voter`, chosen by zone and then by stability.
     pub(crate) fn standby_for(&self, voter: NodeId) -> Option<NodeId> {
         let rest = self.status().configuration.voters.iter().copied().filter(|v| *v != voter).collect();
-        self.choose_across_zones(&self.standbys(), &rest, 1, Some(&self.zone_of(voter.get()))).pop_first()
+        self.choose_across_zones(&self.standbys(), &rest, 1, Some(&self.zone_of(voter))).pop_first()
     }
 }

@@ -17,28 +17,28 @@ const CAUGHT_UP_BYTES: u64 = 1 << 20;
 const UNRESPONSIVE_MIN: Duration = Duration::from_secs(5);
 
 impl Group<'_> {
-    pub(crate) fn is_alive(&self, node: u64) -> bool {
-        node == self.host.me.get() || self.host.members.state_of(node) == Some(State::Alive)
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        node == self.host.me || self.host.members.state_of(node) == Some(State::Alive)
     }
 
     /// Returns whether `node` is alive in gossip and connected.
-    pub(crate) fn is_present(&self, node: u64) -> bool {
-        node == self.host.me.get() || (self.is_alive(node) && self.host.peers.is_up(node))
+    pub(crate) fn is_present(&self, node: NodeId) -> bool {
+        node == self.host.me || (self.is_alive(node) && self.host.peers.is_up(node))
     }
 
     /// Returns the agents whose responses this leader waits for: itself, the connected ones, and in a large cluster the
     /// registered ones that are alive, because they take a moment to connect after a failover.
-    pub(crate) fn expected_agents(&self) -> BTreeSet<u64> {
+    pub(crate) fn expected_agents(&self) -> BTreeSet<NodeId> {
         let registered = self.host.members.is_sparse().then(|| self.state.registry.nodes()).into_iter().flatten();
         let alive = registered.map(|it| it.node).filter(|node| self.is_alive(*node));
-        let all = self.host.peers.up().map(|peer| peer.node).chain(alive).chain([self.host.me.get()]);
+        let all = self.host.peers.up().map(|peer| peer.node).chain(alive).chain([self.host.me]);
         all.filter(|node| !self.state.registry.has_departed(*node) && !self.is_of_another_log(self.host, *node))
             .collect()
     }
 
     /// Returns why `node` is not both alive and connected. The reason is worded to follow "it", as in "is unknown to
     /// gossip".
-    pub(crate) fn why_not_present(&self, node: u64) -> String {
+    pub(crate) fn why_not_present(&self, node: NodeId) -> String {
         match self.host.members.member(node).map(|m| m.state) {
             None => "is unknown to gossip".into(),
             Some(State::Alive) => "is not connected with the leader".into(),
@@ -56,7 +56,7 @@ impl Group<'_> {
         if node == self.host.me {
             return Duration::ZERO;
         }
-        let link = self.host.peers.last_up(node.get(), self.now.mono);
+        let link = self.host.peers.last_up(node, self.now.mono);
         let leads_since = self.leading.since.map(|(_, at)| at);
         let last = [self.last_heard(node), link, leads_since].into_iter().flatten().max();
         last.map_or(Duration::ZERO, |at| self.now.mono.since(at))
@@ -73,7 +73,7 @@ impl Group<'_> {
     /// Returns whether this leader has been unable to reach `node` for `UNRESPONSIVE_MIN`, whatever gossip reports. A
     /// connection that ended before the election counts too, so that a change of leader does not hide the failure.
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
-        let last_up = self.host.peers.last_up(node.get(), self.now.mono);
+        let last_up = self.host.peers.last_up(node, self.now.mono);
         let is_disconnected = last_up.is_some_and(|at| self.now.mono.since(at) >= UNRESPONSIVE_MIN);
         is_disconnected || self.unresponsive_for(node).is_some()
     }
@@ -83,7 +83,7 @@ impl Group<'_> {
         let configuration = self.raft.configuration();
         let is_unreachable = |v: &NodeId| match self.raft.is_leader() {
             true => self.is_unreachable(*v),
-            false => *v != self.host.me && !self.host.peers.is_up(v.get()),
+            false => *v != self.host.me && !self.host.peers.is_up(*v),
         };
         configuration.voters.union(&configuration.outgoing).copied().filter(is_unreachable).collect()
     }
@@ -96,7 +96,7 @@ impl Group<'_> {
 
     /// Returns whether `node` is connected and has responded to one of the last two heartbeats.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        node == self.host.me || (self.has_responded_recently(node) && self.host.peers.is_up(node.get()))
+        node == self.host.me || (self.has_responded_recently(node) && self.host.peers.is_up(node))
     }
 
     fn has_responded_recently(&self, node: NodeId) -> bool {
@@ -135,11 +135,8 @@ impl Group<'_> {
     /// Returns whether `node` has the state machine snapshot that its log entries build on, according to the node's
     /// last report.
     pub(crate) fn has_state(&self, node: NodeId) -> bool {
-        let has_state = if node == self.host.me {
-            !self.applied.lacks_state
-        } else {
-            !self.awaiting_snapshot.contains(&node.get())
-        };
+        let has_state =
+            if node == self.host.me { !self.applied.lacks_state } else { !self.awaiting_snapshot.contains(&node) };
         has_state || mutant!(StatelessPromoted)
     }
 
@@ -163,10 +160,10 @@ impl Group<'_> {
     /// Describes what `node` still has to do to catch up. The text is worded to follow "waiting for", as in "n2 to
     /// answer".
     pub(crate) fn describe_lag(&self, node: NodeId) -> String {
-        let name = self.name_of(node.get());
+        let name = self.name_of(node);
         if !self.has_state(node) {
             format!("{name} to get the snapshot that belongs to its log")
-        } else if self.status().peers.contains_key(&node) && self.host.peers.is_up(node.get()) {
+        } else if self.status().peers.contains_key(&node) && self.host.peers.is_up(node) {
             format!("{name} to catch up ({} entries behind)", self.lag(node))
         } else {
             format!("{name} to answer")

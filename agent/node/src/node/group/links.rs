@@ -14,14 +14,14 @@ pub(crate) const BROKEN_AFTER: Duration = Duration::from_secs(7);
 /// The links without which some voters may be unable to elect a leader.
 #[derive(Debug)]
 pub(crate) struct MissingLinks {
-    pub(crate) links: Vec<[u64; 2]>,
+    pub(crate) links: Vec<[NodeId; 2]>,
     /// Whether they are broken, and not just down for a moment.
     pub(crate) are_broken: bool,
 }
 
 impl DownLinks {
     /// Returns the links that `remaining`, a majority of `voters`, lack. They lack none while `leader` is among them.
-    pub(crate) fn missing(&self, voters: usize, remaining: &[u64], leader: u64) -> Option<MissingLinks> {
+    pub(crate) fn missing(&self, voters: usize, remaining: &[NodeId], leader: NodeId) -> Option<MissingLinks> {
         if remaining.contains(&leader) || mutant!(OperationsIgnoreLinks) {
             return None;
         }
@@ -46,7 +46,7 @@ impl Group<'_> {
     }
 
     /// Returns for how long `node` has lacked a link to a running member, if it lacks one.
-    pub(crate) fn link_down_for(&self, node: u64) -> Option<Duration> {
+    pub(crate) fn link_down_for(&self, node: NodeId) -> Option<Duration> {
         let own = self.links_down_since.iter().filter(|(link, _)| link.contains(&node));
         own.map(|(_, since)| self.now.mono.since(*since)).max()
     }
@@ -61,8 +61,8 @@ impl Group<'_> {
 
     /// On the leader, returns those of `down` that a configuration of `voters` would need.
     pub(crate) fn missing_links(&self, down: &DownLinks, voters: &BTreeSet<NodeId>) -> Option<MissingLinks> {
-        let healthy: Vec<u64> = voters.iter().filter(|v| self.is_healthy(**v)).map(|v| v.get()).collect();
-        down.missing(voters.len(), &healthy, self.host.me.get())
+        let healthy: Vec<NodeId> = voters.iter().filter(|v| self.is_healthy(**v)).copied().collect();
+        down.missing(voters.len(), &healthy, self.host.me)
     }
 
     /// On the leader, returns whether a configuration of `voters` would have the links that it needs.
@@ -71,7 +71,7 @@ impl Group<'_> {
     }
 
     /// Names the ends of a link, as in "n2 and n3".
-    pub(crate) fn name_link(&self, link: [u64; 2]) -> String {
+    pub(crate) fn name_link(&self, link: [NodeId; 2]) -> String {
         let mut names = link.map(|end| self.name_of(end));
         names.sort();
         names.join(" and ")

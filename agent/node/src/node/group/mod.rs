@@ -50,7 +50,7 @@ impl<'a> Group<'a> {
     }
 
     /// Returns the printable name of a node.
-    pub(crate) fn name_of(&self, node: u64) -> String {
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
         self.context.name_of(self.host, node)
     }
 
@@ -59,12 +59,12 @@ impl<'a> Group<'a> {
         self.context.names_of(self.host, nodes)
     }
 
-    pub(crate) fn is_light(&self, node: u64) -> bool {
+    pub(crate) fn is_light(&self, node: NodeId) -> bool {
         light::is_light(self.host, self.context, node)
     }
 
     /// Returns the registered agents that may store the main log or a shard, ordered by node id.
-    pub(crate) fn storing_agents(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn storing_agents(&self) -> impl Iterator<Item = NodeId> {
         self.state.registry.nodes().map(|it| it.node).filter(|node| !self.is_light(*node) || mutant!(LightAgentChosen))
     }
 

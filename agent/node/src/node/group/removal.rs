@@ -27,7 +27,7 @@ impl Group<'_> {
         } else if was_voter && voters.is_empty() {
             // A learner that an operator has demoted is chosen only as a last resort. A drained learner is never
             // chosen.
-            let is_eligible = |l: &NodeId| !self.state.registry.is_draining(l.get()) && self.is_caught_up(*l);
+            let is_eligible = |l: &NodeId| !self.state.registry.is_draining(*l) && self.is_caught_up(*l);
             let successor = learners.iter().copied().filter(is_eligible).max_by_key(|l| self.may_vote(*l))?;
             learners.remove(&successor);
             voters.insert(successor);
@@ -41,11 +41,11 @@ impl Group<'_> {
         let Configuration { mut voters, mut learners, .. } = self.status().configuration.clone();
         let registry = &self.state.registry;
         let is_eligible = |h: &NodeId| {
-            let is_wanted = !registry.has_departed(h.get()) && !registry.is_draining(h.get());
-            let is_present = self.host.members.member(h.get()).is_some_and(|m| m.state.is_present());
+            let is_wanted = !registry.has_departed(*h) && !registry.is_draining(*h);
+            let is_present = self.host.members.member(*h).is_some_and(|m| m.state.is_present());
             learners.contains(h) && voters.contains(&node) && is_wanted && is_present
         };
-        let Some(successor) = registry.heir_of(node.get()).and_then(NodeId::new).filter(is_eligible) else {
+        let Some(successor) = registry.heir_of(node).filter(is_eligible) else {
             return self.without(node);
         };
         voters.remove(&node);

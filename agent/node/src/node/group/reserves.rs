@@ -16,7 +16,7 @@ pub(crate) enum Fit {
 impl Group<'_> {
     /// Returns whether `bytes` more fit on the leader's disk and on those of a quorum.
     pub(crate) fn fit(&self, bytes: u64) -> Fit {
-        let fit = |node: NodeId| match self.leading.snapshot_space.get(&node.get()) {
+        let fit = |node: NodeId| match self.leading.snapshot_space.get(&node) {
             _ if !self.is_healthy(node) => Fit::No,
             _ if !self.is_full(node) => Fit::Yes,
             Some(space) if space.bytes < bytes => Fit::No,

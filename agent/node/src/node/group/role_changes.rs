@@ -18,14 +18,14 @@ impl Group<'_> {
     /// only if the number of voters is even, because the fault tolerance then stays the same.
     pub(crate) fn demote_drained(&self, node: NodeId) -> Option<VoterChange> {
         let is_even = self.status().configuration.voters.len().is_multiple_of(2);
-        let why = format!("{} is drained", self.name_of(node.get()));
+        let why = format!("{} is drained", self.name_of(node));
         self.demote(node, is_even, &why)
     }
 
     /// Returns the change that demotes a voter that an operator has pinned as a learner.
     pub(crate) fn demote_pinned_learner(&self, node: NodeId, even: bool) -> Option<VoterChange> {
         let leaves_odd = self.status().configuration.voters.len().is_multiple_of(2);
-        let why = format!("an operator has demoted {}", self.name_of(node.get()));
+        let why = format!("an operator has demoted {}", self.name_of(node));
         self.demote(node, leaves_odd || even, &why)
     }
 
@@ -41,7 +41,7 @@ impl Group<'_> {
             Some(standby) => {
                 learners.remove(&standby);
                 voters.insert(standby);
-                format!("{why}: {} gets its vote", self.name_of(standby.get()))
+                format!("{why}: {} gets its vote", self.name_of(standby))
             }
             None if !allow_shrink || voters.is_empty() => return None,
             None => format!("{why}: the voters decrease from {} to {}", voters.len() + 1, voters.len()),
@@ -56,13 +56,13 @@ impl Group<'_> {
     /// Returns the change that promotes a learner that an operator has pinned as a voter.
     pub(crate) fn promote_pinned_voter(&self, node: NodeId, even: bool) -> Option<VoterChange> {
         let Configuration { mut voters, mut learners, .. } = self.status().configuration.clone();
-        let is_eligible = self.may_vote(node) && self.is_present(node.get()) && self.is_caught_up(node);
+        let is_eligible = self.may_vote(node) && self.is_present(node) && self.is_caught_up(node);
         if !learners.remove(&node) || !is_eligible {
             return None;
         }
         voters.insert(node);
         let fits = voters.len() <= self.host.options.voters_target && (even || voters.len() % 2 == 1);
-        let why = format!("an operator has promoted {}", self.name_of(node.get()));
+        let why = format!("an operator has promoted {}", self.name_of(node));
         (fits && self.is_healthy_majority(&voters)).then_some(VoterChange { voters, learners, why })
     }
 }

@@ -11,10 +11,10 @@ const NEW_LEADER_GRACE: Duration = Duration::from_secs(10);
 
 impl Group<'_> {
     /// Returns how many times `node` failed and recovered within the configured flap window.
-    pub(crate) fn flap_count(&self, node: u64) -> u32 {
+    pub(crate) fn flap_count(&self, node: NodeId) -> u32 {
         let window = self.settings(self.host).flap_window();
         let liveness = &self.host.liveness;
-        if node == self.host.me.get() {
+        if node == self.host.me {
             return liveness.own_flaps();
         }
         let peer = self.host.peers.get(node).filter(|_| !mutant!(UnstableLeadersTakeTurns));
@@ -22,7 +22,7 @@ impl Group<'_> {
     }
 
     /// Returns whether `node` has failed and recovered so often that it has reached the configured limit, `flaps_max`.
-    pub(crate) fn is_flapping(&self, node: u64) -> bool {
+    pub(crate) fn is_flapping(&self, node: NodeId) -> bool {
         self.flap_count(node) >= self.settings(self.host).flaps_max
     }
 
@@ -34,7 +34,7 @@ impl Group<'_> {
     /// may have restarted since the failure. In that case, every responsive member must report the unknown member as
     /// unreachable.
     pub(crate) fn why_not_dead(&self, node: NodeId, dead_after: Duration) -> Option<String> {
-        let Some(gone) = self.host.liveness.down_for(node.get()) else { return Some("is not gone".into()) };
+        let Some(gone) = self.host.liveness.down_for(node) else { return Some("is not gone".into()) };
         if mutant!(ReplacedTooSoon) {
             return None;
         }
@@ -45,15 +45,15 @@ impl Group<'_> {
                 format_duration(dead_after)
             ));
         }
-        let others = |n: &&NodeId| **n != self.host.me && **n != node && self.host.liveness.down_for(n.get()).is_none();
+        let others = |n: &&NodeId| **n != self.host.me && **n != node && self.host.liveness.down_for(**n).is_none();
         let members = self.raft.configuration().members();
         let (confirming, not_confirming): (Vec<NodeId>, Vec<NodeId>) =
-            members.iter().filter(others).partition(|n| self.host.liveness.is_reported_down_by(node.get(), n.get()));
+            members.iter().filter(others).partition(|n| self.host.liveness.is_reported_down_by(node, **n));
         if confirming.is_empty() {
             return Some("is unreachable only for the leader".into());
         }
-        if !not_confirming.is_empty() && self.host.members.member(node.get()).is_none() {
-            let name = self.name_of(not_confirming[0].get());
+        if !not_confirming.is_empty() && self.host.members.member(node).is_none() {
+            let name = self.name_of(not_confirming[0]);
             return Some(format!("is unknown to gossip, and {name} does not confirm that it is gone"));
         }
         self.is_new_leader(dead_after)
@@ -61,15 +61,15 @@ impl Group<'_> {
     }
 
     /// Returns whether this leader has found the agent `node` gone for `replace_after`. The caller needs a witness.
-    pub(crate) fn seems_dead(&self, node: u64) -> bool {
+    pub(crate) fn seems_dead(&self, node: NodeId) -> bool {
         let dead_after = self.settings(self.host).replace_after();
         self.host.liveness.down_for(node).is_some_and(|gone| gone >= dead_after) && !self.is_new_leader(dead_after)
     }
 
     /// Returns whether `node` has been up for the stabilization time.
-    pub(crate) fn is_stable(&self, node: u64) -> bool {
+    pub(crate) fn is_stable(&self, node: NodeId) -> bool {
         let liveness = &self.host.liveness;
-        let up_for = if node == self.host.me.get() { liveness.clock() } else { liveness.stable_for(node) };
+        let up_for = if node == self.host.me { liveness.clock() } else { liveness.stable_for(node) };
         up_for >= self.settings(self.host).stabilization(self.flap_count(node))
     }
 

@@ -16,7 +16,7 @@ impl Group<'_> {
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let eligible = self.status().peers.iter().filter(|(node, _)| self.leadership_blocker(**node).is_none());
         let best = eligible.max_by_key(|(node, peer)| {
-            (!peer.full, self.decline_rank(**node), !self.is_flapping(node.get()), peer.matched, peer.last_heard)
+            (!peer.full, self.decline_rank(**node), !self.is_flapping(**node), peer.matched, peer.last_heard)
         });
         best.map(|(node, _)| *node)
     }
@@ -50,13 +50,13 @@ impl Group<'_> {
         if !configuration.voters.contains(&node) {
             return Some("is not a voter".into());
         }
-        if self.has_departed(self.host, node.get()) {
+        if self.has_departed(self.host, node) {
             return Some("is leaving".into());
         }
-        if self.is_listed_as_draining(self.host, node.get()) && !mutant!(DrainedLeads) {
+        if self.is_listed_as_draining(self.host, node) && !mutant!(DrainedLeads) {
             return Some("is drained".into());
         }
-        match self.host.members.member(node.get()).map(|m| m.state) {
+        match self.host.members.member(node).map(|m| m.state) {
             Some(State::Alive | State::Suspect) => {}
             Some(state) => return Some(format!("is {state}")),
             None => return Some("is unknown to gossip".into()),
@@ -64,7 +64,7 @@ impl Group<'_> {
         if !self.status().peers.contains_key(&node) || !self.is_healthy(node) {
             return Some("has not answered within an election timeout".into());
         }
-        if self.leading.is_damaged(self.now.mono, node.get()) {
+        if self.leading.is_damaged(self.now.mono, node) {
             return Some("cannot read all of its log".into());
         }
         if self.raft.behind().any(|behind| behind == node) {
@@ -81,6 +81,6 @@ impl Group<'_> {
         if self.applied.lacks_state || self.applied.halted.is_some() {
             return None;
         }
-        self.skew_of(self.host, self.now, node.get()).map(|off| format!("has a clock that is {off} the voters' median"))
+        self.skew_of(self.host, self.now, node).map(|off| format!("has a clock that is {off} the voters' median"))
     }
 }

@@ -21,8 +21,8 @@ impl Group<'_> {
     /// Returns the number of further voter failures that the group tolerates once the drained voters are stopped.
     pub(crate) fn failures_tolerated(&self) -> u32 {
         let voters = &self.status().configuration.voters;
-        let stays = |v: &&NodeId| self.is_operational(**v) && !self.state.registry.is_draining(v.get());
-        let working: Vec<u64> = voters.iter().filter(stays).map(|v| v.get()).collect();
+        let stays = |v: &&NodeId| self.is_operational(**v) && !self.state.registry.is_draining(**v);
+        let working: Vec<NodeId> = voters.iter().filter(stays).copied().collect();
         quorum::tolerated(voters.len(), &working, &self.down_links().broken).unwrap_or(0)
     }
 
@@ -53,14 +53,14 @@ impl Group<'_> {
         what: &str,
     ) -> Option<QuorumShortfall> {
         let registry = &self.state.registry;
-        let stays = |v: &&NodeId| **v != without && !registry.is_draining(v.get());
+        let stays = |v: &&NodeId| **v != without && !registry.is_draining(**v);
         // A voter with a full disk cannot acknowledge entries.
         let is_usable = |v: &&NodeId| self.is_operational(**v);
         let is_up_to_date = |v: &&NodeId| is_usable(v) && (self.is_caught_up(**v) || mutant!(LaggardCounts));
         let need = voters.len() / 2 + 1;
         if voters.iter().filter(stays).filter(is_up_to_date).count() >= need {
-            let remaining: Vec<u64> = voters.iter().filter(stays).filter(is_usable).map(|v| v.get()).collect();
-            let missing = self.down_links().missing(voters.len(), &remaining, self.host.me.get())?;
+            let remaining: Vec<NodeId> = voters.iter().filter(stays).filter(is_usable).copied().collect();
+            let missing = self.down_links().missing(voters.len(), &remaining, self.host.me)?;
             return Some(self.link_shortfall(&missing, what));
         }
         let usable = voters.iter().filter(stays).filter(is_usable).count();
@@ -71,13 +71,13 @@ impl Group<'_> {
         let others = || voters.iter().filter(|v| **v != without);
         let silent = self.names_of(others().filter(|v| !self.is_healthy(**v)));
         let full = self.names_of(others().filter(|v| self.is_healthy(**v) && !is_usable(v)));
-        let drained = self.names_of(others().filter(|v| registry.is_draining(v.get())));
+        let drained = self.names_of(others().filter(|v| registry.is_draining(**v)));
         let mut remedies: Vec<String> = Vec::new();
         if !silent.is_empty() {
             let them = silent.join(" and ");
             remedies.push(format!("start {them} again, or remove {them} first"));
         }
-        let listed = self.names_of(others().filter(|v| !self.is_healthy(**v) && self.is_present(v.get())));
+        let listed = self.names_of(others().filter(|v| !self.is_healthy(**v) && self.is_present(**v)));
         if !listed.is_empty() {
             remedies.push(format!("allow UDP between the leader and {}, which may still run", listed.join(" and ")));
         }

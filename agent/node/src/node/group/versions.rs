@@ -17,7 +17,7 @@ fn version(text: &str) -> Option<Version> {
 impl Group<'_> {
     /// Returns an agent's version, or `None` if the string that it reports is not a valid version.
     pub(crate) fn parsed_version(&self, node: NodeId) -> Option<Version> {
-        version(&self.host.version_of(node.get()))
+        version(&self.host.version_of(node))
     }
 }
 

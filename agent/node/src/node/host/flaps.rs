@@ -10,9 +10,10 @@
 
 use super::peers::Peers;
 use crate::machine::settings::FLAPS_MAX;
+use crate::node::host::MemberId;
 use crate::node::message::StabilityReport;
 use quorate_membership::Member;
-use quorate_raft::{Mono, mutant};
+use quorate_raft::{Mono, NodeId, mutant};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -69,7 +70,7 @@ struct Outage {
 /// The failures of all agents. Every `clock` is the time of the `LivenessTracker`.
 #[derive(Debug, Default)]
 pub(crate) struct FlapCounter {
-    others: BTreeMap<u64, Record>,
+    others: BTreeMap<NodeId, Record>,
     /// The outages of this agent for which it was declared failed.
     own: Recoveries,
     /// The number of this agent's recent failures, including those that only its peers have counted.
@@ -109,7 +110,8 @@ impl FlapCounter {
 
     /// Counts this agent's failures within `window`. A count from its peers needs two of them, because one may be faulty.
     pub(super) fn count_own(&mut self, clock: Duration, window: Duration, peers: &Peers) {
-        let seen_by = |(node, record): (&u64, &Record)| Some(record.report_of(peers.get(*node)?.boot).observed_flaps);
+        let seen_by =
+            |(node, record): (&NodeId, &Record)| Some(record.report_of(peers.get(*node)?.boot).observed_flaps);
         let mut seen: Vec<u32> = self.others.iter().filter_map(seen_by).collect();
         seen.sort_unstable();
         let confirmed = seen.iter().nth_back(1).map_or(0, |count| FLAPS_MAX.min(*count));
@@ -120,13 +122,13 @@ impl FlapCounter {
     }
 
     pub(super) fn on_failed(&mut self, clock: Duration, member: &Member) {
-        let record = self.others.entry(member.node).or_default();
+        let record = self.others.entry(member.id()).or_default();
         if !record.report_of(member.boot).is_stopping || mutant!(CleanRestartCounts) {
             record.failed_at.get_or_insert(clock);
         }
     }
 
-    pub(super) fn on_returned(&mut self, clock: Duration, node: u64) {
+    pub(super) fn on_returned(&mut self, clock: Duration, node: NodeId) {
         let Some(record) = self.others.get_mut(&node) else { return };
         let Some(failed_at) = record.failed_at.take() else { return };
         let was_cut_off = self.last_outage.is_some_and(|outage| failed_at <= outage.last_seen + VERDICT_DELAY_MAX);
@@ -135,21 +137,21 @@ impl FlapCounter {
         }
     }
 
-    pub(super) fn on_report(&mut self, node: u64, boot: u64, report: StabilityReport) {
+    pub(super) fn on_report(&mut self, node: NodeId, boot: u64, report: StabilityReport) {
         self.others.entry(node).or_default().report = Some((boot, report));
     }
 
-    pub(super) fn forget(&mut self, node: u64) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.others.remove(&node);
     }
 
     /// Returns the last report of the process `boot` of `node`.
-    pub(super) fn report_of(&self, node: u64, boot: u64) -> StabilityReport {
+    pub(super) fn report_of(&self, node: NodeId, boot: u64) -> StabilityReport {
         self.others.get(&node).map(|record| record.report_of(boot)).unwrap_or_default()
     }
 
     /// Returns the number of failures of `node` that this agent has observed within the window `within`.
-    pub(super) fn observed(&self, clock: Duration, node: u64, within: Duration) -> u32 {
+    pub(super) fn observed(&self, clock: Duration, node: NodeId, within: Duration) -> u32 {
         self.others.get(&node).map_or(0, |record| record.recoveries.count(clock, within))
     }
 

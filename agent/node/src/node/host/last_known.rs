@@ -4,13 +4,14 @@
 
 use crate::node::boots::registrations;
 use crate::node::options::Boot;
+use quorate_raft::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// The last known name and address of each node. After a power failure, a restarted agent has applied no log entries
 /// and has no peers, but must still report which other agents the operator should start.
 #[derive(Debug, Default)]
-pub(crate) struct LastKnown(BTreeMap<u64, (String, Option<SocketAddr>)>);
+pub(crate) struct LastKnown(BTreeMap<NodeId, (String, Option<SocketAddr>)>);
 
 impl LastKnown {
     /// Builds the table from the registrations in the log, committed or not, and from the saved peer addresses.
@@ -21,15 +22,15 @@ impl LastKnown {
     }
 
     /// Returns the peers whose addresses this agent has saved.
-    pub(crate) fn peers(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().filter(|(_, (_, addr))| addr.is_some()).map(|(node, _)| *node)
     }
 
-    pub(crate) fn name(&self, node: u64) -> Option<&str> {
+    pub(crate) fn name(&self, node: NodeId) -> Option<&str> {
         self.0.get(&node).map(|(name, _)| name.as_str()).filter(|name| !name.is_empty())
     }
 
-    pub(crate) fn addr(&self, node: u64) -> Option<SocketAddr> {
+    pub(crate) fn addr(&self, node: NodeId) -> Option<SocketAddr> {
         self.0.get(&node).and_then(|(_, addr)| *addr)
     }
 }

@@ -5,9 +5,10 @@
 
 use super::flaps::FlapCounter;
 use super::peers::Peers;
+use crate::node::host::MemberId;
 use crate::node::io::Peer;
 use crate::node::message::StabilityReport;
-use quorate_membership::{Event, Member};
+use quorate_membership::Event;
 use quorate_raft::{Mono, NodeId, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,11 +35,11 @@ struct Observations {
 pub(crate) struct LivenessTracker {
     clock: Duration,
     last_tick: Option<Mono>,
-    seen: BTreeMap<u64, Observations>,
+    seen: BTreeMap<NodeId, Observations>,
     /// The time since which each member has been down: failed in gossip, not connected, and silent in Raft.
-    down_since: BTreeMap<u64, Duration>,
+    down_since: BTreeMap<NodeId, Duration>,
     /// The time of each report that an agent is down, by that agent and the reporting member.
-    down_reports: BTreeMap<(u64, u64), Duration>,
+    down_reports: BTreeMap<(NodeId, NodeId), Duration>,
     flaps: FlapCounter,
 }
 
@@ -57,24 +58,24 @@ impl LivenessTracker {
         let (member, alive) = match event {
             Event::Joined(m) | Event::Recovered(m) | Event::Restarted(m) => (m, true),
             Event::Failed(m) | Event::Left(m) => (m, false),
-            Event::Reaped(Member { node, .. }) => return self.forget(*node),
+            Event::Reaped(member) => return self.forget(member.id()),
             _ => return,
         };
-        if self.seen.len() >= WATCHED_MAX && !self.seen.contains_key(&member.node) {
+        if self.seen.len() >= WATCHED_MAX && !self.seen.contains_key(&member.id()) {
             return;
         }
         let clock = self.clock;
-        let seen = self.seen.entry(member.node).or_default();
+        let seen = self.seen.entry(member.id()).or_default();
         seen.alive = alive.then_some(clock);
         if alive {
-            self.flaps.on_returned(clock, member.node);
+            self.flaps.on_returned(clock, member.id());
         } else if matches!(event, Event::Failed(_)) {
             self.flaps.on_failed(clock, member);
         }
     }
 
     /// Discards the observations of a node that has left permanently.
-    pub(crate) fn forget(&mut self, node: u64) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.seen.remove(&node);
         self.flaps.forget(node);
         self.down_since.remove(&node);
@@ -108,16 +109,16 @@ impl LivenessTracker {
     /// Records that a member is not responding to this leader.
     pub(crate) fn mark_unresponsive(&mut self, node: NodeId) {
         let clock = self.clock;
-        self.seen.entry(node.get()).or_default().unresponsive_at = Some(clock);
+        self.seen.entry(node).or_default().unresponsive_at = Some(clock);
     }
 
     /// Replaces the set of members that are currently down. Every node not in `down` is either up or not a member.
     pub(crate) fn down(&mut self, down: &BTreeSet<NodeId>) {
-        let since = |node: &NodeId| (node.get(), self.down_since.get(&node.get()).copied().unwrap_or(self.clock));
+        let since = |node: &NodeId| (*node, self.down_since.get(node).copied().unwrap_or(self.clock));
         self.down_since = down.iter().map(since).collect();
     }
 
-    pub(crate) fn record_down_report(&mut self, node: u64, by: u64) {
+    pub(crate) fn record_down_report(&mut self, node: NodeId, by: NodeId) {
         if self.seen.contains_key(&node) || self.down_since.contains_key(&node) {
             self.down_reports.insert((node, by), self.clock);
         }
@@ -134,7 +135,7 @@ impl LivenessTracker {
     }
 
     /// Returns how long `node` has been continuously up.
-    pub(crate) fn stable_for(&self, node: u64) -> Duration {
+    pub(crate) fn stable_for(&self, node: NodeId) -> Duration {
         let Some(seen) = self.seen.get(&node) else { return Duration::ZERO };
         let Some(alive) = seen.alive else { return Duration::ZERO };
         if mutant!(StabilityWaived) {
@@ -144,17 +145,17 @@ impl LivenessTracker {
     }
 
     /// Returns how long `node` has been down, or `None` if it is not down.
-    pub(crate) fn down_for(&self, node: u64) -> Option<Duration> {
+    pub(crate) fn down_for(&self, node: NodeId) -> Option<Duration> {
         self.down_since.get(&node).map(|at| self.since(*at))
     }
 
     /// Returns whether member `by` currently reports `node` as down.
-    pub(crate) fn is_reported_down_by(&self, node: u64, by: u64) -> bool {
+    pub(crate) fn is_reported_down_by(&self, node: NodeId, by: NodeId) -> bool {
         self.down_reports.contains_key(&(node, by))
     }
 
     /// Returns how often this agent has seen `node` fail and recover within the window `within`.
-    pub(crate) fn flaps(&self, node: u64, within: Duration) -> u32 {
+    pub(crate) fn flaps(&self, node: NodeId, within: Duration) -> u32 {
         self.flaps.observed(self.clock, node, within)
     }
 
@@ -172,12 +173,13 @@ impl LivenessTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
     use quorate_membership::State;
-    use quorate_membership::Tags;
+    use quorate_membership::{Member, Tags};
 
-    fn member(node: u64) -> Member {
+    fn member(node: NodeId) -> Member {
         Member {
-            node,
+            node: node.get(),
             name: "b".into(),
             addr: "127.0.0.1:1".parse().unwrap(),
             epoch: 1,
@@ -201,35 +203,39 @@ mod tests {
     fn process_pause_does_not_count_as_uptime_or_downtime() {
         let (mut watch, node) = (LivenessTracker::default(), NodeId::new(2).unwrap());
         run(&mut watch, 0, 0);
-        watch.observe(&Event::Joined(member(2)));
+        watch.observe(&Event::Joined(member(node_id(2))));
         watch.down(&[node].into());
         run(&mut watch, 100, 3_000);
-        assert_eq!(watch.stable_for(2), Duration::from_secs(3));
+        assert_eq!(watch.stable_for(node_id(2)), Duration::from_secs(3));
         watch.tick(Mono(3_600_000_000));
-        assert_eq!(watch.stable_for(2), Duration::from_secs(4), "an hour asleep is one turn");
-        assert_eq!(watch.down_for(2), Some(Duration::from_secs(4)));
+        assert_eq!(watch.stable_for(node_id(2)), Duration::from_secs(4), "an hour asleep is one turn");
+        assert_eq!(watch.down_for(node_id(2)), Some(Duration::from_secs(4)));
         watch.down(&BTreeSet::new());
-        assert_eq!(watch.down_for(2), None);
+        assert_eq!(watch.down_for(node_id(2)), None);
     }
 
     #[test]
     fn recovery_counts_as_flap_and_resets_stable_time() {
         let mut watch = LivenessTracker::default();
         run(&mut watch, 0, 0);
-        watch.observe(&Event::Joined(member(2)));
+        watch.observe(&Event::Joined(member(node_id(2))));
         for at in 1..=4 {
             run(&mut watch, at * 10_000, at * 10_000 + 900);
-            watch.observe(&Event::Failed(member(2)));
-            assert_eq!(watch.stable_for(2), Duration::ZERO);
-            watch.observe(&Event::Recovered(member(2)));
+            watch.observe(&Event::Failed(member(node_id(2))));
+            assert_eq!(watch.stable_for(node_id(2)), Duration::ZERO);
+            watch.observe(&Event::Recovered(member(node_id(2))));
         }
         run(&mut watch, 41_000, 42_000);
-        assert_eq!(watch.flaps(2, Duration::from_mins(10)), 4);
-        assert!(watch.flaps(2, Duration::from_secs(3)) < 4);
-        watch.observe(&Event::Restarted(member(2)));
-        assert_eq!(watch.flaps(2, Duration::from_mins(10)), 4, "an undetected restart does not count as a flap");
-        watch.observe(&Event::Reaped(member(2)));
-        assert_eq!(watch.flaps(2, Duration::from_mins(10)), 0);
+        assert_eq!(watch.flaps(node_id(2), Duration::from_mins(10)), 4);
+        assert!(watch.flaps(node_id(2), Duration::from_secs(3)) < 4);
+        watch.observe(&Event::Restarted(member(node_id(2))));
+        assert_eq!(
+            watch.flaps(node_id(2), Duration::from_mins(10)),
+            4,
+            "an undetected restart does not count as a flap"
+        );
+        watch.observe(&Event::Reaped(member(node_id(2))));
+        assert_eq!(watch.flaps(node_id(2), Duration::from_mins(10)), 0);
     }
 
     #[test]
@@ -237,11 +243,13 @@ mod tests {
         let (mut watch, node) = (LivenessTracker::default(), NodeId::new(2).unwrap());
         run(&mut watch, 0, 0);
         watch.down(&[node].into());
-        watch.record_down_report(2, 3);
-        assert!(watch.is_reported_down_by(2, 3) && !watch.is_reported_down_by(2, 4));
+        watch.record_down_report(node_id(2), node_id(3));
+        assert!(
+            watch.is_reported_down_by(node_id(2), node_id(3)) && !watch.is_reported_down_by(node_id(2), node_id(4))
+        );
         run(&mut watch, 100, 5_000);
-        assert!(watch.is_reported_down_by(2, 3));
+        assert!(watch.is_reported_down_by(node_id(2), node_id(3)));
         run(&mut watch, 5_100, 7_000);
-        assert!(!watch.is_reported_down_by(2, 3));
+        assert!(!watch.is_reported_down_by(node_id(2), node_id(3)));
     }
 }

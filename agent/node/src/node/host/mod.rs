@@ -4,10 +4,12 @@ mod flaps;
 mod gossip;
 mod last_known;
 mod liveness;
+mod members;
 mod peers;
 mod shard_directory;
 
 pub(crate) use liveness::LivenessTracker;
+pub(crate) use members::{MemberId, Members, gossiped_id};
 pub(crate) use shard_directory::Capacity;
 
 use super::failures::not_applied;
@@ -16,7 +18,7 @@ use crate::checkpoint;
 use crate::machine::access::AccessTable;
 use last_known::LastKnown;
 use peers::Peers;
-use quorate_membership::{Error, Input, Membership, State};
+use quorate_membership::{Error, Input, State};
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::cluster_size::IMMEDIATE_MESH_MAX;
 use quorate_protocol::listing::Completeness;
@@ -39,7 +41,7 @@ pub(crate) struct Host {
     /// Whether this is a light agent. Written by `light`.
     pub(crate) is_light: bool,
     /// The gossip core.
-    pub(crate) members: Membership,
+    pub(crate) members: Members,
     pub(crate) peers: Peers,
     pub(crate) last_known: LastKnown,
     pub(crate) liveness: LivenessTracker,
@@ -80,13 +82,13 @@ impl Host {
     /// Creates the `Host` state for an agent that has no connections yet.
     pub(super) fn new(options: Options, boot: &Boot, now: Now) -> Result<Self, Error> {
         let (me, epoch) = (boot.meta.node, boot.meta.boot_epoch);
-        let local = options.local_member(me.get(), epoch)?;
+        let local = options.local_member(me, epoch)?;
         Ok(Self {
             me,
             cluster: boot.meta.cluster,
             epoch,
             is_light: false,
-            members: gossip::gossip_core(&options, local, &boot.meta.cluster, now)?,
+            members: Members(gossip::gossip_core(&options, local, &boot.meta.cluster, now)?),
             peers: Peers::default(),
             last_known: LastKnown::of(boot),
             liveness: LivenessTracker::default(),
@@ -123,9 +125,9 @@ impl Host {
     }
 
     /// Returns whether `node` is this agent or is connected. In a large cluster, it suffices that gossip lists it as alive.
-    pub(crate) fn seems_reachable(&self, node: u64) -> bool {
+    pub(crate) fn seems_reachable(&self, node: NodeId) -> bool {
         let is_alive = || self.members.state_of(node) == Some(State::Alive);
-        node == self.me.get() || self.peers.is_up(node) || self.members.is_sparse() && is_alive()
+        node == self.me || self.peers.is_up(node) || self.members.is_sparse() && is_alive()
     }
 
     /// Returns the time over which all members spread their dials when they need the same agent. It is zero in a mesh.
@@ -155,8 +157,8 @@ impl Host {
     }
 
     /// Returns the software version that an agent reports.
-    pub(crate) fn version_of(&self, node: u64) -> String {
-        if node == self.me.get() {
+    pub(crate) fn version_of(&self, node: NodeId) -> String {
+        if node == self.me {
             return self.options.version.clone();
         }
         self.members.member(node).map(|m| m.version.into()).unwrap_or_default()
@@ -164,8 +166,8 @@ impl Host {
 
     /// Returns the highest feature level (cluster-wide format version) that an agent supports, if that agent is
     /// connected.
-    pub(crate) fn supports(&self, node: u64) -> Option<u32> {
-        if node == self.me.get() {
+    pub(crate) fn supports(&self, node: NodeId) -> Option<u32> {
+        if node == self.me {
             return Some(self.options.feature_level);
         }
         self.peers.get(node).map(|peer| peer.supports)
@@ -184,7 +186,7 @@ impl Host {
     }
 
     /// Returns a node's address from gossip, or else from its Hello.
-    pub(crate) fn addr_of(&self, node: u64) -> Option<SocketAddr> {
+    pub(crate) fn addr_of(&self, node: NodeId) -> Option<SocketAddr> {
         let gossip = self.members.member(node).map(|m| m.addr);
         gossip.or_else(|| self.peers.get(node).map(|p| p.addr))
     }
@@ -192,14 +194,14 @@ impl Host {
     /// Returns a member's address. A live connection takes precedence over gossip, which may be out of date, unless
     /// it passes through a proxy. A configured address can change while the connection lasts, which only gossip shows.
     pub(crate) fn member_addr(&self, member: &quorate_membership::Member) -> SocketAddr {
-        let is_gossiped = |boot| boot == member.boot && self.peers.has_configured_addr(member.node);
+        let is_gossiped = |boot| boot == member.boot && self.peers.has_configured_addr(member.id());
         if let Some(peer) =
-            self.peers.get(member.node).filter(|peer| peer.observed.is_some() && !is_gossiped(peer.boot))
+            self.peers.get(member.id()).filter(|peer| peer.observed.is_some() && !is_gossiped(peer.boot))
         {
             return peer.addr;
         }
         let addr = member.addr;
-        if member.node != self.me.get() || !addr.ip().is_unspecified() {
+        if member.id() != self.me || !addr.ip().is_unspecified() {
             return addr;
         }
         // This agent listens on a wildcard address, so use an address that its peers observe.
@@ -212,7 +214,7 @@ impl Host {
 
     /// Returns a node's current address. If that is unknown, returns the address that the node had before this agent
     /// started.
-    pub(crate) fn last_addr_of(&self, node: u64) -> Option<SocketAddr> {
+    pub(crate) fn last_addr_of(&self, node: NodeId) -> Option<SocketAddr> {
         let addr = self.addr_of(node).filter(|addr| !addr.ip().is_unspecified());
         addr.or_else(|| self.last_known.addr(node))
     }

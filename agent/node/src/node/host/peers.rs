@@ -3,7 +3,7 @@
 
 use crate::node::io::Peer;
 use quorate_protocol::access::CredentialId;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,44 +13,44 @@ const REMEMBER_FOR: Duration = Duration::from_hours(24);
 /// The table of connected and recently disconnected peers.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    up: BTreeMap<u64, Peer>,
-    up_since: BTreeMap<u64, Mono>,
+    up: BTreeMap<NodeId, Peer>,
+    up_since: BTreeMap<NodeId, Mono>,
     /// The keys of the certificates that the connected agents have proved.
-    keys: BTreeMap<u64, CredentialId>,
+    keys: BTreeMap<NodeId, CredentialId>,
     /// The shortest round trips to the connected agents.
-    round_trips: BTreeMap<u64, Duration>,
-    last_up: BTreeMap<u64, Mono>,
+    round_trips: BTreeMap<NodeId, Duration>,
+    last_up: BTreeMap<NodeId, Mono>,
     /// The connected agents that have voted to bootstrap a different log.
-    bootstrapping: BTreeSet<u64>,
+    bootstrapping: BTreeSet<NodeId>,
     /// The connected agents whose `addr` is configured, and is not that of their connection.
-    configured: BTreeSet<u64>,
+    configured: BTreeSet<NodeId>,
 }
 
 impl Peers {
-    pub(crate) fn get(&self, node: u64) -> Option<&Peer> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Peer> {
         self.up.get(&node)
     }
 
-    pub(crate) fn key(&self, node: u64) -> Option<CredentialId> {
+    pub(crate) fn key(&self, node: NodeId) -> Option<CredentialId> {
         self.keys.get(&node).copied()
     }
 
-    pub(crate) fn set_key(&mut self, node: u64, key: CredentialId) {
+    pub(crate) fn set_key(&mut self, node: NodeId, key: CredentialId) {
         self.keys.insert(node, key);
     }
 
     /// Returns the time that a round trip to `node` takes without queueing, or zero if that is unknown.
-    pub(crate) fn round_trip(&self, node: u64) -> Duration {
+    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
         self.round_trips.get(&node).copied().unwrap_or_default()
     }
 
-    pub(crate) fn set_round_trip(&mut self, node: u64, round_trip: Duration) {
+    pub(crate) fn set_round_trip(&mut self, node: NodeId, round_trip: Duration) {
         if self.is_up(node) {
             self.round_trips.insert(node, round_trip);
         }
     }
 
-    pub(crate) fn is_up(&self, node: u64) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.up.contains_key(&node)
     }
 
@@ -63,12 +63,12 @@ impl Peers {
     }
 
     /// Returns when `node` was last connected, or `now` if it is connected.
-    pub(crate) fn last_up(&self, node: u64, now: Mono) -> Option<Mono> {
+    pub(crate) fn last_up(&self, node: NodeId, now: Mono) -> Option<Mono> {
         if self.is_up(node) { Some(now) } else { self.last_up.get(&node).copied() }
     }
 
     /// Returns the peers that have been connected for at least `time`.
-    pub(crate) fn up_for(&self, time: Duration, now: Mono) -> impl Iterator<Item = u64> {
+    pub(crate) fn up_for(&self, time: Duration, now: Mono) -> impl Iterator<Item = NodeId> {
         self.up_since.iter().filter(move |(_, since)| now.since(**since) >= time).map(|(node, _)| *node)
     }
 
@@ -87,12 +87,12 @@ impl Peers {
         self.up.insert(peer.node, peer);
     }
 
-    pub(crate) fn has_configured_addr(&self, node: u64) -> bool {
+    pub(crate) fn has_configured_addr(&self, node: NodeId) -> bool {
         self.configured.contains(&node)
     }
 
     /// Records that the last connection to `node` has closed. Returns whether it was connected.
-    pub(crate) fn remove(&mut self, node: u64, now: Mono) -> bool {
+    pub(crate) fn remove(&mut self, node: NodeId, now: Mono) -> bool {
         self.bootstrapping.remove(&node);
         self.configured.remove(&node);
         self.keys.remove(&node);
@@ -107,17 +107,17 @@ impl Peers {
     }
 
     /// Records that a connected agent has joined a log. Returns the updated peer if it had no log before.
-    pub(crate) fn joined(&mut self, node: u64, log_id: [u8; 16]) -> Option<Peer> {
+    pub(crate) fn joined(&mut self, node: NodeId, log_id: [u8; 16]) -> Option<Peer> {
         let peer = self.up.get_mut(&node).filter(|peer| peer.log_id.is_none())?;
         peer.log_id = Some(log_id);
         Some(peer.clone())
     }
 
-    pub(crate) fn is_bootstrapping(&self, node: u64) -> bool {
+    pub(crate) fn is_bootstrapping(&self, node: NodeId) -> bool {
         self.bootstrapping.contains(&node)
     }
 
-    pub(crate) fn set_bootstrapping(&mut self, node: u64, is_bootstrapping: bool) {
+    pub(crate) fn set_bootstrapping(&mut self, node: NodeId, is_bootstrapping: bool) {
         if is_bootstrapping {
             self.bootstrapping.insert(node);
         } else {

@@ -4,6 +4,7 @@ use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
 use quorate_protocol::capacity::TableUsage;
 use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
+use quorate_raft::NodeId;
 use std::collections::BTreeMap;
 
 /// The number of replicas that an agent may hold, and the number of further ones that fit on its disk.
@@ -24,7 +25,7 @@ impl Capacity {
 pub(crate) struct ShardDirectory {
     catalog: Catalog,
     /// The number of replicas that the catalog gives to each agent.
-    held: BTreeMap<u64, u32>,
+    held: BTreeMap<NodeId, u32>,
     /// Whether the disk had a catalog or shards at startup. If so, the agent belongs to a cluster even if it does not have
     /// the main log, and must not bootstrap another.
     pub(crate) was_on_disk: bool,
@@ -33,9 +34,9 @@ pub(crate) struct ShardDirectory {
     /// Whether a new cluster gets the Kafka setting `topics=own` if this agent is its first leader.
     pub(crate) wants_own_kafka_topics: bool,
     /// The reports of this agent and of the connected ones, by node id.
-    pub(crate) reports: BTreeMap<u64, ReplicaReport>,
+    pub(crate) reports: BTreeMap<NodeId, ReplicaReport>,
     /// The capacity in the last report of each member that has disconnected.
-    last_capacities: BTreeMap<u64, Capacity>,
+    last_capacities: BTreeMap<NodeId, Capacity>,
     /// Rises whenever a report changes in more than offsets and sizes.
     pub(crate) reports_version: u64,
     /// The notices of the main log, which clients receive along with those of the shards.
@@ -68,12 +69,12 @@ impl ShardDirectory {
     }
 
     /// Returns the number of replicas that `node` holds, without tombstones.
-    pub(crate) fn held_by(&self, node: u64) -> u32 {
+    pub(crate) fn held_by(&self, node: NodeId) -> u32 {
         self.held.get(&node).copied().unwrap_or(0)
     }
 
     /// Discards the report of an agent that has disconnected. Its capacity is remembered while `is_member` holds for it.
-    pub(crate) fn remove_report(&mut self, node: u64, is_member: impl Fn(u64) -> bool) {
+    pub(crate) fn remove_report(&mut self, node: NodeId, is_member: impl Fn(NodeId) -> bool) {
         if let Some(report) = self.reports.remove(&node) {
             self.last_capacities.insert(node, Capacity::of(&report));
             self.last_capacities.retain(|node, _| is_member(*node));
@@ -82,7 +83,7 @@ impl ShardDirectory {
     }
 
     /// Returns the capacity that `node` has last reported to this process, even if it has disconnected since.
-    pub(crate) fn capacity_of(&self, node: u64) -> Option<Capacity> {
+    pub(crate) fn capacity_of(&self, node: NodeId) -> Option<Capacity> {
         self.reports.get(&node).map(Capacity::of).or_else(|| self.last_capacities.get(&node).copied())
     }
 
@@ -99,21 +100,21 @@ impl ShardDirectory {
     }
 
     /// Returns whether `node` reports that its replica of `shard` is lost or unusable.
-    pub(crate) fn has_problem(&self, shard: &Shard, node: u64) -> bool {
+    pub(crate) fn has_problem(&self, shard: &Shard, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|report| report.problems.iter().any(|problem| problem.seed == shard.seed()))
     }
 
     /// Returns whether `node` reports that the folder of its replica of `shard` is missing or does not open.
-    pub(crate) fn has_lost(&self, shard: &Shard, node: u64) -> bool {
+    pub(crate) fn has_lost(&self, shard: &Shard, node: NodeId) -> bool {
         let mut problems = self.reports.get(&node).into_iter().flat_map(|report| &report.problems);
         problems.any(|problem| problem.seed == shard.seed() && problem.kind == ReplicaProblemKind::Lost)
     }
 
     /// Returns the agent that reports to lead `shard` in the highest term, and its report. That agent is a holder unless
     /// this catalog is older than the shard's last move.
-    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<(u64, &LedShard)> {
+    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<(NodeId, &LedShard)> {
         let seed = shard.seed();
-        let claim = |node: &u64| Some((*node, self.reports.get(node)?.led(seed)?));
+        let claim = |node: &NodeId| Some((*node, self.reports.get(node)?.led(seed)?));
         let by_holder = shard.holders.iter().filter_map(claim).max_by_key(|(_, led)| led.term);
         by_holder.or_else(|| self.reports.keys().filter_map(claim).max_by_key(|(_, led)| led.term))
     }

@@ -1,13 +1,14 @@
 //! The types that describe a connected agent and the traffic with it.
 
 use crate::node::starts::Start;
+use quorate_raft::NodeId;
 use std::net::SocketAddr;
 
 /// A connected agent, as identified by its authenticated Hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// The peer's node id.
-    pub node: u64,
+    pub node: NodeId,
     /// The member name from the peer's certificate.
     pub name: String,
     /// The peer's boot epoch: how often it was started on its data directory.

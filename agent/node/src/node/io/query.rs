@@ -1,10 +1,12 @@
 //! The id of a query, and the response of a member's handlers.
 
+use quorate_raft::NodeId;
+
 /// The cluster-wide unique id of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueryId {
     /// The id of the node that sent the query.
-    pub node: u64,
+    pub node: NodeId,
     /// The boot id of the sending process.
     pub boot: u64,
     /// The sequence number of the query within that process.

@@ -12,7 +12,7 @@ use quorate_protocol::events::Notification;
 use quorate_protocol::listing::Listing;
 use quorate_protocol::retention::RetentionStatus;
 use quorate_protocol::topics::TopicResponse;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::sync::Arc;
 
 /// A request from a client.
@@ -84,7 +84,9 @@ impl From<LeaderResponse> for Reply {
             LeaderResponse::Removed => ResponseKind::Removed,
             LeaderResponse::Readable { next } => ResponseKind::Readable { next },
             LeaderResponse::Transferred { from, to, ms } => ResponseKind::Transferred(Transferred { from, to, ms }),
-            LeaderResponse::Forgotten { name, nodes } => ResponseKind::Forgotten { name, nodes },
+            LeaderResponse::Forgotten { name, nodes } => {
+                ResponseKind::Forgotten { name, nodes: nodes.into_iter().map(NodeId::get).collect() }
+            }
             LeaderResponse::Operated(operated) => ResponseKind::Operated(operated),
             LeaderResponse::Autopilot(answer) => ResponseKind::Autopilot(answer),
             LeaderResponse::Tags(tags) => ResponseKind::Tags(tags),

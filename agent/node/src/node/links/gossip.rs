@@ -2,13 +2,13 @@
 
 use super::pool::{ConnectionPool, OutgoingMessage};
 use crate::node::context::{Context, NodeSignal};
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId, gossiped_id};
 use crate::node::io::{Level, Offence, Output, Topic};
 use quorate_membership::{Event, Input, Output as GossipOutput, ProtocolViolation, is_pure_gossip};
-use quorate_raft::Now;
+use quorate_raft::{NodeId, Now};
 use std::net::SocketAddr;
 
-pub(super) fn to_output(node: u64, addr: SocketAddr, outgoing: OutgoingMessage) -> Output {
+pub(super) fn to_output(node: NodeId, addr: SocketAddr, outgoing: OutgoingMessage) -> Output {
     match outgoing {
         OutgoingMessage::Datagram(bytes) => Output::Datagram { node, addr, bytes },
         OutgoingMessage::Exchange(bytes) => Output::Exchange { node, addr, bytes },
@@ -22,7 +22,7 @@ fn send_or_queue(
     cx: &mut Context,
     pool: &mut ConnectionPool,
     now: Now,
-    node: u64,
+    node: NodeId,
     addr: SocketAddr,
     outgoing: OutgoingMessage,
 ) {
@@ -32,7 +32,7 @@ fn send_or_queue(
     }
     // `Pins` dials the neighbours, and paces the dials to the members of a mesh that are known only from gossip.
     let should_dial = match host.members.is_sparse() {
-        true => !host.members.neighbours().contains(&node),
+        true => !host.members.is_neighbour(node),
         false => host.members.member(node).is_some_and(|m| m.proven),
     };
     if should_dial {
@@ -48,7 +48,7 @@ pub(super) fn dial(
     cx: &mut Context,
     pool: &mut ConnectionPool,
     now: Now,
-    (node, addr): (u64, SocketAddr),
+    (node, addr): (NodeId, SocketAddr),
     is_update_only: bool,
 ) {
     if cx.may_dial(host, now, node, addr) && pool.start_dial(node, now.mono, is_update_only) {
@@ -62,11 +62,11 @@ pub(super) fn exchange(
     cx: &mut Context,
     pool: &mut ConnectionPool,
     now: Now,
-    node: u64,
+    node: NodeId,
     token: u64,
     bytes: Vec<u8>,
 ) {
-    host.gossip(now, Input::Exchange { from: node, bytes });
+    host.gossip(now, Input::Exchange { from: node.get(), bytes });
     let mut rest = Vec::new();
     while host.members.has_output()
         && let Some(output) = host.members.poll_output()
@@ -89,15 +89,16 @@ pub(super) fn drain(host: &mut Host, cx: &mut Context, pool: &mut ConnectionPool
 fn execute(host: &mut Host, cx: &mut Context, pool: &mut ConnectionPool, now: Now, output: GossipOutput) {
     match output {
         GossipOutput::Datagram { to, addr, bytes } => {
-            send_or_queue(host, cx, pool, now, to, addr, OutgoingMessage::Datagram(bytes))
+            send_or_queue(host, cx, pool, now, gossiped_id(to), addr, OutgoingMessage::Datagram(bytes))
         }
         GossipOutput::Exchange { to, addr, bytes } => {
-            send_or_queue(host, cx, pool, now, to, addr, OutgoingMessage::Exchange(bytes))
+            send_or_queue(host, cx, pool, now, gossiped_id(to), addr, OutgoingMessage::Exchange(bytes))
         }
         // Replies are handled in `exchange`, directly after the request.
         GossipOutput::ExchangeReply { .. } => {}
         // The gossip core rate-limits reconnects itself.
         GossipOutput::Reconnect { node, addr } => {
+            let node = gossiped_id(node);
             // In a large cluster it is normal for a live member to be unconnected, so do not reconnect to it.
             let is_alive_unconnected = host.members.is_sparse() && host.members.is_alive(node);
             if !is_alive_unconnected
@@ -113,7 +114,7 @@ fn execute(host: &mut Host, cx: &mut Context, pool: &mut ConnectionPool, now: No
         GossipOutput::SaveMembers => {}
         GossipOutput::LeaveDone => cx.signal(NodeSignal::LeaveAnnounced),
         GossipOutput::Alarm { from, what, lie } => {
-            let what = format!("its gossip was refused: {what}");
+            let (from, what) = (gossiped_id(from), format!("its gossip was refused: {what}"));
             match lie {
                 Some(ProtocolViolation::OtherNode) => cx.cut_off(host, now, from, Offence::Identity, &what),
                 Some(ProtocolViolation::Malformed) => cx.cut_off(host, now, from, Offence::Malformed, &what),
@@ -147,15 +148,15 @@ fn record_event(host: &mut Host, cx: &mut Context, now: Now, event: &Event) {
         }
         _ => return,
     };
-    if member.node == host.me.get() {
+    if member.id() == host.me {
         return;
     }
-    let (name, addr) = (cx.name_of(host, member.node), member.addr);
+    let (name, addr) = (cx.name_of(host, member.id()), member.addr);
     let text = format!("agent {name} ({addr}) {what}");
     if member.proven {
         cx.note_of(level, text, Topic { member: Some(name), ..Topic::default() });
     } else {
         cx.note_unverified(host, now, level, text);
     }
-    cx.request_tick_for(host, now, member.node);
+    cx.request_tick_for(host, now, member.id());
 }

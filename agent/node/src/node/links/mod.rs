@@ -17,13 +17,13 @@ use super::context::Context;
 use super::io::{Level, Output, Peer};
 use super::known::KnownPeer;
 use super::message::View;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use leader_search::LeaderSearch;
 use own_address::OwnAddress;
 use pins::Pins;
 use pool::ConnectionPool;
 use quorate_membership::Input;
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, NodeId, Now, mutant};
 use rejected_peers::RejectedPeers;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -69,18 +69,18 @@ impl Links {
     }
 
     /// Handles the loss of the last connection to `node`. Returns whether the peer was connected.
-    pub(crate) fn peer_down(&mut self, host: &mut Host, now: Now, node: u64) -> bool {
+    pub(crate) fn peer_down(&mut self, host: &mut Host, now: Now, node: NodeId) -> bool {
         if !host.peers.remove(node, now.mono) {
             return false;
         }
         self.pool.down(node);
         self.frames_lost(node);
-        host.gossip(now, Input::Lost { node });
+        host.gossip(now, Input::Lost { node: node.get() });
         true
     }
 
     /// Handles the loss of one of several connections to `node`, which may have dropped messages.
-    pub(crate) fn frames_lost(&mut self, node: u64) {
+    pub(crate) fn frames_lost(&mut self, node: NodeId) {
         self.views.forget(node);
         self.leader_search.connection_changed(node);
     }
@@ -110,12 +110,12 @@ impl Links {
         }
     }
 
-    pub(crate) fn dial_failed(&mut self, now: Now, node: u64) {
+    pub(crate) fn dial_failed(&mut self, now: Now, node: NodeId) {
         self.pool.failed(node, now.mono);
     }
 
     /// Records that a connected peer has joined a log.
-    pub(crate) fn peer_joined(&mut self, host: &mut Host, cx: &mut Context, now: Now, node: u64, log_id: [u8; 16]) {
+    pub(crate) fn peer_joined(&mut self, host: &mut Host, cx: &mut Context, now: Now, node: NodeId, log_id: [u8; 16]) {
         if let Some(peer) = host.peers.joined(node, log_id) {
             log_if_other_log(host, cx, &peer);
             cx.request_tick(now);
@@ -124,13 +124,13 @@ impl Links {
 
     // ---- gossip, and the leader's summaries of the Raft group ----
 
-    pub(crate) fn datagram(&mut self, host: &mut Host, now: Now, node: u64, bytes: Vec<u8>) {
+    pub(crate) fn datagram(&mut self, host: &mut Host, now: Now, node: NodeId, bytes: Vec<u8>) {
         self.pool.mark_used(node, now.mono);
-        host.gossip(now, Input::Datagram { from: node, bytes });
+        host.gossip(now, Input::Datagram { from: node.get(), bytes });
     }
 
     /// Dials a member, or keeps the existing connection from being closed as idle.
-    pub(crate) fn connect(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64) {
+    pub(crate) fn connect(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId) {
         if host.peers.is_up(node) {
             self.pool.mark_used(node, now.mono);
         } else if let Some(addr) = host.addr_of(node) {
@@ -143,7 +143,7 @@ impl Links {
         host: &mut Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         token: u64,
         bytes: Vec<u8>,
     ) {
@@ -156,8 +156,8 @@ impl Links {
         gossip::drain(host, cx, &mut self.pool, now);
     }
 
-    pub(crate) fn view_received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, view: View) {
-        if view.leader != node && !view.departed {
+    pub(crate) fn view_received(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId, view: View) {
+        if view.leader != Some(node) && !view.departed {
             return self.leader_search.on_hint(host, cx, now.mono, &view);
         }
         self.views.received(host, cx, now, node, view);
@@ -194,12 +194,12 @@ impl Links {
             return true;
         }
         // An agent without join addresses has no other way to find the voters after a restart.
-        let is_persisted = |node: u64| {
+        let is_persisted = |node: NodeId| {
             self.persisted
                 .iter()
                 .any(|known| known.node == node && cx.boots.of(node) == Some((known.epoch, known.boot)))
         };
-        let mut voters = cx.raft.configuration().voters.iter().map(|voter| voter.get());
+        let mut voters = cx.raft.configuration().voters.iter().copied();
         voters.any(|node| host.peers.is_up(node) && !is_persisted(node))
     }
 
@@ -217,26 +217,25 @@ impl Links {
 
     /// Asks the server to persist the peers' addresses for the next start, if they have changed.
     fn persist_addresses(&mut self, host: &Host, cx: &mut Context) {
-        let known = |node: u64, name: String, addr: SocketAddr| {
+        let known = |node: NodeId, name: String, addr: SocketAddr| {
             let (epoch, boot) = cx.boots.of(node).unwrap_or_default();
             KnownPeer { node, name, addr, epoch, boot, awaits_log: cx.awaits_log(host) }
         };
         // The next start dials all of them.
         let members: Vec<_> = match host.members.is_sparse() {
-            true => host.members.neighbours().iter().filter_map(|node| host.members.member(*node)).collect(),
+            true => host.members.neighbours().filter_map(|node| host.members.member(node)).collect(),
             false => host.members.members().collect(),
         };
-        let living = members
-            .into_iter()
-            .filter(|m| m.node != host.me.get() && m.state.is_present() && !m.addr.ip().is_unspecified());
-        let mut all: Vec<KnownPeer> = living.map(|m| known(m.node, m.name.into(), m.addr)).collect();
+        let living =
+            members.into_iter().filter(|m| m.id() != host.me && m.state.is_present() && !m.addr.ip().is_unspecified());
+        let mut all: Vec<KnownPeer> = living.map(|m| known(m.id(), m.name.into(), m.addr)).collect();
         // If no peer is visible, do not overwrite the stored addresses. This agent needs them to find its peers again.
         if all.is_empty() {
             return;
         }
         // Include group members that are down: without a quorum, they are the ones the operator must start.
         let (voters, learners) = cx.group(host);
-        let is_down = |node: &u64| *node != host.me.get() && all.iter().all(|known| known.node != *node);
+        let is_down = |node: &NodeId| *node != host.me && all.iter().all(|known| known.node != *node);
         let down = voters.union(&learners).filter(|node| is_down(node));
         let down = down.filter_map(|node| Some(known(*node, cx.name_of(host, *node), host.last_addr_of(*node)?)));
         let down: Vec<KnownPeer> = down.collect();
@@ -251,7 +250,7 @@ impl Links {
 /// Passes the identity and address that a connection has proved to gossip.
 fn introduce_to_gossip(host: &mut Host, cx: &Context, now: Now, peer: &Peer) {
     let contact = Input::Contact {
-        node: peer.node,
+        node: peer.node.get(),
         name: peer.name.clone(),
         addr: peer.addr,
         epoch: peer.epoch,
@@ -270,12 +269,13 @@ fn forget_removed(host: &mut Host, cx: &mut Context, now: Now) {
     let removed = cx.state.registry.forgotten().map(|(node, _)| node).chain(of_view);
     // Do not forget a removed member while it is still in the Raft configuration. Such a member may even be the leader.
     let (voters, learners) = cx.group(host);
-    let is_in_group = |node: &u64| voters.contains(node) || learners.contains(node) || cx.is_in_configuration(*node);
-    let is_listed = |node: &u64| host.members.member(*node).is_some() && !host.peers.is_up(*node) && !is_in_group(node);
-    let listed: Vec<u64> = removed.filter(is_listed).collect();
+    let is_in_group = |node: &NodeId| voters.contains(node) || learners.contains(node) || cx.is_in_configuration(*node);
+    let is_listed =
+        |node: &NodeId| host.members.member(*node).is_some() && !host.peers.is_up(*node) && !is_in_group(node);
+    let listed: Vec<NodeId> = removed.filter(is_listed).collect();
     for node in listed {
         host.liveness.forget(node);
-        host.gossip(now, Input::Forget { node });
+        host.gossip(now, Input::Forget { node: node.get() });
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::advertised_name::AdvertisedName;
 use crate::node::context::Context;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::{Level, Output, Peer};
 use quorate_membership::{Input, State};
 use quorate_protocol::limits::printable;
@@ -174,7 +174,7 @@ impl OwnAddress {
             return;
         }
         let addr = host.options.advertise;
-        let owner = host.members.members().find(|m| m.addr == addr && m.state.is_present() && m.node != host.me.get());
+        let owner = host.members.members().find(|m| m.addr == addr && m.state.is_present() && m.id() != host.me);
         match owner.map(|owner| (owner.state, printable(&owner.name))) {
             Some((State::Alive, name)) => self.use_local(host, cx, now, &format!("{name} advertises {addr}")),
             // A suspect is either dead, or unreachable because of the shared address. It soon fails or refutes.

@@ -7,32 +7,32 @@ use super::dial_queue::DialQueue;
 use super::join_wave::{CONNECTIONS_MIN, JoinWave};
 use super::pool::ConnectionPool;
 use crate::node::context::Context;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::Output;
 use quorate_membership::State;
-use quorate_raft::{Now, mutant};
+use quorate_raft::{NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 #[derive(Debug, Default)]
 pub(super) struct Pins {
     /// The address of each peer to which the server has been asked to maintain a connection.
-    pinned: BTreeMap<u64, SocketAddr>,
+    pinned: BTreeMap<NodeId, SocketAddr>,
     /// The gossip neighbours at the last update.
-    neighbours: Vec<u64>,
+    neighbours: Vec<NodeId>,
     queue: DialQueue,
     wave: JoinWave,
     /// If this agent [`needs_all`], the unconnected live members, and the version of gossip that they are from.
-    unconnected: (Vec<u64>, u64),
+    unconnected: (Vec<NodeId>, u64),
 }
 
 impl Pins {
-    pub(super) fn contains(&self, node: u64) -> bool {
+    pub(super) fn contains(&self, node: NodeId) -> bool {
         self.pinned.contains_key(&node)
     }
 
     pub(super) fn have_neighbours_changed(&self, host: &Host) -> bool {
-        self.neighbours != host.members.neighbours()
+        !host.members.neighbours().eq(self.neighbours.iter().copied())
     }
 
     /// Pins the peers that this agent needs, including those in `extra`, and unpins all others.
@@ -42,13 +42,13 @@ impl Pins {
         cx: &mut Context,
         pool: &mut ConnectionPool,
         now: Now,
-        extra: Vec<u64>,
+        extra: Vec<NodeId>,
     ) {
-        host.members.neighbours().clone_into(&mut self.neighbours);
-        self.queue.dialled(now.mono, host.paces_dials()).for_each(|node| host.members.mark_dialled(node));
+        self.neighbours = host.members.neighbours().collect();
+        self.queue.dialled(now.mono, host.paces_dials()).for_each(|node| host.members.mark_dialled(node.get()));
         let mut wanted = replica_peers(host, cx);
         wanted.extend(extra.into_iter().chain(self.gossip_peers(host, cx, now)));
-        wanted.remove(&host.me.get());
+        wanted.remove(&host.me);
         if host.lifecycle.is_shut_out {
             wanted.clear();
         }
@@ -70,15 +70,15 @@ impl Pins {
     }
 
     /// Returns the members of a mesh, or else the neighbours. Members that must wait for their dial are omitted.
-    fn gossip_peers(&mut self, host: &Host, cx: &Context, now: Now) -> Vec<u64> {
-        let me = host.me.get();
-        let live = || host.members.members().filter(|m| m.state.is_present() && m.node != me);
+    fn gossip_peers(&mut self, host: &Host, cx: &Context, now: Now) -> Vec<NodeId> {
+        let me = host.me;
+        let live = || host.members.members().filter(|m| m.state.is_present() && m.id() != me);
         let (mut peers, mut waiting) = (self.neighbours.clone(), Vec::new());
         let mut is_paced = host.paces_dials();
         if !host.members.is_sparse() {
             for member in live() {
-                let is_established = member.proven && (member.connected || self.contains(member.node));
-                if is_established { peers.push(member.node) } else { waiting.push(member.node) }
+                let is_established = member.proven && (member.connected || self.contains(member.id()));
+                if is_established { peers.push(member.id()) } else { waiting.push(member.id()) }
             }
             if self.wave.update(now.mono, host.members.alive_count()) && !needs_all(host, cx) {
                 self.keep_essential(host, &mut waiting);
@@ -88,20 +88,20 @@ impl Pins {
             // After a failover, most members are about to dial the leader. Released ones do not look for it.
             is_paced = cx.leading.since.is_some_and(|(_, at)| now.mono.since(at) < host.dial_spread() * 2);
             if self.unconnected.1 != host.members.version() {
-                let unconnected = live().filter(|m| m.state == State::Alive && !m.connected).map(|m| m.node);
+                let unconnected = live().filter(|m| m.state == State::Alive && !m.connected).map(|m| m.id());
                 self.unconnected = (unconnected.collect(), host.members.version());
             }
             waiting.clone_from(&self.unconnected.0);
         }
         // Each agent has its own order, so that they do not all dial the same member.
-        peers.extend(self.queue.select(now.mono, &waiting, is_paced, |node| host.random(node)));
+        peers.extend(self.queue.select(now.mono, &waiting, is_paced, |node| host.random(node.get())));
         peers
     }
 
     /// Reduces the `waiting` members to those that are being dialled, or that gossip needs.
-    fn keep_essential(&self, host: &Host, waiting: &mut Vec<u64>) {
+    fn keep_essential(&self, host: &Host, waiting: &mut Vec<NodeId>) {
         let dialled = waiting.iter().filter(|node| self.contains(**node)).count();
-        waiting.sort_by_cached_key(|node| (!self.contains(*node), host.random(*node)));
+        waiting.sort_by_cached_key(|node| (!self.contains(*node), host.random(node.get())));
         waiting.truncate(dialled.max(CONNECTIONS_MIN.saturating_sub(host.peers.up().count())));
         waiting.sort_unstable();
     }
@@ -113,7 +113,7 @@ pub(super) fn needs_all(host: &Host, cx: &Context) -> bool {
     cx.raft.is_leader() || host.options.formation.expect > 0 && cx.log_id.is_none() && !host.has_seen_log
 }
 
-fn unpin(host: &Host, cx: &mut Context, pool: &mut ConnectionPool, now: Now, node: u64) {
+fn unpin(host: &Host, cx: &mut Context, pool: &mut ConnectionPool, now: Now, node: NodeId) {
     let is_up = host.peers.is_up(node);
     if is_up && host.members.is_sparse() && host.members.is_alive(node) && !host.lifecycle.is_shut_out {
         // The peer may still regard this agent as its neighbour, so the pool closes the connection once it is idle.
@@ -129,9 +129,9 @@ fn unpin(host: &Host, cx: &mut Context, pool: &mut ConnectionPool, now: Now, nod
 }
 
 /// Returns the agents with which this one replicates the main log or a shard.
-fn replica_peers(host: &Host, cx: &Context) -> BTreeSet<u64> {
-    let (me, catalog) = (host.me.get(), host.shards.content());
-    let mut peers: BTreeSet<u64> = cx.raft.configuration().members().into_iter().map(|id| id.get()).collect();
+fn replica_peers(host: &Host, cx: &Context) -> BTreeSet<NodeId> {
+    let (me, catalog) = (host.me, host.shards.content());
+    let mut peers: BTreeSet<NodeId> = cx.raft.configuration().members();
     if !catalog.holders.contains_key(&me) {
         return peers;
     }

@@ -5,7 +5,7 @@
 
 use quorate_primitives::Backoff;
 use quorate_primitives::TokenBucket;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -59,10 +59,10 @@ struct ConnectionUsage {
 /// Tracks open connections, pending dials and dial backoffs, and selects the connections to close.
 #[derive(Debug)]
 pub(crate) struct ConnectionPool {
-    up: BTreeMap<u64, ConnectionUsage>,
-    dialling: BTreeMap<u64, PendingDial>,
+    up: BTreeMap<NodeId, ConnectionUsage>,
+    dialling: BTreeMap<NodeId, PendingDial>,
     /// For each unreachable member, the number of consecutive failures and the end of its backoff.
-    backoffs: BTreeMap<u64, (u32, Mono)>,
+    backoffs: BTreeMap<NodeId, (u32, Mono)>,
     dial_tokens: TokenBucket<Duration>,
 }
 
@@ -75,32 +75,32 @@ impl Default for ConnectionPool {
 
 impl ConnectionPool {
     /// Starts the idle timeout of a connection that is new or no longer pinned.
-    pub(crate) fn track(&mut self, node: u64, now: Mono) {
+    pub(crate) fn track(&mut self, node: NodeId, now: Mono) {
         self.up.insert(node, ConnectionUsage { since: now, last: now });
     }
 
     /// Marks the connection to `node` as used, after a message was sent or received.
-    pub(crate) fn mark_used(&mut self, node: u64, now: Mono) {
+    pub(crate) fn mark_used(&mut self, node: NodeId, now: Mono) {
         if let Some(used) = self.up.get_mut(&node) {
             used.last = now;
         }
     }
 
     /// Records a new connection, and returns the queued messages that have not expired.
-    pub(crate) fn up(&mut self, node: u64, now: Mono) -> Vec<OutgoingMessage> {
+    pub(crate) fn up(&mut self, node: NodeId, now: Mono) -> Vec<OutgoingMessage> {
         self.track(node, now);
         self.backoffs.remove(&node);
         let waiting = self.dialling.remove(&node).map(|dialling| dialling.waiting).unwrap_or_default();
         waiting.into_iter().filter(|(until, _)| now <= *until).map(|(_, outgoing)| outgoing).collect()
     }
 
-    pub(crate) fn down(&mut self, node: u64) {
+    pub(crate) fn down(&mut self, node: NodeId) {
         self.up.remove(&node);
     }
 
     /// Returns whether the caller should dial an unconnected member. `is_update_only` marks a dial for a packet that
     /// carries only membership updates. It has low priority, because other packets carry the same updates.
-    pub(crate) fn start_dial(&mut self, node: u64, now: Mono, is_update_only: bool) -> bool {
+    pub(crate) fn start_dial(&mut self, node: NodeId, now: Mono, is_update_only: bool) -> bool {
         let is_backing_off = self.backoffs.get(&node).is_some_and(|(_, until)| now < *until);
         let is_busy = self.dialling.contains_key(&node) || self.dialling.len() >= DIALLING_MAX;
         if is_backing_off || is_busy || !self.may_dial(now, is_update_only) {
@@ -111,7 +111,7 @@ impl ConnectionPool {
     }
 
     /// Queues a message that expires at `until`, if `node` is being dialled.
-    pub(crate) fn enqueue(&mut self, node: u64, outgoing: OutgoingMessage, until: Mono) {
+    pub(crate) fn enqueue(&mut self, node: NodeId, outgoing: OutgoingMessage, until: Mono) {
         if let Some(dialling) = self.dialling.get_mut(&node) {
             if dialling.waiting.len() == QUEUED_MAX {
                 dialling.waiting.pop_front();
@@ -126,7 +126,7 @@ impl ConnectionPool {
     }
 
     /// Records a failed dial, and starts the member's backoff.
-    pub(crate) fn failed(&mut self, node: u64, now: Mono) {
+    pub(crate) fn failed(&mut self, node: NodeId, now: Mono) {
         if self.dialling.remove(&node).is_some() && !self.up.contains_key(&node) {
             self.backoffs.retain(|_, (_, until)| now < until.after(REDIAL.max()));
             let failures = self.backoffs.get(&node).map_or(0, |(failures, _)| *failures);
@@ -145,7 +145,7 @@ impl ConnectionPool {
     }
 
     /// Returns the connections to close now, and stops tracking them.
-    pub(crate) fn take_unwanted(&mut self, now: Mono, is_pinned: impl Fn(u64) -> bool) -> Vec<u64> {
+    pub(crate) fn take_unwanted(&mut self, now: Mono, is_pinned: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut warm: Vec<_> = self.up.iter().filter(|(node, _)| !is_pinned(**node)).collect();
         warm.sort_by_key(|(node, used)| (used.last, **node));
         let excess = warm.len().saturating_sub(WARM_MAX);
@@ -154,7 +154,7 @@ impl ConnectionPool {
             .iter()
             .enumerate()
             .filter(|(rank, (_, used))| unused(used) || (*rank < excess && now.since(used.since) >= AGE_MIN));
-        let close: Vec<u64> = close.map(|(_, (node, _))| **node).take(CLOSES_PER_TICK_MAX).collect();
+        let close: Vec<NodeId> = close.map(|(_, (node, _))| **node).take(CLOSES_PER_TICK_MAX).collect();
         close.iter().for_each(|node| self.down(*node));
         close
     }

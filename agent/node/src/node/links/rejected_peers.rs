@@ -8,7 +8,7 @@ use crate::node::denied::Denied;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use quorate_protocol::diagnosis::without_wipe_advice;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,11 +30,11 @@ struct RejectedPeer {
 }
 
 /// A rejected peer as reported to callers: node id, name, address, reason and time since the last attempt.
-pub(crate) type RejectionSummary<'a> = (u64, String, SocketAddr, &'a str, Duration);
+pub(crate) type RejectionSummary<'a> = (NodeId, String, SocketAddr, &'a str, Duration);
 
 /// The recently rejected peers, by node id and name.
 #[derive(Debug, Default)]
-pub(crate) struct RejectedPeers(BTreeMap<(u64, String), RejectedPeer>);
+pub(crate) struct RejectedPeers(BTreeMap<(NodeId, String), RejectedPeer>);
 
 impl RejectedPeers {
     fn evict(&mut self, now: Mono) {
@@ -55,7 +55,7 @@ impl RejectedPeers {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (node, name): (u64, String),
+        (node, name): (NodeId, String),
         addr: SocketAddr,
         why: String,
     ) {
@@ -78,7 +78,7 @@ impl RejectedPeers {
 
     /// Clears the earlier rejections of a peer that has been admitted. The rejections stay cleared even if the peer
     /// disconnects again.
-    pub(crate) fn admitted(&mut self, node: u64, addr: SocketAddr) {
+    pub(crate) fn admitted(&mut self, node: NodeId, addr: SocketAddr) {
         self.0.retain(|(known, _), rejected| *known != node || rejected.addr != addr);
     }
 
@@ -86,7 +86,7 @@ impl RejectedPeers {
     /// admitted, because the rejected node is no longer there.
     pub(crate) fn recent<'a>(&'a self, host: &'a Host, now: Now) -> impl Iterator<Item = RejectionSummary<'a>> {
         let is_admitted = |addr: SocketAddr| host.peers.up().any(|peer| host.addr_of(peer.node) == Some(addr));
-        let summarize = move |((node, name), s): (&(u64, String), &'a RejectedPeer)| {
+        let summarize = move |((node, name), s): (&(NodeId, String), &'a RejectedPeer)| {
             (*node, name.clone(), s.addr, s.why.as_str(), now.mono.since(s.at))
         };
         let all = self.0.iter().map(summarize);
@@ -104,27 +104,33 @@ impl RejectedPeers {
     }
 }
 
-fn describe_peer(host: &Host, cx: &Context, (node, name): &(u64, String), addr: SocketAddr) -> String {
+fn describe_peer(host: &Host, cx: &Context, (node, name): &(NodeId, String), addr: SocketAddr) -> String {
     let name = quorate_protocol::limits::printable(name);
-    let is_known = *node == host.me.get() || cx.state.registry.node(*node).is_some() || host.peers.is_up(*node);
+    let is_known = *node == host.me || cx.state.registry.node(*node).is_some() || host.peers.is_up(*node);
     let which = if is_known { "a second agent" } else { "an agent" };
-    format!("{which} {name} at {addr} (node {node:016x})")
+    format!("{which} {name} at {addr} (node {node})")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     #[test]
     fn rejected_peer_list_is_bounded_and_evicts_oldest() {
         let mut rejected_peers = RejectedPeers::default();
         let addr = SocketAddr::from(([127, 0, 0, 1], 1));
-        for node in 0..1_000_u64 {
+        for node in 1..=1_000 {
             let at = Mono(node);
             rejected_peers.evict(at);
-            rejected_peers.0.insert((node, "x".into()), RejectedPeer { addr, why: "why".into(), at, logged_at: at });
+            rejected_peers
+                .0
+                .insert((node_id(node), "x".into()), RejectedPeer { addr, why: "why".into(), at, logged_at: at });
         }
         assert_eq!(rejected_peers.0.len(), REJECTED_PEERS_MAX);
-        assert!(rejected_peers.0.contains_key(&(999, "x".into())) && !rejected_peers.0.contains_key(&(0, "x".into())));
+        assert!(
+            rejected_peers.0.contains_key(&(node_id(1_000), "x".into()))
+                && !rejected_peers.0.contains_key(&(node_id(1), "x".into()))
+        );
     }
 }

@@ -44,17 +44,17 @@ pub(super) struct Views {
     /// The fields that are the same for all agents, and a number that rises when they must be sent promptly.
     common: View,
     version: u64,
-    last_sent: BTreeMap<u64, Sent>,
+    last_sent: BTreeMap<NodeId, Sent>,
     check_at: Mono,
     /// The peers that have reported that this node was permanently removed. Used only while this node has no log of its
     /// own.
-    departure_reported_by: BTreeSet<u64>,
+    departure_reported_by: BTreeSet<NodeId>,
 }
 
 impl Views {
     /// Forgets the last `View` (the leader's summary of the Raft group) that was sent to `node`, so that the view is
     /// sent again. The message may have been lost when a connection closed.
-    pub(super) fn forget(&mut self, node: u64) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.last_sent.remove(&node);
     }
 
@@ -91,7 +91,7 @@ impl Views {
             due.sort_by_key(|(last, ..)| *last);
             due.truncate(MEMBERS_MAX.max(host.peers.up().count() / PARTS));
         }
-        let parts: Vec<&[u64]> = self.common.forgotten.chunks(FORGOTTEN_MAX).collect();
+        let parts: Vec<&[NodeId]> = self.common.forgotten.chunks(FORGOTTEN_MAX).collect();
         for (_, node, sent) in due {
             let (_, waiting, departed, removed) = sent.content.clone();
             let forgotten = sent.count.checked_rem(parts.len()).map_or_else(Vec::new, |part| parts[part].to_vec());
@@ -114,8 +114,11 @@ impl Views {
     }
 
     /// Handles a summary of the Raft group (`View`) received from `node`. Views from an earlier term are ignored.
-    pub(super) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, view: View) {
-        let is_newer = cx.view.as_ref().is_none_or(|old| view.term >= old.term || !host.peers.is_up(old.leader));
+    pub(super) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId, view: View) {
+        let is_newer = cx
+            .view
+            .as_ref()
+            .is_none_or(|old| view.term >= old.term || !old.leader.is_some_and(|it| host.peers.is_up(it)));
         let is_ours = cx.followed_log_id(host).is_none_or(|id| id == view.log_id);
         let is_of_group = view.voters.contains(&node);
         let was_departed = cx.view.as_ref().is_some_and(|old| old.departed);
@@ -123,11 +126,11 @@ impl Views {
             view.departed && is_ours && view.term >= cx.raft.term().0 && self.trusts_departure_report(host, cx, node);
         let view = View { departed: was_departed || is_departed, ..view };
         let fits = view.voters.len() <= MEMBERS_MAX;
-        if view.departed && !was_departed && view.leader != node && fits {
+        if view.departed && !was_departed && view.leader != Some(node) && fits {
             cx.view = Some(view);
             return;
         }
-        if view.leader != node || !is_newer || !is_ours || !is_of_group || !fits {
+        if view.leader != Some(node) || !is_newer || !is_ours || !is_of_group || !fits {
             return;
         }
         let has_changed = cx.view.as_ref().is_none_or(|old| old.leader != view.leader || old.term != view.term);
@@ -149,12 +152,12 @@ impl Views {
     /// - If this agent has a Raft configuration of its own, `node` must be a voter in that configuration. A learner is
     ///   not trusted, because any joining agent can become one.
     /// - Otherwise two peers must make the claim, unless only one peer is connected.
-    fn trusts_departure_report(&mut self, host: &Host, cx: &Context, node: u64) -> bool {
-        if cx.raft.leader().is_some_and(|leader| leader.get() != node) {
+    fn trusts_departure_report(&mut self, host: &Host, cx: &Context, node: NodeId) -> bool {
+        if cx.raft.leader().is_some_and(|leader| leader != node) {
             return false;
         }
         if cx.holds_entries() {
-            return NodeId::new(node).is_some_and(|id| cx.raft.configuration().is_voter(id));
+            return cx.raft.configuration().is_voter(node);
         }
         self.departure_reported_by.retain(|reporter| host.peers.is_up(*reporter));
         self.departure_reported_by.insert(node);
@@ -172,7 +175,7 @@ fn common_view(host: &Host, cx: &Context) -> View {
     View {
         log_id: cx.log_id.unwrap_or_default(),
         term: cx.raft.term().0,
-        leader: if cx.raft.is_leader() { host.me.get() } else { cx.leader(host).unwrap_or_default() },
+        leader: if cx.raft.is_leader() { Some(host.me) } else { cx.leader(host) },
         voters: voters.into_iter().collect(),
         learners: learners.into_iter().collect(),
         committed: cx.raft.committed().0,

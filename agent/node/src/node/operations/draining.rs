@@ -5,7 +5,7 @@ use crate::node::context::{Context, Timer};
 use crate::node::host::Host;
 use crate::node::message::LeaderRequest;
 use quorate_membership::State;
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, NodeId, Now, mutant};
 use std::time::Duration;
 
 /// The interval at which this agent repeats its report that the drain is complete, so that a new leader also receives
@@ -18,14 +18,14 @@ pub(super) struct Draining {
     /// The time since which clients have been sent to other agents.
     since: Option<Mono>,
     /// The leader that was last notified of the completed drain, and the time of that report.
-    last_report: Option<(u64, Mono)>,
+    last_report: Option<(NodeId, Mono)>,
 }
 
 impl Draining {
     /// Advances the drain. Clients are sent away only while another agent can serve them. `is_idle` means that no
     /// append is pending on this agent.
     pub(super) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now, is_idle: bool) {
-        let is_drained = cx.is_draining(host, host.me.get()) && others_serve(host, cx) && !mutant!(DrainedServes);
+        let is_drained = cx.is_draining(host, host.me) && others_serve(host, cx) && !mutant!(DrainedServes);
         host.lifecycle.is_drained = is_drained;
         if !is_drained {
             *self = Self::default();
@@ -48,6 +48,6 @@ impl Draining {
 /// Returns whether another member of the Raft group is alive and not drained.
 fn others_serve(host: &Host, cx: &Context) -> bool {
     let (voters, learners) = cx.group(host);
-    let mut others = voters.union(&learners).filter(|n| **n != host.me.get() && !cx.is_draining(host, **n));
+    let mut others = voters.union(&learners).filter(|n| **n != host.me && !cx.is_draining(host, **n));
     others.any(|n| host.members.member(*n).is_some_and(|m| m.state == State::Alive))
 }

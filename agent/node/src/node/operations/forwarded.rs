@@ -9,7 +9,7 @@ use crate::node::failures::{LEADER_TIMEOUT, REPEAT_HINT, not_applied, unknown_ou
 use crate::node::host::Host;
 use crate::node::message::{LeaderRequest, LeaderResponse};
 use quorate_protocol::api::{Code, Failure, Operated, ResponseKind, Verb, WriteEffect};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ struct ForwardedCommand {
     name: String,
     /// The node id that the target's name referred to when the operator sent the command. A node is one data directory,
     /// so the name can later pass to another node.
-    node: Option<u64>,
+    node: Option<NodeId>,
     verb: Verb,
     since: Mono,
     deadline: Mono,
@@ -78,7 +78,7 @@ impl ForwardedCommands {
 
     /// Times out expired commands and sends those that are due for an attempt.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let has_leader = cx.leader(host) == Some(host.me.get()) || cx.reachable_leader(host).is_some();
+        let has_leader = cx.leader(host) == Some(host.me) || cx.reachable_leader(host).is_some();
         let lacks_leader = |e: &ForwardedCommand| {
             !has_leader && !e.is_in_flight && !e.effect.is_possible() && e.since.after(LEADER_TIMEOUT) <= now.mono
         };
@@ -151,13 +151,14 @@ impl ForwardedCommands {
     /// Completes the commands that requested this agent's own removal. The agent knows that it was removed, so it needs
     /// no response from the leader.
     pub(super) fn removed(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let me = host.me.get();
+        let me = host.me;
         let is_own = |e: &ForwardedCommand| e.node == Some(me) && matches!(e.verb, Verb::Remove { .. });
         let done: Vec<u64> = self.0.iter().filter(|(_, e)| is_own(e)).map(|(id, _)| *id).collect();
         for request in done {
             let voters = cx.names_of(host, &cx.raft.configuration().voters);
             let (name, raft) = (host.options.name.clone(), "none".into());
-            let done = Operated { name, node: me, raft, changed: true, present: true, voters, ..Operated::default() };
+            let done =
+                Operated { name, node: me.get(), raft, changed: true, present: true, voters, ..Operated::default() };
             self.handle_response(cx, now, request, Ok(LeaderResponse::Operated(done)));
         }
     }

@@ -165,7 +165,7 @@ impl Leaving {
             }
             let can_transfer = {
                 let group = Group::new(host, cx, now);
-                let may_leave = may_leave(&group, host.me.get(), others).is_ok();
+                let may_leave = may_leave(&group, host.me, others).is_ok();
                 cx.is_ready_leader() && may_leave && group.successor().is_some()
             };
             if can_transfer && !std::mem::replace(has_transferred, true) {
@@ -176,7 +176,7 @@ impl Leaving {
         }
         (*is_in_flight, *tries, *next_attempt) = (true, *tries + 1, now.mono.after(RETRY_DELAY));
         let deadline = now.mono.after(ATTEMPT_TIMEOUT).min(*deadline);
-        let request = LeaderRequest::Remove { node: host.me.get() };
+        let request = LeaderRequest::Remove { node: host.me };
         cx.signal(NodeSignal::RequestLeader { requester: Requester::Leave, deadline, request });
     }
 
@@ -261,26 +261,26 @@ fn is_removed(host: &Host, cx: &Context) -> bool {
     // An agent that never had the log has no log id to compare.
     let is_ours = |log_id| cx.log_id.is_none_or(|ours| ours == log_id);
     let leader_says_departed = cx.view.as_ref().is_some_and(|v| v.departed && is_ours(v.log_id));
-    leader_says_departed || (cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me.get()))
+    leader_says_departed || (cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me))
 }
 
 fn replicas_held(host: &Host) -> u32 {
-    host.shards.held_by(host.me.get())
+    host.shards.held_by(host.me)
 }
 
 /// Returns whether this agent's departure waits for its replicas to move.
 fn is_moving_away(host: &Host) -> bool {
-    host.shards.content().retiring.contains_key(&host.me.get()) && replicas_held(host) > 0
+    host.shards.content().retiring.contains_key(&host.me) && replicas_held(host) > 0
 }
 
 /// Returns whether this agent, whose replicas were moving away, is to keep the remaining ones.
 fn is_cancelled(host: &Host) -> bool {
-    let (catalog, me) = (host.shards.content(), host.me.get());
+    let (catalog, me) = (host.shards.content(), host.me);
     !catalog.retiring.contains_key(&me) && !catalog.is_gone(me) && replicas_held(host) > 0
 }
 
 fn not_left_in_time(host: &Host, cx: &Context, tries: u32) -> Failure {
-    if host.shards.content().retiring.contains_key(&host.me.get()) {
+    if host.shards.content().retiring.contains_key(&host.me) {
         let what = format!("it has begun, but not all replicas of this agent have moved: {} left", replicas_held(host));
         let hint = format!(
             "keep the agent running: it leaves by itself once they have moved. Repeat the command to wait for it, or cancel it with `quorate drain --undo {}`",
@@ -306,7 +306,7 @@ fn not_left_in_time(host: &Host, cx: &Context, tries: u32) -> Failure {
 /// Returns whether this agent must stay to provide a snapshot, because it has the replicated state and no remaining
 /// voter does. This can happen if a voter was chosen to replace this agent and then had to reset its log.
 fn is_needed_for_snapshot(host: &Host, cx: &Context, now: Now) -> bool {
-    let mut voters = cx.raft.configuration().voters.iter().filter(|voter| **voter != host.me).map(|voter| voter.get());
+    let mut voters = cx.raft.configuration().voters.iter().filter(|voter| **voter != host.me).copied();
     let was_recently_connected =
         |voter| host.peers.last_up(voter, now.mono).is_some_and(|at| now.mono.since(at) < SNAPSHOT_WAIT_TIMEOUT);
     !cx.applied.lacks_state

@@ -24,7 +24,7 @@ use forwarded::ForwardedCommands;
 use leaving::Leaving;
 use pending::PendingOperations;
 use quorate_protocol::api::{AutopilotRequest, Failure, TagsChange, Verb};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use stopping::Stopping;
 use validators::kafka::Deletions;
 
@@ -136,7 +136,7 @@ impl Operations {
     }
 
     /// Records that a drained agent has finished all its client requests.
-    pub(crate) fn drained(&mut self, cx: &mut Context, now: Now, node: u64) {
+    pub(crate) fn drained(&mut self, cx: &mut Context, now: Now, node: NodeId) {
         self.pending.drained(cx, now, node);
     }
 
@@ -174,7 +174,7 @@ impl Operations {
     pub(crate) fn handle_tags_response(
         &mut self,
         cx: &mut Context,
-        node: u64,
+        node: NodeId,
         id: u64,
         result: &Result<LeaderResponse, Failure>,
     ) -> bool {
@@ -186,11 +186,11 @@ impl Operations {
         self.leaving.finish(cx);
     }
 
-    pub(crate) fn peer_up(&mut self, cx: &mut Context, now: Now, node: u64) {
+    pub(crate) fn peer_up(&mut self, cx: &mut Context, now: Now, node: NodeId) {
         self.tags.peer_up(cx, now, node);
     }
 
-    pub(crate) fn peer_lost(&mut self, cx: &mut Context, node: u64) {
+    pub(crate) fn peer_lost(&mut self, cx: &mut Context, node: NodeId) {
         self.tags.peer_lost(cx, node);
     }
 

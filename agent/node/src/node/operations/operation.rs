@@ -20,11 +20,11 @@ pub(super) struct Operation {
 #[derive(Debug)]
 pub(super) enum OperationKind {
     /// An operator changes an agent's role, for example by draining, promoting or removing it.
-    Operate { name: String, node: u64, verb: Verb },
+    Operate { name: String, node: NodeId, verb: Verb },
     /// An agent leaves the cluster permanently.
-    Leave { node: u64 },
+    Leave { node: NodeId },
     /// An operator permanently removes all failed nodes with this name.
-    Forget { name: String, nodes: BTreeSet<u64> },
+    Forget { name: String, nodes: BTreeSet<NodeId> },
     /// An operator changes autopilot settings.
     Configure { set: Vec<(String, String)> },
     /// An operator creates a topic.
@@ -34,7 +34,7 @@ pub(super) enum OperationKind {
     /// An operator deletes the topic that begins with this shard.
     DeleteTopic { name: String, first_shard: u32 },
     /// An operator rebuilds the lost replicas of an agent, or that of one shard.
-    Rebuild { name: String, node: u64, shard: Option<u32> },
+    Rebuild { name: String, node: NodeId, shard: Option<u32> },
     /// A client creates, changes or deletes a Kafka name, or changes the Kafka settings.
     Kafka(KafkaRequest),
 }

@@ -6,12 +6,12 @@
 
 use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::not_applied;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::io::{Class, Level, Output, Reply};
 use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage};
 use quorate_protocol::api::{Code, Effect, Failure, Member, TagsChange, TagsOf};
 use quorate_protocol::limits::{check_tags, printable};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeMap;
 
 /// The maximum number of pending tag requests, both for local saves and for forwarded requests. Operators send few of
@@ -34,7 +34,7 @@ pub(crate) struct OwnTags {
 /// A tag request that is forwarded to another agent.
 #[derive(Debug)]
 struct ForwardedTagsRequest {
-    node: u64,
+    node: NodeId,
     request: u64,
     deadline: Mono,
     /// The tag change that is waiting for a connection to the target agent, or `None` once it has been sent.
@@ -91,7 +91,7 @@ impl OwnTags {
         change: TagsChange,
     ) -> Result<(), Failure> {
         let shown = printable(name);
-        let named = host.members.members().filter(|m| m.name == name).map(|m| (m.node, m.state.is_present(), m.addr));
+        let named = host.members.members().filter(|m| m.name == name).map(|m| (m.id(), m.state.is_present(), m.addr));
         let named: Vec<_> = named.collect();
         let Some((node, _, addr)) = named.iter().find(|(_, present, _)| *present).or(named.first()).copied() else {
             return Err(cx.unknown_name(host, name));
@@ -124,7 +124,7 @@ impl OwnTags {
     }
 
     /// Sends the requests that waited for a connection to `node`.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, now: Now, node: u64) {
+    pub(super) fn peer_up(&mut self, cx: &mut Context, now: Now, node: NodeId) {
         for (id, forwarded) in self.forwarded.iter_mut().filter(|(_, forwarded)| forwarded.node == node) {
             let Some(change) = forwarded.unsent.take() else { continue };
             let timeout_ms = u32::try_from(forwarded.deadline.since(now.mono).as_millis()).unwrap_or(u32::MAX);
@@ -140,7 +140,7 @@ impl OwnTags {
     pub(super) fn handle_response(
         &mut self,
         cx: &mut Context,
-        node: u64,
+        node: NodeId,
         id: u64,
         result: &Result<LeaderResponse, Failure>,
     ) -> bool {
@@ -154,7 +154,7 @@ impl OwnTags {
     }
 
     /// Fails the requests that were forwarded to a disconnected peer.
-    pub(super) fn peer_lost(&mut self, cx: &mut Context, node: u64) {
+    pub(super) fn peer_lost(&mut self, cx: &mut Context, node: NodeId) {
         self.fail_matching(
             cx,
             |forwarded| forwarded.node == node,
@@ -266,7 +266,7 @@ impl OwnTags {
 }
 
 fn own_tags(host: &Host) -> BTreeMap<String, String> {
-    host.members.member(host.me.get()).map(|me| me.tags.as_map().clone()).unwrap_or_default()
+    host.members.member(host.me).map(|me| me.tags.as_map().clone()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ type PendingOperation = Pending<Operation>;
 pub(crate) struct PendingOperations {
     queue: Queue<Operation>,
     /// The drained agents that have finished all their client requests.
-    idle_nodes: BTreeSet<u64>,
+    idle_nodes: BTreeSet<NodeId>,
 }
 
 impl PendingOperations {
@@ -68,7 +68,7 @@ impl PendingOperations {
         cx: &mut Context,
         now: Now,
         from: (Requester, Mono),
-        (name, node): (String, Option<u64>),
+        (name, node): (String, Option<NodeId>),
         verb: Verb,
     ) {
         let checked = resolve_target(host, cx, &name, node, &verb);
@@ -81,7 +81,7 @@ impl PendingOperations {
     }
 
     /// Fails the pending `remove` and `leave` of `node`, which would otherwise start again.
-    fn cancel_departure(&mut self, cx: &mut Context, node: u64) {
+    fn cancel_departure(&mut self, cx: &mut Context, node: NodeId) {
         self.queue.answer(cx, |_, operation| match operation.request.kind {
             OperationKind::Leave { node: it } | OperationKind::Operate { node: it, verb: Verb::Remove { .. }, .. } => {
                 (it == node).then(|| Err(departure_cancelled()))
@@ -92,7 +92,7 @@ impl PendingOperations {
 
     /// Queues an agent's request to leave. A leaving agent retries repeatedly, so the new request replaces any earlier
     /// one from the same agent.
-    pub(super) fn leave(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), node: u64) {
+    pub(super) fn leave(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), node: NodeId) {
         self.queue.discard(|it| matches!(it.kind, OperationKind::Leave { node: other } if other == node));
         self.add(cx, now, from, Ok(OperationKind::Leave { node }));
     }
@@ -161,7 +161,7 @@ impl PendingOperations {
     }
 
     /// Records that a drained agent has finished all its client requests.
-    pub(super) fn drained(&mut self, cx: &mut Context, now: Now, node: u64) {
+    pub(super) fn drained(&mut self, cx: &mut Context, now: Now, node: NodeId) {
         if cx.raft.is_leader() && cx.state.registry.is_draining(node) && self.idle_nodes.insert(node) {
             cx.request_tick(now);
         }
@@ -243,7 +243,7 @@ impl PendingOperations {
     /// are in the log. The other operations are dropped.
     pub(super) fn leadership_lost(&mut self, host: &Host, cx: &mut Context) {
         self.idle_nodes.clear();
-        let has_left = cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me.get());
+        let has_left = cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me);
         self.queue.answer(cx, |_, operation| match operation.request.kind {
             OperationKind::Leave { .. } if operation.requester == Requester::Leave && has_left => {
                 Some(Ok(LeaderResponse::Removed))
@@ -272,7 +272,7 @@ impl PendingOperations {
 
 fn leaving(operations: &[PendingOperation]) -> BTreeSet<NodeId> {
     let node = |operation: &PendingOperation| match operation.request.kind {
-        OperationKind::Leave { node } => NodeId::new(node),
+        OperationKind::Leave { node } => Some(node),
         _ => None,
     };
     operations.iter().filter_map(node).collect()
@@ -280,7 +280,13 @@ fn leaving(operations: &[PendingOperation]) -> BTreeSet<NodeId> {
 
 /// Resolves the name in an operator's command to a node id. `expected` is the id that the forwarding agent found for
 /// the name. Fails if the name now belongs to another node, that is, to another data directory.
-fn resolve_target(host: &Host, cx: &Context, name: &str, expected: Option<u64>, verb: &Verb) -> Result<u64, Failure> {
+fn resolve_target(
+    host: &Host,
+    cx: &Context,
+    name: &str,
+    expected: Option<NodeId>,
+    verb: &Verb,
+) -> Result<NodeId, Failure> {
     let (shown, registry) = (printable(name), &cx.state.registry);
     let removes = matches!(verb, Verb::Remove { .. });
     if let Some(gone) = expected.filter(|node| registry.is_removed(*node)) {
@@ -289,7 +295,7 @@ fn resolve_target(host: &Host, cx: &Context, name: &str, expected: Option<u64>, 
     }
     match (cx.node_named(host, name).filter(|node| !registry.has_departed(*node)), expected) {
         (Some(node), Some(expected)) if node != expected => {
-            let what = format!("{shown} is node {node:016x} now, but was node {expected:016x} when the command began");
+            let what = format!("{shown} is node {node} now, but was node {expected} when the command began");
             Err(not_applied(Code::Conflict, what, "check `quorate members`, then repeat the command"))
         }
         (Some(node), _) => Ok(node),
@@ -301,17 +307,17 @@ fn resolve_target(host: &Host, cx: &Context, name: &str, expected: Option<u64>, 
 }
 
 /// Builds the operator's response for a completed operation: the target agent's new role, and the resulting voters.
-fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: u64) -> Operated {
+fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: NodeId) -> Operated {
     let (voters, before) = (&group.status().configuration.voters, &operation.request.voters_before);
-    let has_lost_vote = NodeId::new(node).is_some_and(|n| before.contains(&n) && !voters.contains(&n));
+    let has_lost_vote = before.contains(&node) && !voters.contains(&node);
     let successor = voters.iter().find(|v| !before.contains(v)).filter(|_| has_lost_vote);
     Operated {
         name: name.to_owned(),
-        node,
+        node: node.get(),
         raft: group.role_name(group.host, node).into(),
         changed: operation.is_proposed,
         present: group.is_present(node),
-        heir: successor.map(|n| group.name_of(n.get())),
+        heir: successor.map(|n| group.name_of(*n)),
         voters: group.names_of(voters),
         tolerates: group.failures_tolerated(),
         ms: 0,

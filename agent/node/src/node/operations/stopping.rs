@@ -39,7 +39,7 @@ impl Stopping {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, is_idle: bool) {
         let Some(since) = self.since.filter(|_| !self.is_finished) else { return };
         let raft = &host.options.raft;
-        let for_shards = TIME_PER_REPLICA * host.shards.held_by(host.me.get());
+        let for_shards = TIME_PER_REPLICA * host.shards.held_by(host.me);
         let (linger, until) =
             (raft.heartbeat, since.after(raft.election_timeout_max + raft.heartbeat * 2 + for_shards));
         cx.timers.wake(Timer::Shutdown, now.mono.after(POLL_INTERVAL));

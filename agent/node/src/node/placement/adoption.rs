@@ -8,7 +8,7 @@ use crate::machine::catalog::Shard;
 use crate::machine::catalog_command::CatalogCommand;
 use crate::node::group::Group;
 use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
-use quorate_raft::{Mono, Term};
+use quorate_raft::{Mono, NodeId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ struct Observation {
 #[derive(Debug, Default)]
 pub(super) struct Adoptions {
     /// The observation for each agent and offered seed, and when it began.
-    watched: BTreeMap<(u64, u64), (Observation, Mono)>,
+    watched: BTreeMap<(NodeId, u64), (Observation, Mono)>,
 }
 
 impl Adoptions {
@@ -88,7 +88,7 @@ impl Condition {
 
 fn condition(group: &Group<'_>, shard: &Shard) -> Condition {
     let (catalog, directory) = (group.state.catalog.content(), &group.host.shards);
-    let is_running = |node: &&u64| group.is_present(**node) && !directory.has_problem(shard, **node);
+    let is_running = |node: &&NodeId| group.is_present(**node) && !directory.has_problem(shard, **node);
     let voters = if shard.is_moving() { &shard.previous } else { &shard.holders };
     match directory.leader_of(shard) {
         Some((leader, _)) if group.is_present(leader) => Condition::Led,

@@ -1,11 +1,12 @@
 //! Chooses the agents that hold the replicas of a new topic, and the preferred leader of each shard.
 
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// An agent that can take replicas.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Candidate {
-    pub(crate) node: u64,
+    pub(crate) node: NodeId,
     pub(crate) zone: Option<String>,
     /// The number of replicas that the agent can still take.
     pub(crate) slots: u32,
@@ -14,6 +15,14 @@ pub(crate) struct Candidate {
     pub(crate) led: u32,
     /// Whether it fails so often that other agents are preferred.
     pub(crate) is_unstable: bool,
+}
+
+#[cfg(test)]
+impl Candidate {
+    /// Returns a stable agent without a zone that holds no replica.
+    pub(crate) fn empty(node: NodeId, slots: u32) -> Self {
+        Self { node, zone: None, slots, held: 0, led: 0, is_unstable: false }
+    }
 }
 
 /// Returns how many replicas of a topic with `shards` shards fit on `candidates`. An agent holds a shard only once.
@@ -25,7 +34,7 @@ pub(crate) fn capacity(candidates: &[Candidate], shards: u32) -> u32 {
 ///
 /// A replica goes to another zone than the shard's other replicas, then to a stable agent, then to the agent with the
 /// fewest replicas of this topic, then to the one with the fewest in all.
-pub(crate) fn place(candidates: &[Candidate], shards: u32, replicas: u32) -> Option<Vec<Vec<u64>>> {
+pub(crate) fn place(candidates: &[Candidate], shards: u32, replicas: u32) -> Option<Vec<Vec<NodeId>>> {
     let (mut taken, mut groups) = (vec![0; candidates.len()], Vec::new());
     for left in (1..=shards).rev() {
         let free: Vec<u32> = candidates.iter().zip(&taken).map(|(candidate, taken)| candidate.slots - taken).collect();
@@ -90,14 +99,15 @@ fn choose_leaders(candidates: &[Candidate], groups: &mut [Vec<usize>]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
     use std::collections::BTreeSet;
 
     fn agents(count: u64) -> Vec<Candidate> {
-        (1..=count).map(|node| Candidate { node, slots: 128, ..Candidate::default() }).collect()
+        (1..=count).map(|node| Candidate::empty(node_id(node), 128)).collect()
     }
 
     /// Returns the difference between the most and the fewest occurrences of an agent in `nodes`.
-    fn spread<'a>(agents: &[Candidate], nodes: impl Iterator<Item = &'a u64> + Clone) -> usize {
+    fn spread<'a>(agents: &[Candidate], nodes: impl Iterator<Item = &'a NodeId> + Clone) -> usize {
         let counts = agents.iter().map(|agent| nodes.clone().filter(|node| **node == agent.node).count());
         counts.clone().max().unwrap() - counts.min().unwrap()
     }
@@ -116,10 +126,10 @@ mod tests {
     #[test]
     fn replicas_of_a_shard_are_in_different_zones() {
         let zones = ["a", "a", "a", "a", "b", "b", "c"];
-        let in_zone = |agent: Candidate| Candidate { zone: Some(zones[agent.node as usize - 1].into()), ..agent };
+        let in_zone = |agent: Candidate| Candidate { zone: Some(zones[agent.node.get() as usize - 1].into()), ..agent };
         let agents: Vec<Candidate> = agents(7).into_iter().map(in_zone).collect();
         for group in place(&agents, 12, 3).unwrap() {
-            assert_eq!(group.iter().map(|node| zones[*node as usize - 1]).collect::<BTreeSet<_>>().len(), 3);
+            assert_eq!(group.iter().map(|node| zones[node.get() as usize - 1]).collect::<BTreeSet<_>>().len(), 3);
         }
     }
 
@@ -129,8 +139,8 @@ mod tests {
         let mut all = Vec::new();
         for _ in 0..12 {
             let group = place(&agents, 1, 3).unwrap().remove(0);
-            group.iter().for_each(|node| agents[*node as usize - 1].held += 1);
-            agents[group[0] as usize - 1].led += 1;
+            group.iter().for_each(|node| agents[node.get() as usize - 1].held += 1);
+            agents[group[0].get() as usize - 1].led += 1;
             all.push(group);
         }
         assert_eq!(spread(&agents, all.iter().flatten()), 0);
@@ -143,7 +153,10 @@ mod tests {
             let mut agents = agents(count);
             agents[0].is_unstable = true;
             let groups = place(&agents, 6, 3).unwrap();
-            assert!(groups.iter().all(|group| group[0] != 1 && group.contains(&1) == (count == 3)), "{groups:?}");
+            assert!(
+                groups.iter().all(|group| group[0] != node_id(1) && group.contains(&node_id(1)) == (count == 3)),
+                "{groups:?}"
+            );
         }
     }
 

@@ -1,5 +1,7 @@
 //! The input and output of the placement rules. Agents, zones, topics and shards are referred to by index.
 
+use quorate_raft::NodeId;
+
 /// An agent receives at most this many replicas at a time, with at most this total size. A larger replica moves alone.
 pub(super) const BATCH_REPLICAS: u32 = 32;
 pub(super) const BATCH_MIB: u32 = 256;
@@ -39,9 +41,9 @@ impl Availability {
 }
 
 /// An agent that holds replicas or could take some.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Agent {
-    pub(super) node: u64,
+    pub(super) node: NodeId,
     pub(super) zone: Option<usize>,
     pub(super) availability: Availability,
     /// The number of replicas that it has, including those that are arriving or leaving.

@@ -29,7 +29,7 @@ use crate::machine::catalog_command::{CatalogCommand, TargetChange};
 use crate::machine::registry::Command;
 use adoption::Adoptions;
 use layout::{Availability, Change, Layout, Reason};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ pub(super) struct Planner {
     /// The last layout that needed no change.
     settled: Option<Layout>,
     /// The agents on which a move has stalled, and until when they get no replica.
-    avoided: BTreeMap<u64, Mono>,
+    avoided: BTreeMap<NodeId, Mono>,
     /// The time since which some agent without replicas has been about to become available.
     arriving_since: Option<Mono>,
     adoptions: Adoptions,

@@ -3,6 +3,7 @@
 use crate::machine::catalog::{Phase, Shard, Topic};
 use crate::machine::catalog_command::{CatalogCommand, Readmission};
 use crate::node::group::Group;
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 /// Returns the next command that records what the agents have reported about moves and deletions, with a description for operators.
@@ -54,7 +55,7 @@ fn moved(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
 /// Orders an agent to delete replicas that their shards no longer use. It missed the order while it was not registered.
 fn unlisted(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
     let (catalog, directory) = (group.state.catalog.content(), &group.host.shards);
-    let has_some = |node: u64, seeds: &[u64]| !seeds.is_empty() && group.state.registry.node(node).is_some();
+    let has_some = |node: NodeId, seeds: &[u64]| !seeds.is_empty() && group.state.registry.node(node).is_some();
     directory.reports.iter().filter(|(node, it)| has_some(**node, &it.unlisted)).find_map(|(&node, report)| {
         let is_unused = |shard: &Shard| {
             let is_current = directory.leader_of(shard).is_some_and(|(_, led)| {
@@ -73,7 +74,7 @@ fn unlisted(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
 
 /// Readmits the agents whose lost replicas have left their shards.
 fn readmitted(group: &Group<'_>) -> Option<(CatalogCommand, String)> {
-    let readmission = |number: u32, shard: &Shard, node: u64| {
+    let readmission = |number: u32, shard: &Shard, node: NodeId| {
         let (_, led) = group.host.shards.leader_of(shard)?;
         let is_committed = led.placement.version == shard.placed && led.progress.is_none();
         let is_member = led.voters.contains(&node) || led.learners.contains(&node);

@@ -4,30 +4,31 @@ use super::layout::{Agent, Availability, BATCH_MIB, Layout, Shard};
 use crate::machine::catalog;
 use crate::node::group::Group;
 use quorate_protocol::topics::HOLDERS_MAX;
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Returns the layout. `is_avoided` selects agents that get no replica, and a move fails after `stall_timeout`.
-pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_timeout: Duration) -> Layout {
+pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(NodeId) -> bool, stall_timeout: Duration) -> Layout {
     let catalog = group.state.catalog.content();
-    let mut held: BTreeMap<u64, u32> = BTreeMap::new();
+    let mut held: BTreeMap<NodeId, u32> = BTreeMap::new();
     for (_, shard) in catalog.live_shards() {
         shard.holders.union(&shard.former).for_each(|node| *held.entry(*node).or_default() += 1);
     }
-    let availability = |node: u64| match availability(group, node) {
+    let availability = |node: NodeId| match availability(group, node) {
         availability if availability.is_expected() && is_avoided(node) => Availability::No,
         other => other,
     };
     // Beyond the limit on holders, only the replacement of a failed or departing holder may involve a further agent.
-    let stays = |node: &&u64| {
+    let stays = |node: &&NodeId| {
         !matches!(availability(**node), Availability::Retiring | Availability::Gone) && !group.seems_dead(**node)
     };
-    let mut others: Vec<u64> = group.storing_agents().collect();
+    let mut others: Vec<NodeId> = group.storing_agents().collect();
     others.retain(|node| !held.contains_key(node) && may_take(group, *node) && !is_avoided(*node));
     others.sort_by_key(|node| availability(*node) != Availability::Now);
     others.truncate(HOLDERS_MAX.saturating_sub(held.keys().filter(stays).count()));
-    let nodes: BTreeSet<u64> = held.keys().copied().chain(others).collect();
-    let index: BTreeMap<u64, usize> = nodes.iter().copied().zip(0..).collect();
+    let nodes: BTreeSet<NodeId> = held.keys().copied().chain(others).collect();
+    let index: BTreeMap<NodeId, usize> = nodes.iter().copied().zip(0..).collect();
     let shards_of = |(at, topic): (usize, &catalog::Topic)| {
         let shards = catalog.shards.range(topic.shards()).filter(|(_, shard)| !shard.is_deleted);
         let describe = |(number, it)| shard(group, &index, it, stall_timeout, (number, at, topic.options.replicas));
@@ -38,7 +39,7 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
     // Space beyond the largest shard or batch makes no difference, and would make every layout differ from the last one.
     let space_max = shards.iter().map(|shard| shard.size).fold(BATCH_MIB, u32::max);
     let mut zones: BTreeMap<String, usize> = BTreeMap::new();
-    let agent = |node: u64| {
+    let agent = |node: NodeId| {
         let (report, next_zone) = (group.host.shards.reports.get(&node), zones.len());
         Agent {
             node,
@@ -52,7 +53,7 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
     Layout { agents: nodes.into_iter().map(agent).collect(), shards, awaits_agents: false }
 }
 
-fn availability(group: &Group<'_>, node: u64) -> Availability {
+fn availability(group: &Group<'_>, node: NodeId) -> Availability {
     let registry = &group.state.registry;
     if registry.node(node).is_none() {
         Availability::Gone
@@ -73,26 +74,26 @@ fn availability(group: &Group<'_>, node: u64) -> Availability {
 
 /// Returns whether the holder `node` is unregistered only because the main log was restored from a backup. It keeps its
 /// replicas unless it is dead, so that the holders can rejoin one after the other.
-fn may_rejoin(group: &Group<'_>, node: u64) -> bool {
+fn may_rejoin(group: &Group<'_>, node: NodeId) -> bool {
     let (registry, holder) = (&group.state.registry, group.state.catalog.content().holders.get(&node));
     let is_name_free = holder.is_some_and(|holder| registry.holder(&holder.name).is_none());
     is_name_free && !registry.has_departed(node) && registry.superseded_by(node).is_none()
 }
 
 /// Returns whether `node` takes further replicas now, or is expected to soon.
-pub(in crate::node) fn may_take(group: &Group<'_>, node: u64) -> bool {
+pub(in crate::node) fn may_take(group: &Group<'_>, node: NodeId) -> bool {
     let report = group.host.shards.reports.get(&node);
     availability(group, node).is_expected()
         && report.is_none_or(|report| report.disk_slots > 0 && report.replicas_max > group.host.shards.held_by(node))
 }
 
 /// Returns whether a copy of `shard` fits on the disk of `node`, or might fit because the agent has not reported.
-pub(in crate::node) fn has_space(group: &Group<'_>, shard: &catalog::Shard, node: u64) -> bool {
+pub(in crate::node) fn has_space(group: &Group<'_>, shard: &catalog::Shard, node: NodeId) -> bool {
     group.host.shards.reports.get(&node).is_none_or(|report| report.space_mib() >= size(group, shard))
 }
 
 /// Returns whether the replica on `node` works, but accepts no appends because its disk is full.
-pub(in crate::node) fn is_full(group: &Group<'_>, shard: &catalog::Shard, node: u64) -> bool {
+pub(in crate::node) fn is_full(group: &Group<'_>, shard: &catalog::Shard, node: NodeId) -> bool {
     let directory = &group.host.shards;
     directory.reports.get(&node).is_some_and(|report| report.disk_slots == 0)
         && directory
@@ -110,23 +111,23 @@ fn size(group: &Group<'_>, shard: &catalog::Shard) -> u32 {
 
 fn shard(
     group: &Group<'_>,
-    index: &BTreeMap<u64, usize>,
+    index: &BTreeMap<NodeId, usize>,
     shard: &catalog::Shard,
     stall_timeout: Duration,
     (number, topic, replicas): (u32, usize, u32),
 ) -> Shard {
     let (catalog, directory) = (group.state.catalog.content(), &group.host.shards);
-    let agents = |nodes: &mut dyn Iterator<Item = &u64>| nodes.filter_map(|node| index.get(node).copied()).collect();
+    let agents = |nodes: &mut dyn Iterator<Item = &NodeId>| nodes.filter_map(|node| index.get(node).copied()).collect();
     let led = directory.leader_of(shard).map(|(_, led)| led);
     let progress = led.filter(|led| led.placement.version == shard.placed).and_then(|led| led.progress.as_ref());
-    let is_lost = |node: &u64| directory.has_lost(shard, *node);
-    let stalled: Vec<u64> = stalled(group, shard, stall_timeout).collect();
-    let has_failed = |node: &&u64| {
+    let is_lost = |node: &NodeId| directory.has_lost(shard, *node);
+    let stalled: Vec<NodeId> = stalled(group, shard, stall_timeout).collect();
+    let has_failed = |node: &&NodeId| {
         let is_dead = led.is_some_and(|led| led.silent.contains(node)) && group.seems_dead(**node);
         let is_gone = catalog.is_gone(**node) && !may_rejoin(group, **node);
         is_dead || is_gone || is_lost(node) || stalled.contains(node)
     };
-    let is_impaired = |node: &&u64| {
+    let is_impaired = |node: &&NodeId| {
         let is_down = !group.is_present(**node) || led.is_some_and(|led| led.impaired.contains(node));
         is_down || catalog.is_draining(**node) || directory.has_problem(shard, **node) || has_failed(node)
     };
@@ -148,7 +149,7 @@ fn shard(
 }
 
 /// Returns the agents that have kept a move from advancing for `timeout`.
-pub(super) fn stalled_agents(group: &Group<'_>, timeout: Duration) -> impl Iterator<Item = u64> {
+pub(super) fn stalled_agents(group: &Group<'_>, timeout: Duration) -> impl Iterator<Item = NodeId> {
     group.state.catalog.content().live_shards().flat_map(move |(_, shard)| stalled(group, shard, timeout))
 }
 
@@ -156,7 +157,7 @@ fn stalled<'a>(
     group: &'a Group<'_>,
     shard: &'a catalog::Shard,
     timeout: Duration,
-) -> impl Iterator<Item = u64> + use<'a> {
+) -> impl Iterator<Item = NodeId> + use<'a> {
     let leader = shard.is_moving().then(|| group.host.shards.leader_of(shard)).flatten();
     let led = leader.map(|(_, led)| led).filter(|led| led.placement.version == shard.placed);
     let progress = led.and_then(|led| led.progress.as_ref());

@@ -3,6 +3,8 @@
 use super::initial::{Candidate, place};
 use super::layout::{Agent, Availability, BATCH_MIB, BATCH_REPLICAS, Counts, Layout, Reason, Shard};
 use super::rules::plan;
+use crate::id_for_tests::node_id;
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -17,11 +19,11 @@ impl Cluster {
     fn new(agents: usize, topics: &[u32], replicas: u32) -> Self {
         let mut cluster = Self::default();
         cluster.add(&vec![None; agents]);
-        let candidates: Vec<_> =
-            (0..agents as u64).map(|node| Candidate { node, slots: 512, ..Candidate::default() }).collect();
+        let candidates: Vec<_> = (1..=agents as u64).map(|node| Candidate::empty(node_id(node), 512)).collect();
         for (topic, shards) in topics.iter().enumerate() {
             for target in place(&candidates, *shards, replicas.min(agents as u32)).unwrap() {
-                let (target, replicas) = (target.into_iter().map(|node| node as usize).collect(), replicas as usize);
+                let (target, replicas) =
+                    (target.into_iter().map(|node| node.get() as usize - 1).collect(), replicas as usize);
                 cluster.layout.shards.push(Shard {
                     topic,
                     replicas,
@@ -36,7 +38,14 @@ impl Cluster {
     }
 
     fn add(&mut self, zones: &[Option<usize>]) {
-        let agent = |zone: &Option<usize>| Agent { zone: *zone, replicas_max: 512, space: 1, ..Agent::default() };
+        let agent = |zone: &Option<usize>| Agent {
+            node: NodeId::MIN,
+            zone: *zone,
+            availability: Availability::default(),
+            held: 0,
+            replicas_max: 512,
+            space: 1,
+        };
         self.layout.agents.extend(zones.iter().map(agent));
     }
 

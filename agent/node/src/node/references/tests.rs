@@ -6,8 +6,9 @@ use crate::machine::registry::{Command, Registration};
 use crate::node::boots::Boots;
 use crate::node::lineage_io::Question;
 use quorate_protocol::codec::{decode, encode_named};
+use quorate_raft::NodeId;
 
-const NODE: u64 = 77;
+const NODE: NodeId = NodeId::new(77).unwrap();
 const LOG_ID: [u8; 16] = *b"a log of a test!";
 
 /// Returns a directory whose starts have had these boot ids.

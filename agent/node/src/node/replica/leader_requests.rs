@@ -7,7 +7,7 @@ use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{LeaderRequest, LeaderResponse, LogMessage};
 use quorate_protocol::api::{Code, ConsumerRequest, Effect, Failure, ResponseKind, RetentionRequest};
-use quorate_raft::{LogIndex, Mono, Now, mutant};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ struct PendingRequest {
 #[derive(Clone, Copy, Debug)]
 struct Forwarded {
     pending: PendingRequest,
-    leader: u64,
+    leader: NodeId,
     class: RequestClass,
     /// The time at which this agent stops waiting for the response. Set only while the known leader differs from the
     /// agent that the request was sent to.
@@ -81,7 +81,7 @@ pub(crate) struct LeaderRequests {
     forwarded: BTreeMap<u64, Forwarded>,
     count: usize,
     /// The number of pending requests from each peer.
-    count_by_agent: BTreeMap<u64, usize>,
+    count_by_agent: BTreeMap<NodeId, usize>,
 }
 
 impl LeaderRequests {
@@ -192,7 +192,7 @@ impl LeaderRequests {
         &mut self,
         cx: &mut Context,
         now: Now,
-        leader: u64,
+        leader: NodeId,
         (requester, deadline): (Requester, Mono),
         request: LeaderRequest,
     ) {
@@ -201,7 +201,7 @@ impl LeaderRequests {
         }
     }
 
-    fn send(&mut self, cx: &mut Context, now: Now, leader: u64, pending: PendingRequest, request: LeaderRequest) {
+    fn send(&mut self, cx: &mut Context, now: Now, leader: NodeId, pending: PendingRequest, request: LeaderRequest) {
         let id = cx.token();
         // Give the leader a shorter timeout, so that its timeout error arrives before this agent's deadline. That error
         // says what the leader was waiting for.
@@ -217,7 +217,7 @@ impl LeaderRequests {
     pub(crate) fn handle_response(
         &mut self,
         cx: &mut Context,
-        node: u64,
+        node: NodeId,
         id: u64,
         result: Result<LeaderResponse, Failure>,
     ) {
@@ -233,7 +233,7 @@ impl LeaderRequests {
     }
 
     /// Abandons the requests forwarded to a disconnected peer. Client reads are retried with the next leader.
-    pub(crate) fn peer_lost(&mut self, cx: &mut Context, node: u64) {
+    pub(crate) fn peer_lost(&mut self, cx: &mut Context, node: NodeId) {
         self.abandon(cx, "the connection to the leader was lost before it answered", |one| one.leader == node);
     }
 

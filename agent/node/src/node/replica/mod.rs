@@ -164,8 +164,8 @@ impl Replica {
     }
 
     /// On the leader, limits the bytes in flight to `node`. Returns whether more may be sent than before.
-    pub(super) fn share_send_window(&mut self, node: u64, bytes: u64) -> bool {
-        NodeId::new(node).is_some_and(|peer| self.cx.raft.share_send_window(peer, bytes))
+    pub(super) fn share_send_window(&mut self, node: NodeId, bytes: u64) -> bool {
+        self.cx.raft.share_send_window(node, bytes)
     }
 
     /// Passes the delay of an overloaded agent on to the Raft core.

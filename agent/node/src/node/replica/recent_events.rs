@@ -29,14 +29,14 @@ pub(crate) struct RecentEvents {
     leader_contact: Option<Mono>,
     /// The time and initiator of each term change that was not a planned transfer.
     term_changes: VecDeque<(Mono, NodeId)>,
-    leader: Option<u64>,
+    leader: Option<NodeId>,
     leads_since: Option<Mono>,
-    last_leader: Option<u64>,
+    last_leader: Option<NodeId>,
     leaderless: Option<Mono>,
     jumped: Option<(i64, Mono)>,
     stalled: Option<(Duration, Mono)>,
     /// For each drained node, the time at which this process first learned of the drain.
-    drained: BTreeMap<u64, Mono>,
+    drained: BTreeMap<NodeId, Mono>,
 }
 
 impl RecentEvents {
@@ -74,7 +74,7 @@ impl RecentEvents {
     }
 
     /// Runs one tick: detects clock jumps and process pauses, and tracks the current leader.
-    pub(crate) fn tick(&mut self, now: Now, leader: Option<u64>) {
+    pub(crate) fn tick(&mut self, now: Now, leader: Option<NodeId>) {
         self.started_at.get_or_insert(now.mono);
         let ahead = now.wall.0.saturating_sub(i64::try_from(now.mono.0).unwrap_or(i64::MAX));
         if let Some((last, before)) = self.last_tick {
@@ -97,7 +97,7 @@ impl RecentEvents {
     }
 
     /// Sets the nodes that are currently drained.
-    pub(crate) fn draining(&mut self, now: Mono, nodes: &BTreeSet<u64>) {
+    pub(crate) fn draining(&mut self, now: Mono, nodes: &BTreeSet<NodeId>) {
         self.drained.retain(|node, _| nodes.contains(node));
         for node in nodes {
             self.drained.entry(*node).or_insert(now);
@@ -105,7 +105,7 @@ impl RecentEvents {
     }
 
     /// Returns the drained nodes, each with the time for which this agent has known of its drain.
-    pub(crate) fn drained(&self, now: Mono) -> impl Iterator<Item = (u64, Duration)> {
+    pub(crate) fn drained(&self, now: Mono) -> impl Iterator<Item = (NodeId, Duration)> {
         self.drained.iter().map(move |(node, since)| (*node, now.since(*since)))
     }
 
@@ -131,7 +131,7 @@ impl RecentEvents {
         self.started_at.map_or(Duration::ZERO, |started_at| now.since(started_at))
     }
 
-    pub(crate) fn last_leader(&self) -> Option<u64> {
+    pub(crate) fn last_leader(&self) -> Option<NodeId> {
         self.last_leader
     }
 
@@ -155,6 +155,7 @@ impl RecentEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
     use quorate_raft::Wall;
 
     fn at(seconds: u64, wall: i64) -> Now {
@@ -205,13 +206,13 @@ mod tests {
     fn clock_jump_is_distinguished_from_process_pause() {
         let mut recent = RecentEvents::default();
         for second in 0..10 {
-            recent.tick(at(second, 1_000 + second as i64), Some(1));
+            recent.tick(at(second, 1_000 + second as i64), Some(node_id(1)));
         }
         assert_eq!((recent.jumped(Mono(0)), recent.stalled(Mono(0))), (None, None));
-        recent.tick(at(30, 1_030), Some(1));
+        recent.tick(at(30, 1_030), Some(node_id(1)));
         assert_eq!(recent.jumped(Mono(0)), None);
         assert_eq!(recent.stalled(Mono(31_000_000)), Some((Duration::from_secs(21), Duration::from_secs(1))));
-        recent.tick(at(31, 500), Some(1));
+        recent.tick(at(31, 500), Some(node_id(1)));
         assert_eq!(recent.jumped(Mono(32_000_000)), Some((-531_000_000, Duration::from_secs(1))));
     }
 
@@ -219,25 +220,25 @@ mod tests {
     fn drain_duration_counts_from_first_seen_and_resets_on_undo() {
         let mut recent = RecentEvents::default();
         let known = |recent: &RecentEvents| recent.drained(Mono(9_000_000)).collect::<Vec<_>>();
-        recent.draining(Mono(1_000_000), &[7].into());
-        recent.draining(Mono(4_000_000), &[7, 8].into());
-        assert_eq!(known(&recent), [(7, Duration::from_secs(8)), (8, Duration::from_secs(5))]);
-        recent.draining(Mono(5_000_000), &[8].into());
-        recent.draining(Mono(6_000_000), &[7, 8].into());
-        assert_eq!(known(&recent), [(7, Duration::from_secs(3)), (8, Duration::from_secs(5))]);
+        recent.draining(Mono(1_000_000), &[node_id(7)].into());
+        recent.draining(Mono(4_000_000), &[7, 8].map(node_id).into());
+        assert_eq!(known(&recent), [(node_id(7), Duration::from_secs(8)), (node_id(8), Duration::from_secs(5))]);
+        recent.draining(Mono(5_000_000), &[node_id(8)].into());
+        recent.draining(Mono(6_000_000), &[7, 8].map(node_id).into());
+        assert_eq!(known(&recent), [(node_id(7), Duration::from_secs(3)), (node_id(8), Duration::from_secs(5))]);
     }
 
     #[test]
     fn last_leader_is_remembered_while_leaderless() {
         let mut recent = RecentEvents::default();
-        recent.tick(at(1, 1), Some(7));
+        recent.tick(at(1, 1), Some(node_id(7)));
         assert_eq!(
             (recent.leads_for(Mono(3_000_000)), recent.leaderless_for(Mono(3_000_000))),
             (Some(Duration::from_secs(2)), None)
         );
         recent.tick(at(4, 4), None);
         recent.tick(at(5, 5), None);
-        assert_eq!((recent.last_leader(), recent.leads_for(Mono(0))), (Some(7), None));
+        assert_eq!((recent.last_leader(), recent.leads_for(Mono(0))), (Some(node_id(7)), None));
         assert_eq!(recent.leaderless_for(Mono(6_000_000)), Some(Duration::from_secs(2)));
     }
 }

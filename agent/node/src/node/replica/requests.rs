@@ -12,7 +12,7 @@ use crate::node::io::{Reply, RequestBody};
 use crate::node::message::LeaderRequest;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
 use quorate_protocol::kv::request::KeysRequest;
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::time::Duration;
 
 /// A request from another agent that concerns the whole agent or cluster, and that a replica therefore does not serve.
@@ -101,7 +101,7 @@ impl Replica {
         &mut self,
         host: &Host,
         now: Now,
-        (node, id, timeout_ms): (u64, u64, u32),
+        (node, id, timeout_ms): (NodeId, u64, u32),
         request: LeaderRequest,
     ) -> Option<PeerRequest> {
         let deadline = now.mono.after(Duration::from_millis(timeout_ms.into()).min(PEER_REQUEST_TIMEOUT_MAX));

@@ -46,7 +46,7 @@ impl Replica {
         &mut self,
         host: &Host,
         now: Now,
-        node: u64,
+        node: NodeId,
         message: LogMessage,
     ) -> Option<PeerRequest> {
         let cx = &mut self.cx;
@@ -84,15 +84,13 @@ impl Replica {
         None
     }
 
-    fn handle_raft(&mut self, host: &Host, now: Now, node: u64, message: RaftMessage) {
-        let (cx, from) = (&mut self.cx, NodeId::new(node));
-        if from.is_some() && cx.raft.leader() == from || cx.leading.is_transferring {
+    fn handle_raft(&mut self, host: &Host, now: Now, node: NodeId, message: RaftMessage) {
+        let cx = &mut self.cx;
+        if cx.raft.leader() == Some(node) || cx.leading.is_transferring {
             self.recent.record_leader_contact(now.mono);
         }
         self.log.received(host, cx, now, node, message);
-        if let Some(from) = from {
-            self.observe_term(host, now, from);
-        }
+        self.observe_term(host, now, node);
     }
 
     /// Records for diagnostics that `by` has advanced the term, if it has changed.
@@ -105,18 +103,16 @@ impl Replica {
     }
 
     /// Handles the first connection to `node`. The peer must already be in `host.peers`.
-    pub(crate) fn handle_peer_up(&mut self, host: &Host, now: Now, node: u64) {
+    pub(crate) fn handle_peer_up(&mut self, host: &Host, now: Now, node: NodeId) {
         self.restart_replication(host, now, node);
         self.log.repair.peer_up(host, &self.cx, now, node);
         self.log.snapshots.peer_up(host, &mut self.cx, node);
     }
 
     /// Handles the loss of the last connection to `node`.
-    pub(crate) fn handle_peer_down(&mut self, host: &Host, now: Now, node: u64) {
+    pub(crate) fn handle_peer_down(&mut self, host: &Host, now: Now, node: NodeId) {
         self.cx.clocks.forget(node);
-        if let Some(peer) = NodeId::new(node) {
-            self.cx.raft.handle(now, Input::PeerDown { peer });
-        }
+        self.cx.raft.handle(now, Input::PeerDown { peer: node });
         self.log.peer_down(host, &self.cx, node);
         self.abandon_forwarded(host, now, node);
     }
@@ -124,7 +120,7 @@ impl Replica {
     /// Handles the loss of one of several connections to `node`. Messages in flight on that connection are lost too.
     /// Raft retransmits its own messages. A forwarded append cannot safely be sent again, so the client is informed at
     /// once that the outcome is unknown.
-    pub(crate) fn handle_frames_lost(&mut self, host: &Host, now: Now, node: u64) {
+    pub(crate) fn handle_frames_lost(&mut self, host: &Host, now: Now, node: NodeId) {
         // Restart replication now. Otherwise, if a large entry was lost, the leader would resend it only after its long
         // send timeout.
         self.restart_replication(host, now, node);
@@ -133,13 +129,13 @@ impl Replica {
     }
 
     /// On the leader, sends `node` all entries again that it has not acknowledged.
-    pub(crate) fn restart_replication(&mut self, host: &Host, now: Now, node: u64) {
-        if let (Some(peer), Some(connected)) = (NodeId::new(node), host.peers.get(node)) {
-            self.cx.raft.handle(now, Input::PeerUp { peer, boot: BootId(connected.boot) });
+    pub(crate) fn restart_replication(&mut self, host: &Host, now: Now, node: NodeId) {
+        if let Some(connected) = host.peers.get(node) {
+            self.cx.raft.handle(now, Input::PeerUp { peer: node, boot: BootId(connected.boot) });
         }
     }
 
-    fn abandon_forwarded(&mut self, host: &Host, now: Now, node: u64) {
+    fn abandon_forwarded(&mut self, host: &Host, now: Now, node: NodeId) {
         self.appends.peer_lost(host, &mut self.cx, now, node);
         self.leader_requests.peer_lost(&mut self.cx, node);
         self.cx.request_tick(now);

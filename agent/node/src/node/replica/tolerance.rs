@@ -72,21 +72,21 @@ impl Tolerance {
 
     /// On the leader, returns whether a connected voter is about to count as lagging, or does.
     pub(super) fn has_lagging_voter(&self, host: &Host) -> bool {
-        self.behind.keys().any(|voter| host.peers.is_up(voter.get()))
+        self.behind.keys().any(|voter| host.peers.is_up(*voter))
     }
 
     /// On the leader, returns the connected voters that lack entries committed long ago. Unresponsive voters and those
     /// with full disks are excluded, because they are reported separately.
     pub(crate) fn behind(&self, group: &Group<'_>) -> Vec<NodeId> {
         let persistent = self.behind.iter().filter(|(_, since)| group.now.mono.since(**since) >= BEHIND_FOR);
-        let is_responsive = |node: &NodeId| group.is_present(node.get()) && group.unresponsive_for(*node).is_none();
+        let is_responsive = |node: &NodeId| group.is_present(*node) && group.unresponsive_for(*node).is_none();
         persistent.map(|(node, _)| *node).filter(|node| is_responsive(node) && !group.is_full(*node)).collect()
     }
 
     /// On the leader, returns the voters that would not acknowledge an append now.
-    pub(crate) fn impaired(&self, group: &Group<'_>) -> Vec<u64> {
+    pub(crate) fn impaired(&self, group: &Group<'_>) -> Vec<NodeId> {
         let behind = self.behind(group);
-        let is_connected = |node: u64| node == group.host.me.get() || group.host.peers.is_up(node);
+        let is_connected = |node: NodeId| node == group.host.me || group.host.peers.is_up(node);
         let voters = group.settled_group(group.host).0.into_iter();
         voters.filter(|node| !is_connected(*node) || !self.acknowledges(group, &behind, *node)).collect()
     }
@@ -98,8 +98,8 @@ impl Tolerance {
             return 0;
         }
         let (behind, broken) = (self.behind(group), group.down_links().broken);
-        let margin = |voters: &BTreeSet<u64>| {
-            let working: Vec<u64> =
+        let margin = |voters: &BTreeSet<NodeId>| {
+            let working: Vec<NodeId> =
                 voters.iter().copied().filter(|node| self.acknowledges(group, &behind, *node)).collect();
             quorum::tolerated(voters.len(), &working, &broken).unwrap_or(0)
         };
@@ -107,16 +107,16 @@ impl Tolerance {
     }
 
     /// Returns whether this voter would acknowledge an append now.
-    fn acknowledges(&self, group: &Group<'_>, behind: &[NodeId], node: u64) -> bool {
+    fn acknowledges(&self, group: &Group<'_>, behind: &[NodeId], node: NodeId) -> bool {
         if self.unreachable.contains(group, node) {
             return false;
         }
-        if node == group.host.me.get() {
+        if node == group.host.me {
             return !group.disk.is_low() && !group.applied.lacks_state;
         }
         let is_present = group.host.members.member(node).is_some_and(|member| member.state.is_present());
-        let Some(id) = NodeId::new(node).filter(|_| is_present) else { return false };
-        !group.raft.is_leader() || (!group.is_full(id) && group.has_state(id) && !behind.contains(&id))
+        let keeps_up = || !group.is_full(node) && group.has_state(node) && !behind.contains(&node);
+        is_present && (!group.raft.is_leader() || keeps_up())
     }
 }
 

@@ -25,7 +25,7 @@ fn lifetime(cx: &Context) -> Duration {
 }
 
 /// Returns whether `node` is the leader, a voter or a learner.
-fn may_report(host: &Host, cx: &Context, node: u64) -> bool {
+fn may_report(host: &Host, cx: &Context, node: NodeId) -> bool {
     let (voters, learners) = cx.group(host);
     cx.followed_leader(host) == Some(node) || voters.contains(&node) || learners.contains(&node)
 }
@@ -33,7 +33,7 @@ fn may_report(host: &Host, cx: &Context, node: u64) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct UnreachableVoters {
     /// The latest report of each member of the group, including this agent, unless it was empty.
-    reports: BTreeMap<u64, Report>,
+    reports: BTreeMap<NodeId, Report>,
     sent_at: Mono,
     /// Until when an empty report is repeated, because a peer may still rely on an earlier one.
     retracts_until: Mono,
@@ -52,11 +52,10 @@ impl UnreachableVoters {
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         let lifetime = lifetime(cx);
         // A disconnected member cannot retract its report.
-        let lifetime_of =
-            |node| if node == host.me.get() || host.peers.is_up(node) { lifetime } else { REPORT_LIFETIME };
+        let lifetime_of = |node| if node == host.me || host.peers.is_up(node) { lifetime } else { REPORT_LIFETIME };
         // A former member may have deleted its replica, and then never retracts its report.
         self.reports.retain(|node, report| {
-            now.mono.since(report.at) < lifetime_of(*node) && (*node == host.me.get() || may_report(host, cx, *node))
+            now.mono.since(report.at) < lifetime_of(*node) && (*node == host.me || may_report(host, cx, *node))
         });
         self.send(host, cx, now);
         cx.links_down_since = self.links_down_since(&Group::new(host, cx, now));
@@ -67,7 +66,7 @@ impl UnreachableVoters {
         let Some(seed) = cx.log_seed().filter(|_| cx.raft.leader().is_some()) else { return };
         let voters = Group::new(host, cx, now).unreachable_voters();
         let is_repeat_due = now.mono.since(self.sent_at) >= REPORT_INTERVAL;
-        let is_due = match self.reports.get(&host.me.get()) {
+        let is_due = match self.reports.get(&host.me) {
             Some(last) => last.voters != voters || is_repeat_due,
             None => !voters.is_empty() || is_repeat_due && now.mono < self.retracts_until,
         };
@@ -85,11 +84,11 @@ impl UnreachableVoters {
                 cx.send_to_replica(peer.node, Class::Peer, LogMessage::State { seed, message });
             }
         }
-        self.store(host.me.get(), Report { is_from_leader: cx.raft.is_leader(), voters, at: now.mono });
+        self.store(host.me, Report { is_from_leader: cx.raft.is_leader(), voters, at: now.mono });
     }
 
     /// Stores a report from `node`, if that is a member of the group.
-    pub(crate) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, voters: BTreeSet<NodeId>) {
+    pub(crate) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId, voters: BTreeSet<NodeId>) {
         if may_report(host, cx, node) && voters.len() <= MISSED_MAX {
             let is_from_leader = cx.followed_leader(host) == Some(node);
             if self.reports.get(&node).map_or(!voters.is_empty(), |last| last.voters != voters) {
@@ -99,7 +98,7 @@ impl UnreachableVoters {
         }
     }
 
-    fn store(&mut self, node: u64, report: Report) {
+    fn store(&mut self, node: NodeId, report: Report) {
         if report.voters.is_empty() {
             self.reports.remove(&node);
         } else {
@@ -108,9 +107,9 @@ impl UnreachableVoters {
     }
 
     /// Returns the reported links to running voters. The downtime of a voter does not count against its links.
-    fn links_down_since(&self, group: &Group<'_>) -> BTreeMap<[u64; 2], Mono> {
+    fn links_down_since(&self, group: &Group<'_>) -> BTreeMap<[NodeId; 2], Mono> {
         let (host, mut links) = (group.host, BTreeMap::new());
-        let runs = |node: u64| {
+        let runs = |node: NodeId| {
             let is_listed = host.members.state_of(node).is_some_and(|state| state.is_present());
             // The connections of an agent outside the group may be idle, and then outlive their peers.
             let is_connected = host.peers.is_up(node) && group.in_raft(host);
@@ -118,9 +117,7 @@ impl UnreachableVoters {
         };
         for (&from, report) in &self.reports {
             let voters = group.group(host).0;
-            for to in
-                report.voters.iter().map(|to| to.get()).filter(|to| *to != from && voters.contains(to) && runs(*to))
-            {
+            for to in report.voters.iter().copied().filter(|to| *to != from && voters.contains(to) && runs(*to)) {
                 let link = [from.min(to), from.max(to)];
                 links.insert(link, group.links_down_since.get(&link).copied().unwrap_or(group.now.mono));
             }
@@ -129,13 +126,12 @@ impl UnreachableVoters {
     }
 
     /// Iterates over the voters that the member `node` has last reported as unreachable.
-    pub(crate) fn reported_by(&self, node: u64) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn reported_by(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         self.reports.get(&node).into_iter().flat_map(|report| report.voters.iter().copied())
     }
 
     /// Returns whether the current leader cannot reach `voter`, as far as this agent knows.
-    pub(crate) fn contains(&self, group: &Group<'_>, voter: u64) -> bool {
-        let Some(voter) = NodeId::new(voter) else { return false };
+    pub(crate) fn contains(&self, group: &Group<'_>, voter: NodeId) -> bool {
         if group.raft.is_leader() {
             return group.is_unreachable(voter);
         }

@@ -6,6 +6,7 @@ use super::status::{disk_health, status};
 use crate::node::context;
 use crate::node::denied::Denied;
 use crate::node::group::Group;
+use crate::node::host::MemberId;
 use crate::node::replica::recent_events::RecentEvents;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_protocol::api::Status;
@@ -110,7 +111,7 @@ fn raft_diagnostics(parts: ReportSources<'_>, recent: &RecentEvents) -> RaftDiag
     let ReportSources { host, now, cx, log, .. } = parts;
     let status = cx.raft.status();
     let (voters, learners) = cx.group(host);
-    let named = |node: Option<u64>| node.map(|node| cx.name_of(host, node));
+    let named = |node: Option<NodeId>| node.map(|node| cx.name_of(host, node));
     let leader = cx.leader(host);
     let initiators = recent.term_change_initiators(now.mono).into_iter();
     RaftDiagnostics {
@@ -123,14 +124,14 @@ fn raft_diagnostics(parts: ReportSources<'_>, recent: &RecentEvents) -> RaftDiag
         }
         .into(),
         term: cx.outside_view(host).map_or(status.term.0, |view| view.term),
-        leader,
+        leader: leader.map(NodeId::get),
         leader_name: named(leader),
         leaderless_ms: recent.leaderless_for(now.mono).filter(|_| leader.is_none()).map(ms),
         last_leader: named(recent.last_leader()),
-        voters: voters.into_iter().collect(),
+        voters: voters.into_iter().map(NodeId::get).collect(),
         outgoing: status.configuration.outgoing.iter().map(|node| node.get()).collect(),
-        learners: learners.into_iter().collect(),
-        leads_ms: recent.leads_for(now.mono).filter(|_| leader == Some(host.me.get())).map(ms),
+        learners: learners.into_iter().map(NodeId::get).collect(),
+        leads_ms: recent.leads_for(now.mono).filter(|_| leader == Some(host.me)).map(ms),
         own_term_committed: status.own_term_committed,
         last: status.last.index.0,
         durable: status.durable.0,
@@ -139,10 +140,10 @@ fn raft_diagnostics(parts: ReportSources<'_>, recent: &RecentEvents) -> RaftDiag
         halted: status.halted.map(|why| format!("{why:?}")),
         machine: cx.applied.halted.as_deref().or(log.apply.read_error()).map(str::to_owned),
         missing: status.missing.map(|index| index.0),
-        contradicted_by: named(status.contradicted_by.map(NodeId::get)),
-        departed: cx.state.registry.has_departed(host.me.get()) || cx.view.as_ref().is_some_and(|v| v.departed),
+        contradicted_by: named(status.contradicted_by),
+        departed: cx.state.registry.has_departed(host.me) || cx.view.as_ref().is_some_and(|v| v.departed),
         terms_moved: recent.term_change_count(now.mono),
-        movers: initiators.map(|(node, count)| (cx.name_of(host, node.get()), count)).collect(),
+        movers: initiators.map(|(node, count)| (cx.name_of(host, node), count)).collect(),
         election_timeout_min_ms: ms(host.options.raft.election_timeout_min),
         election_timeout_max_ms: ms(host.options.raft.election_timeout_max),
     }
@@ -153,8 +154,8 @@ fn members_diagnostics(parts: ReportSources<'_>) -> Vec<MemberDiagnostics> {
     let ReportSources { host, cx, .. } = parts;
     let group = Group::new(host, cx, parts.now);
     let (voters, learners) = cx.group(host);
-    let gossip: BTreeSet<u64> = host.members.members().map(|m| m.node).collect();
-    let mut rest: Vec<u64> =
+    let gossip: BTreeSet<NodeId> = host.members.members().map(|m| m.id()).collect();
+    let mut rest: Vec<NodeId> =
         gossip.into_iter().filter(|node| !voters.contains(node) && !learners.contains(node)).collect();
     if voters.len() + learners.len() + rest.len() > MEMBERS_MAX {
         // Not all fit, so prefer those that a rule may report. The leader's connections distinguish no member.
@@ -166,11 +167,11 @@ fn members_diagnostics(parts: ReportSources<'_>) -> Vec<MemberDiagnostics> {
             _ => 3,
         });
     }
-    let all = voters.iter().chain(&learners).copied().chain(rest).filter(|node| *node != host.me.get());
+    let all = voters.iter().chain(&learners).copied().chain(rest).filter(|node| *node != host.me);
     all.take(MEMBERS_MAX).map(|node| member_diagnostics(&group, node)).collect()
 }
 
-fn member_diagnostics(group: &Group<'_>, node: u64) -> MemberDiagnostics {
+fn member_diagnostics(group: &Group<'_>, node: NodeId) -> MemberDiagnostics {
     let now = group.now;
     let gossip = group.host.members.member(node);
     let peer = group.host.peers.get(node);
@@ -178,7 +179,7 @@ fn member_diagnostics(group: &Group<'_>, node: u64) -> MemberDiagnostics {
     let last_up = group.host.peers.last_up(node, now.mono).map(|at| ms(now.mono.since(at)));
     let full = |id| group.status().peers.get(&id).is_some_and(|peer| peer.full);
     MemberDiagnostics {
-        node,
+        node: node.get(),
         name: group.name_of(node),
         addr: group.host.last_addr_of(node).map_or_else(String::new, |addr| addr.to_string()),
         state: gossip.as_ref().map_or_else(|| "unseen".into(), |m| m.state.to_string()),
@@ -191,8 +192,8 @@ fn member_diagnostics(group: &Group<'_>, node: u64) -> MemberDiagnostics {
         log_id: peer.and_then(|peer| peer.log_id).map(hex::encode),
         boot: group.boots.of(node).map_or(0, |(epoch, _)| epoch),
         clock_ahead_us: group.clocks.ahead(node, now),
-        full: NodeId::new(node).is_some_and(full),
-        unheard_ms: NodeId::new(node).and_then(|id| super::silence::unanswered_for(group, id)).map(ms),
+        full: full(node),
+        unheard_ms: super::silence::unanswered_for(group, node).map(ms),
         rtt_us: None,
         supports: peer.map(|peer| peer.supports),
         sent_packets: 0,
@@ -202,25 +203,30 @@ fn member_diagnostics(group: &Group<'_>, node: u64) -> MemberDiagnostics {
 
 fn registry_diagnostics(parts: ReportSources<'_>, recent: &RecentEvents) -> RegistryDiagnostics {
     let registry = &parts.cx.state.registry;
-    let holders = registry.nodes().map(|r| (r.name.clone(), r.node, r.epoch));
+    let holders = registry.nodes().map(|r| (r.name.clone(), r.node.get(), r.epoch));
     RegistryDiagnostics {
         holders: holders.take(REGISTRY_MAX).collect(),
-        forgotten: registry.forgotten().map(|(node, _)| node).take(REGISTRY_MAX).collect(),
-        superseded: registry.superseded().take(REGISTRY_MAX).collect(),
-        draining: recent.drained(parts.now.mono).map(|(node, known)| (node, ms(known))).take(REGISTRY_MAX).collect(),
-        pinned: registry.pins().map(|(node, role)| (node, role.word().into())).take(REGISTRY_MAX).collect(),
+        forgotten: registry.forgotten().map(|(node, _)| node.get()).take(REGISTRY_MAX).collect(),
+        superseded: registry.superseded().map(|(old, new)| (old.get(), new.get())).take(REGISTRY_MAX).collect(),
+        draining: recent
+            .drained(parts.now.mono)
+            .map(|(node, known)| (node.get(), ms(known)))
+            .take(REGISTRY_MAX)
+            .collect(),
+        pinned: registry.pins().map(|(node, role)| (node.get(), role.word().into())).take(REGISTRY_MAX).collect(),
     }
 }
 
 fn rejected_peer_diagnostics(parts: ReportSources<'_>) -> Vec<RejectedAgent> {
-    let to_rejected_agent = |(node, name, addr, why, ago): (u64, String, SocketAddr, &str, Duration)| RejectedAgent {
-        node,
-        name,
-        addr: addr.to_string(),
-        detail: Denied::word_of(why).unwrap_or_default().to_owned(),
-        why: why.to_owned(),
-        ago_ms: ms(ago),
-    };
+    let to_rejected_agent =
+        |(node, name, addr, why, ago): (NodeId, String, SocketAddr, &str, Duration)| RejectedAgent {
+            node: node.get(),
+            name,
+            addr: addr.to_string(),
+            detail: Denied::word_of(why).unwrap_or_default().to_owned(),
+            why: why.to_owned(),
+            ago_ms: ms(ago),
+        };
     parts.links.rejected_peers.recent(parts.host, parts.now).map(to_rejected_agent).collect()
 }
 

@@ -9,7 +9,7 @@ use crate::node::host::Host;
 use crate::node::links::Links;
 use quorate_membership::State;
 use quorate_protocol::diagnosis::Cause;
-use quorate_raft::Now;
+use quorate_raft::{NodeId, Now};
 use std::collections::BTreeSet;
 
 /// Maximum number of voters listed by name.
@@ -17,8 +17,8 @@ const NAMED_MAX: usize = 4;
 
 pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> (Cause, String) {
     let uses_gossip = host.members.is_sparse() && !cx.in_raft(host) && !host.peers.is_empty();
-    let is_up = |node: u64| is_reached(host, node) || (uses_gossip && host.members.is_alive(node));
-    let reached = |voters: &BTreeSet<u64>| voters.iter().filter(|node| is_up(**node)).count();
+    let is_up = |node: NodeId| is_reached(host, node) || (uses_gossip && host.members.is_alive(node));
+    let reached = |voters: &BTreeSet<NodeId>| voters.iter().filter(|node| is_up(**node)).count();
     // In a joint configuration, pick the voter set that lacks a quorum.
     let lacking = cx.quorum_groups(host).into_iter().min_by_key(|voters| reached(voters) > voters.len() / 2);
     let voters = lacking.unwrap_or_default();
@@ -26,7 +26,7 @@ pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> 
         return (Cause::NoLeader, "no leader is known yet: this agent has not received the list of voters".into());
     }
     let needed = voters.len() / 2 + 1;
-    let (reachable, unreachable): (BTreeSet<u64>, BTreeSet<u64>) = voters.iter().partition(|node| is_up(**node));
+    let (reachable, unreachable): (BTreeSet<NodeId>, BTreeSet<NodeId>) = voters.iter().partition(|node| is_up(**node));
     let total = voters.len();
     if reachable.len() >= needed {
         let (reachable, state) = (reachable.len(), if uses_gossip { "alive" } else { "connected" });
@@ -43,13 +43,13 @@ pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> 
         );
         return (Cause::BackupsRestored, text);
     }
-    let missing: BTreeSet<u64> = unreachable.difference(&rejected).copied().collect();
+    let missing: BTreeSet<NodeId> = unreachable.difference(&rejected).copied().collect();
     let how_many = needed - reachable.len();
     let which = if how_many >= missing.len() { String::new() } else { format!("any {how_many} of ") };
     // An overloaded or paused agent, which may be this one, loses its connections before gossip gives a verdict.
     let may_run =
-        |node: &&u64| host.peers.is_up(**node) || host.members.state_of(**node).is_some_and(State::is_present);
-    let running: BTreeSet<u64> = missing.iter().filter(may_run).copied().collect();
+        |node: &&NodeId| host.peers.is_up(**node) || host.members.state_of(**node).is_some_and(State::is_present);
+    let running: BTreeSet<NodeId> = missing.iter().filter(may_run).copied().collect();
     let advice = if running.len() >= how_many {
         format!("{} may still run: `quorate doctor` asks them", with_addresses(host, cx, &running))
     } else {
@@ -64,13 +64,13 @@ pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> 
 
 /// Returns whether `node` is this agent, or is connected and not marked as failed. The second check is needed because a
 /// connection stays open for a few seconds after its peer dies.
-fn is_reached(host: &Host, node: u64) -> bool {
+fn is_reached(host: &Host, node: NodeId) -> bool {
     let is_dead = host.members.member(node).is_some_and(|member| member.state == State::Failed);
-    node == host.me.get() || host.peers.is_up(node) && !is_dead
+    node == host.me || host.peers.is_up(node) && !is_dead
 }
 
 /// Returns the voters that were recently rejected because their data directory is stale or a copy.
-fn stale_voters(host: &Host, links: &Links, now: Now, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn stale_voters(host: &Host, links: &Links, now: Now, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let is_old = |why: &str| matches!(Denied::word_of(why), Some("stale" | "copy"));
     let recent = links.rejected_peers.recent(host, now);
     let old = recent.filter(|(node, _, _, why, _)| voters.contains(node) && is_old(why)).map(|(node, ..)| node);
@@ -78,8 +78,8 @@ fn stale_voters(host: &Host, links: &Links, now: Now, voters: &BTreeSet<u64>) ->
 }
 
 /// Formats nodes with their last known addresses: `n2 (last at 10.0.0.2:7373) and n3 (last at 10.0.0.3:7373)`.
-fn with_addresses(host: &Host, cx: &Context, nodes: &BTreeSet<u64>) -> String {
-    let describe = |node: &u64| match host.last_addr_of(*node) {
+fn with_addresses(host: &Host, cx: &Context, nodes: &BTreeSet<NodeId>) -> String {
+    let describe = |node: &NodeId| match host.last_addr_of(*node) {
         Some(addr) => format!("{} (last at {addr})", cx.name_of(host, *node)),
         None => cx.name_of(host, *node),
     };

@@ -3,7 +3,7 @@
 use super::parts::ReportSources;
 use super::problems::is_permanently_removed;
 use crate::node::context::Context;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::light;
 use quorate_membership::State;
 use quorate_protocol::api::Member;
@@ -41,15 +41,15 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
     let mut tags_left = TAGS_LISTED_BYTES_MAX;
     let share = TAGS_LISTED_BYTES_MAX / host.members.members().count().max(1);
     let present = host.members.members().filter(|m| m.state.is_present());
-    let present_names: BTreeSet<String> = present.map(|m| cx.name_of(host, m.node)).collect();
+    let present_names: BTreeSet<String> = present.map(|m| cx.name_of(host, m.id())).collect();
     let listed = host.members.members().filter(|m| !is_replaced(host, cx, m, &present_names));
     let mut members: Vec<Member> = listed
         .map(|m| {
-            let lag = match status.as_ref().zip(NodeId::new(m.node)) {
-                Some((_, id)) if id == host.me => Some(0),
+            let lag = match &status {
+                Some(_) if m.id() == host.me => Some(0),
                 // A new leader does not know the log position of a member that has not responded yet.
-                Some((status, id)) => {
-                    let known = status.peers.get(&id).filter(|peer| peer.replicating || peer.matched.0 > 0);
+                Some(status) => {
+                    let known = status.peers.get(&m.id()).filter(|peer| peer.replicating || peer.matched.0 > 0);
                     known.map(|peer| status.last.index.0.saturating_sub(peer.matched.0))
                 }
                 None => None,
@@ -57,11 +57,11 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
             Member {
                 addr: host.member_addr(&m).to_string(),
                 state: m.state.to_string(),
-                raft: role_of(host, cx, is_out, m.node).into(),
+                raft: role_of(host, cx, is_out, m.id()).into(),
                 lag,
-                version: m.version.into(),
+                version: m.version.to_string(),
                 tags: tags_within_budget(m.tags.as_map(), &mut tags_left, share),
-                ..member(host, cx, m.node)
+                ..member(host, cx, m.id())
             }
         })
         .collect();
@@ -74,17 +74,17 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
     // Gossip may not know the member, or its tags may have been cut.
     let is_light =
         |node| cx.state.registry.is_light(node) || host.members.member(node).is_some_and(|m| light::has_tag(&m));
-    for member in members.iter_mut().filter(|member| is_light(member.id)) {
+    for member in members.iter_mut().filter(|member| NodeId::new(member.id).is_some_and(is_light)) {
         member.tags.insert(Member::LIGHT_TAG.into(), true.to_string());
     }
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     members
 }
 
-fn member(host: &Host, cx: &Context, node: u64) -> Member {
+fn member(host: &Host, cx: &Context, node: NodeId) -> Member {
     Member {
         name: cx.name_of(host, node),
-        id: node,
+        id: node.get(),
         addr: String::new(),
         state: String::new(),
         raft: String::new(),
@@ -100,8 +100,8 @@ fn member(host: &Host, cx: &Context, node: u64) -> Member {
 
 /// Returns a node's Raft role. `is_out` means that this agent was permanently removed. The agent's own role is then
 /// `none`, even if it was down during the removal and its log still lists it as a voter.
-pub(super) fn role_of(host: &Host, cx: &Context, is_out: bool, node: u64) -> &'static str {
-    if node == host.me.get() && is_out { "none" } else { cx.role_name(host, node) }
+pub(super) fn role_of(host: &Host, cx: &Context, is_out: bool, node: NodeId) -> &'static str {
+    if node == host.me && is_out { "none" } else { cx.role_name(host, node) }
 }
 
 /// Returns the Raft group members that gossip has not seen since this agent started, with their last known addresses.
@@ -109,9 +109,8 @@ pub(super) fn role_of(host: &Host, cx: &Context, is_out: bool, node: u64) -> &'s
 fn unseen(host: &Host, cx: &Context) -> Vec<Member> {
     let (voters, mut learners) = cx.group(host);
     learners.retain(|node| !is_dropped(host, *node));
-    let unseen =
-        voters.union(&learners).filter(|node| **node != host.me.get() && host.members.member(**node).is_none());
-    let row = |node: &u64| Member {
+    let unseen = voters.union(&learners).filter(|node| **node != host.me && host.members.member(**node).is_none());
+    let row = |node: &NodeId| Member {
         addr: host.last_addr_of(*node).map_or_else(String::new, |addr| addr.to_string()),
         state: "unseen".into(),
         raft: cx.role_name(host, *node).into(),
@@ -122,8 +121,8 @@ fn unseen(host: &Host, cx: &Context) -> Vec<Member> {
 
 /// Returns whether this agent has dropped `node` for good. Gossip drops a member early if it never met it, which is final
 /// unless a restart has made it forget the meeting.
-fn is_dropped(host: &Host, node: u64) -> bool {
-    host.epoch == 1 && host.members.has_dropped(node)
+fn is_dropped(host: &Host, node: NodeId) -> bool {
+    host.epoch == 1 && host.members.has_dropped(node.get())
 }
 
 /// On the leader of the main log, returns the registered agents outside the Raft group that gossip would still list as
@@ -135,7 +134,7 @@ fn missing(ReportSources { host, cx, now, .. }: ReportSources<'_>) -> Vec<Member
     }
     let (time, retention) = (cx.cluster_time(host, now), host.options.membership.tombstone_timeout);
     let is_recent = |since: Wall| i128::from(time.0) - i128::from(since.0) < retention.as_micros() as i128;
-    let row = |node: u64| {
+    let row = |node: NodeId| {
         let absence = registry.absences.get(node);
         if is_dropped(host, node) || absence.is_some_and(|absence| !absence.since.is_some_and(is_recent)) {
             return None;
@@ -146,7 +145,7 @@ fn missing(ReportSources { host, cx, now, .. }: ReportSources<'_>) -> Vec<Member
     };
     let (voters, learners) = cx.group(host);
     let is_listed =
-        |node: &u64| host.members.state_of(*node).is_some() || voters.contains(node) || learners.contains(node);
+        |node: &NodeId| host.members.state_of(*node).is_some() || voters.contains(node) || learners.contains(node);
     registry.nodes().map(|it| it.node).filter(|node| !is_listed(node)).filter_map(row).collect()
 }
 
@@ -158,8 +157,8 @@ fn is_replaced(
     member: &quorate_membership::Member,
     present_names: &BTreeSet<String>,
 ) -> bool {
-    let node = member.node;
-    if member.state.is_present() || node == host.me.get() {
+    let node = member.id();
+    if member.state.is_present() || node == host.me {
         return false;
     }
     let (voters, learners) = cx.group(host);

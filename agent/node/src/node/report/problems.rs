@@ -5,7 +5,7 @@ use super::parts::ReportSources;
 use crate::node::context::Context;
 use crate::node::formation::WaitReason;
 use crate::node::group::Group;
-use crate::node::host::Host;
+use crate::node::host::{Host, MemberId};
 use crate::node::light;
 use crate::node::operations::REMOVED;
 use crate::node::replica::Replica;
@@ -100,7 +100,7 @@ fn replica_problems(host: &Host, cx: &Context, (log, leadership): (&Log, &Leader
 pub(super) fn shard_problems(host: &Host, replica: &Replica, now: Now) -> Vec<Problem> {
     let (cx, voters) = (&replica.cx, replica.cx.group(host).0);
     // A new replica lacks the state until its move has finished. A move that does not finish is reported as stuck.
-    if cx.is_outside_shard || !voters.contains(&host.me.get()) {
+    if cx.is_outside_shard || !voters.contains(&host.me) {
         return lost_entries(cx).into_iter().collect();
     }
     let mut problems = replica_problems(host, cx, (replica.log(), replica.leadership()), now);
@@ -126,7 +126,7 @@ fn raft_problems(host: &Host, cx: &Context) -> Vec<Problem> {
         with_cause(Cause::RaftHalted)(format!("this agent has stopped taking part in Raft ({why:?}); restart it"))
     });
     let contradicted = status.contradicted_by.map(|member| {
-        let name = cx.name_of(host, member.get());
+        let name = cx.name_of(host, member);
         with_cause(Cause::HistoriesDiffer)(format!(
             "{name} as leader sent entries that contradict committed ones of this agent; one of the two logs is wrong"
         ))
@@ -145,7 +145,7 @@ fn full_followers(host: &Host, cx: &Context) -> Vec<String> {
     let status = cx.raft.status();
     let full = status.peers.iter().filter(|(_, peer)| cx.raft.is_leader() && peer.full);
     let others = full.map(|(node, _)| {
-        let name = cx.name_of(host, node.get());
+        let name = cx.name_of(host, *node);
         format!("the disk of {name} is nearly full or read-only, so it accepts no entries: free space on that disk")
     });
     others.collect()
@@ -153,14 +153,14 @@ fn full_followers(host: &Host, cx: &Context) -> Vec<String> {
 
 fn gossip_problems(host: &Host, cx: &Context, now: Now) -> Vec<Problem> {
     let blocked = host.members.datagrams_blocked().map(|member| {
-        let (name, addr) = (cx.name_of(host, member.node), member.addr);
+        let (name, addr) = (cx.name_of(host, member.id()), member.addr);
         with_cause(Cause::DatagramsBlocked)(format!(
             "{name} ({addr}) answers over streams, but not by datagrams: the network loses large packets (MTU, a firewall) or many packets, or that agent is overloaded; until this is repaired, failures are detected later"
         ))
     });
     let health = host.members.health();
     // A broken link worsens the score too, and is reported with its true cause.
-    let lacks_link = || cx.links_down_since.keys().any(|link| link.contains(&host.me.get()));
+    let lacks_link = || cx.links_down_since.keys().any(|link| link.contains(&host.me));
     let has_other_cause = || cx.leader(host).is_some() && (lacks_link() || are_light_agents_vanishing(host, now));
     let unhealthy = (health >= UNHEALTHY_SCORE && !has_other_cause()).then(|| {
         let text = format!(
@@ -183,9 +183,9 @@ fn are_light_agents_vanishing(host: &Host, now: Now) -> bool {
 }
 
 /// Describes the voters that are down or cut off from the leader, and the broken links between the others.
-fn voter_problems(group: &Group<'_>, tolerance: &Tolerance, voters: &BTreeSet<u64>) -> Vec<Problem> {
+fn voter_problems(group: &Group<'_>, tolerance: &Tolerance, voters: &BTreeSet<NodeId>) -> Vec<Problem> {
     let has_leader = group.leader(group.host).is_some();
-    let follows = |end: &u64| has_leader && voters.contains(end) && !tolerance.unreachable.contains(group, *end);
+    let follows = |end: &NodeId| has_leader && voters.contains(end) && !tolerance.unreachable.contains(group, *end);
     let links = group.down_links().broken.into_iter().filter(|link| link.iter().all(follows)).map(|link| {
         with_cause(Cause::LinkBroken)(format!(
             "voters {} cannot reach each other, so neither can elect the other: check the network between the two",
@@ -195,9 +195,9 @@ fn voter_problems(group: &Group<'_>, tolerance: &Tolerance, voters: &BTreeSet<u6
     voters.iter().filter_map(|voter| voter_problem(group, tolerance, *voter)).chain(links).collect()
 }
 
-fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: u64) -> Option<Problem> {
+fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: NodeId) -> Option<Problem> {
     let (host, name) = (group.host, group.name_of(voter));
-    let state = if voter == host.me.get() { Some(State::Alive) } else { host.members.member(voter).map(|m| m.state) };
+    let state = if voter == host.me { Some(State::Alive) } else { host.members.member(voter).map(|m| m.state) };
     let text = match state {
         Some(State::Alive | State::Leaving) => {
             // `leader_problems` describes a voter that is connected.
@@ -218,8 +218,8 @@ fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: u64) -> Option
 
 fn leader_problems(group: &Group<'_>, tolerance: &Tolerance) -> Vec<Problem> {
     let mut problems = Vec::from_iter(majority_problem(group));
-    let name = |node: &NodeId| group.name_of(node.get());
-    for node in group.status().peers.keys().filter(|node| group.is_present(node.get())) {
+    let name = |node: &NodeId| group.name_of(*node);
+    for node in group.status().peers.keys().filter(|node| group.is_present(**node)) {
         if let Some(elapsed) = super::silence::unanswered_for(group, *node) {
             let text = format!(
                 "{} is connected, but has not answered Raft messages for {} s: its disk may hang, or large packets may be lost",
@@ -265,9 +265,8 @@ fn majority_problem(group: &Group<'_>) -> Option<Problem> {
     (silence > group.host.options.raft.election_timeout_max).then(|| (Some(Cause::QuorumDown), text.into()))
 }
 
-fn zone_problem(group: &Group<'_>, voters: &BTreeSet<u64>) -> Option<String> {
-    let voters: BTreeSet<NodeId> = voters.iter().filter_map(|v| NodeId::new(*v)).collect();
-    let zones = group.zones(&voters);
+fn zone_problem(group: &Group<'_>, voters: &BTreeSet<NodeId>) -> Option<String> {
+    let zones = group.zones(voters);
     if voters.len() < 3 || zones.len() != 2 || zones.contains_key(&None) {
         return None;
     }
@@ -290,7 +289,7 @@ fn replaced_problem(host: &Host, cx: &Context) -> Option<String> {
 
 /// Returns one message for each foreign log, meaning a log other than this agent's that a connected agent belongs to.
 /// The message names both logs and the agents of each.
-fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> {
+fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<NodeId>) -> Vec<String> {
     let Some(ours) = cx.followed_log_id(host) else { return Vec::new() };
     let mut our_agents: BTreeSet<String> = voters.iter().map(|node| cx.name_of(host, *node)).collect();
     let mut others: BTreeMap<[u8; 16], BTreeSet<String>> = BTreeMap::new();

@@ -8,7 +8,7 @@ use crate::node::io::{Output, Published};
 use crate::node::namesakes::keeps_name;
 use crate::node::replica::Replica;
 use quorate_membership::State;
-use quorate_raft::{LogIndex, Now, mutant};
+use quorate_raft::{LogIndex, NodeId, Now, mutant};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Publisher {
         {
             let name_hold =
                 |holder| name_reservation(host, now, holder).map(|left| NameReservation { holder, remaining: left });
-            let own = (host.options.name.clone(), host.me.get());
+            let own = (host.options.name.clone(), host.me);
             let is_needed = |node| cx.is_in_configuration(node);
             let lineage = (lineage.cloned(), namesakes(host, cx, now), host.is_light);
             next.gate = Gate::build(own, &cx.boots, &cx.state.registry, name_hold, is_needed, lineage);
@@ -132,8 +132,8 @@ fn namesakes(host: &Host, cx: &Context, now: Now) -> Namesakes {
 /// - `None` if the name is not reserved.
 ///
 /// The time is in whole seconds, so that the published state does not change on every tick.
-fn name_reservation(host: &Host, now: Now, holder: u64) -> Option<Option<Duration>> {
-    if holder == host.me.get() || host.members.is_alive(holder) {
+fn name_reservation(host: &Host, now: Now, holder: NodeId) -> Option<Option<Duration>> {
+    if holder == host.me || host.members.is_alive(holder) {
         return Some(None);
     }
     let silent = now.mono.since(host.peers.last_up(holder, now.mono)?);
@@ -147,12 +147,12 @@ fn replicas(host: &Host, cx: &Context) -> Vec<SocketAddr> {
     let (voters, learners) = cx.group(host);
     let leader = cx.followed_leader(host);
     let rest = voters.iter().chain(&learners).copied().filter(|n| Some(*n) != leader);
-    let nodes: Vec<u64> = leader.into_iter().chain(rest).filter(|n| *n != host.me.get()).collect();
-    let serves = |n: &u64| {
+    let nodes: Vec<NodeId> = leader.into_iter().chain(rest).filter(|n| *n != host.me).collect();
+    let serves = |n: &NodeId| {
         let is_alive = host.members.member(*n).is_some_and(|m| m.state == State::Alive);
         is_alive && !cx.is_draining(host, *n)
     };
-    let serving: Vec<u64> = nodes.iter().copied().filter(serves).collect();
+    let serving: Vec<NodeId> = nodes.iter().copied().filter(serves).collect();
     let chosen = if serving.is_empty() { nodes } else { serving };
     chosen.into_iter().filter_map(|n| host.addr_of(n)).collect()
 }

@@ -13,7 +13,7 @@ pub(super) fn unanswered_for(group: &Group<'_>, node: NodeId) -> Option<Duration
     if group.raft.configuration().learners.contains(&node) {
         silence = silence.min(now.since(*group.leading.learners_since.get(&node)?));
     }
-    if let Some(member) = group.host.members.member(node.get()).filter(|_| group.is_present(node.get())) {
+    if let Some(member) = group.host.members.member(node).filter(|_| group.is_present(node)) {
         silence = silence.min(now.since(Mono(member.since.0)));
     }
     (silence >= GRACE).then_some(silence)

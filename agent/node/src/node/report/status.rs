@@ -10,6 +10,7 @@ use crate::node::replica::log::Log;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_protocol::api::{DiskHealth, QueueLoad, ScrubState, Status};
 use quorate_protocol::diagnosis::Cause;
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 pub(crate) fn status(parts: ReportSources<'_>, tolerance: &Tolerance) -> Status {
@@ -25,7 +26,7 @@ pub(crate) fn status(parts: ReportSources<'_>, tolerance: &Tolerance) -> Status 
         version: host.options.version.clone(),
         leader: cx.leader(host).map(|l| cx.name_of(host, l)),
         term: outside.map_or(cx.raft.term().0, |v| v.term),
-        raft: role_of(host, cx, is_permanently_removed(parts), host.me.get()).into(),
+        raft: role_of(host, cx, is_permanently_removed(parts), host.me).into(),
         healthy: problems.is_empty(),
         voters: names(host, cx, &voters),
         learners: names(host, cx, &learners),
@@ -46,7 +47,7 @@ pub(crate) fn status(parts: ReportSources<'_>, tolerance: &Tolerance) -> Status 
     }
 }
 
-fn names(host: &Host, cx: &Context, nodes: &BTreeSet<u64>) -> Vec<String> {
+fn names(host: &Host, cx: &Context, nodes: &BTreeSet<NodeId>) -> Vec<String> {
     let mut names: Vec<String> = nodes.iter().map(|node| cx.name_of(host, *node)).collect();
     names.sort();
     names

@@ -12,6 +12,7 @@ use quorate_protocol::spelling::nearest;
 use quorate_protocol::topics::{
     LogProblem, MoveInfo, ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState,
 };
+use quorate_raft::NodeId;
 use std::net::SocketAddr;
 
 /// The maximum number of problems in one response.
@@ -81,24 +82,24 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
 }
 
 fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard: &Shard) -> ShardInfo {
-    let name = |node: &u64| name_of(host, catalog, *node);
-    let sorted = |nodes: &mut dyn Iterator<Item = &u64>| {
+    let name = |node: &NodeId| name_of(host, catalog, *node);
+    let sorted = |nodes: &mut dyn Iterator<Item = &NodeId>| {
         let mut names: Vec<String> = nodes.map(name).collect();
         names.sort();
         names
     };
     let (leader, led) = host.shards.leader_of(shard).filter(|_| !shard.is_deleted).unzip();
-    let is_impaired = |node: &&u64| match led {
+    let is_impaired = |node: &&NodeId| match led {
         _ if host.shards.has_problem(shard, **node) => true,
         Some(led) => led.impaired.contains(node),
         None => !host.seems_reachable(**node),
     };
     let members = if shard.is_moving() && !shard.is_deleted { &shard.previous } else { &shard.holders };
-    let voters: Vec<u64> = led.map_or_else(|| members.iter().copied().collect(), |led| led.voters.clone());
+    let voters: Vec<NodeId> = led.map_or_else(|| members.iter().copied().collect(), |led| led.voters.clone());
     let impaired = sorted(&mut voters.iter().filter(is_impaired));
-    let working: Vec<u64> = voters.iter().filter(|node| !is_impaired(node)).copied().collect();
+    let working: Vec<NodeId> = voters.iter().filter(|node| !is_impaired(node)).copied().collect();
     let broken = led.into_iter().flat_map(|led| &led.down_links.broken).copied();
-    let broken: Vec<[u64; 2]> = broken.filter(|link| link.iter().all(|end| working.contains(end))).collect();
+    let broken: Vec<[NodeId; 2]> = broken.filter(|link| link.iter().all(|end| working.contains(end))).collect();
     let state = match leader {
         _ if shard.is_deleted => TopicState::Deleting,
         Some(_) if impaired.is_empty() && broken.is_empty() => TopicState::Ready,
@@ -143,7 +144,7 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
 /// Adds the problems and counters that this agent and its peers report.
 fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
     let all = host.shards.reports.iter().flat_map(|(node, report)| report.problems.iter().map(move |it| (*node, it)));
-    let describe = |(node, problem): (u64, &crate::node::shard_message::FolderProblem)| ReplicaProblem {
+    let describe = |(node, problem): (NodeId, &crate::node::shard_message::FolderProblem)| ReplicaProblem {
         agent: name_of(host, catalog, node),
         shard: problem.shard,
         kind: problem.kind,
@@ -172,7 +173,7 @@ fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
 pub(crate) fn routes(host: &Host) -> Routes {
     let catalog = host.shards.content();
     let route = |(number, shard): (u32, &Shard)| {
-        let others = holders_by_preference(host, catalog, shard).filter(|node| *node != host.me.get());
+        let others = holders_by_preference(host, catalog, shard).filter(|node| *node != host.me);
         let addrs = others.filter_map(|node| addr_of(host, node)).collect();
         (number, Route { log_id: shard.log_id, superseded: shard.superseded.clone(), addrs })
     };
@@ -180,9 +181,9 @@ pub(crate) fn routes(host: &Host) -> Routes {
 }
 
 /// Returns the holders of a shard: the leader first, and those that are new, drained or not connected last.
-fn holders_by_preference(host: &Host, catalog: &Content, shard: &Shard) -> impl Iterator<Item = u64> {
+fn holders_by_preference(host: &Host, catalog: &Content, shard: &Shard) -> impl Iterator<Item = NodeId> {
     let leader = host.shards.leader_of(shard).map(|(node, _)| node);
-    let mut holders: Vec<u64> = shard.holders.iter().copied().filter(|node| !catalog.is_gone(*node)).collect();
+    let mut holders: Vec<NodeId> = shard.holders.iter().copied().filter(|node| !catalog.is_gone(*node)).collect();
     holders.extend(leader.filter(|leader| !holders.contains(leader)));
     holders.sort_by_key(|node| {
         let may_refuse = catalog.is_draining(*node) || shard.is_moving() && !shard.previous.contains(node);
@@ -191,14 +192,14 @@ fn holders_by_preference(host: &Host, catalog: &Content, shard: &Shard) -> impl 
     holders.into_iter()
 }
 
-fn addr_of(host: &Host, node: u64) -> Option<SocketAddr> {
+fn addr_of(host: &Host, node: NodeId) -> Option<SocketAddr> {
     let current = host.members.member(node).map(|member| host.member_addr(&member));
     current.filter(|addr| !addr.ip().is_unspecified()).or_else(|| host.last_addr_of(node))
 }
 
-fn name_of(host: &Host, catalog: &Content, node: u64) -> String {
-    let own = (node == host.me.get()).then_some(&host.options.name);
+fn name_of(host: &Host, catalog: &Content, node: NodeId) -> String {
+    let own = (node == host.me).then_some(&host.options.name);
     let listed = catalog.holders.get(&node).map(|holder| &holder.name);
     let name = own.or(listed).or_else(|| host.peers.get(node).map(|peer| &peer.name));
-    name.map_or_else(|| format!("{node:016x}"), |name| printable(name))
+    name.map_or_else(|| node.to_string(), |name| printable(name))
 }

@@ -11,7 +11,7 @@ use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use crate::node::shard_message::{CatalogDigest, ShardsMessage};
 use crate::node::stored_catalog::StoredCatalog;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,13 +32,13 @@ pub(super) struct Distribution {
     /// The catalog that this agent has applied.
     own: Option<Hashed>,
     /// The agents that have been sent the digest of `own`.
-    announced: BTreeSet<u64>,
+    announced: BTreeSet<NodeId>,
     /// When each agent was last sent `own`.
-    served: BTreeMap<u64, Mono>,
+    served: BTreeMap<NodeId, Mono>,
     /// The latest digest of each connected agent.
-    digests: BTreeMap<u64, CatalogDigest>,
+    digests: BTreeMap<NodeId, CatalogDigest>,
     /// The agent that was asked for its catalog, and when.
-    fetching: Option<(u64, Mono)>,
+    fetching: Option<(NodeId, Mono)>,
     /// The last catalog that was fetched. It matches its sender's digest.
     fetched: Option<Hashed>,
     /// The version of the main leader's catalog at some time after this process started, if it was requested.
@@ -46,12 +46,12 @@ pub(super) struct Distribution {
     version_requested_at: Option<Mono>,
 }
 
-pub(super) fn send(cx: &mut Context, node: u64, class: Class, message: ShardsMessage) {
+pub(super) fn send(cx: &mut Context, node: NodeId, class: Class, message: ShardsMessage) {
     cx.send(node, class, PeerMessage::Shards(Box::new(message)));
 }
 
 /// Answers a request for the version of the catalog, if this agent leads the main log and is up to date.
-pub(super) fn send_version(cx: &mut Context, node: u64) {
+pub(super) fn send_version(cx: &mut Context, node: NodeId) {
     if cx.is_ready_leader() && cx.state.catalog.is_enabled() {
         let version = cx.state.catalog.version();
         send(cx, node, Class::Peer, ShardsMessage::Version(version));
@@ -59,7 +59,7 @@ pub(super) fn send_version(cx: &mut Context, node: u64) {
 }
 
 /// Returns the connected agents of this cluster.
-pub(super) fn recipients(host: &Host, cx: &Context) -> Vec<u64> {
+pub(super) fn recipients(host: &Host, cx: &Context) -> Vec<NodeId> {
     host.peers.up().map(|peer| peer.node).filter(|node| !cx.is_of_another_log(host, *node)).collect()
 }
 
@@ -89,14 +89,14 @@ impl Distribution {
         !self.digests.is_empty()
     }
 
-    pub(super) fn on_digest(&mut self, node: u64, digest: CatalogDigest) {
+    pub(super) fn on_digest(&mut self, node: NodeId, digest: CatalogDigest) {
         // The catalog that was requested from this agent may be the previous one, which would no longer be accepted.
         if self.digests.insert(node, digest) != Some(digest) {
             self.fetching.take_if(|(asked, _)| *asked == node);
         }
     }
 
-    pub(super) fn on_fetch(&mut self, cx: &mut Context, now: Mono, node: u64) {
+    pub(super) fn on_fetch(&mut self, cx: &mut Context, now: Mono, node: NodeId) {
         let Some(own) = &self.own else { return };
         if self.served.get(&node).is_none_or(|at| now.since(*at) >= FETCH_INTERVAL / 2) {
             self.served.insert(node, now);
@@ -105,7 +105,7 @@ impl Distribution {
         }
     }
 
-    pub(super) fn on_catalog(&mut self, node: u64, bytes: &[u8]) {
+    pub(super) fn on_catalog(&mut self, node: NodeId, bytes: &[u8]) {
         if self.fetching.is_none_or(|(asked, _)| asked != node) {
             return;
         }
@@ -132,19 +132,19 @@ impl Distribution {
         self.current_version
     }
 
-    pub(super) fn on_version(&mut self, host: &Host, cx: &Context, node: u64, version: u64) {
+    pub(super) fn on_version(&mut self, host: &Host, cx: &Context, node: NodeId, version: u64) {
         if self.version_requested_at.is_some() && cx.followed_leader(host) == Some(node) {
             self.current_version.get_or_insert(version);
         }
     }
 
     /// Repeats the announcement to `node`, because messages may have been lost.
-    pub(super) fn frames_lost(&mut self, node: u64) {
+    pub(super) fn frames_lost(&mut self, node: NodeId) {
         self.announced.remove(&node);
         self.served.remove(&node);
     }
 
-    pub(super) fn peer_down(&mut self, node: u64) {
+    pub(super) fn peer_down(&mut self, node: NodeId) {
         self.frames_lost(node);
         self.digests.remove(&node);
         self.fetching.take_if(|(asked, _)| *asked == node);

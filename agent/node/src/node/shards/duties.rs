@@ -27,9 +27,9 @@ pub(super) struct Duties {
     /// The ticket of the uncommitted entry that was proposed here.
     proposed: Option<u64>,
     /// The term that this replica leads, and the preferred leader at its start. That is forgotten after a move.
-    term: Option<(Term, Option<u64>)>,
+    term: Option<(Term, Option<NodeId>)>,
     /// The preferred leader, and the delay between the transfers to it.
-    returns: (Option<u64>, HandoverDelay),
+    returns: (Option<NodeId>, HandoverDelay),
     moving_not_before: Mono,
     has_transferred_to_stop: bool,
     /// The last time at which this replica was transferring leadership.
@@ -138,13 +138,13 @@ fn preferred_interval(group: &Group<'_>) -> Duration {
 /// Returns the first agent of the shard's target, if it should take over now. `is_planned` means that the placement has
 /// changed under this leader, which therefore need not have led for a while.
 fn preferred_successor(group: &Group<'_>, is_planned: bool) -> Option<NodeId> {
-    let preferred = NodeId::new(group.preferred_leader(group.host)?).filter(|node| *node != group.host.me)?;
+    let preferred = group.preferred_leader(group.host).filter(|node| *node != group.host.me)?;
     let (term, since) = group.leading.since?;
     let is_first_leader = group.raft.term_at(LogIndex(2)) == Some(term);
     if !is_first_leader && !is_planned && group.now.mono.since(since) < preferred_interval(group) {
         return None;
     }
-    let (node, flaps) = (preferred.get(), group.flap_count(preferred.get()));
+    let (node, flaps) = (preferred, group.flap_count(preferred));
     let stabilization = group.settings(group.host).stabilization(flaps);
     let is_stable = flaps == 0 || !group.is_flapping(node) && group.host.liveness.stable_for(node) >= stabilization;
     let can_lead = || group.leadership_blocker(preferred).is_none() && !group.is_full(preferred);

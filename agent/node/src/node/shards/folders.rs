@@ -90,7 +90,7 @@ impl Folders {
     }
 
     /// Starts the operations that bring the folders closer to the stored catalog.
-    pub(super) fn next_operations(&mut self, me: u64, store: &mut CatalogStore, now: Mono) -> Vec<ShardOutput> {
+    pub(super) fn next_operations(&mut self, me: NodeId, store: &mut CatalogStore, now: Mono) -> Vec<ShardOutput> {
         let catalog = store.durable().catalog.clone();
         let (content, mut outputs) = (catalog.content(), Vec::new());
         for (&number, shard) in &content.shards {
@@ -168,21 +168,21 @@ impl Folders {
     }
 
     /// Returns the seeds of the replicas that this agent must delete, and whose folders are gone.
-    pub(super) fn released(&self, me: u64, catalog: &Content) -> Vec<u64> {
+    pub(super) fn released(&self, me: NodeId, catalog: &Content) -> Vec<u64> {
         let must_go = |shard: &Shard| shard.former.contains(&me) || shard.is_deleted && shard.holders.contains(&me);
         let keys = catalog.shards.iter().filter(|(_, shard)| must_go(shard)).map(|(number, it)| key_of(*number, it));
         keys.filter(|key| !self.all.contains_key(key) || mutant!(TombstoneIgnored)).map(|key| key.seed).collect()
     }
 
     /// Returns the seeds of the folders whose shards are in the catalog, but do not name this agent.
-    pub(super) fn unlisted(&self, me: u64, catalog: &Content) -> Vec<u64> {
+    pub(super) fn unlisted(&self, me: NodeId, catalog: &Content) -> Vec<u64> {
         let others = catalog.live_shards().filter(|(_, it)| !it.holders.contains(&me) && !it.former.contains(&me));
         let keys = others.map(|(number, shard)| key_of(number, shard));
         keys.filter(|key| self.all.contains_key(key)).map(|key| key.seed).collect()
     }
 
     /// Returns the folders that are missing, unusable, or not in the stored catalog.
-    pub(super) fn problems(&self, me: u64, store: &CatalogStore) -> Vec<FolderProblem> {
+    pub(super) fn problems(&self, me: NodeId, store: &CatalogStore) -> Vec<FolderProblem> {
         let (stored, content) = (store.durable(), store.durable().catalog.content());
         let problem = |key: ShardKey, kind, what| FolderProblem { shard: key.number, seed: key.seed, kind, what };
         let held = content.held_by(me).map(|(number, shard)| key_of(number, shard));
@@ -214,7 +214,7 @@ impl Folders {
 
 /// Builds the first write of this agent's replica of a shard. Only an initial member of a shard that has never moved
 /// writes the first entry. Every other replica starts empty, with the vote that an earlier one has left.
-fn first_batch(me: u64, catalog: &Content, (number, shard): (u32, &Shard), kept: Option<&KeptVote>) -> Batch {
+fn first_batch(me: NodeId, catalog: &Content, (number, shard): (u32, &Shard), kept: Option<&KeptVote>) -> Batch {
     let is_initial = shard.placed == 0 && shard.initial_members.contains_key(&me) && kept.is_none();
     let topic = catalog.topic_of(number).filter(|_| is_initial);
     if let Some(bootstrap) = topic.and_then(|(_, topic)| shard.bootstrap(topic.record_bytes_max)) {
@@ -224,7 +224,7 @@ fn first_batch(me: u64, catalog: &Content, (number, shard): (u32, &Shard), kept:
     let last = kept.map(|kept| Position { index: LogIndex(kept.last.0), term: Term(kept.last.1) });
     Batch {
         log_id: Some(shard.log_id),
-        hard_state: kept.map(|kept| HardState { term: Term(kept.term), vote: kept.vote.and_then(NodeId::new) }),
+        hard_state: kept.map(|kept| HardState { term: Term(kept.term), vote: kept.vote }),
         suspect: last.filter(|last| last.index > LogIndex::ZERO).map(Some),
         ..Batch::default()
     }

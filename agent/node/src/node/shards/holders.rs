@@ -4,7 +4,7 @@ use crate::node::context::Context;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use quorate_membership::State;
-use quorate_raft::Now;
+use quorate_raft::{NodeId, Now};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -20,15 +20,15 @@ struct Condition {
 
 /// The last known condition of each holder.
 #[derive(Debug, Default)]
-pub(super) struct HolderWatch(BTreeMap<u64, Condition>);
+pub(super) struct HolderWatch(BTreeMap<NodeId, Condition>);
 
 impl HolderWatch {
     /// Returns the holders whose condition has changed since the last call.
-    pub(super) fn changed(&mut self, host: &Host, main: &Context, now: Now) -> Vec<u64> {
+    pub(super) fn changed(&mut self, host: &Host, main: &Context, now: Now) -> Vec<NodeId> {
         let (holders, group) = (&host.shards.content().holders, Group::new(host, main, now));
         self.0.retain(|node, _| holders.contains_key(node));
-        let has_changed = |node: &u64| {
-            let is_me = *node == host.me.get();
+        let has_changed = |node: &NodeId| {
+            let is_me = *node == host.me;
             let condition = Condition {
                 state: host.members.state_of(*node),
                 addr: host.addr_of(*node),

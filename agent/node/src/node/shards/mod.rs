@@ -50,7 +50,7 @@ use offers::Offers;
 use open_shard::{Closing, OpenShard};
 use quorate_protocol::api::{Code, RequestKind, ShardMetrics};
 use quorate_protocol::capacity::TableUsage;
-use quorate_raft::{Mono, Now, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Now, Wall, mutant};
 use replicas::Replicas;
 use reporting::Reporting;
 use std::sync::Arc;
@@ -189,14 +189,14 @@ impl Shards {
     }
 
     /// Makes the shard `seed` send its entries to `node` again, because they did not fit into the send queue.
-    pub(super) fn entries_dropped(&mut self, host: &Host, now: Now, seed: u64, node: u64) {
+    pub(super) fn entries_dropped(&mut self, host: &Host, now: Now, seed: u64, node: NodeId) {
         if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             shard.entries_dropped(now.mono, node);
         }
     }
 
     /// Handles a message about the log `seed`. The sender's catalog may be newer or older, so an unknown log is no error.
-    pub(super) fn handle_log_message(&mut self, host: &Host, now: Now, node: u64, seed: u64, message: LogMessage) {
+    pub(super) fn handle_log_message(&mut self, host: &Host, now: Now, node: NodeId, seed: u64, message: LogMessage) {
         if let Some(shard) = self.replicas.get_mut(host, now, seed) {
             shard.message(host, now, node, message);
         }
@@ -207,7 +207,7 @@ impl Shards {
         host: &mut Host,
         main: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         message: ShardsMessage,
     ) {
         if !host.peers.is_up(node) {
@@ -240,7 +240,7 @@ impl Shards {
     }
 
     /// Stores an agent's report. Returns whether it differs from the last one in more than offsets and sizes.
-    fn store_report(&mut self, host: &mut Host, node: u64, report: ReplicaReport) -> bool {
+    fn store_report(&mut self, host: &mut Host, node: NodeId, report: ReplicaReport) -> bool {
         let is_new = host.shards.reports.get(&node).is_none_or(|last| reporting::differs_in_health(last, &report));
         host.shards.reports.insert(node, report);
         if is_new {
@@ -264,7 +264,7 @@ impl Shards {
             ShardInput::CatalogSaved(result) => {
                 self.store.saved(now.mono, result.is_ok());
                 if let Err(error) = result
-                    && main.notes.is_due(now.mono, 0, "catalog not saved", LOG_REPEAT_INTERVAL)
+                    && main.notes.is_due(now.mono, None, "catalog not saved", LOG_REPEAT_INTERVAL)
                 {
                     main.note(Level::Error, format!("cannot store the catalog, so changes of topics wait: {error}"));
                 }
@@ -313,13 +313,13 @@ impl Shards {
         self.replicas.insert(OpenShard::new(host, key, identity, opened, inherited_floor, seed, now));
     }
 
-    pub(super) fn peer_up(&mut self, host: &Host, now: Now, node: u64) {
+    pub(super) fn peer_up(&mut self, host: &Host, now: Now, node: NodeId) {
         self.repeat_to(node);
         self.replicas
             .connection_changed(host, now, (node, false), |shard| shard.replica.handle_peer_up(host, now, node));
     }
 
-    pub(super) fn peer_down(&mut self, host: &mut Host, now: Now, node: u64) {
+    pub(super) fn peer_down(&mut self, host: &mut Host, now: Now, node: NodeId) {
         host.shards.remove_report(node, |node| host.members.state_of(node).is_some());
         (self.routes_due, self.has_changed) = (Mono(0), true);
         self.distribution.peer_down(node);
@@ -329,14 +329,14 @@ impl Shards {
             .connection_changed(host, now, (node, false), |shard| shard.replica.handle_peer_down(host, now, node));
     }
 
-    pub(super) fn frames_lost(&mut self, host: &Host, now: Now, node: u64) {
+    pub(super) fn frames_lost(&mut self, host: &Host, now: Now, node: NodeId) {
         self.repeat_to(node);
         self.replicas
             .connection_changed(host, now, (node, true), |shard| shard.replica.handle_frames_lost(host, now, node));
     }
 
     /// Makes the next tick send this agent's digest and report to `node` again.
-    fn repeat_to(&mut self, node: u64) {
+    fn repeat_to(&mut self, node: NodeId) {
         self.distribution.frames_lost(node);
         self.reporting.frames_lost(node);
         self.has_changed = true;
@@ -406,7 +406,7 @@ impl Shards {
 
     /// Brings the folders, the catalog file, the report and the routes up to date.
     fn pass_over_shards(&mut self, host: &mut Host, main: &mut Context, now: Now) {
-        let me = host.me.get();
+        let me = host.me;
         self.leaderless.update_shards(host, main, &self.replicas);
         // The leader may have assigned a shard to this agent before it restarted as a light one.
         if !host.lifecycle.is_stopping && !host.is_light {
@@ -448,7 +448,7 @@ impl Shards {
         let catalog = self.store.durable().catalog.clone();
         let releasable = |replica: &OpenShard| {
             let shard = catalog.content().shards.get(&replica.key.number).filter(|it| it.seed() == replica.key.seed)?;
-            let has_moved = !shard.is_deleted && shard.former.contains(&host.me.get());
+            let has_moved = !shard.is_deleted && shard.former.contains(&host.me);
             (has_moved && replica.may_release(shard.placed, now)).then(|| (replica.key, replica.vote()))
         };
         for (key, vote) in self.replicas.iter().filter_map(releasable).collect::<Vec<_>>() {
@@ -471,13 +471,13 @@ impl Shards {
         if let Some(main_log) = main.log_id.filter(|_| has_state && main.state.catalog.is_enabled()) {
             self.distribution.announce(host, main, main_log);
             if is_recent(&main.state.catalog) {
-                self.store.offer(host.me.get(), main_log, &main.state.catalog);
+                self.store.offer(host.me, main_log, &main.state.catalog);
             }
         }
         if let Some((main_log, catalog)) = self.distribution.confirmed(host, main, self.store.latest())
             && is_recent(catalog)
         {
-            self.store.offer(host.me.get(), main_log, catalog);
+            self.store.offer(host.me, main_log, catalog);
         }
         self.distribution.fetch(host, main, now.mono, self.store.latest());
         let stored = self.store.durable();
@@ -493,7 +493,7 @@ impl Shards {
     }
 
     fn own_report(&self, host: &Host, main: &Context, now: Mono) -> ReplicaReport {
-        let (me, catalog) = (host.me.get(), self.store.durable().catalog.content());
+        let (me, catalog) = (host.me, self.store.durable().catalog.content());
         let (held, reserve) = (catalog.held_by(me).count() as u64, host.options.disk_reserve_bytes);
         let clamp = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         let mut report = ReplicaReport {

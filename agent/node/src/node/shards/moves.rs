@@ -43,8 +43,8 @@ pub(super) fn next_step(group: &Group<'_>) -> Option<Step> {
     })
 }
 
-fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
-    ids.iter().copied().filter_map(NodeId::new).collect()
+fn nodes(ids: &[NodeId]) -> BTreeSet<NodeId> {
+    ids.iter().copied().collect()
 }
 
 /// Returns the target in the shard's log, or `None` if the shard has never moved.
@@ -65,9 +65,9 @@ pub(super) fn successor_of_moving_leader(group: &Group<'_>) -> Option<NodeId> {
 }
 
 /// Returns the members that are not connected to this leader and do not respond.
-pub(super) fn silent_members(group: &Group<'_>) -> Vec<u64> {
+pub(super) fn silent_members(group: &Group<'_>) -> Vec<NodeId> {
     let members = group.raft.configuration().members().into_iter().filter(|node| *node != group.host.me);
-    members.filter(|node| !group.host.peers.is_up(node.get()) && !group.is_healthy(*node)).map(NodeId::get).collect()
+    members.filter(|node| !group.host.peers.is_up(*node) && !group.is_healthy(*node)).collect()
 }
 
 /// Returns the version of the newest placement among `entries`, or zero.
@@ -108,7 +108,7 @@ impl ProgressMeter {
         let (copied, all) =
             (slowest.unwrap_or(status.committed.0).saturating_sub(first), status.committed.0.saturating_sub(first));
         Some(MoveProgress {
-            lagging: lagging.into_iter().map(NodeId::get).collect(),
+            lagging: lagging.into_iter().collect(),
             percent: (u128::from(copied) * 100 / u128::from(all.max(1))).min(99) as u8,
             stalled_secs: u32::try_from(group.now.mono.since(self.reached_at).as_secs()).unwrap_or(u32::MAX),
         })

@@ -49,7 +49,7 @@ pub(super) struct OpenShard {
     /// The unanswered requests of clients, with the effect that each has if the replica closes.
     requests: BTreeMap<u64, Effect>,
     /// When to restart the replication to each peer whose send queue was full.
-    resend_at: BTreeMap<u64, Mono>,
+    resend_at: BTreeMap<NodeId, Mono>,
     /// The version of the newest placement that the log had when it was opened, whether or not that is committed.
     placed_at_open: u64,
     /// The last time at which this replica was a member.
@@ -151,7 +151,7 @@ impl OpenShard {
 
     /// Determines whether this replica serves clients. One that was removed may never receive the entry that says so.
     fn update_membership(&mut self, host: &Host, now: Mono) {
-        let (me, shard) = (host.me.get(), host.shards.content().shards.get(&self.key.number));
+        let (me, shard) = (host.me, host.shards.content().shards.get(&self.key.number));
         let has_moved = shard.is_some_and(|shard| shard.former.contains(&me) && shard.placed >= self.placed());
         let cx = &mut self.replica.cx;
         // A replica that moves back first copies the old configurations, which list it as a voter.
@@ -170,7 +170,7 @@ impl OpenShard {
     /// Returns what must remain of this replica if it is deleted.
     pub(super) fn vote(&self) -> KeptVote {
         let (hard_state, last) = self.replica.cx.raft.voting_state();
-        KeptVote { term: hard_state.term.0, vote: hard_state.vote.map(NodeId::get), last: (last.index.0, last.term.0) }
+        KeptVote { term: hard_state.term.0, vote: hard_state.vote, last: (last.index.0, last.term.0) }
     }
 
     /// Serves a client's request. Returns it if it does not concern the log, or asks for a report.
@@ -185,9 +185,9 @@ impl OpenShard {
     }
 
     /// Handles a message from the agent `node`.
-    pub(super) fn message(&mut self, host: &Host, now: Now, node: u64, message: LogMessage) {
+    pub(super) fn message(&mut self, host: &Host, now: Now, node: NodeId, message: LogMessage) {
         match &message {
-            LogMessage::Raft(_) if self.replica.cx.raft.leader().is_none_or(|leader| leader.get() == node) => {
+            LogMessage::Raft(_) if self.replica.cx.raft.leader().is_none_or(|leader| leader == node) => {
                 self.rest.heard_from_leader(now.mono);
             }
             LogMessage::State { message, .. } if !is_periodic(message) => self.rest.mark_active(now.mono),
@@ -200,7 +200,7 @@ impl OpenShard {
     }
 
     /// Records that entries for `node` were dropped. Raft would assume for up to a minute that they are in transit.
-    pub(super) fn entries_dropped(&mut self, now: Mono, node: u64) {
+    pub(super) fn entries_dropped(&mut self, now: Mono, node: NodeId) {
         self.resend_at.entry(node).or_insert(now.after(RESEND_DELAY));
     }
 
@@ -229,9 +229,9 @@ impl OpenShard {
     }
 
     /// Returns whether a change of the agent `node` may concern this replica.
-    pub(super) fn depends_on(&self, node: u64) -> bool {
+    pub(super) fn depends_on(&self, node: NodeId) -> bool {
         let cx = &self.replica.cx;
-        let is_leader = self.leader.or(cx.raft.leader()).is_some_and(|leader| leader.get() == node);
+        let is_leader = self.leader.or(cx.raft.leader()).is_some_and(|leader| leader == node);
         is_leader || cx.is_in_configuration(node) || self.rest.pace() == Pace::Busy
     }
 
@@ -378,7 +378,7 @@ impl OpenShard {
     /// voters are connected. Both conditions end with a wake-up.
     fn election_deadline(&self, host: &Host) -> Option<Mono> {
         let raft = &self.replica.cx.raft;
-        let is_connected = |voter: NodeId| voter == host.me || host.peers.is_up(voter.get());
+        let is_connected = |voter: NodeId| voter == host.me || host.peers.is_up(voter);
         let is_hopeless = || raft.leader().is_none() && !raft.configuration().is_true_of_a_quorum(is_connected);
         if raft.is_leader() || self.rest.relies_on_pulses() || self.rest.pace() != Pace::Busy && is_hopeless() {
             return None;

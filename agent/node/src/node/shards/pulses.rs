@@ -10,7 +10,7 @@ use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::shard_message::{Declarations, Pulse, ShardsMessage};
 use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
-use quorate_raft::{Mono, Now, Term, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Now, Term, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const SILENCE_TIMEOUTS: u32 = 2;
 /// The pulses of all peers.
 #[derive(Debug, Default)]
 pub(super) struct Pulses {
-    links: BTreeMap<u64, Link>,
+    links: BTreeMap<NodeId, Link>,
     /// When the next pulses are due. `None` if no link needs any.
     due: Option<Mono>,
 }
@@ -83,11 +83,11 @@ impl Link {
 }
 
 impl Pulses {
-    pub(super) fn link(&self, peer: u64) -> Option<&Link> {
+    pub(super) fn link(&self, peer: NodeId) -> Option<&Link> {
         self.links.get(&peer)
     }
 
-    fn link_mut(&mut self, host: &Host, now: Mono, peer: u64) -> &mut Link {
+    fn link_mut(&mut self, host: &Host, now: Mono, peer: NodeId) -> &mut Link {
         // The versions must differ from those of an earlier link and of an earlier process.
         self.links
             .entry(peer)
@@ -108,7 +108,7 @@ impl Pulses {
     }
 
     /// Declares the shard `seed` in `term` to `peer`, or withdraws it.
-    pub(super) fn declare(&mut self, host: &Host, now: Mono, peer: u64, seed: u64, term: Option<Term>) {
+    pub(super) fn declare(&mut self, host: &Host, now: Mono, peer: NodeId, seed: u64, term: Option<Term>) {
         let link = self.link_mut(host, now, peer);
         match term {
             Some(term) => link.own.insert(seed, term),
@@ -119,7 +119,7 @@ impl Pulses {
     }
 
     /// Returns the seeds of the shards whose declarations `pulse` changes.
-    pub(super) fn changed_by(&self, peer: u64, pulse: &Pulse) -> Vec<u64> {
+    pub(super) fn changed_by(&self, peer: NodeId, pulse: &Pulse) -> Vec<u64> {
         let unknown = Link::default();
         let link = self.links.get(&peer).unwrap_or(&unknown);
         match &pulse.2 {
@@ -136,7 +136,7 @@ impl Pulses {
     }
 
     /// Handles a pulse from `peer`. Returns whether it ends a silence, or shows a step of the peer's clock.
-    pub(super) fn receive(&mut self, host: &Host, now: Mono, peer: u64, pulse: Pulse) -> bool {
+    pub(super) fn receive(&mut self, host: &Host, now: Mono, peer: NodeId, pulse: Pulse) -> bool {
         self.due.get_or_insert(now);
         let link = self.link_mut(host, now, peer);
         let continues = link.continues_with(&pulse);
@@ -164,7 +164,7 @@ impl Pulses {
     }
 
     /// Forgets the declarations of `peer`, whose connection has ended or begun.
-    pub(super) fn reset(&mut self, now: Mono, peer: u64) {
+    pub(super) fn reset(&mut self, now: Mono, peer: NodeId) {
         let Some(link) = self.links.get_mut(&peer) else { return };
         link.theirs.clear();
         (link.their_version, link.is_peer_current, link.is_silent) = (None, false, false);
@@ -176,7 +176,7 @@ impl Pulses {
     }
 
     /// Sends the pulses if they are due. Returns the peers that have just been found silent.
-    pub(super) fn send(&mut self, host: &Host, main: &mut Context, now: Now) -> Vec<u64> {
+    pub(super) fn send(&mut self, host: &Host, main: &mut Context, now: Now) -> Vec<NodeId> {
         if self.due.take_if(|due| *due <= now.mono).is_none() {
             return Vec::new();
         }

@@ -18,7 +18,7 @@ use crate::node::replica::rest::EntryBytes;
 use crate::node::shard_io::ShardKey;
 use crate::node::shard_message::{Pulse, ShardsMessage};
 use quorate_raft::wal::Space;
-use quorate_raft::{Mono, Now, mutant};
+use quorate_raft::{Mono, NodeId, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub(super) struct Replicas {
     pulses: Pulses,
     budgets: Budgets,
     /// The windows of the connected peers that a shard has sent Raft messages to.
-    windows: BTreeMap<u64, SharedWindow>,
+    windows: BTreeMap<NodeId, SharedWindow>,
     has_window_changed: bool,
     next_round: Mono,
     elections: usize,
@@ -154,7 +154,7 @@ impl Replicas {
         &mut self,
         host: &Host,
         now: Now,
-        (node, keeps_pulses): (u64, bool),
+        (node, keeps_pulses): (NodeId, bool),
         mut input: impl FnMut(&mut OpenShard),
     ) {
         for Open { shard, .. } in self.open.values_mut() {
@@ -170,7 +170,7 @@ impl Replicas {
         self.wake(host, now, |shard| shard.depends_on(node));
     }
 
-    pub(super) fn handle_pulse(&mut self, host: &Host, now: Now, node: u64, pulse: Pulse) {
+    pub(super) fn handle_pulse(&mut self, host: &Host, now: Now, node: NodeId, pulse: Pulse) {
         for seed in self.pulses.changed_by(node, &pulse) {
             // The pulses so far count under the old declaration.
             self.open.entry(seed).and_modify(|open| open.shard.rest.invalidate());
@@ -324,7 +324,7 @@ impl Replicas {
         }
     }
 
-    pub(super) fn probed(&mut self, host: &Host, now: Mono, node: u64, id: u64) {
+    pub(super) fn probed(&mut self, host: &Host, now: Mono, node: NodeId, id: u64) {
         if let Some(window) = self.windows.get_mut(&node) {
             window.probed(now, id, host.own_delay);
             self.has_window_changed = true;
@@ -332,7 +332,7 @@ impl Replicas {
     }
 
     /// Forgets the window of `node`. Its next connection may take another path.
-    pub(super) fn forget_window(&mut self, node: u64) {
+    pub(super) fn forget_window(&mut self, node: NodeId) {
         self.windows.remove(&node);
     }
 
@@ -349,7 +349,7 @@ impl Replicas {
 fn pass_outputs(
     host: &Host,
     main: &mut Context,
-    windows: &mut BTreeMap<u64, SharedWindow>,
+    windows: &mut BTreeMap<NodeId, SharedWindow>,
     shard: &mut OpenShard,
     now: Now,
 ) -> Option<LogReset> {

@@ -12,7 +12,7 @@ use crate::node::shard_message::{LedShard, ReplicaReport, ReportChanges, ShardsM
 use quorate_protocol::diagnosis::shards::is_notice;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,9 +36,9 @@ pub(super) struct Reporting {
     sent_at: Mono,
     /// The number of changes of `sent`.
     changes: u64,
-    recipients: BTreeMap<u64, Recipient>,
+    recipients: BTreeMap<NodeId, Recipient>,
     /// The sequence number of each agent's report.
-    received: BTreeMap<u64, u64>,
+    received: BTreeMap<NodeId, u64>,
 }
 
 /// An agent that has been sent a report.
@@ -78,11 +78,11 @@ impl Reporting {
     }
 
     /// Repeats the report to `node`, because it may have been lost.
-    pub(super) fn frames_lost(&mut self, node: u64) {
+    pub(super) fn frames_lost(&mut self, node: NodeId) {
         self.recipients.entry(node).and_modify(|recipient| recipient.is_repeat_due = true);
     }
 
-    pub(super) fn on_request(&mut self, node: u64) {
+    pub(super) fn on_request(&mut self, node: NodeId) {
         self.recipients.entry(node).and_modify(|recipient| recipient.sequence = None);
     }
 
@@ -91,7 +91,7 @@ impl Reporting {
         &mut self,
         host: &Host,
         cx: &mut Context,
-        node: u64,
+        node: NodeId,
         ReportChanges { base, sequence, report, mut no_longer_led }: ReportChanges,
     ) -> Option<ReplicaReport> {
         let mut report = bounded(report);
@@ -111,7 +111,7 @@ impl Reporting {
         Some(report)
     }
 
-    pub(super) fn peer_down(&mut self, node: u64) {
+    pub(super) fn peer_down(&mut self, node: NodeId) {
         self.recipients.remove(&node);
         self.received.remove(&node);
     }

@@ -48,12 +48,12 @@ pub(super) struct Rest {
     active_at: Mono,
     watched_until: Mono,
     /// The peers to which this replica has declared itself, and the term.
-    declared: Vec<u64>,
+    declared: Vec<NodeId>,
     term: Term,
     /// The time of the last catch-up. `None` if a declaration has changed since.
     caught_up_at: Option<Mono>,
     /// The peers whose pulses counted then, with their contact times, and the running time of this agent.
-    covering: Vec<(u64, Duration)>,
+    covering: Vec<(NodeId, Duration)>,
     own_time: Duration,
     follower_clock: Option<FollowerClock>,
     /// When the leader has last sent a heartbeat to resting followers, or a follower has received a message from it.
@@ -130,12 +130,12 @@ impl Rest {
         self.caught_up_at = Some(now.mono);
         let (seed, term, declared) = (self.seed, replica.cx.raft.term(), &self.declared);
         let is_current = self.term == term;
-        let link_of = |peer: u64| {
+        let link_of = |peer: NodeId| {
             pulses.link(peer).filter(|link| is_current && declared.contains(&peer) && link.has_declared(seed, term))
         };
-        let contact = |peer: NodeId| match link_of(peer.get()) {
-            _ if !host.peers.is_up(peer.get()) => Contact::Unreachable,
-            _ if pulses.link(peer.get()).is_some_and(|link| link.is_silent) => Contact::Unreachable,
+        let contact = |peer: NodeId| match link_of(peer) {
+            _ if !host.peers.is_up(peer) => Contact::Unreachable,
+            _ if pulses.link(peer).is_some_and(|link| link.is_silent) => Contact::Unreachable,
             Some(link) => Contact::Pulses(link.last.0),
             None => Contact::Heartbeats,
         };
@@ -146,9 +146,8 @@ impl Rest {
         let cx = &mut replica.cx;
         let running_time = host.liveness.since(std::mem::replace(&mut self.own_time, host.liveness.clock()));
         let contact_since = |voter: NodeId| {
-            let before = self.covering.iter().find(|(peer, _)| *peer == voter.get());
-            let time =
-                before.zip(link_of(voter.get())).map(|((_, then), link)| link.contact_time.saturating_sub(*then));
+            let before = self.covering.iter().find(|(peer, _)| *peer == voter);
+            let time = before.zip(link_of(voter)).map(|((_, then), link)| link.contact_time.saturating_sub(*then));
             if voter == host.me { running_time } else { time.unwrap_or_default() }
         };
         if cx.is_ready_leader() && !mutant!(RestNotCredited) {
@@ -163,7 +162,7 @@ impl Rest {
             cx.clocks.record_unless_older(peer, link.last.1, link.last.0);
             self.covering.extend((!link.is_silent).then_some((peer, link.contact_time)));
         }
-        let leader = cx.raft.leader().filter(|leader| *leader != host.me).and_then(|leader| link_of(leader.get()));
+        let leader = cx.raft.leader().filter(|leader| *leader != host.me).and_then(|leader| link_of(leader));
         self.continue_lease_clock(leader, replica, now.mono);
     }
 
@@ -259,15 +258,14 @@ impl Rest {
         let configuration = cx.raft.configuration();
         let members = configuration.voters.union(&configuration.outgoing).chain(&configuration.learners);
         let followers = members.copied().filter(|member| *member != host.me);
-        let is_declared =
-            |leader: &NodeId| pulses.link(leader.get()).is_some_and(|it| it.has_declared(self.seed, term));
+        let is_declared = |leader: &NodeId| pulses.link(*leader).is_some_and(|it| it.has_declared(self.seed, term));
         let leader = cx.raft.leader().filter(is_declared).filter(|_| now.since(self.heartbeat_at) < LEADER_SILENCE_MAX);
         let peers = cx.is_ready_leader().then_some(followers).into_iter().flatten().chain(leader);
-        let peers = peers.map(NodeId::get).filter(|_| may_rest);
+        let peers = peers.filter(|_| may_rest);
         if self.term == term && peers.clone().eq(self.declared.iter().copied()) {
             return false;
         }
-        let peers: Vec<u64> = peers.collect();
+        let peers: Vec<NodeId> = peers.collect();
         // A follower that declared itself to two agents would count for the quorums of two leaders.
         assert!(cx.raft.is_leader() || peers.len() <= 1, "a follower declares itself to {peers:?}");
         self.withdraw(host, pulses, now);

@@ -4,7 +4,7 @@ use crate::machine::catalog::Catalog;
 use crate::machine::catalog_command::Readmission;
 use crate::node::shard_io::CatalogFile;
 use crate::node::stored_catalog::{KeptVote, StoredCatalog};
-use quorate_raft::{LogIndex, Mono, Position, Term, mutant};
+use quorate_raft::{LogIndex, Mono, NodeId, Position, Term, mutant};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ impl CatalogStore {
 
     /// Replaces the catalog with a trusted one, unless that is an older version from the same main log.
     /// `me` is this agent's node id.
-    pub(super) fn offer(&mut self, me: u64, main_log: [u8; 16], catalog: &Catalog) {
+    pub(super) fn offer(&mut self, me: NodeId, main_log: [u8; 16], catalog: &Catalog) {
         if self.latest.main_log == Some(main_log) && catalog.version() <= self.latest.catalog.version() {
             return;
         }
@@ -100,7 +100,7 @@ impl CatalogStore {
 
     /// Turns the new readmissions of the agent `me` into kept votes. It counts as having voted for itself, so it votes
     /// for no other member in the leader's term.
-    fn take_readmissions(&mut self, me: u64) {
+    fn take_readmissions(&mut self, me: NodeId) {
         let (catalog, taken_until) = (self.latest.catalog.clone(), self.latest.readmitted_until);
         for (_, shard) in catalog.content().live_shards() {
             let Some(&Some((version, Readmission { term, last, .. }))) = shard.rebuilds.get(&me) else { continue };

@@ -198,7 +198,7 @@ impl InvariantChecker {
         let Some(open) = head.authorities.last() else { return };
         let may_have_key =
             |node| head.holders.contains_key(&node) && (head.is_rotation_due || !revoked.contains(&node));
-        let wrong = machines.iter().find(|m| !may_have_key(m.node.get()) && access_files::has_key(&m.disk, open.key));
+        let wrong = machines.iter().find(|m| !may_have_key(m.node) && access_files::has_key(&m.disk, open.key));
         self.check(wrong.is_none(), Invariant::SigningKeyConfined, || {
             format!("{:?} has the signing key, but is revoked or no holder", wrong.map(|m| &m.name))
         });

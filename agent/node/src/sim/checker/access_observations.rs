@@ -3,6 +3,7 @@
 use crate::machine::access::AccessTable;
 use crate::sim::fake_signer::Certificate;
 use quorate_protocol::access::CredentialId;
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Something that an agent has shown, and that a committed entry must justify.
@@ -33,7 +34,7 @@ pub(super) struct AccessObservations {
     /// The rotations whose voters are not checked yet, each with the index of its entry.
     pub(super) rotations: Vec<(u64, CredentialId)>,
     /// The nodes that were removed by a revocation.
-    pub(super) revoked_nodes: BTreeSet<u64>,
+    pub(super) revoked_nodes: BTreeSet<NodeId>,
     /// The number of uses with which each token was requested.
     pub(super) uses: BTreeMap<CredentialId, u32>,
     /// The keys that got a certificate with each token or key as the proof.

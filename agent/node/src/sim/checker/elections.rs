@@ -19,7 +19,7 @@ const PAUSE_GRACE_US: u64 = 2_000_000;
 
 impl InvariantChecker {
     /// Records that `machine` received a Raft message from node `from`, or a pulse that replaces one.
-    pub(in super::super) fn on_raft_receive(&mut self, machine: usize, machines: &[Machine], from: u64, at: u64) {
+    pub(in super::super) fn on_raft_receive(&mut self, machine: usize, machines: &[Machine], from: NodeId, at: u64) {
         let Some(process) = &machines[machine].process else { return };
         let received = self.elections.last_received.entry((machine, process.run_id)).or_default();
         received.insert(from, process.clock.read(at));
@@ -31,7 +31,7 @@ impl InvariantChecker {
         &mut self,
         by: usize,
         machines: &[Machine],
-        (to, is_connected): (u64, bool),
+        (to, is_connected): (NodeId, bool),
         raft: &RaftMessage,
         at: u64,
     ) {
@@ -66,7 +66,7 @@ impl InvariantChecker {
         *announced = applied.max(*announced);
         let older = open.entries.partition_point(|entry| entry.header().term < term);
         let Some((_, configuration)) = stored.configurations.range(..=older as u64).next_back() else { return };
-        let mut grants = self.elections.grants.remove(&(raft.seed, term, machine.node.get())).unwrap_or_default();
+        let mut grants = self.elections.grants.remove(&(raft.seed, term, machine.node)).unwrap_or_default();
         grants.insert(machine.node);
         let voted = |voter: &NodeId| grants.contains(voter);
         self.check(is_quorum(configuration, voted), Invariant::ElectedByQuorum, || {
@@ -107,7 +107,7 @@ impl InvariantChecker {
         let since = self.elections.since.get(&(raft.seed, term)).copied();
         let received = self.elections.last_received.get(&(by, process.run_id));
         let is_recent = |voter: &NodeId| {
-            let last = received.and_then(|received| received.get(&voter.get())).copied().max(since);
+            let last = received.and_then(|received| received.get(voter)).copied().max(since);
             *voter == machine.node || last.is_some_and(|last| now.since(last) <= bound)
         };
         self.check(paused || is_quorum(configuration, is_recent), Invariant::LeaderHearsQuorum, || {
@@ -120,15 +120,15 @@ impl InvariantChecker {
     ///
     /// A successor is exempt if the simulator corrupted its disk after its process exited. The leader cannot know about
     /// the corruption until the successor's next process responds. Messages to the old process are lost anyway.
-    fn check_transfer(&mut self, by: usize, machines: &[Machine], to: u64, is_connected: bool) {
+    fn check_transfer(&mut self, by: usize, machines: &[Machine], to: NodeId, is_connected: bool) {
         let Some(last) = machines[by].replica(self.log).and_then(|(_, open)| open.entries.last()) else { return };
         let (index, chain) = (last.header().index.0, last.header().chain);
-        let mut successors = machines.iter().filter(|m| m.node.get() == to).peekable();
+        let mut successors = machines.iter().filter(|m| m.node == to).peekable();
         let is_complete = successors.peek().is_none()
             || successors
                 .any(|successor| successor.holds(self.log, index, chain) || successor.corrupted && !is_connected);
         self.check(is_complete, Invariant::SuccessorComplete, || {
-            format!("{} transfers leadership to {to:016x}, whose disk does not have entry {index}", machines[by].name)
+            format!("{} transfers leadership to {to}, whose disk does not have entry {index}", machines[by].name)
         });
     }
 }

@@ -33,7 +33,7 @@ impl InvariantChecker {
         let (Some(first), Some((stored, _))) = (entries.first(), machine.replica(self.log)) else { return };
         let (held, head) = (stored.durable.hard_state, first.header());
         let leader = self.leaders.get(&(head.seed, held.term));
-        let leads = held.vote == Some(machine.node) && leader.is_none_or(|leader| *leader == machine.node.get());
+        let leads = held.vote == Some(machine.node) && leader.is_none_or(|leader| *leader == machine.node);
         if !leads || head.term != held.term {
             return;
         }

@@ -42,13 +42,13 @@ impl InvariantChecker {
         let (name, voters) = (&machine.name, next.voters.len());
         let known = registry_of(&open.entries);
         let is_impaired = |v: &NodeId| {
-            self.is_draining(v.get())
-                || known.is_draining(v.get())
+            self.is_draining(*v)
+                || known.is_draining(*v)
                 || machines.iter().any(|m| m.node == *v && (m.corrupted || m.had_disk_fault()))
         };
         let working = before.voters.iter().filter(is_recent).filter(|v| !is_impaired(v)).count();
         let replace_after = self.replacement_delay(&known, working <= before.voters.len() / 2 + 1);
-        let excused = |v: &NodeId| known.has_departed(v.get()) || known.superseded_by(v.get()).is_some();
+        let excused = |v: &NodeId| known.has_departed(*v) || known.superseded_by(*v).is_some();
         let lost =
             before.voters.iter().filter(|v| !next.voters.contains(v) && !next.learners.contains(v) && !excused(v));
         let shrinks = voters < before.voters.len();
@@ -99,7 +99,7 @@ impl InvariantChecker {
         let replaced = before.outgoing.contains(&node) && before.voters.len() >= before.outgoing.len();
         let others: BTreeSet<&NodeId> = next.learners.difference(&before.learners).collect();
         let yielded = before.learners.contains(&node) && !others.is_empty();
-        let excused = self.departed.contains(&node.get()) || self.superseded.contains(&node.get());
+        let excused = self.departed.contains(&node) || self.superseded.contains(&node);
         excused || replaced || yielded
     }
 

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 #[derive(Debug, Default)]
 pub(super) struct Elections {
     /// The nodes that granted a vote, by log, term and candidate.
-    pub(super) grants: BTreeMap<(u64, Term, u64), BTreeSet<NodeId>>,
+    pub(super) grants: BTreeMap<(u64, Term, NodeId), BTreeSet<NodeId>>,
     /// The time at which each leader sent its first message, on the leader's own clock, by log and term.
     pub(super) since: BTreeMap<(u64, Term), Mono>,
     /// For each committed entry, an upper bound on the term in which it was committed.
@@ -21,13 +21,13 @@ pub(super) struct Elections {
     /// The highest commit index that any leader has announced, by log.
     pub(super) announced_commit: BTreeMap<u64, u64>,
     /// For each process (machine and run ID), the time of the last Raft message from each node, on the process's clock.
-    pub(super) last_received: BTreeMap<(usize, u64), BTreeMap<u64, Mono>>,
+    pub(super) last_received: BTreeMap<(usize, u64), BTreeMap<NodeId, Mono>>,
 }
 
 impl Elections {
     /// Returns when `process` last received a Raft message from `node`, on its own clock.
     pub(super) fn last_received_from(&self, process: (usize, u64), node: NodeId) -> Option<Mono> {
-        self.last_received.get(&process)?.get(&node.get()).copied()
+        self.last_received.get(&process)?.get(&node).copied()
     }
 
     /// Records that another entry of `term` is committed.

@@ -27,9 +27,9 @@ pub(in crate::sim) struct KnownShard {
     /// The numbers of all shards of its topic.
     pub(in crate::sim) topic: Range<u32>,
     /// The nodes that should hold the replicas, as last committed. The first should lead.
-    pub(in crate::sim) target: Vec<u64>,
+    pub(in crate::sim) target: Vec<NodeId>,
     /// The nodes that write the first entry.
-    pub(in crate::sim) initial_members: Vec<u64>,
+    pub(in crate::sim) initial_members: Vec<NodeId>,
     /// Whether a committed entry has deleted its topic.
     pub(in crate::sim) is_deleted: bool,
     /// Whether a deletion of its topic has reported success.

@@ -20,7 +20,7 @@ impl KnownShard {
     /// Returns the shard's committed configuration, or the one that its first entry will have.
     pub(in crate::sim) fn configuration(&self, checkers: &BTreeMap<ShardKey, InvariantChecker>) -> Configuration {
         checkers.get(&self.key).and_then(InvariantChecker::configuration).cloned().unwrap_or_else(|| {
-            let voters = self.initial_members.iter().copied().filter_map(NodeId::new).collect();
+            let voters = self.initial_members.iter().copied().collect();
             Configuration { voters, ..Configuration::default() }
         })
     }
@@ -53,7 +53,7 @@ impl InvariantChecker {
     }
 
     /// Whether the log lists the node as a member of the cluster.
-    pub(in crate::sim) fn is_registered(&self, node: u64) -> bool {
+    pub(in crate::sim) fn is_registered(&self, node: NodeId) -> bool {
         self.topics.registry.node(node).is_some()
     }
 
@@ -151,10 +151,10 @@ impl InvariantChecker {
     pub(in crate::sim) fn on_folder_release(&mut self, by: &Machine, key: ShardKey) {
         let is_former = |file: &Option<StoredCatalog>| {
             let shard = file.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
-            shard.is_some_and(|shard| shard.former.contains(&by.node.get()))
+            shard.is_some_and(|shard| shard.former.contains(&by.node))
         };
         // A removal takes the order out of the catalog. The node may not know yet that this version is saved.
-        let was_former = is_former(&by.replaced_catalog) && !self.is_registered(by.node.get());
+        let was_former = is_former(&by.replaced_catalog) && !self.is_registered(by.node);
         self.check(is_former(&by.catalog) || was_former, Invariant::CatalogDurable, || {
             format!("{} releases shard {key}, but its catalog file does not name it as a former holder", by.name)
         });
@@ -183,7 +183,7 @@ impl InvariantChecker {
         for shard in &shards {
             let key = shard.key;
             let may_create = |m: &Machine| m.is_saved_holder(key) && !m.shards.contains_key(&key);
-            let members = machines.iter().filter(|m| self.is_registered(m.node.get()));
+            let members = machines.iter().filter(|m| self.is_registered(m.node));
             let remaining = members.filter(|m| shard_files::exists(&m.disk, key) || may_create(m));
             let (names, nodes): (Vec<&str>, Vec<NodeId>) = remaining.map(|m| (m.name.as_str(), m.node)).unzip();
             let has_quorum = shard.configuration(checkers).is_true_of_a_quorum(|node| nodes.contains(&node));

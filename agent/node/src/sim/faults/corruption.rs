@@ -113,8 +113,8 @@ impl World {
         // A peer that is currently down may reject the copy after restarting. It does so if it remembers a different
         // start of the same node whose boot epoch (count of starts) is at least as high as the copy's, or that the copy denies.
         let will_refuse = |other: &Machine| {
-            let mut boots = other.known.iter().filter(|known| known.node == copy.node.get());
-            let stored = other.lineage.stored.known.references(copy.node.get());
+            let mut boots = other.known.iter().filter(|known| known.node == copy.node);
+            let stored = other.lineage.stored.known.references(copy.node);
             let is_fork = stored
                 .zip(copy.lineage.stored.starts.as_ref())
                 .is_some_and(|(references, starts)| references.check(&Answer::to(references, starts, false)).is_err());
@@ -163,9 +163,8 @@ impl World {
         let current = self.active_configurations();
         // Without a copy of the signing key, the agent could not join again. A sole voter that has departed stays until
         // its successor has the key.
-        let stays = |m: &Machine| {
-            !self.checker.has_departed(m.node.get()) || current.iter().all(|c| c.voters.iter().eq([&m.node]))
-        };
+        let stays =
+            |m: &Machine| !self.checker.has_departed(m.node) || current.iter().all(|c| c.voters.iter().eq([&m.node]));
         let keeps_signing_key = self.checker.access_table().authority().is_none_or(|open| {
             let has_key =
                 |m: &Machine| m.is_participant() && m.node != node && access_files::has_key(&m.disk, open.key);

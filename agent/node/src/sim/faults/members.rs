@@ -180,7 +180,7 @@ impl World {
 
     /// Retries the forget request. After the last attempt, the operator restarts the agent with its old disk.
     pub(in crate::sim) fn retry_forget(&mut self, machine: usize, tries: u64) {
-        let node = self.machines[machine].node.get();
+        let node = self.machines[machine].node;
         if self.machines[machine].is_up() {
             return;
         }

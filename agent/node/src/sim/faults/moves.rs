@@ -8,6 +8,7 @@ use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS};
 use crate::sim::shard_files;
 use crate::sim::world::World;
+use quorate_raft::NodeId;
 
 /// The interval at which a waiting fault looks for a move, and then for its phase. A phase may last only one fsync.
 const IDLE_POLL_US: u64 = 10 * MS;
@@ -60,7 +61,7 @@ impl World {
 
     fn victim(&self, key: ShardKey, shard: &Shard, victim: MoveVictim) -> Option<usize> {
         let running =
-            |is_victim: &dyn Fn(&u64) -> bool| self.machines.iter().position(|m| m.is_up() && is_victim(&m.node.get()));
+            |is_victim: &dyn Fn(&NodeId) -> bool| self.machines.iter().position(|m| m.is_up() && is_victim(&m.node));
         let (target, previous) = (&shard.target, &shard.previous);
         match victim {
             MoveVictim::Newcomer => running(&|node| target.contains(node) && !previous.contains(node)),

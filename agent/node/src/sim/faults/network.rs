@@ -137,13 +137,13 @@ impl World {
     /// Redelivers all recorded gossip of the agent to its original receivers, over the current connections.
     pub(super) fn replay_gossip(&mut self, agent: usize) -> bool {
         let Some(run_id) = self.machines[agent].process.as_ref().map(|p| p.run_id) else { return false };
-        let from = self.machines[agent].node.get();
+        let from = self.machines[agent].node;
         let old: Vec<_> = (0..self.machines.len())
             .filter_map(|to| Some((to, self.network.recorded_gossip.get(&(agent, to))?.clone())))
             .collect();
         let mut any = false;
         for (to, packets) in old {
-            let Some((link, side)) = self.network.route(agent, run_id, self.machines[to].node.get()) else { continue };
+            let Some((link, side)) = self.network.route(agent, run_id, self.machines[to].node) else { continue };
             let end = self.network.links[&link].ends[side].clone();
             for packet in packets.into_iter().filter(|packet| packet.node == from) {
                 any = true;

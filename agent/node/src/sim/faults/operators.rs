@@ -6,6 +6,7 @@ use crate::sim::client::OperationKind;
 use crate::sim::event::Event;
 use crate::sim::plan::{MS, SECOND, letter};
 use crate::sim::world::World;
+use quorate_raft::NodeId;
 
 /// The timeout of an operator command.
 const COMMAND_TIMEOUT_US: u64 = 6 * SECOND;
@@ -52,7 +53,7 @@ impl World {
     /// Undoes a drain, a promotion or a demotion, and retries until the undo is committed.
     pub(in crate::sim) fn retry_undo(&mut self, kind: OperationKind) {
         let (OperationKind::Drain { agent, .. } | OperationKind::Unpin { agent }) = kind else { return };
-        let node = self.machines[agent].node.get();
+        let node = self.machines[agent].node;
         let is_active = match kind {
             OperationKind::Drain { .. } => self.checker.is_draining(node),
             _ => self.checker.is_pinned(node),
@@ -79,17 +80,17 @@ impl World {
 
     /// Restarts the agent with an empty disk once its present node has been removed.
     pub(super) fn await_removal(&mut self, agent: usize) {
-        let node = self.machines[agent].node.get();
+        let node = self.machines[agent].node;
         self.push(self.at + POLL_INTERVAL_US, Event::PollRemoval { machine: agent, node, polls_left: POLLS_MAX });
     }
 
     /// Polls whether the removal has completed. A removal that completes after the last poll is handled after the fault
     /// phase.
-    pub(in crate::sim) fn poll_removal(&mut self, machine: usize, node: u64, polls_left: u64) {
-        if self.machines[machine].node.get() != node || !self.clients_run {
+    pub(in crate::sim) fn poll_removal(&mut self, machine: usize, node: NodeId, polls_left: u64) {
+        if self.machines[machine].node != node || !self.clients_run {
             return;
         }
-        let inside = self.checker.configuration().is_some_and(|c| c.members().iter().any(|m| m.get() == node));
+        let inside = self.checker.configuration().is_some_and(|c| c.members().iter().any(|m| *m == node));
         if self.checker.has_departed(node) && !inside {
             self.count_fault("removed", machine);
             self.lose_disk(machine);
@@ -104,7 +105,7 @@ impl World {
     pub(in crate::sim) fn undo_all(&mut self) -> bool {
         let mut acted = false;
         for agent in 0..self.machines.len() {
-            let node = self.machines[agent].node.get();
+            let node = self.machines[agent].node;
             if !self.machines[agent].is_participant() {
                 continue;
             }

@@ -1,6 +1,7 @@
 //! The address that an agent advertises behind NAT or a proxy.
 
 use super::World;
+use crate::id_for_tests::node_id;
 use crate::node::{Input, Peer};
 use crate::sim::plan::{Action, SECOND};
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ impl World {
         self.restart_advertising(([0; 4], own.port()).into());
         self.feed(AGENT, Input::LocalAddress(own.ip()));
         let peer = Peer {
-            node: 99,
+            node: node_id(99),
             name: "first".into(),
             epoch: 1,
             boot: 1,

@@ -208,7 +208,7 @@ fn response_to_request_from_before_restart_is_ignored() {
     w.run_to(w.at + 10 * MS);
     w.act(&Action::Kill { agent: forwarder, down_us: 20 * MS });
     w.wait_for("it is connected again", SECOND, |w| {
-        let (machine, to) = (&w.machines[forwarder], w.machines[leader].node.get());
+        let (machine, to) = (&w.machines[forwarder], w.machines[leader].node);
         machine.start_count == 2 && machine.is_up() && w.network.route(forwarder, 2, to).is_some()
     });
     let pending: Vec<usize> = (0..80).map(|_| w.begin_append(forwarder, 5 * SECOND)).collect();

@@ -176,7 +176,7 @@ fn node_stops_only_if_voter_majority_reports_diverged_log() {
     let seed = header.seed;
     let report_divergence = |w: &mut World, from: usize| {
         let mark = ChainPoint { index, term: header.term, chain: header.chain ^ 1 };
-        let node = w.machines[from].node.get();
+        let node = w.machines[from].node;
         w.feed(victim, Input::Peer { node, message: PeerMessage::Log(LogRef::Main, LogMessage::Chain { seed, mark }) });
     };
     let problem = |w: &mut World| w.status(victim).unwrap().problems.join("\n");

@@ -16,8 +16,8 @@ fn learner_posing_as_leader_cannot_remove_members() {
     let mut w = World::formed(4);
     let leader = w.leader().expect("one leads");
     let configuration = w.checker.configuration().cloned().expect("there is one");
-    let learner = configuration.learners.iter().next().expect("of four, one learns").get();
-    let others: Vec<usize> = (0..4).filter(|m| w.machines[*m].node.get() != learner).collect();
+    let learner = *configuration.learners.iter().next().expect("of four, one learns");
+    let others: Vec<usize> = (0..4).filter(|m| w.machines[*m].node != learner).collect();
     let log_id = w.machines[leader].process.as_ref().and_then(|p| p.log_id).expect("it leads a log");
     for round in 0..20 {
         for &machine in &others {
@@ -25,7 +25,7 @@ fn learner_posing_as_leader_cannot_remove_members() {
                 let view = View {
                     log_id,
                     term,
-                    leader: learner,
+                    leader: Some(learner),
                     voters: vec![learner],
                     committed: u64::MAX,
                     next: u64::MAX,
@@ -34,7 +34,7 @@ fn learner_posing_as_leader_cannot_remove_members() {
                 };
                 w.feed(machine, Input::Peer { node: learner, message: PeerMessage::View(view) });
             }
-            let node = w.machines[machine].node.get();
+            let node = w.machines[machine].node;
             let request = PeerMessage::Log(
                 LogRef::Main,
                 LogMessage::Ask { id: round, timeout_ms: u32::MAX, ask: LeaderRequest::Remove { node } },

@@ -1,25 +1,29 @@
 //! Tests for `quorate forget`, which removes a failed agent permanently and on all members, but only if the agent is
 //! really dead.
 
+use crate::id_for_tests::node_id;
 use crate::node::Reply;
 use crate::sim::client::{OperationKind, OperationOutcome};
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Code, Effect, ResponseKind};
+use quorate_raft::NodeId;
 
 impl World {
     #[track_caller]
-    fn try_forget(&mut self, target: usize, agent: usize) -> Result<Vec<u64>, (Code, Effect, String)> {
+    fn try_forget(&mut self, target: usize, agent: usize) -> Result<Vec<NodeId>, (Code, Effect, String)> {
         let operation = self.send_request(None, target, OperationKind::Forget { agent }, 5 * SECOND).expect("it is up");
         self.wait_for("it is forgotten or not", 6 * SECOND, |w| w.is_finished(operation));
         match self.outcome(operation) {
-            OperationOutcome::Answered(Ok(Reply::Answer(ResponseKind::Forgotten { nodes, .. }))) => Ok(nodes.clone()),
+            OperationOutcome::Answered(Ok(Reply::Answer(ResponseKind::Forgotten { nodes, .. }))) => {
+                Ok(nodes.iter().copied().map(node_id).collect())
+            }
             OperationOutcome::Answered(Err(failure)) => Err((failure.code, failure.effect, failure.what.clone())),
             other => panic!("{other:?}"),
         }
     }
 
-    fn forget_until_done(&mut self, target: usize, agent: usize) -> Vec<u64> {
+    fn forget_until_done(&mut self, target: usize, agent: usize) -> Vec<NodeId> {
         for _ in 0..40 {
             match self.try_forget(target, agent) {
                 Ok(nodes) => return nodes,
@@ -52,11 +56,11 @@ fn forget_command_removes_dead_voter_permanently_and_frees_its_name() {
     assert_eq!(w.try_forget(leader, dead).expect_err("the failure is not detected yet").0, Code::Refused);
     assert_eq!(w.voters(), 3);
     let nodes = w.forget_until_done(other, dead);
-    assert_eq!(nodes, [old.get()]);
+    assert_eq!(nodes, [old]);
     assert!(w.at - died >= 5 * SECOND, "too early, after {} us", w.at - died);
     assert_eq!(w.voters(), 2);
     assert!(w.checker.configuration().is_some_and(|c| !c.is_member(old)));
-    assert_eq!(w.try_forget(leader, dead), Ok(vec![old.get()]), "again is no error");
+    assert_eq!(w.try_forget(leader, dead), Ok(vec![old]), "again is no error");
     w.append_ok(leader);
 
     // The agent returns with its old disk. It is rejected, also after a leader change, and does not become a voter.

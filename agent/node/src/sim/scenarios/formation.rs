@@ -52,7 +52,7 @@ fn promotion_is_delayed_in_established_cluster_and_in_shared_zone() {
 #[test]
 fn address_and_boot_of_each_voter_are_persisted_at_once() {
     let persisted_boot = |w: &World, voter: usize| {
-        let node = w.machines[voter].node.get();
+        let node = w.machines[voter].node;
         w.machines[0].known.iter().find(|known| known.node == node).map(|known| known.epoch)
     };
     let mut three = plan(3);

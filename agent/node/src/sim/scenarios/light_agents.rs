@@ -73,11 +73,11 @@ impl World {
     }
 
     pub(super) fn is_registered_as_light(&self, agent: usize) -> bool {
-        self.leader_registry().is_some_and(|registry| registry.is_light(self.machines[agent].node.get()))
+        self.leader_registry().is_some_and(|registry| registry.is_light(self.machines[agent].node))
     }
 
     pub(super) fn is_recorded_as_absent(&self, agent: usize) -> bool {
-        self.leader_registry().is_some_and(|registry| registry.absences.get(self.machines[agent].node.get()).is_some())
+        self.leader_registry().is_some_and(|registry| registry.absences.get(self.machines[agent].node).is_some())
     }
 
     #[track_caller]
@@ -126,7 +126,7 @@ fn light_agents_get_no_log_or_shard_even_while_a_server_is_dead() {
     let holders = &w.checker.catalog().holders;
     for agent in SERVERS..w.machines.len() {
         w.assert_stores_nothing(agent);
-        assert!(!w.was_ever_in_group(agent) && !holders.contains_key(&w.machines[agent].node.get()));
+        assert!(!w.was_ever_in_group(agent) && !holders.contains_key(&w.machines[agent].node));
     }
     for agent in [w.leader().unwrap(), 5] {
         let light = w.members_at(agent).into_iter().filter(Member::is_light).map(|member| member.name);
@@ -262,7 +262,7 @@ fn learner_without_entries_stores_none_once_it_is_light() {
     let mut w = World::new(plan);
     w.run_to(10 * SECOND);
     let leader = w.leader().unwrap();
-    while w.leader_registry().unwrap().node(w.machines[3].node.get()).is_none() {
+    while w.leader_registry().unwrap().node(w.machines[3].node).is_none() {
         assert!(w.at < 20 * SECOND, "it is not registered");
         w.run_to(w.at + MS / 10);
     }

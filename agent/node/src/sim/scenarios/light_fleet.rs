@@ -8,6 +8,7 @@ use crate::sim::plan::SECOND;
 use crate::sim::world::World;
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::listing::Completeness;
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::ops::Range;
@@ -100,10 +101,10 @@ fn is_ready(w: &World, agent: usize) -> bool {
 
 /// Runs `waves` waves that are `period` apart, and then lets all their certificates expire. Returns the fleet, and the node
 /// ids of the first wave.
-fn run_waves(waves: u64, wave_size: usize, period: u64) -> (Fleet, Vec<u64>) {
+fn run_waves(waves: u64, wave_size: usize, period: u64) -> (Fleet, Vec<NodeId>) {
     let mut fleet = Fleet::new(wave_size);
     let first = fleet.launch_wave();
-    let first_nodes: Vec<u64> = fleet.agents.clone().map(|agent| fleet.w.machines[agent].node.get()).collect();
+    let first_nodes: Vec<NodeId> = fleet.agents.clone().map(|agent| fleet.w.machines[agent].node).collect();
     let within = |time: u64| time.div_ceil(period) as usize * wave_size;
     println!("wave 1: {first:?}");
     let mut costs = Vec::new();
@@ -122,7 +123,7 @@ fn run_waves(waves: u64, wave_size: usize, period: u64) -> (Fleet, Vec<u64>) {
     for agent in 0..=RESIDENT {
         assert_eq!(fleet.w.problems_of(agent), "");
         let gate = &fleet.w.machines[agent].process.as_ref().unwrap().gate;
-        let is_unknown = |node: &u64| gate.question(*node) == Gate::default().question(*node);
+        let is_unknown = |node: &NodeId| gate.question(*node) == Gate::default().question(*node);
         assert!(first_nodes.iter().all(is_unknown), "agent {agent} keeps the starts of vanished agents");
     }
     fleet.w.assert_stores_nothing(RESIDENT);
@@ -158,9 +159,11 @@ impl Write for Mentions {
 fn twenty_thousand_light_agents_come_and_vanish_over_a_year() {
     let (fleet, first_nodes) = run_waves(400, 50, 365 * DAY / 400);
     // Every table has had the time or the rows to evict the first wave. The resident shows that the search finds ids.
-    let resident = fleet.w.machines[RESIDENT].node.get().to_string();
+    let resident = format!("{:x}", fleet.w.machines[RESIDENT].node.get());
     for (agent, machine) in fleet.w.machines[..=RESIDENT].iter().enumerate() {
-        let wanted = first_nodes.iter().map(u64::to_string).chain([resident.clone()]).collect();
+        // A `NodeId` is written in hexadecimal, and an id in the gossip core in decimal.
+        let forms = |node: &NodeId| [format!("{:x}", node.get()), node.get().to_string()];
+        let wanted = first_nodes.iter().flat_map(forms).chain([resident.clone()]).collect();
         let mut mentions = Mentions { wanted, found: BTreeSet::new() };
         write!(mentions, "{:?}", machine.process.as_ref().unwrap().node).unwrap();
         assert_eq!(mentions.found, [resident.clone()].into(), "the state of agent {agent}");

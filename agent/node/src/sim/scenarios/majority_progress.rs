@@ -27,7 +27,7 @@ impl World {
         let log_id = self.machines[to].process.as_ref().and_then(|process| process.log_id).unwrap();
         let message =
             PeerMessage::Log(LogRef::Main, LogMessage::State { seed: seed(&log_id), message: Box::new(message) });
-        self.feed(to, Input::Peer { node: self.machines[from].node.get(), message });
+        self.feed(to, Input::Peer { node: self.machines[from].node, message });
     }
 
     fn has_new_log_and_state(&self, agent: usize) -> bool {

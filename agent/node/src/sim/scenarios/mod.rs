@@ -149,7 +149,7 @@ impl World {
     fn set_delay(&mut self, delay_us: u64) {
         (self.network.delay_us_min, self.network.delay_us_max) = (delay_us, delay_us);
         for machine in 0..self.machines.len() {
-            (0..self.machines.len()).for_each(|peer| self.report_round_trip(machine, self.machines[peer].node.get()));
+            (0..self.machines.len()).for_each(|peer| self.report_round_trip(machine, self.machines[peer].node));
         }
     }
 

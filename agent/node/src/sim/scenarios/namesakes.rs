@@ -28,7 +28,7 @@ fn with_waiting_namesake(plan: Plan) -> World {
 }
 
 fn is_registered(w: &World, agent: usize) -> bool {
-    w.checker.is_registered(w.machines[agent].node.get())
+    w.checker.is_registered(w.machines[agent].node)
 }
 
 /// All agents restart while the holder is down, so only the namesake's own disk has the finding.

@@ -1,5 +1,6 @@
 //! The responses to the offers that agents of 0.1.5 replicate.
 
+use crate::id_for_tests::node_id;
 use crate::node::{BroadcastMessage, Changes, Input, Output, Peer, PeerMessage};
 use crate::sim::world::World;
 
@@ -8,7 +9,7 @@ fn responses(version: &str, message: &BroadcastMessage) -> Vec<BroadcastMessage>
     let mut w = World::formed(1);
     let machine = &mut w.machines[0];
     let peer = Peer {
-        node: 99,
+        node: node_id(99),
         name: "peer".into(),
         epoch: 1,
         boot: 1,
@@ -36,7 +37,7 @@ fn responses(version: &str, message: &BroadcastMessage) -> Vec<BroadcastMessage>
 }
 
 fn versions(asks: bool) -> BroadcastMessage {
-    BroadcastMessage::ServicesHeld { asks, next: vec![(99, (1, 1), 4)] }
+    BroadcastMessage::ServicesHeld { asks, next: vec![(node_id(99), (1, 1), 4)] }
 }
 
 #[test]
@@ -49,7 +50,7 @@ fn comparison_of_offers_is_answered_with_the_senders_own_versions() {
 
 #[test]
 fn changed_offers_are_discarded() {
-    let changes = Changes { node: 99, life: (1, 1), after: 3, version: 4, offers: Vec::new() };
+    let changes = Changes { node: node_id(99), life: (1, 1), after: 3, version: 4, offers: Vec::new() };
     assert_eq!(responses("0.1.5", &BroadcastMessage::Services { changes, pass_on: true }), []);
 }
 

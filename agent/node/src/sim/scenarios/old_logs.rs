@@ -49,7 +49,7 @@ impl World {
 
     fn registration_of(&self, agent: usize) -> Registration {
         let machine = &self.machines[agent];
-        Registration { node: machine.node.get(), name: machine.name.clone(), epoch: 0, boot: 0 }
+        Registration { node: machine.node, name: machine.name.clone(), epoch: 0, boot: 0 }
     }
 
     /// Runs until `condition` is true, in steps that are shorter than any sync or message.

@@ -251,7 +251,7 @@ fn removed_voter_can_reconnect_until_configuration_change_completes() {
         w.act(&Action::Crash { agent: leader, down_us: 4 * SECOND });
         w.wait_for("the operator hears", 4 * SECOND, |w| w.is_finished(remove));
         w.run_to(w.at + 8 * SECOND);
-        let removed = w.checker.has_departed(w.machines[leader].node.get());
+        let removed = w.checker.has_departed(w.machines[leader].node);
         let again = w
             .run_command(successor, removal(leader, Some(successor)))
             .unwrap_or_else(|f| panic!("after {after_ms} ms: {f}"));

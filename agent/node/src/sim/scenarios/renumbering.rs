@@ -36,7 +36,7 @@ impl World {
     /// Replaces the connection of `agent` to `peer` by one on which the peer sees it at `observed`.
     fn observe(&mut self, agent: usize, peer: usize, observed: SocketAddr) {
         let peer = &self.machines[peer];
-        let (node, boot) = (peer.node.get(), peer.process.as_ref().unwrap().boot);
+        let (node, boot) = (peer.node, peer.process.as_ref().unwrap().boot);
         let observed = Some(observed);
         let input = AddressInput::Connection { node, boot, addr: peer.addr, is_configured: false, observed };
         self.feed(agent, Input::Address(input));
@@ -124,10 +124,10 @@ fn gossiped_address_is_used_once_the_old_connection_has_closed() {
     w.machines[2].addr = address(2, 1);
     (0..3).for_each(|_| w.feed(2, Input::Address(AddressInput::Resolved(vec![address(2, 1)]))));
     w.run_to(w.at + 2 * SECOND);
-    let node = w.machines[2].node.get();
-    assert_eq!(w.membership(1).unwrap().member(node).unwrap().addr, address(2, 0));
+    let node = w.machines[2].node;
+    assert_eq!(w.membership(1).unwrap().member(node.get()).unwrap().addr, address(2, 0));
     w.feed(1, Input::PeerDown { node });
-    assert_eq!(w.membership(1).unwrap().member(node).unwrap().addr, address(2, 1));
+    assert_eq!(w.membership(1).unwrap().member(node.get()).unwrap().addr, address(2, 1));
 }
 
 #[test]

@@ -52,5 +52,5 @@ fn restored_agent_is_a_member_after_another_has_taken_over() {
     w.wait_converged(20 * SECOND);
     let leader = w.leader().filter(|leader| *leader != 0).expect("another agent leads");
     assert_eq!(w.status(leader).expect("it runs").problems, [""; 0]);
-    assert!(w.checker.is_registered(w.machines[0].node.get()));
+    assert!(w.checker.is_registered(w.machines[0].node));
 }

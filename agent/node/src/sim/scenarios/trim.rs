@@ -83,8 +83,7 @@ fn member_without_snapshot_reduces_reported_fault_tolerance() {
     w.wait_for("it gets one", CHECKPOINT_WITHIN_US, |w| w.machines[stateless].has_state());
     // The member got a snapshot before the test could observe the drop in fault tolerance. So send the member's "no
     // snapshot" report to the leader again. The leader keeps that report until the member's next checkpoint.
-    let (from, log_id) =
-        (w.machines[stateless].node.get(), w.machines[stateless].process.as_ref().unwrap().log_id.unwrap());
+    let (from, log_id) = (w.machines[stateless].node, w.machines[stateless].process.as_ref().unwrap().log_id.unwrap());
     let lacks = PeerMessage::Log(
         LogRef::Main,
         LogMessage::State { seed: crate::checkpoint::seed(&log_id), message: Box::new(StateMessage::Lacks) },

@@ -25,7 +25,7 @@ pub(super) fn enrol_agent(
     name: &AgentName,
     request: impl FnOnce(Arc<IdentityDir>, Applicant) -> Result<Identity, Error>,
 ) -> Result<(), Error> {
-    let (data, node) = (dir.path(), dir.node()?.get());
+    let (data, node) = (dir.path(), dir.node());
     // An interrupted `init` must not make this agent bootstrap.
     signing_key::remove(data)?;
     files::remove(data, INIT)?;

@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn agents_renew_100_ms_apart_and_signing_agents_first() {
         let mut table = rotated(80);
-        table.head_mut().holders = [(1, "n0079".to_owned())].into();
+        table.head_mut().holders = [(quorate_raft::NodeId::MIN, "n0079".to_owned())].into();
         add_key(&mut table, 80, 2, OwnerRole::Admin);
         let delays: Vec<_> = [79].into_iter().chain(0..79).map(|number| delay_ms(&table, id(number, 1))).collect();
         assert_eq!(delays, Vec::from_iter((0..80).map(|position| Some(100 * position))));

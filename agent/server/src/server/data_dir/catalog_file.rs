@@ -164,6 +164,7 @@ mod tests {
     use super::*;
     use quorate_node::machine::catalog::{Catalog, Content, Holder, Phase, Shard, Topic};
     use quorate_protocol::topics::TopicOptions;
+    use quorate_raft::NodeId;
     use std::assert_matches;
     use std::fs;
     use std::time::Duration;
@@ -247,9 +248,9 @@ mod tests {
         };
         let shard = Shard {
             log_id: [4; 16],
-            initial_members: [(7, "a1".into())].into(),
-            target: vec![7],
-            holders: [7].into(),
+            initial_members: [(NodeId::new(7).unwrap(), "a1".into())].into(),
+            target: vec![NodeId::new(7).unwrap()],
+            holders: [NodeId::new(7).unwrap()].into(),
             ..Shard::default()
         };
         let content = Content {
@@ -258,7 +259,8 @@ mod tests {
             last_shard: 1,
             topics: [("orders".into(), topic)].into(),
             shards: [(1, shard)].into(),
-            holders: [(7, Holder { name: "a1".into(), is_draining: false, is_gone: false })].into(),
+            holders: [(NodeId::new(7).unwrap(), Holder { name: "a1".into(), is_draining: false, is_gone: false })]
+                .into(),
             ..Content::default()
         };
         Catalog::decode(&quorate_protocol::codec::encode_named(&content)).unwrap()

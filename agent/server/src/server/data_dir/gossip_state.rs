@@ -123,6 +123,7 @@ pub(in crate::server) fn read_peers(path: &Path) -> Vec<KnownPeer> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_raft::NodeId;
     use std::fs;
 
     #[test]
@@ -186,7 +187,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let known: Vec<KnownPeer> = (1..4)
             .map(|node| KnownPeer {
-                node,
+                node: NodeId::new(node).unwrap(),
                 name: format!("a{node}"),
                 addr: ([10, 0, 0, 1], 7373).into(),
                 epoch: 12,

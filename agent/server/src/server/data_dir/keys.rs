@@ -8,6 +8,7 @@ use super::files::{read, write};
 use crate::server::error::Error;
 use quorate_node::bootstrap::{Keys, PublicKey, Signature};
 use quorate_protocol::log;
+use quorate_raft::NodeId;
 use quorate_transport::{NodeKey, Secrets};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -55,7 +56,7 @@ pub(in crate::server) fn node_key(dir: &Path, has_log: bool) -> Result<NodeKey, 
 }
 
 /// Returns the id of the node whose key an agent would load from `dir`. Changes nothing.
-pub(in crate::server) fn stored_node(dir: &Path) -> Option<u64> {
+pub(in crate::server) fn stored_node(dir: &Path) -> Option<NodeId> {
     let load = |name: &str| NodeKey::load(&read(&dir.join(name)).ok()??).ok();
     load(NODE_KEY).or_else(|| load(NODE_KEY_COPY)).map(|key| key.node())
 }
@@ -129,7 +130,7 @@ impl Keys for BootstrapKeys {
     fn public(&self) -> PublicKey {
         self.0.public()
     }
-    fn node_of(&self, key: &PublicKey) -> Option<u64> {
+    fn node_of(&self, key: &PublicKey) -> Option<NodeId> {
         quorate_transport::node_id(key)
     }
     fn sign(&self, statement: &[u8]) -> Signature {

@@ -7,6 +7,7 @@ use super::archive::{NAMESAKE, PEER_STARTS, STARTS};
 use super::checksummed_json::ChecksummedFile;
 use quorate_node::node::{KnownStarts, Start, Starts, StoredLineage};
 use quorate_protocol::log;
+use quorate_raft::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -14,12 +15,12 @@ use std::path::Path;
 /// The node that has run beside another holder of the name.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Namesake {
-    node: u64,
+    node: NodeId,
     name: String,
 }
 
 /// Reads the files, and durably records the start `current`, whose epoch must be durable already.
-pub(in crate::server) fn begin(dir: &Path, node: u64, name: &str, current: Start) -> StoredLineage {
+pub(in crate::server) fn begin(dir: &Path, node: NodeId, name: &str, current: Start) -> StoredLineage {
     let starts = Starts::begin(read(dir, STARTS), node, current);
     write_starts(dir, &starts);
     StoredLineage { starts: Some(starts), known: read(dir, PEER_STARTS), is_namesake: is_namesake(dir, node, name) }
@@ -33,11 +34,11 @@ pub(in crate::server) fn write_known(dir: &Path, known: &KnownStarts) {
     write(dir, PEER_STARTS, known);
 }
 
-pub(in crate::server) fn is_namesake(dir: &Path, node: u64, name: &str) -> bool {
+pub(in crate::server) fn is_namesake(dir: &Path, node: NodeId, name: &str) -> bool {
     read::<Option<Namesake>>(dir, NAMESAKE) == Some(Namesake { node, name: name.into() })
 }
 
-pub(in crate::server) fn write_namesake(dir: &Path, node: u64, name: &str) {
+pub(in crate::server) fn write_namesake(dir: &Path, node: NodeId, name: &str) {
     write(dir, NAMESAKE, &Namesake { node, name: name.into() });
 }
 

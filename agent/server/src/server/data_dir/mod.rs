@@ -119,8 +119,8 @@ impl DataDir {
     }
 
     /// Returns the node id derived from the node key.
-    pub(super) fn node(&self) -> Result<NodeId, Error> {
-        NodeId::new(self.key.node()).ok_or_else(|| Error::Options("the node key hashes to zero; remove it".into()))
+    pub(super) fn node(&self) -> NodeId {
+        self.key.node()
     }
 
     /// Loads another copy of the node key, for the transport to own.
@@ -133,7 +133,7 @@ impl DataDir {
         let path = self.path.join(LOG);
         let disk = OsDisk::open(&path).map_err(at("open", &path))?;
         let disk: Arc<dyn Disk> = Arc::new(disk);
-        let node = self.node()?;
+        let node = self.node();
         if !wal::exists(&disk).map_err(|e| Error::from_wal(&path, e))? {
             let meta = Meta::new(cluster.to_bytes(), node);
             wal::create(&disk, meta).map_err(|e| Error::from_wal(&path, e))?;
@@ -314,25 +314,25 @@ mod tests {
     fn data_dir_keeps_node_id_and_is_locked_exclusively() {
         let dir = tempfile::tempdir().unwrap();
         let first = DataDir::open(dir.path()).unwrap();
-        let node = first.node().unwrap();
+        let node = first.node();
         assert_eq!(DataDir::open(dir.path()).unwrap_err().exit_code(), 75);
         drop(first);
         let again = DataDir::open(dir.path()).unwrap();
-        assert_eq!(again.node().unwrap(), node);
+        assert_eq!(again.node(), node);
         let of_shards = [archive::SHARDS, archive::CATALOG, archive::CATALOG_COPY];
         of_shards.iter().for_each(|name| write(dir.path(), name, b"").unwrap());
         let left = again.archive("now").unwrap();
         assert!(left.join(NODE_KEY).exists() && of_shards.iter().all(|name| left.join(name).exists()));
-        assert_ne!(DataDir::open(dir.path()).unwrap().node().unwrap(), node, "who left comes back as a new node");
+        assert_ne!(DataDir::open(dir.path()).unwrap().node(), node, "who left comes back as a new node");
     }
 
     #[test]
     fn leave_interrupted_by_crash_is_completed_at_next_start() {
         let dir = tempfile::tempdir().unwrap();
-        let node = DataDir::open(dir.path()).unwrap().node().unwrap();
+        let node = DataDir::open(dir.path()).unwrap().node();
         fs::create_dir(dir.path().join(LOG)).unwrap();
         write(dir.path(), LEFT, b"then").unwrap();
-        assert_ne!(DataDir::open(dir.path()).unwrap().node().unwrap(), node);
+        assert_ne!(DataDir::open(dir.path()).unwrap().node(), node);
         assert!(
             dir.path().join("left-then").join(LOG).exists() && dir.path().join("left-then").join(NODE_KEY).exists()
         );

@@ -263,8 +263,8 @@ mod tests {
     const LOG_ID: [u8; 16] = [5; 16];
     const KEY: ShardKey = ShardKey { number: 3, seed: u64::from_le_bytes([5; 8]) };
 
-    fn folders(data: &Path, node: u64) -> ShardFolders {
-        ShardFolders::new(data, [1; 16], NodeId::new(node).unwrap())
+    fn folders(data: &Path, node: NodeId) -> ShardFolders {
+        ShardFolders::new(data, [1; 16], node)
     }
 
     fn voted(term: u64) -> Batch {
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn second_creation_and_reset_preserve_the_vote() {
         let data = tempfile::tempdir().unwrap();
-        let folders = folders(data.path(), 9);
+        let folders = folders(data.path(), NodeId::new(9).unwrap());
         folders.create(KEY, &voted(4)).unwrap();
         folders.create(KEY, &voted(1)).unwrap();
         let start = Start { position: Position { index: LogIndex(100), term: Term(3) }, chain: 5, next_offset: 90 };
@@ -286,18 +286,24 @@ mod tests {
     #[test]
     fn open_creates_no_folder_and_refuses_another_log_or_node() {
         let data = tempfile::tempdir().unwrap();
-        assert!(folders(data.path(), 9).open(KEY, LOG_ID, None).is_err());
-        folders(data.path(), 9).delete(KEY).unwrap();
+        assert!(folders(data.path(), NodeId::new(9).unwrap()).open(KEY, LOG_ID, None).is_err());
+        folders(data.path(), NodeId::new(9).unwrap()).delete(KEY).unwrap();
         assert_eq!(fs::read_dir(data.path()).unwrap().count(), 0);
-        folders(data.path(), 9).create(KEY, &voted(1)).unwrap();
-        assert_matches!(folders(data.path(), 8).open(KEY, LOG_ID, None), Err(Error::Foreign { .. }));
-        assert_matches!(folders(data.path(), 9).open(KEY, [6; 16], None), Err(Error::Foreign { .. }));
+        folders(data.path(), NodeId::new(9).unwrap()).create(KEY, &voted(1)).unwrap();
+        assert_matches!(
+            folders(data.path(), NodeId::new(8).unwrap()).open(KEY, LOG_ID, None),
+            Err(Error::Foreign { .. })
+        );
+        assert_matches!(
+            folders(data.path(), NodeId::new(9).unwrap()).open(KEY, [6; 16], None),
+            Err(Error::Foreign { .. })
+        );
     }
 
     #[test]
     fn recovery_removes_only_temporary_folders() {
         let data = tempfile::tempdir().unwrap();
-        let folders = folders(data.path(), 9);
+        let folders = folders(data.path(), NodeId::new(9).unwrap());
         folders.create(KEY, &voted(1)).unwrap();
         for name in ["4-0101010101010101.new", "5-0101010101010101.deleted", "notes.new"] {
             create_dir(&data.path().join(SHARDS).join(name).join(LOG)).unwrap();

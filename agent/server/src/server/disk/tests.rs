@@ -3,8 +3,7 @@
 use super::*;
 use completion::DiskEvent;
 use quorate_raft::wal::{self, Batch, CHAIN_GENESIS, DamagedRange, EntryFields, EntryHeader, EntryKind, Meta, OsDisk};
-use quorate_raft::{LogIndex, PersistTicket};
-use quorate_raft::{NodeId, Position, Term, Wall};
+use quorate_raft::{LogIndex, NodeId, PersistTicket, Position, Term, Wall};
 use std::assert_matches;
 use tokio::sync::mpsc as async_mpsc;
 use workers::Pace;

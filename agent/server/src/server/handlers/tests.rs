@@ -5,6 +5,7 @@ use crate::config::Handler;
 use quorate_node::node::QueryResponse;
 use quorate_protocol::events::{EventMember, MemberChange, PAYLOAD_BYTES_MAX, QueryEvent, ServiceChange, UserEvent};
 use quorate_protocol::services::Service;
+use quorate_raft::NodeId;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +31,7 @@ impl<'a> Fixture<'a> {
     fn send_query(&self, name: &str, timeout_ms: u32) -> mpsc::UnboundedReceiver<Input> {
         let (node, answers) = mpsc::unbounded_channel();
         let query = QueryEvent { name: name.into(), payload: b"?".to_vec(), timeout_ms, ..Default::default() };
-        self.dispatch.handle_query(QueryId { node: 1, boot: 1, seq: 1 }, query, node);
+        self.dispatch.handle_query(QueryId { node: NodeId::new(1).unwrap(), boot: 1, seq: 1 }, query, node);
         answers
     }
 

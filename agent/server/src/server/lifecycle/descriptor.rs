@@ -8,6 +8,7 @@ use crate::config::AgentOptions;
 use crate::descriptor::{Descriptor, Published};
 use quorate_certs::Identity;
 use quorate_protocol::log;
+use quorate_raft::NodeId;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -80,14 +81,14 @@ pub(super) fn descriptor(
     identity: &Identity,
     addr: SocketAddr,
     advertise: Option<SocketAddr>,
-    node: u64,
+    node: NodeId,
     log_id: Option<[u8; 16]>,
 ) -> Descriptor {
     let absolute = |path: &Path| -> PathBuf { std::path::absolute(path).unwrap_or_else(|_| path.into()) };
     Descriptor {
         v: 1,
         name: options.name.clone(),
-        node: format!("{node:016x}"),
+        node: node.to_string(),
         cluster: identity.cluster().to_string(),
         log_id: log_id.map(hex::encode),
         addr: local_addr(addr).to_string(),

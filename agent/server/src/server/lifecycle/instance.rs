@@ -408,7 +408,7 @@ fn log_start(boot: &Boot, data: &DataDir, endpoint: &Endpoint) {
     let directory = std::path::absolute(data.path()).unwrap_or_else(|_| data.path().into());
     log::info!("the data directory is {}", directory.display());
     let name = &boot.options.name;
-    let node = hex::encode(endpoint.node().to_be_bytes());
+    let node = endpoint.node().to_string();
     let cluster = boot.identity.cluster();
     let addr = endpoint.local_addr();
     log::info!(%node, %cluster, %addr, "agent {name} (node {node}, cluster {cluster}) listens on {addr}");

@@ -56,7 +56,7 @@ impl StoredState {
         let main_log = data.read(opened, checkpoints.as_ref())?;
         data.refuse_unrepairable(&main_log)?;
 
-        let shard_folders = ShardFolders::new(data.path(), cluster.to_bytes(), data.node()?);
+        let shard_folders = ShardFolders::new(data.path(), cluster.to_bytes(), data.node());
         let folders = shard_folders.recover();
         check_open_files(folders.len())?;
         let replicas_max = within_open_files(replicas_max, gateway_files);
@@ -73,7 +73,7 @@ impl StoredState {
         };
         let start = Start { epoch: boot_epoch, boot: boot.entropy.boot_id };
         let persisted = PersistedState {
-            lineage: lineage_files::begin(data.path(), data.node()?.get(), &boot.options.name, start),
+            lineage: lineage_files::begin(data.path(), data.node(), &boot.options.name, start),
             access: access_file::read(data.path()),
             known: data.cached_peers(),
             tags: gossip_state::read_tags(data.path()),

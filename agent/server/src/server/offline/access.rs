@@ -15,7 +15,7 @@ use quorate_certs::{
 use quorate_node::machine::access::AccessTable;
 use quorate_node::node::{AccessCopy, AccessFile};
 use quorate_protocol::access::CredentialId;
-use quorate_raft::Wall;
+use quorate_raft::{NodeId, Wall};
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub enum AuthorityOutcome {
 pub(super) struct SoleVoter<'a> {
     pub(super) data: &'a Path,
     pub(super) cluster: ClusterId,
-    pub(super) node: u64,
+    pub(super) node: NodeId,
     pub(super) name: &'a str,
 }
 

@@ -23,6 +23,7 @@ use quorate_protocol::diagnosis::shards::{DamagedReplica, ShardCase};
 use quorate_protocol::diagnosis::{LocalFacts, LocalTrouble};
 use quorate_protocol::diagnostics::{CertificateDiagnostics, ConnectFailure};
 use quorate_protocol::topics::{ReplicaProblem, ReplicaProblemKind};
+use quorate_raft::NodeId;
 use quorate_raft::wal::{self, Meta, OsDisk, Verified};
 use std::fs::{self, File};
 use std::io;
@@ -66,7 +67,7 @@ pub fn inspect(data: &Path, certs: Option<&Path>, options: InspectOptions) -> (L
         read_node_id(&data, &mut diagnostics);
         check_space(&data, &mut diagnostics);
         diagnostics.known =
-            gossip_state::read_peers(&data).into_iter().map(|k| (k.name, k.node, k.addr.to_string())).collect();
+            gossip_state::read_peers(&data).into_iter().map(|k| (k.name, k.node.get(), k.addr.to_string())).collect();
         if !diagnostics.locked {
             let before = diagnostics.clone();
             if crate::server::data_dir::archive::is_restore_unfinished(&data) {
@@ -227,7 +228,7 @@ fn locked(data: &Path, diagnostics: &mut LocalFacts) {
 
 /// Records the node id derived from the node key. The key itself is not reported.
 fn read_node_id(data: &Path, diagnostics: &mut LocalFacts) {
-    diagnostics.node = keys::stored_node(data);
+    diagnostics.node = keys::stored_node(data).map(NodeId::get);
     let has_log = data.join(crate::server::data_dir::archive::LOG).exists();
     if diagnostics.node.is_none() && has_log {
         let path = data.join(NODE_KEY);
@@ -273,7 +274,7 @@ fn check_log(data: &Path, options: InspectOptions, diagnostics: &mut LocalFacts)
         Ok(meta) => {
             record_meta(&meta, diagnostics);
             lost_state = no_checkpoint(data, &meta);
-            if let Some(missing) = missing_files(data, meta.node.get()) {
+            if let Some(missing) = missing_files(data, meta.node) {
                 add_problem(diagnostics, "failed", missing.what);
             }
         }
@@ -303,11 +304,11 @@ fn check_log_in_use(data: &Path, diagnostics: &mut LocalFacts) {
 }
 
 fn record_meta(meta: &Meta, diagnostics: &mut LocalFacts) {
-    if let Some(node) = diagnostics.node.filter(|node| *node != meta.node.get()) {
+    if let Some(node) = diagnostics.node.and_then(NodeId::new).filter(|node| *node != meta.node) {
         add_problem(
             diagnostics,
             "foreign",
-            format!("the log belongs to node {}, but the node key is the key of node {node:016x}", meta.node),
+            format!("the log belongs to node {}, but the node key is the key of node {node}", meta.node),
         );
     }
     diagnostics.boot = meta.boot_epoch;

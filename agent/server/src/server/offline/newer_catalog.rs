@@ -7,6 +7,7 @@ use quorate_node::machine::catalog::Catalog;
 use quorate_node::machine::catalog_command::CatalogCommand;
 use quorate_node::machine::registry::{Command, Registration, Registry};
 use quorate_node::node::level::FEATURE_LEVEL;
+use quorate_raft::NodeId;
 use std::path::{Path, PathBuf};
 
 /// The catalog in a file that an operator has copied from a data directory.
@@ -49,7 +50,7 @@ impl CatalogSource {
 
 /// Returns the commands that install `catalog` in the log of the node `me`. The catalog copies the level, the settings and
 /// the state of its holders from the registry, so they bring `registry` up to date first.
-pub(super) fn commands(catalog: &Catalog, registry: &Registry, me: u64) -> Vec<Command> {
+pub(super) fn commands(catalog: &Catalog, registry: &Registry, me: NodeId) -> Vec<Command> {
     let content = catalog.content();
     let own_name = registry.node(me).map(|own| &own.name);
     let others = || content.holders.iter().filter(|(node, _)| **node != me && !registry.has_departed(**node));

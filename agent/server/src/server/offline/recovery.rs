@@ -136,7 +136,7 @@ impl RecoveryPlan {
     /// Stores the signing key and the certificate that the agent needs in `data`, and returns the commands that turn the
     /// log's access table into that of the recovered cluster.
     fn hand_over_access(&self, data: &Path) -> Result<Vec<Command>, Error> {
-        let (mut table, node) = (self.newest_access().clone(), self.meta.node.get());
+        let (mut table, node) = (self.newest_access().clone(), self.meta.node);
         if self.authority.is_none() {
             return Ok(Vec::new());
         }
@@ -180,7 +180,7 @@ impl RecoveryPlan {
 
     /// Returns the registry commands with which the recovered main log ends.
     fn final_commands(&self) -> Vec<Command> {
-        let me = self.meta.node.get();
+        let me = self.meta.node;
         let mut commands = if self.has_newer_catalog {
             newer_catalog::commands(&self.catalog, &self.registry, me)
         } else {
@@ -442,5 +442,5 @@ impl LogCopier {
 pub fn voters(plan: &RecoveryPlan) -> Vec<(NodeId, Option<String>)> {
     let configuration = &plan.configuration;
     let all = configuration.voters.union(&configuration.outgoing);
-    all.map(|node| (*node, plan.registry.node(node.get()).map(|r| r.name.clone()))).collect()
+    all.map(|node| (*node, plan.registry.node(*node).map(|r| r.name.clone()))).collect()
 }

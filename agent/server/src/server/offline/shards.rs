@@ -90,8 +90,7 @@ impl StoredShards {
         };
         let is_replaced =
             |old: &ShardKey| keys.iter().any(|&it| it.number == old.number && state(it) == FolderState::Offered);
-        let live =
-            content.live_shards().filter(|(_, shard)| meta.is_none_or(|it| shard.holders.contains(&it.node.get())));
+        let live = content.live_shards().filter(|(_, shard)| meta.is_none_or(|it| shard.holders.contains(&it.node)));
         let live = live.map(|(number, shard)| ShardKey { number, seed: shard.seed() });
         // A replica that has moved away has left its vote, with which a new folder can be created.
         let is_needed = |key: &ShardKey| stored.created.contains(&key.seed) && !stored.kept.contains_key(&key.seed);

@@ -9,6 +9,7 @@ use crate::server::data_dir::keys;
 use crate::server::data_dir::rejoin_file;
 use quorate_certs::{CertsError, Identity};
 use quorate_node::checkpoint::RejectedCheckpoint;
+use quorate_raft::NodeId;
 use quorate_raft::wal::{self, Meta, OsDisk, Start, Verified, VerifyEvent};
 use std::path::Path;
 
@@ -93,12 +94,12 @@ impl VerifiedLog {
         let Some(meta) = self.verified.meta.filter(|_| !self.is_shard && !is_archive) else { return };
         let key = match keys::stored_node(data) {
             None => Some(format!("{NODE_KEY} and {NODE_KEY_COPY} are missing or damaged")),
-            Some(node) => (node != meta.node.get()).then(|| format!("{NODE_KEY} is the key of another node")),
+            Some(node) => (node != meta.node).then(|| format!("{NODE_KEY} is the key of another node")),
         };
         let found = [(NODE_KEY, key), (IDENTITY, unusable_certificate(data, &meta))];
         let obstacles =
             found.into_iter().filter_map(|(file, what)| Some(Obstacle { file, what: what?, next: COPY_AGAIN }));
-        self.obstacles.extend(obstacles.chain(missing_files(data, meta.node.get())));
+        self.obstacles.extend(obstacles.chain(missing_files(data, meta.node)));
     }
 }
 
@@ -118,7 +119,7 @@ fn unusable_certificate(data: &Path, meta: &Meta) -> Option<String> {
 }
 
 /// Finds a lost certificate of the cluster's own authority, and a lost id of the log that the agent `node` must rejoin.
-pub(super) fn missing_files(data: &Path, node: u64) -> Option<Obstacle> {
+pub(super) fn missing_files(data: &Path, node: NodeId) -> Option<Obstacle> {
     let was_issued = || {
         let table = stored_table(data).filter(|table| table.authority().is_some());
         table.is_some_and(|table| table.credentials().any(|it| it.key().is_some_and(|key| key.node == Some(node))))

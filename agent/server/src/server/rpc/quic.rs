@@ -114,7 +114,7 @@ mod tests {
         let (endpoint, mut events) = Endpoint::bind(Options {
             bind: ([127, 0, 0, 1], 0).into(),
             identity: Arc::new(identity(&Subject::agent(cluster, name.clone()))),
-            secrets: Secrets { reset: key.public(), connection_id: key.node() },
+            secrets: Secrets { reset: key.public(), connection_id: key.node().get() },
             local: LocalNode {
                 key,
                 name,

@@ -12,7 +12,7 @@ use quorate_protocol::record::{BATCH_HEADER_BYTES, Record, encode_batch};
 use quorate_protocol::wire::found::{Found, RecordPosition};
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
-use quorate_raft::{Configuration, LogIndex, Term, Wall};
+use quorate_raft::{Configuration, LogIndex, NodeId, Term, Wall};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 
@@ -215,7 +215,8 @@ fn matching_records() -> Vec<u8> {
 
 /// Returns the report of an initial member that has not yet signed the proposal for a new cluster.
 fn bootstrap_report() -> Report {
-    let member = |node: u8| InitialMember { node: node.into(), key: [node; 32], name: format!("n{node}") };
+    let member =
+        |node: u8| InitialMember { node: NodeId::new(node.into()).unwrap(), key: [node; 32], name: format!("n{node}") };
     let proposal = Proposal::new([1; 16], 2, 1 << 20, vec![member(1), member(2), member(3)]);
     Report {
         key: [1; 32],

@@ -82,7 +82,10 @@ impl Enrolments {
             }
             let key = signer.requested_key(&call.csr).map_err(|why| not_applied(Code::Invalid, why, ""))?;
             // An earlier version sends no node id, but repeats its key.
-            let node = agent.map_or_else(|| xxhash_rust::xxh3::xxh3_64(&key.0), |agent| agent.node);
+            let node = agent.map_or_else(
+                || NodeId::new(xxhash_rust::xxh3::xxh3_64(&key.0)).unwrap_or(NodeId::MAX),
+                |agent| agent.node,
+            );
             let is_namesake = agent.is_some_and(|agent| agent.is_namesake) || cx.applicants.is_namesake(node);
             accepted = joining_name(&cx.state.access, &call, key).map(|name| (node, name, is_namesake));
             Ok(Enrolment { call, key, time: None, is_namesake })
@@ -264,9 +267,9 @@ fn check_name_is_free(group: &Group<'_>, name: &str, time: i64) -> Result<(), Fa
     let (host, table, hold) = (group.host, &group.state.access, group.host.options.name_hold);
     let is_connected = name == host.options.name || host.peers.up().any(|peer| peer.name == name);
     let keys = table.keys_of_agent(name).filter_map(|it| Some((it.created, it.key()?.node)));
-    let silences = keys.filter_map(|(created, node)| match node.and_then(NodeId::new) {
-        Some(node) if table.head().departed.contains(&node.get()) => None,
-        Some(node) if group.is_alive(node.get()) => Some(Duration::ZERO),
+    let silences = keys.filter_map(|(created, node)| match node {
+        Some(node) if table.head().departed.contains(&node) => None,
+        Some(node) if group.is_alive(node) => Some(Duration::ZERO),
         Some(node) => Some(group.silent_for(node)),
         // The agent has its certificate, and has not connected yet.
         None => Some(Duration::from_secs(time.abs_diff(created))),

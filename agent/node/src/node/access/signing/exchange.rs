@@ -7,7 +7,7 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::signing_io::{KeyMessage, Signer, SigningKey};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::time::Duration;
 
 /// The interval between requests for a missing key. A holder ignores them until its own table names the requester.
@@ -50,7 +50,7 @@ impl Exchange {
         now: Now,
         (keyring, signer): (&mut Keyring, &dyn Signer),
         table: &AccessTable,
-        (node, message): (u64, KeyMessage),
+        (node, message): (NodeId, KeyMessage),
     ) {
         let Some(open) = table.authority() else { return };
         let is_from_leader = cx.followed_leader(host) == Some(node);
@@ -95,12 +95,12 @@ impl Exchange {
 }
 
 fn is_voter(host: &Host, cx: &Context) -> bool {
-    cx.group(host).0.contains(&host.me.get())
+    cx.group(host).0.contains(&host.me)
 }
 
 /// Returns whether this agent is a holder without the key.
 fn lacks_key(host: &Host, keyring: &Keyring, table: &AccessTable, open: &Authority) -> bool {
-    table.head().holders.contains_key(&host.me.get()) && keyring.secret_of(open).is_none()
+    table.head().holders.contains_key(&host.me) && keyring.secret_of(open).is_none()
 }
 
 fn fetch(host: &Host, cx: &mut Context, table: &AccessTable, open: &Authority) {

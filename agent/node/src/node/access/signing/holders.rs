@@ -26,7 +26,7 @@ const REPORTED_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Holders {
     /// The keys that this agent and the connected ones have stored.
-    stored: BTreeMap<u64, Vec<CredentialId>>,
+    stored: BTreeMap<NodeId, Vec<CredentialId>>,
     probe_at: Mono,
     /// Since when this leader has lacked the key of the open authority.
     lacks_since: Option<Mono>,
@@ -35,39 +35,39 @@ pub(super) struct Holders {
 
 impl Holders {
     /// Records the keys that `node` has stored. Returns whether they have changed.
-    pub(super) fn on_report(&mut self, node: u64, mut keys: Vec<CredentialId>) -> bool {
+    pub(super) fn on_report(&mut self, node: NodeId, mut keys: Vec<CredentialId>) -> bool {
         keys.truncate(REPORTED_MAX);
         keys.shrink_to_fit();
         self.stored.insert(node, keys.clone()) != Some(keys)
     }
 
-    pub(super) fn forget(&mut self, node: u64) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.stored.remove(&node);
     }
 
-    pub(super) fn has_stored(&self, node: u64, key: &CredentialId) -> bool {
+    pub(super) fn has_stored(&self, node: NodeId, key: &CredentialId) -> bool {
         self.stored.get(&node).is_some_and(|keys| keys.contains(key))
     }
 
     /// Returns whether `node` has stored `key`, or has not reported yet.
-    fn may_have(&self, node: u64, key: &CredentialId) -> bool {
+    fn may_have(&self, node: NodeId, key: &CredentialId) -> bool {
         self.stored.get(&node).is_none_or(|keys| keys.contains(key))
     }
 
     /// Returns whether a majority of the voters has stored `key`.
     pub(super) fn is_durable(&self, group: &Group<'_>, key: &CredentialId) -> bool {
         if quorate_raft::mutant!(RotatedWithoutMajority) {
-            return self.has_stored(group.host.me.get(), key);
+            return self.has_stored(group.host.me, key);
         }
-        let count = |voters: &BTreeSet<u64>| voters.iter().filter(|voter| self.has_stored(**voter, key)).count();
+        let count = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| self.has_stored(**voter, key)).count();
         group.quorum_groups(group.host).iter().all(|voters| count(voters) > voters.len() / 2)
     }
 
     /// Returns the holders from which the key of `open` may still be fetched: voters, and connected former voters.
-    pub(super) fn sources(&self, group: &Group<'_>, open: &Authority) -> Vec<u64> {
+    pub(super) fn sources(&self, group: &Group<'_>, open: &Authority) -> Vec<NodeId> {
         let voters = group.group(group.host).0;
         let holders = group.state.access.head().holders.keys().copied();
-        let is_expected = |node: &u64| voters.contains(node) || group.host.peers.is_up(*node);
+        let is_expected = |node: &NodeId| voters.contains(node) || group.host.peers.is_up(*node);
         holders.filter(|node| is_expected(node) && self.may_have(*node, &open.key)).collect()
     }
 
@@ -83,14 +83,14 @@ impl Holders {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, keyring: &Keyring) {
         let table = cx.state.access.clone();
         let Some(open) = table.authority() else { return };
-        self.stored.insert(host.me.get(), keyring.stored());
+        self.stored.insert(host.me, keyring.stored());
         // No agent stores the key of the provisional authority.
         if open.is_provisional() {
             return;
         }
         self.lacks_since = keyring.secret_of(open).is_none().then(|| self.lacks_since.unwrap_or(now.mono));
         let holders = || table.head().holders.keys().copied();
-        let is_reachable = |node: &u64| *node == host.me.get() || host.peers.is_up(*node);
+        let is_reachable = |node: &NodeId| *node == host.me || host.peers.is_up(*node);
         let possible: BTreeSet<_> =
             holders().filter(|node| is_reachable(node) && self.may_have(*node, &open.key)).collect();
         cx.leading.signing_key = KeyCopies {
@@ -111,7 +111,7 @@ impl Holders {
     }
 
     /// Returns the messages for the connected holders that are not known to be in the right state.
-    fn probes(&self, group: &Group<'_>, open: &Authority) -> Vec<(u64, KeyMessage)> {
+    fn probes(&self, group: &Group<'_>, open: &Authority) -> Vec<(NodeId, KeyMessage)> {
         let wanted = wanted_holders(group);
         let may_discard =
             || group.raft.configuration_index() <= group.raft.committed() && self.is_durable(group, &open.key);
@@ -129,11 +129,11 @@ impl Holders {
     }
 
     fn on_missing_key(&self, host: &Host, cx: &mut Context, now: Now, open: &Authority) {
-        let successors: BTreeSet<_> = cx.leading.signing_key.stored.iter().copied().filter_map(NodeId::new).collect();
+        let successors: BTreeSet<_> = cx.leading.signing_key.stored.clone();
         if !successors.is_empty() {
             cx.signal(ReplicaSignal::TransferToOneOf(successors, Transfer::SigningKey));
         } else if self.is_lost(&Group::new(host, cx, now), open)
-            && cx.notes.is_due(now.mono, 0, LOST, LOG_REPEAT_INTERVAL)
+            && cx.notes.is_due(now.mono, None, LOST, LOG_REPEAT_INTERVAL)
         {
             cx.note(Level::Error, LOST);
         }
@@ -144,18 +144,18 @@ const LOST: &str = "no voter has the signing key, so no certificate can be issue
                     voter's data directory, or run `quorate ca rotate`, after which all clients must log in again";
 
 /// Returns the voters, and the learners that are about to get the vote of a departing one.
-fn wanted_holders(group: &Group<'_>) -> BTreeSet<u64> {
+fn wanted_holders(group: &Group<'_>) -> BTreeSet<NodeId> {
     let mut wanted = group.group(group.host).0;
     let departing = wanted.iter().filter(|voter| group.state.registry.has_departed(**voter));
-    let remaining: Vec<_> = departing.filter_map(|voter| group.without_or_replaced(NodeId::new(*voter)?)).collect();
-    wanted.extend(remaining.iter().flat_map(|(voters, _)| voters).map(|voter| voter.get()));
+    let remaining: Vec<_> = departing.filter_map(|voter| group.without_or_replaced(*voter)).collect();
+    wanted.extend(remaining.iter().flat_map(|(voters, _)| voters).copied());
     wanted
 }
 
 /// Returns the name of `node` if it may have a signing key: it is a [`Recipient`], or this agent with a listed key.
-pub(super) fn eligible_name(group: &Group<'_>, node: u64) -> Option<String> {
+pub(super) fn eligible_name(group: &Group<'_>, node: NodeId) -> Option<String> {
     let (host, table) = (group.host, &group.state.access);
-    if node == host.me.get() {
+    if node == host.me {
         return table.is_listed_agent(node, &host.options.name).then(|| host.options.name.clone());
     }
     Recipient::of(host, table, group.now, node).map(|recipient| recipient.name)

@@ -7,7 +7,7 @@ use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
 use crate::node::signing_io::{KeyMessage, Secret, SigningKey};
 use quorate_protocol::access::CredentialId;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::time::Duration;
 
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl Keyring {
         self.keys.iter().map(|key| key.id).filter(|id| self.durable.contains(id)).collect()
     }
 
-    pub(super) fn report(&self, cx: &mut Context, leader: u64) {
+    pub(super) fn report(&self, cx: &mut Context, leader: NodeId) {
         send(cx, leader, KeyMessage::Stored(self.stored()));
     }
 
@@ -123,7 +123,7 @@ impl Keyring {
             }
             _ => return,
         };
-        if cx.notes.is_due(now, 0, &warning, LOG_REPEAT_INTERVAL) {
+        if cx.notes.is_due(now, None, &warning, LOG_REPEAT_INTERVAL) {
             cx.note(Level::Warn, warning);
         }
     }
@@ -152,7 +152,7 @@ impl Keyring {
 }
 
 /// Sends a message that contains no key.
-pub(super) fn send(cx: &mut Context, node: u64, message: KeyMessage) {
+pub(super) fn send(cx: &mut Context, node: NodeId, message: KeyMessage) {
     assert!(!matches!(message, KeyMessage::Key(_) | KeyMessage::Offer { .. }), "a key is sent only to a recipient");
     cx.send(node, Class::Peer, PeerMessage::SigningKey(Box::new(message)));
 }

@@ -36,7 +36,7 @@ use holders::Holders;
 use keyring::Keyring;
 use quorate_protocol::access::ApiCertificateRequest;
 use quorate_protocol::api::Failure;
-use quorate_raft::{Mono, Now, Term};
+use quorate_raft::{Mono, NodeId, Now, Term};
 use rotation::Rotation;
 use std::sync::Arc;
 
@@ -103,7 +103,7 @@ impl Signing {
         cx: &mut Context,
         now: Now,
         table: &AccessTable,
-        (node, message): (u64, KeyMessage),
+        (node, message): (NodeId, KeyMessage),
     ) {
         if let KeyMessage::Stored(keys) = message {
             if self.leading.as_mut().is_some_and(|leading| leading.holders.on_report(node, keys)) {
@@ -116,7 +116,7 @@ impl Signing {
     }
 
     /// Forgets what `node` has reported, because it may have restarted.
-    pub(super) fn connection_changed(&mut self, node: u64) {
+    pub(super) fn connection_changed(&mut self, node: NodeId) {
         if let Some(leading) = &mut self.leading {
             leading.holders.forget(node);
         }
@@ -211,7 +211,7 @@ fn init(group: &Group<'_>, initial: &InitialAuthority) -> Option<(AccessChange, 
         return None;
     }
     let InitialAuthority { authority, agent_key: key, expires, cert_ttl_secs } = initial.clone();
-    let command = AccessCommand::Init { authority, cert_ttl_secs, node: group.host.me.get(), key, expires };
+    let command = AccessCommand::Init { authority, cert_ttl_secs, node: group.host.me, key, expires };
     let change = change(group, &group.host.options.name, command);
     (check(group, &change) == Ok(true)).then(|| (change, "recording the cluster's own certificate authority".into()))
 }

@@ -10,19 +10,19 @@ use crate::node::io::Output;
 use crate::node::message::PeerMessage;
 use crate::node::signing_io::KeyMessage;
 use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
-use quorate_raft::Now;
+use quorate_raft::{NodeId, Now};
 
 /// A peer that may have a signing key.
 #[derive(Debug)]
 pub(super) struct Recipient {
-    node: u64,
+    node: NodeId,
     key: CredentialId,
     pub(super) name: String,
 }
 
 impl Recipient {
     /// Returns `node` if it is connected with a key that `table` lists for its name and node, and has not departed.
-    pub(super) fn of(host: &Host, table: &AccessTable, now: Now, node: u64) -> Option<Self> {
+    pub(super) fn of(host: &Host, table: &AccessTable, now: Now, node: NodeId) -> Option<Self> {
         let (name, key) = (&host.peers.get(node)?.name, host.peers.key(node)?);
         let is_bound = table.credential(&key)?.key()?.node == Some(node) && !table.head().departed.contains(&node);
         let is_listed = table.is_listed(&key, &Owner::new(name, OwnerRole::Agent), now.wall.0.div_euclid(1_000_000));

@@ -16,7 +16,7 @@ use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::signing_io::{KeyMessage, Secret, Signer, SigningKey};
 use quorate_protocol::access::{CredentialId, outdated_generation};
-use quorate_raft::{Mono, Now};
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ struct Candidate {
     secret: Secret,
     cause: Cause,
     /// All nodes that may have the key, with their names.
-    recipients: BTreeMap<u64, String>,
+    recipients: BTreeMap<NodeId, String>,
     /// Whether the switch is proposed. Its entry lists the recipients as the holders, so there must be no further ones.
     is_proposed: bool,
     /// The keys of agents that were already revoked when this one was generated.
@@ -89,7 +89,7 @@ impl Rotation {
         lacking.retain(|voter| !holders.has_stored(*voter, &candidate.authority.key));
         let names: Vec<_> = lacking.iter().map(|voter| group.name_of(*voter)).collect();
         self.obstacle = Some(format!("most voters to store the new signing key (not yet: {})", names.join(", ")));
-        lacking.remove(&host.me.get());
+        lacking.remove(&host.me);
         lacking.retain(|voter| !candidate.is_proposed || candidate.recipients.contains_key(voter));
         for voter in lacking {
             let Some(recipient) = Recipient::of(host, &cx.state.access, now, voter) else { continue };
@@ -135,7 +135,7 @@ impl Rotation {
             Ok((authority, secret)) => {
                 let (generation, id) = (authority.generation, authority.key);
                 keyring.insert_candidate(SigningKey { generation, id, secret: secret.clone() });
-                let recipients = [(host.me.get(), host.options.name.clone())].into();
+                let recipients = [(host.me, host.options.name.clone())].into();
                 let revoked = table.revocations().filter(|it| it.owner.is_agent()).map(|it| it.id).collect();
                 let (is_proposed, offer_at) = (false, now.mono);
                 self.candidate =
@@ -144,7 +144,7 @@ impl Rotation {
                 cx.request_tick(now);
             }
             Err(obstacle) => {
-                if cx.notes.is_due(now.mono, 0, &obstacle, LOG_REPEAT_INTERVAL) {
+                if cx.notes.is_due(now.mono, None, &obstacle, LOG_REPEAT_INTERVAL) {
                     cx.note(Level::Warn, format!("the rotation of the certificate authority waits for {obstacle}"));
                 }
                 (self.obstacle, self.due_since) = (Some(obstacle), Some(due_since));
@@ -194,7 +194,7 @@ fn generate(
     due_since: Mono,
 ) -> Result<(Authority, Secret), String> {
     let secret = keyring.secret_of(open);
-    if eligible_name(group, group.host.me.get()).is_none() {
+    if eligible_name(group, group.host.me).is_none() {
         return Err("a leader whose own key is listed".into());
     }
     let lacks_key = secret.is_none() && !open.is_provisional();

@@ -1,6 +1,7 @@
 use super::*;
+use crate::id_for_tests::node_id;
 
-const ME: u64 = 1;
+const ME: NodeId = NodeId::new(1).unwrap();
 
 fn addr(text: &str) -> SocketAddr {
     text.parse().unwrap()
@@ -18,7 +19,7 @@ fn seeds(configured: &[(&str, &[&str])]) -> Seeds {
 
 /// Returns the agents present in a test: this agent at 10.0.0.1, and nodes 2, 3, … connected at the given addresses.
 fn here<'a>(peers: &[&str], expect: usize) -> PresentAgents<'a> {
-    let peers = (2..).zip(peers).map(|(node, text)| (node, ("n", addr(text)))).collect();
+    let peers = (2..).zip(peers).map(|(node, text)| (node_id(node), ("n", addr(text)))).collect();
     PresentAgents { me: ME, name: "n1", own: addr("10.0.0.1:7373"), peers, expect }
 }
 
@@ -83,12 +84,12 @@ fn own_host_name_on_loopback_counts_as_this_agent() {
 #[test]
 fn host_names_are_resolved_again_but_connected_addresses_are_not_redialed() {
     let mut all = seeds(&[("all:7373", &["10.0.0.1:7373", "10.0.0.2:7373"]), ("10.0.0.9:7373", &[])]);
-    let is_here = |node| node <= 2;
+    let is_here = |node| node <= node_id(2);
     let due = all.due(Mono(0), None, is_here);
     assert_eq!(due, ["all:7373", "10.0.0.1:7373", "10.0.0.2:7373", "10.0.0.9:7373"]);
     assert_eq!(all.resolved(Mono(0), "all:7373", Ok(vec![addr("10.0.0.1:7373"), addr("10.0.0.2:7373")])), None);
     all.answered("10.0.0.1:7373", ME);
-    all.answered("10.0.0.2:7373", 2);
+    all.answered("10.0.0.2:7373", node_id(2));
     assert!(all.failed(Mono(1), "10.0.0.9:7373", "silence", None).is_some_and(|text| text.contains("10.0.0.9:7373")));
     assert_eq!(all.failed(Mono(2), "10.0.0.9:7373", "silence", None), None, "the failure was already reported");
     let later = Mono(0).after(RETRY.max() * 2);
@@ -123,7 +124,7 @@ fn concurrent_seed_dials_are_limited() {
 #[test]
 fn seed_address_that_routes_back_to_self_is_retried() {
     let mut one = seeds(&[("10.0.0.100:7373", &[])]);
-    let due = |one: &mut Seeds, now| one.due(now, Some(ME), |node| node == 2).len();
+    let due = |one: &mut Seeds, now| one.due(now, Some(ME), |node| node == node_id(2)).len();
     assert_eq!(due(&mut one, Mono(0)), 1);
     one.answered("10.0.0.100:7373", ME);
     let again = Mono(0).after(RETRY.pause());
@@ -131,6 +132,6 @@ fn seed_address_that_routes_back_to_self_is_retried() {
     one.answered("10.0.0.100:7373", ME);
     assert_eq!(due(&mut one, again.after(RETRY.max() / 2)), 0, "not all the time");
     assert_eq!(due(&mut one, again.after(RETRY.max())), 1);
-    one.answered("10.0.0.100:7373", 2);
+    one.answered("10.0.0.100:7373", node_id(2));
     assert_eq!(due(&mut one, again.after(RETRY.max() * 3)), 0);
 }

@@ -2,6 +2,7 @@
 //! could be running at one of those addresses.
 
 use super::{SeedAddress, Seeds};
+use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -13,7 +14,7 @@ pub(crate) struct Unanswered {
     pub(crate) addr: Option<SocketAddr>,
     /// The id of the node that last responded at the address, and the id of the node that was seen there before this
     /// agent restarted.
-    pub(crate) nodes: [Option<u64>; 2],
+    pub(crate) nodes: [Option<NodeId>; 2],
     /// Whether an attempt to connect has ended, and none was refused. An unresolved name is not silent, because it may
     /// have any number of machines.
     pub(crate) is_silent: bool,
@@ -21,18 +22,18 @@ pub(crate) struct Unanswered {
 
 /// This agent and its connected peers. A join address that leads to one of them counts as answered.
 pub(crate) struct PresentAgents<'a> {
-    pub(crate) me: u64,
+    pub(crate) me: NodeId,
     pub(crate) name: &'a str,
     /// The address at which others reach this agent.
     pub(crate) own: SocketAddr,
     /// The name and address of each connected agent, by node id.
-    pub(crate) peers: BTreeMap<u64, (&'a str, SocketAddr)>,
+    pub(crate) peers: BTreeMap<NodeId, (&'a str, SocketAddr)>,
     /// The total number of agents expected for the bootstrap.
     pub(crate) expect: usize,
 }
 
 impl PresentAgents<'_> {
-    fn contains(&self, node: u64) -> bool {
+    fn contains(&self, node: NodeId) -> bool {
         node == self.me || self.peers.contains_key(&node)
     }
 
@@ -41,7 +42,7 @@ impl PresentAgents<'_> {
     }
 
     /// Returns the id of this agent or of the connected peer that has `addr`.
-    fn at(&self, addr: SocketAddr) -> Option<u64> {
+    fn at(&self, addr: SocketAddr) -> Option<NodeId> {
         let addr = without_scope(addr);
         // Treat a loopback address with this agent's port as this agent. Many systems map their own host name to
         // loopback. An agent that is bound to another address would never respond at the loopback address.
@@ -86,7 +87,7 @@ impl Seeds {
                 let node = self.addresses.get(addr).and_then(|entry| entry.node).filter(|node| present.contains(*node));
                 node.or_else(|| present.at(*addr))
             };
-            let answering: BTreeSet<u64> = state.addrs.iter().filter_map(responder).collect();
+            let answering: BTreeSet<NodeId> = state.addrs.iter().filter_map(responder).collect();
             let ipv4_count = state.addrs.iter().filter(|addr| addr.is_ipv4()).count();
             let machines = ipv4_count.max(state.addrs.len() - ipv4_count);
             let is_one_agent = configured >= present.expect && answering.len() == 1;
@@ -102,7 +103,7 @@ impl Seeds {
         for (addr, entry) in self.addresses.iter().filter(own) {
             let answers = entry.node.is_some_and(|node| present.contains(node)) || present.at(*addr).is_some();
             // An agent that has moved to a new address is not missing at its old one.
-            let is_back = |(node, name): &(u64, String)| present.contains(*node) || present.contains_name(name);
+            let is_back = |(node, name): &(NodeId, String)| present.contains(*node) || present.contains_name(name);
             let has_moved = !entry.is_configured && entry.last_seen.as_ref().is_some_and(is_back);
             if !answers && !has_moved {
                 silent.push(self.silent(*addr));

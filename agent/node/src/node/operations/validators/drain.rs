@@ -17,28 +17,28 @@ use quorate_raft::{NodeId, mutant};
 /// are finished.
 pub(in super::super) fn drain(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     is_idle: bool,
     done: impl FnOnce() -> LeaderResponse,
 ) -> Verdict {
     let registry = &group.state.registry;
-    let Some(id) = NodeId::new(node).filter(|_| registry.node(node).is_some()) else {
+    if registry.node(node).is_none() {
         return not_admitted(group, name, node);
-    };
+    }
     if !registry.is_draining(node) {
-        return begin(group, name, id);
+        return begin(group, name, node);
     }
     let is_settled = group.status().configuration_committed && group.status().configuration.outgoing.is_empty();
     let name = printable(name);
-    if !is_settled || group.demote_drained(id).is_some() {
+    if !is_settled || group.demote_drained(node).is_some() {
         Verdict::wait("another agent to get its vote")
-    } else if id == group.host.me {
+    } else if node == group.host.me {
         Verdict::wait("another voter to become the leader")
     } else if let Some(wait) = holders::await_handover(group, node) {
         wait
     } else if is_idle || !group.host.peers.is_up(node) {
         Verdict::Done(done())
-    } else if group.is_full(id) {
+    } else if group.is_full(node) {
         // An agent learns that it is drained from a log entry, which it cannot accept while its disk is full.
         Verdict::Wait(format!("{name} to receive the command: its disk is full; free space there first"))
     } else {
@@ -63,16 +63,16 @@ fn begin(group: &Group<'_>, name: &str, id: NodeId) -> Verdict {
             return short.into();
         }
     }
-    if let Some(refusal) = holders::refuse_drain(group, id.get()) {
+    if let Some(refusal) = holders::refuse_drain(group, id) {
         return refusal;
     }
-    Verdict::Write(Command::Drain { node: id.get(), on: true }, format!("draining {name}, as an operator asked"))
+    Verdict::Write(Command::Drain { node: id, on: true }, format!("draining {name}, as an operator asked"))
 }
 
 /// Ends a drain, and cancels a `remove` or `leave` that still waits for replicas to move.
 pub(in super::super) fn undrain(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     done: impl FnOnce() -> LeaderResponse,
 ) -> Verdict {
     if group.state.catalog.content().retiring.contains_key(&node) {

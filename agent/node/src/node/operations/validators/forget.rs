@@ -3,6 +3,7 @@
 
 use crate::machine::registry::Command;
 use crate::node::group::Group;
+use crate::node::host::MemberId;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Verdict;
 use quorate_membership::State;
@@ -18,14 +19,14 @@ const SILENCE: Duration = Duration::from_secs(5);
 
 /// Returns the nodes with this name that `quorate forget` has not removed yet, from both the member registry and
 /// gossip. A namesake that waits for the name is not among them.
-pub(in super::super) fn nodes_named(group: &Group<'_>, name: &str) -> BTreeSet<u64> {
+pub(in super::super) fn nodes_named(group: &Group<'_>, name: &str) -> BTreeSet<NodeId> {
     let registry = &group.state.registry;
-    let listed = group.host.members.members().filter(|m| m.name == name).map(|m| m.node);
+    let listed = group.host.members.members().filter(|m| m.name == name).map(|m| m.id());
     let listed = listed.filter(|node| !group.applicants.is_namesake(*node));
     let held = registry.holder(name).map(|r| r.node);
-    let mut nodes: BTreeSet<u64> = listed.chain(held).filter(|n| !registry.is_forgotten(*n)).collect();
+    let mut nodes: BTreeSet<NodeId> = listed.chain(held).filter(|n| !registry.is_forgotten(*n)).collect();
     if name == group.host.options.name {
-        nodes.insert(group.host.me.get());
+        nodes.insert(group.host.me);
     }
     nodes
 }
@@ -33,7 +34,7 @@ pub(in super::super) fn nodes_named(group: &Group<'_>, name: &str) -> BTreeSet<u
 /// Builds the response that lists all nodes with this name that were permanently removed. Fails if there are none.
 pub(in super::super) fn forgotten(group: &Group<'_>, name: &str) -> Result<LeaderResponse, Failure> {
     let forgotten = group.state.registry.forgotten().filter(|(_, n)| *n == name);
-    let nodes: Vec<u64> = forgotten.map(|(node, _)| node).collect();
+    let nodes: Vec<NodeId> = forgotten.map(|(node, _)| node).collect();
     if nodes.is_empty() {
         Err(group.unknown_name(group.host, name))
     } else {
@@ -41,7 +42,7 @@ pub(in super::super) fn forgotten(group: &Group<'_>, name: &str) -> Result<Leade
     }
 }
 
-pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<u64>) -> Verdict {
+pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<NodeId>) -> Verdict {
     let registry = &group.state.registry;
     let next = nodes.iter().copied().find(|node| !registry.is_forgotten(*node));
     let Some(next) = next else {
@@ -66,17 +67,17 @@ pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<u
     Verdict::Write(Command::Forget { node: next, name: name.to_owned() }, why)
 }
 
-fn why_alive(group: &Group<'_>, name: &str, node: u64) -> Option<Verdict> {
+fn why_alive(group: &Group<'_>, name: &str, node: NodeId) -> Option<Verdict> {
     let name = printable(name);
     let state = group.host.members.member(node).map(|m| m.state);
-    if node == group.host.me.get() || group.host.peers.is_up(node) || state == Some(State::Alive) {
+    if node == group.host.me || group.host.peers.is_up(node) || state == Some(State::Alive) {
         return Some(Verdict::refused(format!("{name} is alive"), "use `quorate leave` on that agent"));
     }
     if let Some(state @ (State::Suspect | State::Leaving)) = state {
         let hint = "wait until `quorate members` calls it failed";
         return Some(Verdict::refused(format!("{name} is {state}, not failed"), hint));
     }
-    let silent = NodeId::new(node).map_or(SILENCE, |id| group.silent_for(id));
+    let silent = group.silent_for(node);
     (silent < SILENCE).then(|| {
         let (known, required) = (silent.as_secs(), SILENCE.as_secs());
         let what = format!(
@@ -88,13 +89,12 @@ fn why_alive(group: &Group<'_>, name: &str, node: u64) -> Option<Verdict> {
 
 /// Returns the reason why `node` must stay in the Raft configuration for now, with a hint on how to make its removal
 /// safe.
-fn why_unsafe_without(group: &Group<'_>, node: u64) -> Option<(String, String)> {
+fn why_unsafe_without(group: &Group<'_>, node: NodeId) -> Option<(String, String)> {
     let voters = &group.status().configuration.voters;
-    let id = NodeId::new(node).filter(|id| voters.contains(id))?;
-    if group.without(id).is_some() {
+    if !voters.contains(&node) || group.without(node).is_some() {
         return None;
     }
-    let rest = voters.iter().copied().filter(|v| *v != id);
+    let rest = voters.iter().copied().filter(|v| *v != node);
     let (here, gone): (Vec<NodeId>, Vec<NodeId>) = rest.partition(|v| group.is_healthy(*v));
     let total = here.len() + gone.len();
     let need = total / 2 + 1;

@@ -6,11 +6,12 @@ use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::placement;
 use crate::node::queue::Verdict;
+use quorate_raft::NodeId;
 
 /// Returns what must happen before `node` departs, or `None` if it may depart now.
 ///
 /// The replicas of a running agent move first. Those of an agent that is down are replaced afterwards.
-pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departure) -> Option<Verdict> {
+pub(super) fn before_departure(group: &Group<'_>, node: NodeId, departure: Departure) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     let has_replica = |(_, shard): &(u32, &Shard)| shard.holders.contains(&node) || shard.former.contains(&node);
     let replicas = catalog.live_shards().filter(has_replica).count();
@@ -43,7 +44,7 @@ pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departur
 }
 
 /// Names an agent that is down and that the next move away from `node` waits for, if there is one.
-fn absent_taker(group: &Group<'_>, node: u64) -> Option<String> {
+fn absent_taker(group: &Group<'_>, node: NodeId) -> Option<String> {
     let (_, shard) = group.state.catalog.content().held_by(node).find(|(_, shard)| !shard.is_moving())?;
     let taker = takers(group, shard).min_by_key(|taker| !group.is_present(*taker))?;
     (!group.is_present(taker)).then(|| {
@@ -53,7 +54,7 @@ fn absent_taker(group: &Group<'_>, node: u64) -> Option<String> {
 }
 
 /// Returns the agents that are receiving `shard`, or could be given it now or soon.
-fn takers(group: &Group<'_>, shard: &Shard) -> impl Iterator<Item = u64> {
+fn takers(group: &Group<'_>, shard: &Shard) -> impl Iterator<Item = NodeId> {
     let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
     group.storing_agents().filter(move |node| {
         let is_new = !voters.contains(node) && !shard.lost.contains(node) && !catalog.retiring.contains_key(node);
@@ -63,14 +64,14 @@ fn takers(group: &Group<'_>, shard: &Shard) -> impl Iterator<Item = u64> {
 }
 
 /// Refuses if the replica of `node` can neither move nor be dropped without the shard losing its majority.
-fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Option<Verdict> {
+fn refuse_move(group: &Group<'_>, node: NodeId, number: u32, shard: &Shard) -> Option<Verdict> {
     let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
     // A full disk accepts the entries of a move.
-    let can_commit = |other: &&u64| responds(group, shard, **other) || placement::is_full(group, shard, **other);
+    let can_commit = |other: &&NodeId| responds(group, shard, **other) || placement::is_full(group, shard, **other);
     let can_move = voters.iter().filter(can_commit).count() * 2 > voters.len();
-    let stays = |other: &u64| *other != node && !catalog.retiring.contains_key(other);
-    let is_usable = |other: &u64| responds(group, shard, *other) && !catalog.is_draining(*other);
-    let (usable, failing): (Vec<u64>, Vec<u64>) = voters.iter().copied().filter(stays).partition(is_usable);
+    let stays = |other: &NodeId| *other != node && !catalog.retiring.contains_key(other);
+    let is_usable = |other: &NodeId| responds(group, shard, *other) && !catalog.is_draining(*other);
+    let (usable, failing): (Vec<NodeId>, Vec<NodeId>) = voters.iter().copied().filter(stays).partition(is_usable);
     if can_move && takers(group, shard).any(|taker| taker != node) {
         return None;
     }
@@ -94,7 +95,7 @@ fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Opti
 }
 
 /// Refuses to abandon the replicas on `node`, which is down, if a shard needs its vote to elect a leader again.
-pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<Verdict> {
+pub(super) fn refuse_loss(group: &Group<'_>, node: NodeId) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     let (number, _) = catalog.held_by(node).find(|(_, shard)| {
         let voters = voters(group, shard);
@@ -115,13 +116,13 @@ fn recovery_hint(shard: u32) -> String {
 }
 
 /// Returns whether most `voters` have departed already, so that no further departure can make it worse.
-fn is_beyond_repair(group: &Group<'_>, voters: &[u64]) -> bool {
+fn is_beyond_repair(group: &Group<'_>, voters: &[NodeId]) -> bool {
     let catalog = group.state.catalog.content();
     voters.iter().filter(|node| !catalog.is_gone(**node)).count() * 2 <= voters.len()
 }
 
 /// Returns the voters of `shard`, as well as the main leader knows them.
-fn voters(group: &Group<'_>, shard: &Shard) -> Vec<u64> {
+fn voters(group: &Group<'_>, shard: &Shard) -> Vec<NodeId> {
     match group.host.shards.leader_of(shard) {
         Some((_, led)) => led.voters.clone(),
         None if shard.is_moving() => shard.previous.iter().copied().collect(),
@@ -130,7 +131,7 @@ fn voters(group: &Group<'_>, shard: &Shard) -> Vec<u64> {
 }
 
 /// Refuses to drain `node` if a shard that has a majority with it would have none without it and the drained agents.
-pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<Verdict> {
+pub(super) fn refuse_drain(group: &Group<'_>, node: NodeId) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     // During a move, the shard needs a majority of its voters and of its target.
     let groups = catalog
@@ -141,13 +142,13 @@ pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<Verdict> {
         .find_map(|(number, shard, voters)| refuse_stop(group, node, (number, shard), &voters))
 }
 
-fn refuse_stop(group: &Group<'_>, node: u64, (number, shard): (u32, &Shard), voters: &[u64]) -> Option<Verdict> {
+fn refuse_stop(group: &Group<'_>, node: NodeId, (number, shard): (u32, &Shard), voters: &[NodeId]) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     let is_usable = |node| responds(group, shard, node) && !group.state.registry.is_draining(node);
     if !is_usable(node) {
         return None;
     }
-    let usable: Vec<u64> = voters.iter().copied().filter(|other| *other != node && is_usable(*other)).collect();
+    let usable: Vec<NodeId> = voters.iter().copied().filter(|other| *other != node && is_usable(*other)).collect();
     if usable.len() * 2 > voters.len() {
         return require_links(group, node, (number, shard), voters.len(), &usable);
     }
@@ -168,10 +169,10 @@ fn refuse_stop(group: &Group<'_>, node: u64, (number, shard): (u32, &Shard), vot
 /// Refuses or waits if the replicas that remain without `node`, a majority of `voters`, lack the links to elect a leader.
 fn require_links(
     group: &Group<'_>,
-    node: u64,
+    node: NodeId,
     (number, shard): (u32, &Shard),
     voters: usize,
-    remaining: &[u64],
+    remaining: &[NodeId],
 ) -> Option<Verdict> {
     let (leader, led) = group.host.shards.leader_of(shard)?;
     let missing = led.down_links.missing(voters, remaining, leader)?;
@@ -181,7 +182,7 @@ fn require_links(
 }
 
 /// Returns whether the replica on `node` helps `shard` to commit.
-fn responds(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
+fn responds(group: &Group<'_>, shard: &Shard, node: NodeId) -> bool {
     let is_impaired = group.host.shards.leader_of(shard).is_some_and(|(_, led)| led.impaired.contains(&node));
     // A new leader needs seconds to notice a replica that never responds, but its holder knows at once.
     let is_impaired = is_impaired || group.host.shards.has_problem(shard, node);
@@ -189,7 +190,7 @@ fn responds(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
 }
 
 /// Waits while the drained agent `node` leads a shard.
-pub(super) fn await_handover(group: &Group<'_>, node: u64) -> Option<Verdict> {
+pub(super) fn await_handover(group: &Group<'_>, node: NodeId) -> Option<Verdict> {
     let led = group.host.shards.reports.get(&node).map(|report| report.led.len()).filter(|led| *led > 0)?;
     Some(Verdict::Wait(format!("{} to hand over the leadership of {led} shards", group.name_of(node))))
 }

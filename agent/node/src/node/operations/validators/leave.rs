@@ -15,7 +15,7 @@ use std::time::Duration;
 const LINK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Validates a leave request and tracks its progress. `others` are the nodes that requested to leave earlier.
-pub(in super::super) fn leave(group: &Group<'_>, node: u64, others: &BTreeSet<NodeId>) -> Verdict {
+pub(in super::super) fn leave(group: &Group<'_>, node: NodeId, others: &BTreeSet<NodeId>) -> Verdict {
     if group.state.registry.has_departed(node) {
         let is_done = !group.is_in_configuration(node) && group.status().configuration_committed;
         return Verdict::done_if(is_done, || LeaderResponse::Removed, "the change to be safe");
@@ -28,17 +28,16 @@ pub(in super::super) fn leave(group: &Group<'_>, node: u64, others: &BTreeSet<No
 }
 
 /// Checks that the Raft group stays safe without `node` and without all other nodes that are leaving.
-pub(in super::super) fn may_leave(group: &Group<'_>, node: u64, others: &BTreeSet<NodeId>) -> Result<(), Verdict> {
-    let Some(id) = NodeId::new(node) else { return Ok(()) };
-    let is_leaving = |n: &NodeId| *n != id && (group.state.registry.has_departed(n.get()) || others.contains(n));
+pub(in super::super) fn may_leave(group: &Group<'_>, node: NodeId, others: &BTreeSet<NodeId>) -> Result<(), Verdict> {
+    let is_leaving = |n: &NodeId| *n != node && (group.state.registry.has_departed(*n) || others.contains(n));
     let leaving = group.status().configuration.members().into_iter().filter(is_leaving).collect();
     let after = group.after_leaving(&leaving);
     let configuration = &after.status().configuration;
-    let is_inside = configuration.voters.contains(&id) || configuration.learners.contains(&id);
+    let is_inside = configuration.voters.contains(&node) || configuration.learners.contains(&node);
     if !is_inside {
         return Ok(());
     }
-    if let Some((voters, _)) = after.without(id) {
+    if let Some((voters, _)) = after.without(node) {
         let Some(missing) = after.missing_links(&after.down_links_broken_after(LINK_TIMEOUT), &voters) else {
             return Ok(());
         };

@@ -20,9 +20,10 @@ pub(super) mod topics;
 use crate::node::group::Group;
 use crate::node::queue::Verdict;
 use quorate_protocol::limits::printable;
+use quorate_raft::NodeId;
 
 /// Rejects an operation on an agent that no leader has admitted yet.
-fn not_admitted(group: &Group<'_>, name: &str, node: u64) -> Verdict {
+fn not_admitted(group: &Group<'_>, name: &str, node: NodeId) -> Verdict {
     let name = printable(name);
     let what = match group.leading.not_admitted.get(&node) {
         Some(why) => format!("{name} is not admitted: {why}"),

@@ -12,7 +12,7 @@ use crate::node::queue::Verdict;
 use quorate_protocol::api::Code;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::TopicResponse;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::time::Duration;
 
 /// How long a request waits for reports and elections before it is refused.
@@ -36,7 +36,7 @@ enum Stage {
 /// `since`. `has_begun` says whether it has written to the log.
 pub(in super::super) fn rebuild(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     only: Option<u32>,
     (since, has_begun): (Mono, bool),
 ) -> Verdict {
@@ -83,7 +83,7 @@ pub(in super::super) fn rebuild(
     }
 }
 
-fn stage(group: &Group<'_>, shard: &Shard, node: u64) -> Stage {
+fn stage(group: &Group<'_>, shard: &Shard, node: NodeId) -> Stage {
     let (is_holder, is_target) = (shard.holders.contains(&node), shard.target.contains(&node));
     let is_lost = is_holder && group.host.shards.has_lost(shard, node);
     // An agent whose replica was replaced gets the shard again only after a rebuild.
@@ -100,10 +100,10 @@ fn stage(group: &Group<'_>, shard: &Shard, node: u64) -> Stage {
 }
 
 /// Returns whether `shard` has a leader, and a majority of working voters without `node`.
-fn others_can_commit(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
+fn others_can_commit(group: &Group<'_>, shard: &Shard, node: NodeId) -> bool {
     let directory = &group.host.shards;
     directory.leader_of(shard).is_some_and(|(_, led)| {
-        let works = |voter: &&u64| {
+        let works = |voter: &&NodeId| {
             **voter != node
                 && group.is_present(**voter)
                 && !led.silent.contains(voter)

@@ -16,15 +16,14 @@ use quorate_raft::{NodeId, mutant};
 /// as a voter.
 pub(in super::super) fn remove(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     replace_with: Option<&str>,
     has_transferred: bool,
     done: impl FnOnce() -> LeaderResponse,
 ) -> Verdict {
     let configuration = &group.status().configuration;
-    let id = NodeId::new(node);
     if group.state.registry.is_removed(node) {
-        let is_inside = id.is_some_and(|id| configuration.is_member(id) || configuration.outgoing.contains(&id));
+        let is_inside = configuration.is_member(node) || configuration.outgoing.contains(&node);
         return match (is_inside, group.status().configuration_committed && configuration.outgoing.is_empty()) {
             (false, true) => Verdict::Done(done()),
             (false, false) => Verdict::wait("its removal to be committed"),
@@ -32,7 +31,7 @@ pub(in super::super) fn remove(
         };
     }
     let shown = printable(name);
-    let votes = id.filter(|id| configuration.voters.contains(id));
+    let votes = Some(node).filter(|id| configuration.voters.contains(id));
     let successor = match (replace_with, votes) {
         (None, _) => None,
         (Some(_), None) => {
@@ -55,9 +54,9 @@ pub(in super::super) fn remove(
     if leads && !has_transferred && group.successor().is_some() {
         return Verdict::TransferFirst;
     }
-    let to = successor.map(|h| format!(" and giving its vote to {}", group.name_of(h.get()))).unwrap_or_default();
+    let to = successor.map(|h| format!(" and giving its vote to {}", group.name_of(h))).unwrap_or_default();
     let why = format!("removing {shown}{to}, as an operator asked");
-    Verdict::Write(Command::Remove { node, name: name.to_owned(), heir: successor.map(NodeId::get) }, why)
+    Verdict::Write(Command::Remove { node, name: name.to_owned(), heir: successor }, why)
 }
 
 /// Returns the learner that replaces the removed voter, once it is ready for promotion.
@@ -65,11 +64,10 @@ fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, Verd
     let shown = printable(name);
     let configuration = &group.status().configuration;
     let registry = &group.state.registry;
-    let node = group.node_named(group.host, name).filter(|node| !registry.has_departed(*node));
-    let Some(successor) = node.and_then(NodeId::new) else {
+    let Some(successor) = group.node_named(group.host, name).filter(|node| !registry.has_departed(*node)) else {
         return Err(Verdict::Refused(group.unknown_name(group.host, name)));
     };
-    if group.is_light(successor.get()) {
+    if group.is_light(successor) {
         return Err(light_has_no_role(name));
     }
     if successor == id {
@@ -79,11 +77,11 @@ fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, Verd
         let what = format!("{shown} has a vote already");
         return Err(Verdict::refused(what, "name a learner, or remove without --replace-with"));
     }
-    if registry.is_draining(successor.get()) {
+    if registry.is_draining(successor) {
         return Err(Verdict::refused(format!("{shown} is drained"), format!("`quorate drain --undo {shown}` first")));
     }
-    if !group.is_present(successor.get()) {
-        let state = group.host.members.state_of(successor.get());
+    if !group.is_present(successor) {
+        let state = group.host.members.state_of(successor);
         // A new learner disconnects for a moment if it must begin its log at a snapshot.
         if state.is_some_and(|state| state.is_present()) {
             return Err(Verdict::Wait(format!("{shown} to connect to the leader")));
@@ -107,11 +105,11 @@ fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, Verd
 }
 
 fn why_not(group: &Group<'_>, id: NodeId, successor: Option<NodeId>) -> Option<Verdict> {
-    let name = group.name_of(id.get());
+    let name = group.name_of(id);
     let mut voters = group.status().configuration.voters.clone();
     voters.remove(&id);
     voters.extend(successor);
-    let standby = group.standby_for(id).map(|standby| group.name_of(standby.get()));
+    let standby = group.standby_for(id).map(|standby| group.name_of(standby));
     if voters.is_empty() {
         let hint = match standby {
             Some(standby) => format!("give its vote to {standby}: `quorate remove {name} --replace-with {standby}`"),

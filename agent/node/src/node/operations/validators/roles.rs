@@ -15,16 +15,16 @@ use std::collections::BTreeSet;
 
 pub(in super::super) fn promote(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     allow_even: bool,
     done: impl FnOnce() -> LeaderResponse,
 ) -> Verdict {
     let configuration = &group.status().configuration;
-    let Some(id) = NodeId::new(node).filter(|n| configuration.is_member(*n)) else {
+    if !configuration.is_member(node) {
         return not_in_group(group, name, node);
-    };
+    }
     let name = printable(name);
-    let votes = configuration.voters.contains(&id);
+    let votes = configuration.voters.contains(&node);
     let pinned = group.state.registry.pinned(node);
     let is_pinned = matches!(pinned, Some(PinnedRole::Voter { .. }));
     if is_pinned && votes {
@@ -50,7 +50,7 @@ pub(in super::super) fn promote(
             "{count} voters tolerate no more failures than {}, and each append has to wait for one voter more",
             count - 1
         );
-        let has_another = group.standbys().iter().any(|standby| *standby != id);
+        let has_another = group.standbys().iter().any(|standby| *standby != node);
         let hint = if has_another && count < group.host.options.voters_target {
             "the autopilot promotes two agents at a time by itself; to allow an even number, use --allow-even"
         } else {
@@ -58,13 +58,13 @@ pub(in super::super) fn promote(
         };
         return Verdict::refused(what, hint);
     }
-    if !group.is_caught_up(id) {
-        return Verdict::Wait(group.describe_lag(id));
+    if !group.is_caught_up(node) {
+        return Verdict::Wait(group.describe_lag(node));
     }
     if is_pinned && is_written(pinned, allow_even) {
         return Verdict::wait("its vote");
     }
-    let voters: BTreeSet<NodeId> = configuration.voters.iter().copied().chain([id]).collect();
+    let voters: BTreeSet<NodeId> = configuration.voters.iter().copied().chain([node]).collect();
     if !group.is_healthy_majority(&voters) {
         let what = format!("a majority of the {count} voters would be unreachable");
         return Verdict::refused(what, "start the others first; `quorate members` shows which");
@@ -74,17 +74,17 @@ pub(in super::super) fn promote(
 
 pub(in super::super) fn demote(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     allow_even: bool,
     has_transferred: bool,
     done: impl FnOnce() -> LeaderResponse,
 ) -> Verdict {
     let configuration = &group.status().configuration;
-    let Some(id) = NodeId::new(node).filter(|n| configuration.is_member(*n)) else {
+    if !configuration.is_member(node) {
         return not_in_group(group, name, node);
-    };
+    }
     let name = printable(name);
-    let votes = configuration.voters.contains(&id);
+    let votes = configuration.voters.contains(&node);
     let pinned = group.state.registry.pinned(node);
     let is_pinned = matches!(pinned, Some(PinnedRole::Learner { .. }));
     if is_pinned && !votes {
@@ -97,7 +97,7 @@ pub(in super::super) fn demote(
         return pin;
     }
     let count = configuration.voters.len();
-    let standby = group.standby_for(id);
+    let standby = group.standby_for(node);
     if count == 1 && standby.is_none() {
         let what = format!("{name} is the last voter");
         return Verdict::refused(what, "add an agent first, and wait until it has caught up");
@@ -115,14 +115,14 @@ pub(in super::super) fn demote(
         return Verdict::refused(what, "add an agent first; to allow an even number, use --allow-even");
     }
     if !mutant!(DemotesTheQuorum) {
-        let rest = configuration.voters.iter().copied().filter(|v| *v != id);
+        let rest = configuration.voters.iter().copied().filter(|v| *v != node);
         let rest: BTreeSet<NodeId> = rest.chain(standby).collect();
         let what = format!("the cluster would not be safe without the vote of {name}");
-        if let Some(short) = group.quorum_shortfall(&rest, id, &what) {
+        if let Some(short) = group.quorum_shortfall(&rest, node, &what) {
             return short.into();
         }
     }
-    if id == group.host.me && !has_transferred && group.successor().is_some() {
+    if node == group.host.me && !has_transferred && group.successor().is_some() {
         return Verdict::TransferFirst;
     }
     pin
@@ -130,7 +130,7 @@ pub(in super::super) fn demote(
 
 pub(in super::super) fn unpin(
     group: &Group<'_>,
-    (name, node): (&str, u64),
+    (name, node): (&str, NodeId),
     done: impl FnOnce() -> LeaderResponse,
 ) -> Verdict {
     if group.state.registry.pinned(node).is_none() {
@@ -140,7 +140,7 @@ pub(in super::super) fn unpin(
     Verdict::Write(Command::Pin { node, seat: None }, why)
 }
 
-fn not_in_group(group: &Group<'_>, name: &str, node: u64) -> Verdict {
+fn not_in_group(group: &Group<'_>, name: &str, node: NodeId) -> Verdict {
     if group.is_light(node) {
         return light_has_no_role(name);
     }

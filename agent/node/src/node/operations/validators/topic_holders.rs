@@ -9,7 +9,7 @@ use crate::node::placement::{self, Candidate};
 use crate::node::queue::Verdict;
 use quorate_membership::State;
 use quorate_protocol::topics::{HOLDERS_MAX, TopicOptions};
-use quorate_raft::{Mono, mutant};
+use quorate_raft::{Mono, NodeId, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub(super) fn choose(
     options: TopicOptions,
     since: Mono,
     away: Away,
-) -> Result<Vec<Vec<u64>>, Verdict> {
+) -> Result<Vec<Vec<NodeId>>, Verdict> {
     let has_time = group.now.mono.since(since) < REPORT_TIMEOUT + group.host.dial_spread();
     if has_time && !group.expected_agents().iter().all(|node| group.is_light(*node) || has_reported(group, *node)) {
         return Err(Verdict::wait("the agents to report their capacity"));
@@ -69,7 +69,7 @@ pub(super) fn choose(
 }
 
 /// Gives each shard as many present agents as fit, and fills it up with absent ones if those are a minority.
-fn place_with_absent(agents: &Agents, shards: u32, replicas: u32) -> Option<Vec<Vec<u64>>> {
+fn place_with_absent(agents: &Agents, shards: u32, replicas: u32) -> Option<Vec<Vec<NodeId>>> {
     (replicas / 2 + 1..replicas).rev().find_map(|present| {
         let mut holders = placement::place(&agents.present, shards, present)?;
         let absent = placement::place(&agents.absent, shards, replicas - present)?;
@@ -96,13 +96,13 @@ fn refusal(group: &Group<'_>, agents: Agents, shards: u32, replicas: u32, away: 
     Verdict::refused(what, hint)
 }
 
-fn has_reported(group: &Group<'_>, node: u64) -> bool {
+fn has_reported(group: &Group<'_>, node: NodeId) -> bool {
     group.state.registry.node(node).is_some() && group.host.shards.reports.contains_key(&node)
 }
 
 /// Waits for the agents that may be merely slow, and could make a refused topic fit.
 fn await_suspects(group: &Group<'_>) -> Option<Verdict> {
-    let suspected: Vec<u64> =
+    let suspected: Vec<NodeId> =
         group.storing_agents().filter(|node| group.host.members.state_of(*node) == Some(State::Suspect)).collect();
     (!suspected.is_empty()).then(|| Verdict::Wait(format!("{} to answer", first_names(group, suspected))))
 }
@@ -121,7 +121,7 @@ fn await_reports(group: &Group<'_>) -> Option<Verdict> {
     })
 }
 
-fn first_names(group: &Group<'_>, nodes: impl IntoIterator<Item = u64>) -> String {
+fn first_names(group: &Group<'_>, nodes: impl IntoIterator<Item = NodeId>) -> String {
     nodes.into_iter().take(NAMED_MAX).map(|node| group.name_of(node)).collect::<Vec<_>>().join(", ")
 }
 
@@ -155,7 +155,7 @@ fn survey(group: &Group<'_>) -> Agents {
 }
 
 /// Returns why `node` counts as absent. The reason follows the agent's name.
-fn why_absent(group: &Group<'_>, node: u64) -> Option<String> {
+fn why_absent(group: &Group<'_>, node: NodeId) -> Option<String> {
     if !group.is_present(node) {
         return Some(group.why_not_present(node));
     }
@@ -164,7 +164,7 @@ fn why_absent(group: &Group<'_>, node: u64) -> Option<String> {
 
 /// Returns the capacity of the absent agent `node`. What is not known is assumed to be as on the present agent with the
 /// lowest limit. That includes the free space of an agent that is down, whose disk may be under repair.
-fn absent_capacity(group: &Group<'_>, node: u64) -> Option<Capacity> {
+fn absent_capacity(group: &Group<'_>, node: NodeId) -> Option<Capacity> {
     let shards = &group.host.shards;
     if let Some(report) = shards.reports.get(&node).filter(|_| group.is_present(node)) {
         return Some(Capacity::of(report));
@@ -177,7 +177,7 @@ fn absent_capacity(group: &Group<'_>, node: u64) -> Option<Capacity> {
 }
 
 /// Describes a registered agent for placement, or returns why it takes no replica. The reason follows the agent's name.
-fn candidate(group: &Group<'_>, node: u64, capacity: Capacity) -> Result<Candidate, String> {
+fn candidate(group: &Group<'_>, node: NodeId, capacity: Capacity) -> Result<Candidate, String> {
     if group.state.catalog.content().retiring.contains_key(&node) {
         return Err("is leaving".into());
     }
@@ -209,13 +209,14 @@ fn limit_holders(candidates: &mut Vec<Candidate>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     #[test]
     fn present_agent_with_little_capacity_does_not_keep_an_absent_one_from_being_used() {
-        let agent = |node, slots| Candidate { node, slots, ..Candidate::default() };
-        let present = vec![agent(1, 100), agent(2, 100), agent(4, 2)];
-        let agents = Agents { present, absent: vec![agent(3, 100)], ..Agents::default() };
+        let agent = |node, slots| Candidate::empty(node, slots);
+        let present = vec![agent(node_id(1), 100), agent(node_id(2), 100), agent(node_id(4), 2)];
+        let agents = Agents { present, absent: vec![agent(node_id(3), 100)], ..Agents::default() };
         let holders = place_with_absent(&agents, 6, 3).unwrap();
-        assert!(holders.len() == 6 && holders.iter().all(|it| it.len() == 3 && it[2] == 3), "{holders:?}");
+        assert!(holders.len() == 6 && holders.iter().all(|it| it.len() == 3 && it[2] == node_id(3)), "{holders:?}");
     }
 }

@@ -15,7 +15,7 @@ use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{
     CLUSTER_SHARDS_MAX, KafkaTraits, TOMBSTONES_MAX, TopicChange, TopicFilter, TopicOptions, TopicResponse, TopicState,
 };
-use quorate_raft::{Mono, mutant};
+use quorate_raft::{Mono, NodeId, mutant};
 use std::collections::BTreeSet;
 
 /// The maximum size of the Kafka settings of all topics. Agents send each other the whole catalog in one frame.
@@ -54,7 +54,7 @@ pub(in super::super) fn create(
 pub(super) fn creation(
     group: &Group<'_>,
     (name, options, nonce): (&str, TopicOptions, [u8; 16]),
-    placement: Vec<Vec<u64>>,
+    placement: Vec<Vec<NodeId>>,
     keeps_timestamps: bool,
 ) -> Verdict {
     let command = CatalogCommand::Create {
@@ -77,7 +77,7 @@ pub(super) fn find_room(
     options: TopicOptions,
     since: Mono,
     away: Away,
-) -> Result<Vec<Vec<u64>>, Verdict> {
+) -> Result<Vec<Vec<NodeId>>, Verdict> {
     let catalog = group.state.catalog.content();
     if !group.state.catalog.is_enabled() {
         return Err(write(CatalogCommand::Enable, "enabling topics".into()));
@@ -186,8 +186,8 @@ pub(super) fn unconfirmed(group: &Group<'_>, topic: &Topic) -> String {
 }
 
 /// Names those of `nodes` that are still members.
-fn names<'a>(group: &Group<'_>, nodes: impl Iterator<Item = &'a u64>) -> String {
-    let nodes: BTreeSet<&u64> = nodes.filter(|node| !group.state.catalog.content().is_gone(**node)).collect();
+fn names<'a>(group: &Group<'_>, nodes: impl Iterator<Item = &'a NodeId>) -> String {
+    let nodes: BTreeSet<&NodeId> = nodes.filter(|node| !group.state.catalog.content().is_gone(**node)).collect();
     let names: BTreeSet<String> = nodes.into_iter().map(|node| group.name_of(*node)).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")
 }

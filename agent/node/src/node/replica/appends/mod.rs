@@ -28,7 +28,7 @@ use pipeline::Pipeline;
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, mutant};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Outcome, Reject, mutant};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use unapplied::EarlierAppends;
@@ -71,7 +71,7 @@ struct Proposed {
 #[derive(Debug)]
 struct Forwarded {
     pending: Pending,
-    to: u64,
+    to: NodeId,
     /// The time at which this agent stops waiting for the leader's response, and treats the append's outcome as
     /// unknown.
     abandon_at: Mono,
@@ -94,7 +94,7 @@ pub(crate) struct Appends {
     /// leader. Keyed by the confirmation's ticket.
     refused: BTreeMap<u64, (Pending, Result<Appended, Failure>)>,
     /// The leader that announced a leadership transfer, and the deadline for its responses.
-    transferring: Option<(u64, Mono)>,
+    transferring: Option<(NodeId, Mono)>,
     /// Append latencies: `queue` is from arrival to proposal, `replicate` is from proposal to commit, and `total`
     /// covers both.
     queue: Latency,
@@ -164,7 +164,7 @@ impl Appends {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (node, id): (u64, u64),
+        (node, id): (NodeId, u64),
         append: Append,
         options: Option<Box<AppendOptions>>,
     ) {
@@ -241,7 +241,7 @@ impl Appends {
         self.waiting.push_back((not_before, pending));
     }
 
-    fn forward(&mut self, cx: &mut Context, now: Now, leader: u64, pending: Pending) {
+    fn forward(&mut self, cx: &mut Context, now: Now, leader: NodeId, pending: Pending) {
         let id = cx.token();
         let left = pending.deadline.since(now.mono);
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
@@ -493,7 +493,7 @@ impl Appends {
         &mut self,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         id: u64,
         result: Result<Appended, Failure>,
     ) {
@@ -515,7 +515,7 @@ impl Appends {
     }
 
     /// Handles a lost connection to `node`. The outcome of the appends forwarded to it is unknown.
-    pub(crate) fn peer_lost(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64) {
+    pub(crate) fn peer_lost(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId) {
         if mutant!(ForwardedTwice) {
             let lost = self.take_forwarded(|forwarded| forwarded.to == node);
             lost.into_iter().for_each(|lost| self.wait(cx, now.mono, lost.pending));
@@ -529,7 +529,7 @@ impl Appends {
     /// Extends the wait for responses from the leader `node`. That leader has announced that it is transferring
     /// leadership or was deposed. The wait may already have been shortened, because a message from the new leader can
     /// arrive before the announcement.
-    pub(crate) fn transfer_announced(&mut self, now: Now, node: u64) {
+    pub(crate) fn transfer_announced(&mut self, now: Now, node: NodeId) {
         let until = now.mono.after(TRANSFERRING_LEADER_TIMEOUT);
         self.transferring = Some((node, until));
         for forwarded in self.forwarded.values_mut().filter(|forwarded| forwarded.to == node) {
@@ -705,8 +705,8 @@ fn too_many_uncommitted() -> Failure {
 /// peers then keep waiting for those answers even when they see a new leader. The notification is sent before a
 /// leadership transfer, and after this agent is deposed as leader.
 pub(crate) fn notify_forwarders(host: &Host, cx: &mut Context) {
-    let may_forward = |node: &u64| cx.shard.is_none() || !cx.is_of_another_log(host, *node);
-    let forwarders: Vec<u64> = host.peers.up().map(|peer| peer.node).filter(may_forward).collect();
+    let may_forward = |node: &NodeId| cx.shard.is_none() || !cx.is_of_another_log(host, *node);
+    let forwarders: Vec<NodeId> = host.peers.up().map(|peer| peer.node).filter(may_forward).collect();
     forwarders.into_iter().for_each(|node| cx.notify(node, LeaderRequest::HandingOver));
 }
 

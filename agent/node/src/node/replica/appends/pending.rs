@@ -9,7 +9,7 @@ use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure
 use quorate_protocol::limits;
 use quorate_protocol::record;
 use quorate_protocol::record::dedup_header::{ConsumerCommit, DedupHeader, DedupSource, can_add_header};
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 
 /// The maximum number of preconditions per append.
 const EXPECT_MAX: usize = 64;
@@ -20,7 +20,7 @@ pub(super) enum Origin {
     /// A client of this agent, with its request id.
     Client { request: u64, appends: u32 },
     /// An agent that forwarded the append for its client. That agent handles retries itself.
-    Agent { node: u64, id: u64, appends: u32 },
+    Agent { node: NodeId, id: u64, appends: u32 },
 }
 
 impl Origin {

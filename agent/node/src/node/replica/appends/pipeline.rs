@@ -40,9 +40,9 @@ impl Pipeline {
         if !cx.raft.is_leader() {
             return;
         }
-        let round_trip = |peer: NodeId| host.peers.round_trip(peer.get());
+        let round_trip = |peer: NodeId| host.peers.round_trip(peer);
         cx.raft.set_round_trips(round_trip);
-        let is_reachable = |voter: NodeId| voter == host.me || host.peers.is_up(voter.get());
+        let is_reachable = |voter: NodeId| voter == host.me || host.peers.is_up(voter);
         let nearest = cx.raft.quorum_value(|voter| is_reachable(voter).then(|| Reverse(round_trip(voter)))).flatten();
         self.link = PipelineLimits::for_round_trip(nearest.map_or(Duration::ZERO, |Reverse(round_trip)| round_trip));
     }

@@ -133,7 +133,7 @@ impl Fitness {
         if cx.raft.is_leader() {
             let others = cx.raft.configuration().voters.iter().filter(|v| **v != host.me);
             problems.extend(others.filter_map(|voter| {
-                let (name, off) = (cx.name_of(host, voter.get()), cx.skew_of(host, now, voter.get())?);
+                let (name, off) = (cx.name_of(host, *voter), cx.skew_of(host, now, *voter)?);
                 Some((Cause::ClockOff, format!("the clock of {name} is {off} the voters' median; correct it")))
             }));
         }
@@ -142,16 +142,16 @@ impl Fitness {
 }
 
 fn is_drained(host: &Host, cx: &Context) -> bool {
-    cx.is_listed_as_draining(host, host.me.get()) && !mutant!(DrainedLeads)
+    cx.is_listed_as_draining(host, host.me) && !mutant!(DrainedLeads)
 }
 
 /// Returns whether this is a new shard that another agent should lead. Its first election then needs no transfer.
 fn defers_first_election(host: &Host, cx: &Context) -> bool {
-    cx.raft.last().index == LogIndex(1) && cx.preferred_leader(host).is_some_and(|node| node != host.me.get())
+    cx.raft.last().index == LogIndex(1) && cx.preferred_leader(host).is_some_and(|node| node != host.me)
 }
 
 fn is_flapping(host: &Host, cx: &Context, now: Now) -> bool {
-    Group::new(host, cx, now).is_flapping(host.me.get())
+    Group::new(host, cx, now).is_flapping(host.me)
 }
 
 fn has_just_recovered(host: &Host) -> bool {

@@ -22,7 +22,7 @@ pub(super) fn no_space_error(host: &Host, cx: &Context, now: Now) -> Option<Fail
         cx.leading.since.is_none_or(|(_, since)| now.mono.since(since) < host.options.raft.election_timeout_max);
     let is_new = |voter: &NodeId| {
         let has_not_responded = group.status().peers.get(voter).is_some_and(|peer| peer.last_heard.is_none());
-        is_new_leader && has_not_responded && host.peers.is_up(voter.get())
+        is_new_leader && has_not_responded && host.peers.is_up(*voter)
     };
     let is_responsive = |voter: &NodeId| group.is_healthy(*voter) || is_new(voter);
     // If no quorum responds at all, disk space is not the problem.
@@ -58,9 +58,8 @@ fn is_quorum_late(group: &Group<'_>) -> bool {
     let Some(shard) = group.shard.as_ref().and_then(|shard| shards.content().shards.get(&shard.number)) else {
         return false;
     };
-    let is_expected = |voter: NodeId| {
-        group.is_present(voter.get()) && !group.is_full(voter) && !shards.has_problem(shard, voter.get())
-    };
+    let is_expected =
+        |voter: NodeId| group.is_present(voter) && !group.is_full(voter) && !shards.has_problem(shard, voter);
     let configuration = group.raft.configuration();
     configuration.is_true_of_a_quorum(is_expected)
         && !configuration.is_true_of_a_quorum(|voter| is_expected(voter) && group.is_responsive(voter))

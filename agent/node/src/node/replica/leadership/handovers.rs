@@ -2,7 +2,7 @@
 
 use crate::node::context::Context;
 use crate::node::host::Host;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, NodeId};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(crate) struct RecentHandovers(VecDeque<Mono>);
 
 impl RecentHandovers {
     /// Records a handover from the agent `from`, unless that agent stops or is drained, as in a rolling restart.
-    pub(crate) fn record(&mut self, host: &Host, cx: &Context, now: Mono, from: u64) {
+    pub(crate) fn record(&mut self, host: &Host, cx: &Context, now: Mono, from: NodeId) {
         let is_stopping = host.peers.get(from).is_some_and(|peer| host.liveness.report_of(peer).is_stopping);
         if is_stopping || cx.is_listed_as_draining(host, from) {
             return;

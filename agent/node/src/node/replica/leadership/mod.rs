@@ -75,7 +75,7 @@ impl Leadership {
                 cx.note_of(Level::Info, format!("this agent leads in term {term}"), topic);
             }
             (Some(leader), _) if Some(leader) != old_leader || old_term != term => {
-                let name = cx.name_of(host, leader.get());
+                let name = cx.name_of(host, leader);
                 let text = format!("{name} leads in term {term}");
                 cx.note_of(Level::Info, text, Topic { leader: Some(name), term: Some(term.0), ..Topic::default() });
             }
@@ -114,17 +114,17 @@ impl Leadership {
         &mut self,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         until: LogIndex,
         bytes: u64,
     ) {
-        if cx.raft.leader().is_some_and(|leader| leader.get() == node) && cx.disk.try_use_reserve(until, bytes) {
+        if cx.raft.leader().is_some_and(|leader| leader == node) && cx.disk.try_use_reserve(until, bytes) {
             cx.raft.handle(now, Input::HasDiskSpace(true));
         }
     }
 
     /// Handles a member's report of the space that its full disk has left for snapshots.
-    pub(crate) fn on_snapshot_space(cx: &mut Context, node: u64, space: SnapshotSpace) {
+    pub(crate) fn on_snapshot_space(cx: &mut Context, node: NodeId, space: SnapshotSpace) {
         if cx.raft.is_leader() {
             cx.leading.snapshot_space.insert(node, space);
         }
@@ -182,7 +182,7 @@ impl Leadership {
     /// members may be able to read.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, is_damaged: bool) {
         if cx.shard.is_some() && !mutant!(ShardsUseWholeDisk) {
-            let replicas = host.shards.held_by(host.me.get()).into();
+            let replicas = host.shards.held_by(host.me).into();
             if let Some((space, is_write_blocked)) = cx.disk.share_with_main_log(replicas) {
                 self.on_space_report(host, cx, now, space, is_write_blocked);
             }

@@ -37,10 +37,10 @@ impl SpaceReporter {
         let reserve = host.options.disk_reserve_bytes;
         let bytes = if cx.is_compacted() { cx.disk.base_space(reserve) } else { cx.disk.snapshot_space(reserve) };
         if leader == host.me {
-            cx.leading.snapshot_space.insert(leader.get(), SnapshotSpace { after, bytes, received_at: now.mono });
+            cx.leading.snapshot_space.insert(leader, SnapshotSpace { after, bytes, received_at: now.mono });
         } else {
             let message = Box::new(StateMessage::SnapshotSpace { after, bytes });
-            cx.send_to_replica(leader.get(), Class::Peer, LogMessage::State { seed, message });
+            cx.send_to_replica(leader, Class::Peer, LogMessage::State { seed, message });
         }
     }
 }

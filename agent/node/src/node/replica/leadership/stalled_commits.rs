@@ -78,9 +78,9 @@ fn ask_full_voters(host: &Host, cx: &mut Context, now: Now, entries: Range<LogIn
     let status = cx.raft.status();
     for (node, peer) in status.peers.iter().filter(|(node, _)| status.configuration.is_voter(**node)) {
         let is_full = peer.full || cx.leading.using_reserve.contains_key(node);
-        if is_full && entries.contains(&peer.matched) && host.peers.is_up(node.get()) {
+        if is_full && entries.contains(&peer.matched) && host.peers.is_up(*node) {
             let message = Box::new(StateMessage::Take { until, bytes: cx.raft.bytes_after(peer.matched) });
-            cx.send_to_replica(node.get(), Class::Peer, LogMessage::State { seed, message });
+            cx.send_to_replica(*node, Class::Peer, LogMessage::State { seed, message });
             cx.leading.using_reserve.insert(*node, now.mono.after(STILL_FULL_FOR));
         }
     }

@@ -110,13 +110,13 @@ impl Transfers {
             return;
         }
         let ticket = cx.token();
-        let name = cx.name_of(host, successor.get());
+        let name = cx.name_of(host, successor);
         cx.note(Level::Info, format!("handing leadership over to {name}: {}", why.text()));
         self.current = Some(ActiveTransfer { ticket, successor, since: now.mono, why, requester });
         // A preferred leader that has just returned may not have had a report of the lease clock yet.
         if let Some(seed) = cx.log_seed().filter(|_| cx.shard.is_some() && cx.is_ready_leader()) {
             let message = Box::new(StateMessage::Running { us: cx.lease_clock.us() });
-            cx.send_to_replica(successor.get(), Class::Peer, LogMessage::State { seed, message });
+            cx.send_to_replica(successor, Class::Peer, LogMessage::State { seed, message });
         }
         cx.leading.is_transferring = true;
         notify_forwarders(host, cx);
@@ -160,7 +160,7 @@ impl Transfers {
         }
         let group = Group::new(host, cx, now);
         // A successor with a broken link would hand a shard back.
-        let is_better = |node: &NodeId| !group.is_flapping(node.get()) && group.link_down_for(node.get()).is_none();
+        let is_better = |node: &NodeId| !group.is_flapping(*node) && group.link_down_for(*node).is_none();
         let successor = group.successor_with_space().filter(is_better);
         if let Some(successor) = successor
             && cx.leading.transfer_turn.claim()
@@ -231,7 +231,7 @@ fn requested_successor(host: &Host, cx: &Context, now: Now, name: Option<&str>) 
         let hint = "`quorate members` and `quorate status` show why";
         return group.successor().map_or_else(|| refuse("no other voter could lead now".into(), hint), Ok);
     };
-    let Some(successor) = cx.node_named(host, name).and_then(NodeId::new) else {
+    let Some(successor) = cx.node_named(host, name) else {
         return Err(cx.unknown_name(host, name));
     };
     if successor == host.me {
@@ -258,10 +258,10 @@ fn result(
     current: &ActiveTransfer,
     outcome: Outcome,
 ) -> Result<LeaderResponse, Failure> {
-    let successor = cx.name_of(host, current.successor.get());
+    let successor = cx.name_of(host, current.successor);
     let ms = u64::try_from(now.mono.since(current.since).as_millis()).unwrap_or(u64::MAX);
     let from = host.options.name.clone();
-    let winner = cx.raft.leader().filter(|leader| *leader != host.me).map(|leader| cx.name_of(host, leader.get()));
+    let winner = cx.raft.leader().filter(|leader| *leader != host.me).map(|leader| cx.name_of(host, leader));
     match (outcome, winner) {
         (Outcome::Committed { .. }, _) => Ok(LeaderResponse::Transferred { from, to: successor, ms }),
         (_, Some(to)) if current.why != (Transfer::Requested { named: true }) => {

@@ -14,7 +14,7 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level};
 use crate::node::message::{ChainPoint, LogMessage};
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{LogIndex, Mono, Now, Term};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -33,12 +33,12 @@ pub(crate) struct DivergenceCheck {
     applied: VecDeque<ChainPoint>,
     /// The entry that is being compared. `reported` holds the hashes that members sent for it.
     at: Option<(LogIndex, Term)>,
-    reported: BTreeMap<u64, u64>,
+    reported: BTreeMap<NodeId, u64>,
     /// Whether this node has sent its own chain hash for the entry that is being compared.
     has_answered: bool,
     next: Mono,
     /// The members whose log has diverged from this one, with the index at which that was detected.
-    differs: BTreeMap<u64, LogIndex>,
+    differs: BTreeMap<NodeId, LogIndex>,
     /// Whether a majority of voters has a different log than this node.
     is_outvoted: bool,
 }
@@ -84,8 +84,8 @@ impl DivergenceCheck {
         self.has_answered = true;
         if let Some(seed) = cx.log_seed() {
             for node in cx.raft.configuration().members() {
-                if node != host.me && host.peers.is_up(node.get()) {
-                    cx.send_to_replica(node.get(), Class::Peer, LogMessage::Chain { seed, mark });
+                if node != host.me && host.peers.is_up(node) {
+                    cx.send_to_replica(node, Class::Peer, LogMessage::Chain { seed, mark });
                 }
             }
         }
@@ -104,11 +104,11 @@ impl DivergenceCheck {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         seed: u64,
         mark: ChainPoint,
     ) {
-        if cx.log_seed() != Some(seed) || !cx.raft.configuration().members().iter().any(|m| m.get() == node) {
+        if cx.log_seed() != Some(seed) || !cx.raft.configuration().members().iter().any(|m| *m == node) {
             return;
         }
         if self.at != Some((mark.index, mark.term)) {
@@ -140,7 +140,7 @@ impl DivergenceCheck {
         }
         let voters = &cx.raft.configuration().voters;
         let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-        for (_, chain) in self.reported.iter().filter(|(node, _)| voters.iter().any(|v| v.get() == **node)) {
+        for (_, chain) in self.reported.iter().filter(|(node, _)| voters.iter().any(|v| *v == **node)) {
             *counts.entry(*chain).or_default() += 1;
         }
         let against = counts.iter().filter(|(chain, _)| **chain != own.chain).map(|(_, count)| *count).max();
@@ -159,7 +159,7 @@ impl DivergenceCheck {
 
     /// Returns a problem report for each member whose log has diverged.
     pub(crate) fn problems(&self, host: &Host, cx: &Context) -> Vec<String> {
-        let problem = |(node, index): (&u64, &LogIndex)| {
+        let problem = |(node, index): (&NodeId, &LogIndex)| {
             let name = cx.name_of(host, *node);
             format!(
                 "{name} has another history than this agent, at entry {index} or before; compare both with `quorate log dump`"

@@ -34,7 +34,7 @@ impl FirstElection {
             return;
         }
         let has_log = |voter: &&NodeId| {
-            **voter == host.me || host.peers.get(voter.get()).is_some_and(|peer| peer.log_id == cx.log_id)
+            **voter == host.me || host.peers.get(**voter).is_some_and(|peer| peer.log_id == cx.log_id)
         };
         let voters = &cx.raft.configuration().voters;
         if voters.iter().filter(has_log).count() > voters.len() / 2 {

@@ -49,7 +49,7 @@ pub(super) fn holders(host: &Host, cx: &Context) -> Vec<Holder> {
     let backups = backups.map(|hold| holder(HolderKind::Backup, &hold.name, Some(hold.from)));
     let begin = retention.disk_start().map_or(LogIndex::ZERO, |place| place.before.index);
     let behind =
-        cx.raft.status().peers.into_iter().filter(|(node, peer)| peer.matched < begin && host.peers.is_up(node.get()));
-    let members = behind.map(|(node, _)| holder(HolderKind::Member, &cx.name_of(host, node.get()), None));
+        cx.raft.status().peers.into_iter().filter(|(node, peer)| peer.matched < begin && host.peers.is_up(*node));
+    let members = behind.map(|(node, _)| holder(HolderKind::Member, &cx.name_of(host, node), None));
     consumers.chain(backups).chain(members).collect()
 }

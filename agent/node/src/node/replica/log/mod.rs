@@ -118,7 +118,7 @@ impl Log {
         damaged: Vec<DamagedRange>,
     ) {
         if let Some((index, state)) = self.checkpoints.resume(cx, loaded, measured) {
-            self.snapshots.resumed(host.me.get(), index, state);
+            self.snapshots.resumed(host.me, index, state);
         }
         if cx.applied.index < self.trimming.last_trimmed() {
             // The oldest entries are trimmed and no checkpoint covers them, so this node needs a snapshot.
@@ -152,7 +152,7 @@ impl Log {
         self.replication.drain(host, cx, now);
     }
 
-    pub(crate) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, raft: RaftMessage) {
+    pub(crate) fn received(&mut self, host: &Host, cx: &mut Context, now: Now, node: NodeId, raft: RaftMessage) {
         self.replication.receive(host, cx, now, node, raft);
     }
 
@@ -269,7 +269,7 @@ impl Log {
             return;
         }
         let applied = cx.applied.index;
-        match cx.raft.leader().map(NodeId::get) {
+        match cx.raft.leader() {
             _ if cx.raft.is_leader() => self.markers.trim_requests.handle(cx, now.mono, last, applied),
             Some(leader) => {
                 send_state_message(host, cx, leader, Class::Peer, StateMessage::WantsTrim { last, applied });
@@ -426,7 +426,7 @@ impl Log {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         seed: u64,
         message: StateMessage,
     ) {
@@ -434,7 +434,7 @@ impl Log {
             return cx.warn_about_peer(host, now, node, "refused a message about the state of another log");
         }
         match message {
-            StateMessage::Running { us } if cx.raft.leader().is_some_and(|leader| leader.get() == node) => {
+            StateMessage::Running { us } if cx.raft.leader().is_some_and(|leader| leader == node) => {
                 cx.lease_clock.follow(us, cx.state.lease_clock_us());
             }
             StateMessage::Saved { index, hash } => {
@@ -487,7 +487,7 @@ impl Log {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        request: (u64, u64, u64),
+        request: (NodeId, u64, u64),
         range: (LogIndex, LogIndex),
     ) {
         self.repair_server.handle_request(host, cx, now, request, range);
@@ -498,7 +498,7 @@ impl Log {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         id: u64,
         has: RepairResponse,
     ) {
@@ -510,7 +510,7 @@ impl Log {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         seed: u64,
         mark: ChainPoint,
     ) {
@@ -518,13 +518,13 @@ impl Log {
     }
 
     /// Handles the loss of the last connection to a peer.
-    pub(crate) fn peer_down(&mut self, host: &Host, cx: &Context, node: u64) {
+    pub(crate) fn peer_down(&mut self, host: &Host, cx: &Context, node: NodeId) {
         self.replication.forget(node);
         self.frames_lost(host, cx, node);
     }
 
     /// Handles the loss of one of several connections to a peer, which may have dropped messages.
-    pub(crate) fn frames_lost(&mut self, host: &Host, cx: &Context, node: u64) {
+    pub(crate) fn frames_lost(&mut self, host: &Host, cx: &Context, node: NodeId) {
         self.repair_server.forget(node);
         self.repair.peer_lost(host, cx, node);
         self.snapshots.peer_lost(node);

@@ -17,7 +17,7 @@ pub(super) struct PeerReads {
     /// The messages whose entries are being read, by read token. `None` marks a message that was cancelled because an
     /// earlier read returned fewer entries than planned.
     fetching: BTreeMap<u64, (NodeId, Option<Message>)>,
-    peers: BTreeMap<u64, PeerQueue>,
+    peers: BTreeMap<NodeId, PeerQueue>,
 }
 
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl PeerReads {
     /// Reads the entries of `message` as soon as the limit allows.
     pub(super) fn push(&mut self, cx: &mut Context, to: NodeId, message: Message) {
         let Some((first, _)) = message.entries() else { return };
-        let waiting = &mut self.peers.entry(to.get()).or_default().waiting;
+        let waiting = &mut self.peers.entry(to).or_default().waiting;
         // If the Raft core has gone back, it will send the later entries again.
         waiting.retain(|earlier| !starts_after(earlier, first.prev()));
         // The core also retransmits a message that is dropped here.
@@ -46,7 +46,7 @@ impl PeerReads {
 
     /// Starts the reads for the peer `to` that the limit allows.
     pub(super) fn start_waiting(&mut self, cx: &mut Context, to: NodeId) {
-        let Some(queue) = self.peers.get_mut(&to.get()) else { return };
+        let Some(queue) = self.peers.get_mut(&to) else { return };
         while queue.reads < READS_PER_PEER_MAX
             && let Some(message) = queue.waiting.pop_front()
         {
@@ -68,7 +68,7 @@ impl PeerReads {
     /// is not one of these.
     pub(super) fn finish(&mut self, token: u64) -> Option<(NodeId, Option<Message>)> {
         let (to, message) = self.fetching.remove(&token)?;
-        self.peers.entry(to.get()).and_modify(|queue| queue.reads = queue.reads.saturating_sub(1));
+        self.peers.entry(to).and_modify(|queue| queue.reads = queue.reads.saturating_sub(1));
         Some((to, message))
     }
 
@@ -78,12 +78,12 @@ impl PeerReads {
         for (_, message) in self.fetching.values_mut().filter(|(to, _)| *to == peer) {
             message.take_if(|message| starts_after(message, planned));
         }
-        self.peers.entry(peer.get()).and_modify(|queue| queue.waiting.retain(|it| !starts_after(it, planned)));
+        self.peers.entry(peer).and_modify(|queue| queue.waiting.retain(|it| !starts_after(it, planned)));
     }
 
     /// Drops the messages and reads of a disconnected peer.
-    pub(super) fn forget(&mut self, node: u64) {
-        self.fetching.retain(|_, (to, _)| to.get() != node);
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.fetching.retain(|_, (to, _)| *to != node);
         self.peers.remove(&node);
     }
 }

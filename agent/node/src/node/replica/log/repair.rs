@@ -52,7 +52,7 @@ pub(crate) struct Repair {
     deferred_ranges: Option<Vec<DamagedRange>>,
     current: Option<ActiveRepair>,
     /// The members that failed to supply the current range.
-    failed: BTreeMap<u64, SourceFailure>,
+    failed: BTreeMap<NodeId, SourceFailure>,
     /// The position in `damaged` of the range to repair next, modulo the number of ranges.
     range_cursor: usize,
     /// The ranges that no member can supply, by first index.
@@ -90,7 +90,7 @@ struct ActiveRepair {
     last: LogIndex,
     /// The index of the next entry to request.
     next: LogIndex,
-    source: u64,
+    source: NodeId,
     /// The id used for all requests and writes of this range.
     id: u64,
     /// The time of the outstanding chunk request, if any.
@@ -98,7 +98,7 @@ struct ActiveRepair {
     /// The number of chunks that are being written to disk.
     writing: usize,
     /// All members that have supplied a chunk.
-    sources: BTreeSet<u64>,
+    sources: BTreeSet<NodeId>,
     entries: u64,
     bytes: u64,
     /// The control entries in the repaired range, such as Raft configurations. The node normally processes these at
@@ -109,7 +109,7 @@ struct ActiveRepair {
 }
 
 impl ActiveRepair {
-    fn new(range: &DamagedRange, source: u64, id: u64) -> Self {
+    fn new(range: &DamagedRange, source: NodeId, id: u64) -> Self {
         let (first, last) = (range.first, range.last);
         let (sources, control, runs) = (BTreeSet::new(), Vec::new(), Vec::new());
         Self {
@@ -130,7 +130,7 @@ impl ActiveRepair {
 
     /// Records a chunk of entries received from the member `from`. If the repair restarted from an earlier entry, the
     /// terms recorded from that entry on are replaced with those of the new chunk.
-    fn record_chunk(&mut self, from: u64, entries: &[Entry]) {
+    fn record_chunk(&mut self, from: NodeId, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         self.next = last.header().index.next();
         self.sources.insert(from);
@@ -270,8 +270,8 @@ impl Repair {
         }
     }
 
-    fn next_source(&self, host: &Host, cx: &Context) -> Option<u64> {
-        let leader = cx.leader(host).filter(|leader| *leader != host.me.get());
+    fn next_source(&self, host: &Host, cx: &Context) -> Option<NodeId> {
+        let leader = cx.leader(host).filter(|leader| *leader != host.me);
         let others = members(host, cx).into_iter().filter(|node| Some(*node) != leader);
         others.chain(leader).find(|node| host.peers.is_up(*node) && !self.failed.contains_key(node))
     }
@@ -279,10 +279,10 @@ impl Repair {
     /// Handles a range that no connected member could supply. Moves on to the next range and retries this one later.
     fn all_failed(&mut self, host: &Host, cx: &mut Context, now: Now, first: LogIndex, last: LogIndex) {
         let members = members(host, cx);
-        let has_none = |node: &u64| self.failed.get(node) == Some(&SourceFailure::Permanent);
+        let has_none = |node: &NodeId| self.failed.get(node) == Some(&SourceFailure::Permanent);
         let is_lost = !members.is_empty() && members.iter().all(has_none);
         let is_majority_damaged =
-            cx.raft.configuration().is_true_of_a_quorum(|node: NodeId| node == host.me || has_none(&node.get()));
+            cx.raft.configuration().is_true_of_a_quorum(|node: NodeId| node == host.me || has_none(&node));
         if is_majority_damaged {
             self.damaged_on_majority.insert(first);
         } else {
@@ -307,7 +307,7 @@ impl Repair {
     }
 
     /// Resets the backoff when a member connects, because it may have the entries that the others lack.
-    pub(crate) fn peer_up(&mut self, host: &Host, cx: &Context, now: Now, node: u64) {
+    pub(crate) fn peer_up(&mut self, host: &Host, cx: &Context, now: Now, node: NodeId) {
         if !self.damaged.is_empty() && members(host, cx).contains(&node) {
             let pause = if self.no_space.is_some() { NO_SPACE_RETRY_DELAY } else { Duration::ZERO };
             self.rounds = 0;
@@ -350,7 +350,7 @@ impl Repair {
     }
 
     /// Switches to another source if the member with the outstanding request has disconnected.
-    pub(crate) fn peer_lost(&mut self, host: &Host, cx: &Context, node: u64) {
+    pub(crate) fn peer_lost(&mut self, host: &Host, cx: &Context, node: NodeId) {
         if self.current.as_ref().is_some_and(|c| c.source == node && c.requested_at.is_some()) {
             self.skip_source(host, cx, SourceFailure::Transient);
         }
@@ -362,7 +362,7 @@ impl Repair {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         id: u64,
         response: RepairResponse,
     ) {
@@ -529,13 +529,13 @@ impl Repair {
 /// Returns all other members that should have this log. The local Raft configuration may not list this node, for
 /// example because the configuration entry is unreadable. In that case, every connected agent of the same log is
 /// included too.
-fn members(host: &Host, cx: &Context) -> BTreeSet<u64> {
+fn members(host: &Host, cx: &Context) -> BTreeSet<NodeId> {
     let configuration = cx.raft.configuration();
     let sets = [&configuration.voters, &configuration.outgoing, &configuration.learners];
-    let mut members: BTreeSet<u64> = sets.into_iter().flatten().map(|node| node.get()).collect();
-    if !members.contains(&host.me.get()) {
+    let mut members: BTreeSet<NodeId> = sets.into_iter().flatten().copied().collect();
+    if !members.contains(&host.me) {
         members.extend(host.peers.up().map(|peer| peer.node).filter(|node| !cx.is_of_another_log(host, *node)));
     }
-    members.remove(&host.me.get());
+    members.remove(&host.me);
     members
 }

@@ -25,13 +25,13 @@ pub(crate) struct RepairServer {
     /// The pending disk reads, by token.
     reads: BTreeMap<u64, Read>,
     /// The prefetched chunk for each member.
-    prefetched: BTreeMap<u64, Vec<Entry>>,
+    prefetched: BTreeMap<NodeId, Vec<Entry>>,
 }
 
 /// A disk read for a member that is repairing its log.
 #[derive(Debug)]
 struct Read {
-    node: u64,
+    node: NodeId,
     /// The id of the member's request, or `None` if this read prefetches a chunk that the member has not requested yet.
     id: Option<u64>,
     first: LogIndex,
@@ -45,16 +45,14 @@ impl RepairServer {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (node, id, seed): (u64, u64, u64),
+        (node, id, seed): (NodeId, u64, u64),
         (first, last): (LogIndex, LogIndex),
     ) {
         if cx.log_seed() != Some(seed) {
             return cx.warn_about_peer(host, now, node, "refused its request for entries of another log");
         }
         let configuration = cx.raft.configuration();
-        if configuration.voters.is_empty()
-            || NodeId::new(node).is_some_and(|node| configuration.members().contains(&node))
-        {
+        if configuration.voters.is_empty() || configuration.members().contains(&node) {
             cx.leading.damaged.insert(node, now.mono);
         }
         let begins = |entries: &[Entry]| entries.first().is_some_and(|entry| entry.header().index == first);
@@ -92,7 +90,7 @@ impl RepairServer {
     }
 
     /// Sends a chunk and prefetches the next one.
-    fn send_chunk(&mut self, cx: &mut Context, node: u64, id: u64, last: LogIndex, entries: Vec<Entry>) {
+    fn send_chunk(&mut self, cx: &mut Context, node: NodeId, id: u64, last: LogIndex, entries: Vec<Entry>) {
         let next = entries.last().map(|entry| entry.header().index.next());
         cx.send_to_replica(node, Class::Bulk, LogMessage::RepairReply { id, has: RepairResponse::Entries(entries) });
         if let Some(first) = next.filter(|next| *next <= last.min(cx.raft.durable()))
@@ -141,7 +139,7 @@ impl RepairServer {
     }
 
     /// Drops the pending reads and the prefetched chunk of a disconnected member.
-    pub(crate) fn forget(&mut self, node: u64) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.reads.retain(|_, read| read.node != node);
         self.prefetched.remove(&node);
     }

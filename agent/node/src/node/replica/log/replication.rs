@@ -91,33 +91,32 @@ impl Replication {
     }
 
     /// Handles a Raft message from a peer. Its entries are validated before the core sees them.
-    pub(crate) fn receive(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, raft: RaftMessage) {
-        let Some(from) = NodeId::new(node) else { return };
-        // A node without a log accepts Raft messages only from the first log that contacted it, as long as a member of
-        // that log is connected. Otherwise the node's responses to a second log would carry the Raft terms of the
+    pub(crate) fn receive(&mut self, host: &Host, cx: &mut Context, now: Now, from: NodeId, raft: RaftMessage) {
+        // A from without a log accepts Raft messages only from the first log that contacted it, as long as a member of
+        // that log is connected. Otherwise the from's responses to a second log would carry the Raft terms of the
         // first.
         let rejoined = || host.shards.rejoins.as_ref().map(seed);
         match cx.log_seed().or_else(rejoined).or_else(|| self.provisional_seed.filter(|seed| host.sees_log(*seed))) {
             Some(seed) if seed != raft.seed => {
-                return cx.warn_about_peer(host, now, node, "refused a Raft message of another log");
+                return cx.warn_about_peer(host, now, from, "refused a Raft message of another log");
             }
             _ => self.provisional_seed = Some(raft.seed),
         }
         if let Err(why) = check_chain(&self.tail, &raft) {
-            return cx.warn_about_peer(host, now, node, &format!("its entries were refused: {why}"));
+            return cx.warn_about_peer(host, now, from, &format!("its entries were refused: {why}"));
         }
         if cx.log_id.is_none()
             && let Err(why) = self.join_log(host, cx, &raft)
         {
-            return cx.warn_about_peer(host, now, node, why);
+            return cx.warn_about_peer(host, now, from, why);
         }
         // Messages can arrive after their connection has closed. Ignore the clock of a disconnected peer.
-        if host.peers.is_up(node) {
-            cx.clocks.record(node, raft.wall, now.mono);
+        if host.peers.is_up(from) {
+            cx.clocks.record(from, raft.wall, now.mono);
         }
         let entries: Vec<EntryShape> = match raft.entries.iter().map(shape).collect() {
             Some(shapes) => shapes,
-            None => return cx.warn_about_peer(host, now, node, "it sent a control entry that cannot be decoded"),
+            None => return cx.warn_about_peer(host, now, from, "it sent a control entry that cannot be decoded"),
         };
         self.incoming = raft.entries;
         cx.raft.handle(now, Input::Message { from, message: raft.message, entries });
@@ -147,7 +146,7 @@ impl Replication {
         self.is_log_id_unwritten = true;
         cx.signal(NodeSignal::JoinedLog);
         cx.emit(Output::JoinedLog { log_id });
-        let up: Vec<u64> = host.peers.up().map(|peer| peer.node).collect();
+        let up: Vec<NodeId> = host.peers.up().map(|peer| peer.node).collect();
         up.into_iter().for_each(|node| cx.announce_log_id(node));
     }
 
@@ -242,13 +241,13 @@ impl Replication {
                 RaftOutput::RoleChanged => cx.signal(ReplicaSignal::RoleChanged),
                 RaftOutput::ConfigurationChanged => cx.request_tick(now),
                 RaftOutput::Alarm { from, what, proof: true } => {
-                    cx.cut_off(host, now, from.get(), Offence::Malformed, &format!("refused a Raft message: {what}"));
+                    cx.cut_off(host, now, from, Offence::Malformed, &format!("refused a Raft message: {what}"));
                 }
                 // A former member of a shard deletes its log, which looks like data loss to a leader that still contacts it.
-                RaftOutput::Alarm { from, proof: false, .. }
-                    if cx.shard.is_some() && !cx.is_in_configuration(from.get()) => {}
+                RaftOutput::Alarm { from, proof: false, .. } if cx.shard.is_some() && !cx.is_in_configuration(from) => {
+                }
                 RaftOutput::Alarm { from, what, proof: false } => {
-                    cx.warn_about_peer(host, now, from.get(), &format!("alarm of Raft: {what}"));
+                    cx.warn_about_peer(host, now, from, &format!("alarm of Raft: {what}"));
                 }
                 RaftOutput::Halted(why) => {
                     let text = format!(
@@ -357,7 +356,7 @@ impl Replication {
             return (EntryKind::Founding, codec::encode(bootstrap_entry).into(), 0);
         }
         let initial_member = Registration {
-            node: host.me.get(),
+            node: host.me,
             name: host.options.name.clone(),
             epoch: host.epoch,
             boot: host.options.boot.0,
@@ -421,7 +420,7 @@ impl Replication {
     fn send_with(&self, cx: &mut Context, now: Now, to: NodeId, class: Class, message: Message, entries: Vec<Entry>) {
         let Some(seed) = cx.log_seed().or(self.provisional_seed) else { return };
         let raft = RaftMessage { seed, wall: now.wall, message, entries };
-        cx.send_to_replica(to.get(), class, LogMessage::Raft(Box::new(raft)));
+        cx.send_to_replica(to, class, LogMessage::Raft(Box::new(raft)));
     }
 
     /// Sends the Raft message that waited for this disk read. If `token` belongs to another component's read, returns
@@ -462,7 +461,7 @@ impl Replication {
     }
 
     /// Drops the pending messages and reads of a disconnected peer.
-    pub(crate) fn forget(&mut self, node: u64) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.reads.forget(node);
     }
 }

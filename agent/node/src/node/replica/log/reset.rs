@@ -47,7 +47,7 @@ pub(crate) struct LogResets {
 struct Candidate {
     log_start: LogStart,
     /// The id of the leader that announced `log_start`, with its trim point and list of voters.
-    leader: u64,
+    leader: NodeId,
     confirmed_by: BTreeSet<NodeId>,
 }
 
@@ -77,10 +77,10 @@ impl LogResets {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         log_start: LogStart,
     ) {
-        let is_leader = cx.raft.leader().is_none_or(|leader| leader.get() == node);
+        let is_leader = cx.raft.leader().is_none_or(|leader| leader == node);
         let is_ours = cx.log_id.or(host.shards.rejoins).is_none_or(|id| id == log_start.log_id);
         let is_behind = is_behind_trim_point(cx, &log_start.place);
         let is_known =
@@ -101,20 +101,16 @@ impl LogResets {
         self.silent_since.retain(|node, _| pending.contains(node));
         for node in pending {
             self.silent_since.entry(node).or_insert(now.mono);
-            if host.peers.is_up(node.get()) {
+            if host.peers.is_up(node) {
                 // Use the announced log id, because this agent may not have a log yet.
                 let message = Box::new(StateMessage::Confirm { place: log_start.place });
-                cx.send_to_replica(
-                    node.get(),
-                    Class::Peer,
-                    LogMessage::State { seed: seed(&log_start.log_id), message },
-                );
+                cx.send_to_replica(node, Class::Peer, LogMessage::State { seed: seed(&log_start.log_id), message });
             }
         }
     }
 
     /// Responds to a peer's request to confirm a trim point.
-    pub(crate) fn handle_confirm_request(host: &Host, cx: &mut Context, node: u64, trim_point: TrimPoint) {
+    pub(crate) fn handle_confirm_request(host: &Host, cx: &mut Context, node: NodeId, trim_point: TrimPoint) {
         let (index, retention) = (trim_point.index(), &cx.state.keep);
         let is_known =
             retention.places().next().is_some_and(|oldest| oldest.index() <= index) && cx.applied.index >= index;
@@ -136,14 +132,14 @@ impl LogResets {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         index: LogIndex,
         is_match: bool,
     ) {
-        let (Some(candidate), Some(member)) = (&mut self.candidate, NodeId::new(node)) else { return };
+        let Some(candidate) = &mut self.candidate else { return };
         // A member that contradicts the leader cancels the reset, even if the leader has announced a newer trim point
         // since that member was asked.
-        if !is_match && self.silent_since.remove(&member).is_some() {
+        if !is_match && self.silent_since.remove(&node).is_some() {
             let name = cx.name_of(host, node);
             cx.warn_about_peer(
                 host,
@@ -153,8 +149,8 @@ impl LogResets {
             );
             self.candidate = None;
         } else if is_match && candidate.log_start.place.index() == index {
-            candidate.confirmed_by.insert(member);
-            self.silent_since.remove(&member);
+            candidate.confirmed_by.insert(node);
+            self.silent_since.remove(&node);
             self.reset_if_confirmed(host, cx, now);
         }
     }
@@ -175,13 +171,13 @@ impl LogResets {
         let has_majority = confirmed_by.intersection(voters).count() >= (voters.len() / 2 + 1).min(others);
         // Require a confirmation from a member other than the leader, because a faulty leader may have named itself as
         // the only voter.
-        let is_witnessed = confirmed_by.iter().any(|node| node.get() != *leader) || !has_witnesses(host, cx, *leader);
+        let is_witnessed = confirmed_by.iter().any(|node| *node != *leader) || !has_witnesses(host, cx, *leader);
         let is_silent = |since: &Mono| now.mono.since(*since) >= SILENCE_TIMEOUT;
         // Wait for connected members, because one may be about to contradict the leader.
         let has_all_answers =
-            self.silent_since.iter().all(|(node, since)| is_silent(since) || !host.peers.is_up(node.get()));
+            self.silent_since.iter().all(|(node, since)| is_silent(since) || !host.peers.is_up(*node));
         let by_majority = has_majority && is_witnessed && has_all_answers;
-        let is_current_leader = cx.raft.leader().is_some_and(|current| current.get() == *leader);
+        let is_current_leader = cx.raft.leader().is_some_and(|current| current == *leader);
         let by_leader =
             is_current_leader && self.silent_since.values().all(is_silent) && !mutant!(NewStartWaitsForDeadVoter);
         let is_sure = is_behind_trim_point(cx, trim_point) && (is_empty || by_majority || by_leader);
@@ -235,20 +231,20 @@ fn announce(host: &Host, cx: &mut Context, start: Start) {
     });
     let mut members: BTreeSet<NodeId> = cx.raft.behind().collect();
     // A member that needs already trimmed entries will reset its log, and will then need a snapshot.
-    cx.awaiting_snapshot.extend(members.iter().map(|node| node.get()));
+    cx.awaiting_snapshot.extend(members.iter().copied());
     let full = cx.raft.status().peers.into_iter().filter(|(_, peer)| peer.full);
     members.extend(full.map(|(node, _)| node));
     for node in members {
-        send_state_message(host, cx, node.get(), Class::Peer, message.clone());
+        send_state_message(host, cx, node, Class::Peer, message.clone());
     }
 }
 
 /// Returns whether a majority of the locally known voters is reachable, not counting the leader. If so, at least one
 /// reachable voter took part in every commit and membership change. Some reachable voter can therefore confirm the
 /// leader's trim point, if that point is genuine.
-fn has_witnesses(host: &Host, cx: &Context, leader: u64) -> bool {
+fn has_witnesses(host: &Host, cx: &Context, leader: NodeId) -> bool {
     let voters = &cx.raft.configuration().voters;
-    let is_here = |node: &&NodeId| node.get() != leader && (**node == host.me || host.peers.is_up(node.get()));
+    let is_here = |node: &&NodeId| **node != leader && (**node == host.me || host.peers.is_up(**node));
     voters.iter().filter(is_here).count() > voters.len() / 2
 }
 

@@ -48,15 +48,15 @@ pub(crate) struct Snapshots {
     /// The peers that were notified that this agent needs a snapshot. A peer stays listed until this agent has sent it
     /// the hash of a newly saved checkpoint, which shows that no snapshot is needed any more. This holds even for a
     /// peer that has left the Raft group.
-    notified_peers: BTreeSet<u64>,
+    notified_peers: BTreeSet<NodeId>,
     download: Option<SnapshotDownload>,
     /// The number of consecutive downloads that have timed out although their sources were connected.
     timeouts: u32,
     /// The snapshot downloads that failed because the snapshot was invalid or unavailable at the source. Each is a pair
     /// of the source's node id and the snapshot index.
-    failed_sources: BTreeSet<(u64, LogIndex)>,
+    failed_sources: BTreeSet<(NodeId, LogIndex)>,
     /// The pending disk reads for members that download a snapshot: node id and request id, by read token.
-    uploads: BTreeMap<u64, (u64, u64)>,
+    uploads: BTreeMap<u64, (NodeId, u64)>,
     is_outvoted: bool,
     /// The buffers of abandoned downloads, which the next tick passes on to be freed.
     abandoned: Vec<Vec<u8>>,
@@ -66,7 +66,7 @@ pub(crate) struct Snapshots {
 struct SnapshotDownload {
     index: LogIndex,
     hash: StateHash,
-    source: u64,
+    source: NodeId,
     is_confirmed: bool,
     id: u64,
     /// The time at which the download times out.
@@ -75,7 +75,7 @@ struct SnapshotDownload {
 }
 
 /// Sends a `StateMessage` (about state hashes, snapshots or trim points) to a peer, if it is connected.
-pub(super) fn send_state_message(host: &Host, cx: &mut Context, node: u64, class: Class, message: StateMessage) {
+pub(super) fn send_state_message(host: &Host, cx: &mut Context, node: NodeId, class: Class, message: StateMessage) {
     if let Some(seed) = cx.log_seed().filter(|_| host.peers.is_up(node)) {
         cx.send_to_replica(node, class, LogMessage::State { seed, message: Box::new(message) });
     }
@@ -85,7 +85,7 @@ pub(super) fn send_state_message(host: &Host, cx: &mut Context, node: u64, class
 fn send_to_members(host: &Host, cx: &mut Context, message: &StateMessage) {
     for node in cx.raft.configuration().members() {
         if node != host.me {
-            send_state_message(host, cx, node.get(), Class::Peer, message.clone());
+            send_state_message(host, cx, node, Class::Peer, message.clone());
         }
     }
 }
@@ -105,7 +105,7 @@ impl Snapshots {
         }
         // A member needs a snapshot until it reports a checkpoint or leaves the group, even across reconnects.
         let members = cx.raft.configuration().members();
-        cx.awaiting_snapshot.retain(|node| NodeId::new(*node).is_some_and(|node| members.contains(&node)));
+        cx.awaiting_snapshot.retain(|node| members.contains(node));
         if !cx.applied.lacks_state {
             self.offered_since = None;
             self.timeouts = 0;
@@ -147,7 +147,7 @@ impl Snapshots {
         Backoff::new(RESPONSE_TIMEOUT, LARGE_SNAPSHOT_TIMEOUT).after(self.timeouts)
     }
 
-    fn announce_missing_state(&mut self, host: &Host, cx: &mut Context, node: u64) {
+    fn announce_missing_state(&mut self, host: &Host, cx: &mut Context, node: NodeId) {
         self.notified_peers.insert(node);
         send_state_message(host, cx, node, Class::Peer, StateMessage::Lacks);
     }
@@ -159,13 +159,13 @@ impl Snapshots {
         cx: &Context,
         fitting: RangeInclusive<LogIndex>,
         waited: Duration,
-    ) -> Option<(LogIndex, Report, u64)> {
+    ) -> Option<(LogIndex, Report, NodeId)> {
         let (voters, leader) = (&cx.raft.configuration().voters, cx.leader(host));
         let newest = |is_confirmed: bool, accepts: &dyn Fn(&Reports, StateHash) -> bool| {
             self.hashes.within(fitting.clone()).find_map(|(index, reports)| {
                 let hash = reports.hashes_of_others(host.me).into_iter().find(|hash| accepts(reports, *hash))?;
                 let is_usable_source =
-                    |node: &u64| host.peers.is_up(*node) && !self.failed_sources.contains(&(*node, index));
+                    |node: &NodeId| host.peers.is_up(*node) && !self.failed_sources.contains(&(*node, index));
                 // Download from the leader only as a last resort, because it is busy with all commits.
                 let source =
                     reports.holders(hash).filter(is_usable_source).min_by_key(|node| (Some(*node) == leader, *node))?;
@@ -181,7 +181,7 @@ impl Snapshots {
             return confirmed;
         }
         let leader_lacks_state =
-            leader.is_some_and(|leader| leader == host.me.get() || cx.awaiting_snapshot.contains(&leader));
+            leader.is_some_and(|leader| leader == host.me || cx.awaiting_snapshot.contains(&leader));
         let accepts_any = leader_lacks_state || waited >= LEADER_TIMEOUT;
         newest(false, &|reports, hash| accepts_any || leader.and_then(|leader| reports.of(leader)) == Some(hash))
     }
@@ -195,19 +195,19 @@ impl Snapshots {
     }
 
     /// Records that a member needs a snapshot, and reports this agent's checkpoints to it.
-    pub(crate) fn handle_missing_state(&mut self, host: &Host, cx: &mut Context, node: u64) {
+    pub(crate) fn handle_missing_state(&mut self, host: &Host, cx: &mut Context, node: NodeId) {
         cx.awaiting_snapshot.insert(node);
         self.report_own_hashes(host, cx, node);
     }
 
     /// Reports the hashes of this agent's two checkpoints to `node`.
-    fn report_own_hashes(&self, host: &Host, cx: &mut Context, node: u64) {
-        for (index, hash) in self.hashes.of(host.me.get()).take(2) {
+    fn report_own_hashes(&self, host: &Host, cx: &mut Context, node: NodeId) {
+        for (index, hash) in self.hashes.of(host.me).take(2) {
             self.report(host, cx, node, index, hash);
         }
     }
 
-    fn report(&self, host: &Host, cx: &mut Context, node: u64, index: LogIndex, hash: StateHash) {
+    fn report(&self, host: &Host, cx: &mut Context, node: NodeId, index: LogIndex, hash: StateHash) {
         let message = if self.is_unconfirmed {
             StateMessage::SavedUnconfirmed { index, hash }
         } else {
@@ -217,7 +217,7 @@ impl Snapshots {
     }
 
     /// Repeats this agent's reports to a newly connected peer, which has missed the earlier ones.
-    pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, node: u64) {
+    pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, node: NodeId) {
         self.report_own_hashes(host, cx, node);
         if cx.applied.lacks_state {
             self.announce_missing_state(host, cx, node);
@@ -225,7 +225,7 @@ impl Snapshots {
     }
 
     /// Cancels the snapshot transfers to and from a disconnected peer.
-    pub(crate) fn peer_lost(&mut self, node: u64) {
+    pub(crate) fn peer_lost(&mut self, node: NodeId) {
         self.uploads.retain(|_, (to, _)| *to != node);
         if self.download.as_ref().is_some_and(|download| download.source == node) {
             self.skip_source();
@@ -233,7 +233,7 @@ impl Snapshots {
     }
 
     /// Records the hash of the checkpoint that this agent loaded at startup.
-    pub(crate) fn resumed(&mut self, me: u64, index: LogIndex, state: u128) {
+    pub(crate) fn resumed(&mut self, me: NodeId, index: LogIndex, state: u128) {
         self.hashes.insert(index, me, Report { hash: state.into(), is_confirmed: true });
     }
 
@@ -249,10 +249,10 @@ impl Snapshots {
         // same index.
         if cx.state.keep.place_at(index).is_some() {
             let hash = StateHash::from(state);
-            self.hashes.insert(index, host.me.get(), Report { hash, is_confirmed: !self.is_unconfirmed });
+            self.hashes.insert(index, host.me, Report { hash, is_confirmed: !self.is_unconfirmed });
             self.compare(host, cx, now, index);
             let mut recipients = std::mem::take(&mut self.notified_peers);
-            recipients.extend(cx.raft.configuration().members().into_iter().map(NodeId::get));
+            recipients.extend(cx.raft.configuration().members().into_iter());
             recipients.into_iter().for_each(|node| self.report(host, cx, node, index, hash));
         }
     }
@@ -261,7 +261,7 @@ impl Snapshots {
     /// becomes confirmed. If a majority has a different hash, this agent stops applying the log.
     fn compare(&mut self, host: &Host, cx: &mut Context, now: Now, index: LogIndex) {
         let Some(reports) = self.hashes.at(index) else { return };
-        let Some(own) = reports.of(host.me.get()) else { return };
+        let Some(own) = reports.of(host.me) else { return };
         let voters = cx.raft.configuration().voters.clone();
         if self.is_unconfirmed && !cx.applied.lacks_state && reports.confirms(own, host.me, &voters) {
             self.is_unconfirmed = false;
@@ -272,12 +272,12 @@ impl Snapshots {
                 .configuration()
                 .members()
                 .into_iter()
-                .for_each(|node| self.report_own_hashes(host, cx, node.get()));
+                .for_each(|node| self.report_own_hashes(host, cx, node));
         }
         if self.is_unconfirmed {
-            for voter in voters.iter().filter(|voter| reports.of(voter.get()).is_some_and(|hash| hash != own)) {
+            for voter in voters.iter().filter(|voter| reports.of(**voter).is_some_and(|hash| hash != own)) {
                 let what = "its state differs from the one that this agent copied while voters were down; one of them is faulty";
-                cx.warn_about_peer(host, now, voter.get(), what);
+                cx.warn_about_peer(host, now, *voter, what);
             }
         }
         if self.is_outvoted || !reports.outvotes(host.me, &voters) {
@@ -300,12 +300,12 @@ impl Snapshots {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         index: LogIndex,
         report: Report,
     ) {
         cx.awaiting_snapshot.remove(&node);
-        let is_member = NodeId::new(node).is_some_and(|node| cx.raft.configuration().is_member(node));
+        let is_member = cx.raft.configuration().is_member(node);
         if index > LogIndex::ZERO && (cx.applied.lacks_state || is_member) {
             self.hashes.insert(index, node, report);
             self.compare(host, cx, now, index);
@@ -313,7 +313,7 @@ impl Snapshots {
     }
 
     /// Handles a member's request for a snapshot chunk by reading it from disk.
-    pub(crate) fn handle_chunk_request(&mut self, cx: &mut Context, node: u64, id: u64, index: LogIndex, at: u64) {
+    pub(crate) fn handle_chunk_request(&mut self, cx: &mut Context, node: NodeId, id: u64, index: LogIndex, at: u64) {
         let token = cx.token();
         self.uploads.retain(|_, (to, _)| *to != node);
         self.uploads.insert(token, (node, id));
@@ -333,7 +333,7 @@ impl Snapshots {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        node: u64,
+        node: NodeId,
         (id, len): (u64, u64),
         bytes: &[u8],
     ) {

@@ -26,7 +26,7 @@ impl StalledCopies {
         for learner in &cx.raft.configuration().learners {
             let Some(peer) = group.status().peers.get(learner) else { continue };
             // A full disk is reported as such.
-            if group.lag(*learner) > 0 && group.is_present(learner.get()) && !peer.full {
+            if group.lag(*learner) > 0 && group.is_present(*learner) && !peer.full {
                 let unchanged = earlier.get(learner).filter(|(matched, _)| *matched == peer.matched);
                 self.0.insert(*learner, unchanged.copied().unwrap_or((peer.matched, now.mono)));
             }
@@ -40,7 +40,7 @@ impl StalledCopies {
             (stalled_for >= STALLED_AFTER).then(|| {
                 format!(
                     "learner {} lacks {} committed entries, and has stored none for {} s",
-                    group.name_of(learner.get()),
+                    group.name_of(*learner),
                     group.lag(*learner),
                     stalled_for.as_secs()
                 )

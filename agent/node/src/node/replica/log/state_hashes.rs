@@ -26,10 +26,10 @@ pub(super) struct Report {
 pub(super) struct StateHashes(BTreeMap<LogIndex, Reports>);
 
 #[derive(Debug, Default)]
-pub(super) struct Reports(BTreeMap<u64, Report>);
+pub(super) struct Reports(BTreeMap<NodeId, Report>);
 
 impl StateHashes {
-    pub(super) fn insert(&mut self, index: LogIndex, node: u64, report: Report) {
+    pub(super) fn insert(&mut self, index: LogIndex, node: NodeId, report: Report) {
         self.0.entry(index).or_default().0.insert(node, report);
         while self.0.len() > MARKERS_MAX {
             self.0.pop_first();
@@ -46,7 +46,7 @@ impl StateHashes {
     }
 
     /// Returns the hashes that `node` reported, newest first.
-    pub(super) fn of(&self, node: u64) -> impl Iterator<Item = (LogIndex, StateHash)> {
+    pub(super) fn of(&self, node: NodeId) -> impl Iterator<Item = (LogIndex, StateHash)> {
         self.0.iter().rev().filter_map(move |(index, reports)| Some((*index, reports.of(node)?)))
     }
 
@@ -57,24 +57,24 @@ impl StateHashes {
 }
 
 impl Reports {
-    pub(super) fn of(&self, node: u64) -> Option<StateHash> {
+    pub(super) fn of(&self, node: NodeId) -> Option<StateHash> {
         self.0.get(&node).map(|report| report.hash)
     }
 
     /// Returns the members that reported `hash`.
-    pub(super) fn holders(&self, hash: StateHash) -> impl Iterator<Item = u64> {
+    pub(super) fn holders(&self, hash: StateHash) -> impl Iterator<Item = NodeId> {
         self.0.iter().filter(move |(_, report)| report.hash == hash).map(|(node, _)| *node)
     }
 
     pub(super) fn hashes_of_others(&self, me: NodeId) -> BTreeSet<StateHash> {
-        self.0.iter().filter(|(node, _)| **node != me.get()).map(|(_, report)| report.hash).collect()
+        self.0.iter().filter(|(node, _)| **node != me).map(|(_, report)| report.hash).collect()
     }
 
     /// Returns the state hash that a majority of `voters` has reported, if any. Unconfirmed reports and the report of
     /// `me` do not count.
     pub(super) fn majority(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> Option<StateHash> {
         let votes = |hash: StateHash| {
-            let reports = voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.0.get(&voter.get()));
+            let reports = voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.0.get(&voter));
             reports.filter(|report| report.hash == hash && (report.is_confirmed || mutant!(CopiedStateVotes))).count()
         };
         self.hashes_of_others(me).into_iter().find(|hash| votes(*hash) > voters.len() / 2)
@@ -85,12 +85,12 @@ impl Reports {
     /// unconfirmed snapshot copies count too, because there is no other state that they could wrongly outvote.
     pub(super) fn confirms(&self, hash: StateHash, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
         let mut others = voters.iter().filter(|voter| **voter != me);
-        others.all(|voter| self.of(voter.get()) == Some(hash)) || self.majority(me, voters) == Some(hash)
+        others.all(|voter| self.of(*voter) == Some(hash)) || self.majority(me, voters) == Some(hash)
     }
 
     /// Whether there are at least three voters and a majority of them has a different state than `me`.
     pub(super) fn outvotes(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
-        let (Some(own), Some(majority)) = (self.of(me.get()), self.majority(me, voters)) else { return false };
+        let (Some(own), Some(majority)) = (self.of(me), self.majority(me, voters)) else { return false };
         voters.len() >= VOTERS_MIN && own != majority
     }
 }
@@ -98,6 +98,7 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id_for_tests::node_id;
 
     fn node(id: u64) -> NodeId {
         NodeId::new(id).unwrap()
@@ -105,7 +106,9 @@ mod tests {
 
     fn reports(all: &[(u64, u128, bool)]) -> Reports {
         Reports(
-            all.iter().map(|&(node, hash, is_confirmed)| (node, Report { hash: hash.into(), is_confirmed })).collect(),
+            all.iter()
+                .map(|&(node, hash, is_confirmed)| (node_id(node), Report { hash: hash.into(), is_confirmed }))
+                .collect(),
         )
     }
 

@@ -91,10 +91,10 @@ impl Trimming {
     /// Handles the leader's announcement of a trim point, a position at which the log can be trimmed. An agent normally
     /// learns of a trim from a log entry. With a full disk, the agent may have no space for the entries before that
     /// one, so it adopts the announced trim point directly.
-    pub(crate) fn announced(&mut self, cx: &Context, node: u64, trim_point: &TrimPoint) {
+    pub(crate) fn announced(&mut self, cx: &Context, node: NodeId, trim_point: &TrimPoint) {
         // In a compacted shard, the records before that point may live on in a base.
         let is_first = !cx.is_compacted() || mutant!(FullFollowerSkipsBase);
-        if cx.raft.leader().is_some_and(|leader| leader.get() == node) && cx.disk.is_low() && is_first {
+        if cx.raft.leader().is_some_and(|leader| leader == node) && cx.disk.is_low() && is_first {
             self.announced_first = self.announced_first.max(trim_point.next_offset.min(cx.state.log.next_offset()));
         }
     }
@@ -190,7 +190,7 @@ impl Trimming {
         let behind: Vec<NodeId> = cx.raft.behind().collect();
         let peers = cx.raft.status().peers;
         self.restarting.retain(|node, _| peers.get(node).is_some_and(|peer| !peer.replicating));
-        for node in behind.iter().filter(|node| host.peers.is_up(node.get())) {
+        for node in behind.iter().filter(|node| host.peers.is_up(**node)) {
             self.restarting.entry(*node).or_insert(now.mono);
         }
         if self.restarting.values().any(|since| now.mono.since(*since) < RESTART_GRACE) {
@@ -206,7 +206,7 @@ impl Trimming {
             }
         }
         let waits = |(node, (_, since)): &(&NodeId, &(LogIndex, Mono))| {
-            !behind.contains(node) && host.peers.is_up(node.get()) && now.mono.since(*since) < STALLED_MEMBER_TIMEOUT
+            !behind.contains(node) && host.peers.is_up(**node) && now.mono.since(*since) < STALLED_MEMBER_TIMEOUT
         };
         // A fully caught-up member does not limit trimming, because its match index advances with the log.
         let matched = self.member_progress.iter().filter(waits).map(|(_, (matched, _))| *matched);

@@ -68,19 +68,19 @@ fn forged_report_fails_no_member() {
     let recipient = w.ordinary()[0];
     let (forger, victim) = (w.neighbours(recipient)[0], w.stranger_of(recipient));
     let identity = |agent: usize| {
-        let (node, process) = (w.machines[agent].node.get(), w.machines[agent].process.as_ref().unwrap());
+        let (node, process) = (w.machines[agent].node, w.machines[agent].process.as_ref().unwrap());
         let renewal_and_address = [0, 0, 0, 0, 4, 10, 0, 0, 1, 0x1c, 0xcd];
-        [&[node, process.epoch, process.boot].map(u64::to_be_bytes).concat()[..], &renewal_and_address].concat()
+        [&[node.get(), process.epoch, process.boot].map(u64::to_be_bytes).concat()[..], &renewal_and_address].concat()
     };
     let (incarnation, gossip_with_one_update, down) = (vec![0, 0], vec![8, 0, 1], vec![0, 0, 2]);
     let packet =
         [identity(forger), incarnation, identity(recipient), gossip_with_one_update, identity(victim), down].concat();
     let bytes = [vec![2, 0, packet.len() as u8], packet].concat();
-    let (node, victim) = (w.machines[forger].node.get(), w.machines[victim].node.get());
+    let (node, victim) = (w.machines[forger].node, w.machines[victim].node);
     // The second copy concerns an incarnation that the victim has refuted.
     for expected in [State::Suspect, State::Alive] {
         w.feed(recipient, Input::Datagram { node, bytes: bytes.clone() });
-        assert_eq!(w.membership(recipient).unwrap().member(victim).unwrap().state, expected);
+        assert_eq!(w.membership(recipient).unwrap().member(victim.get()).unwrap().state, expected);
         w.run_to(w.at + 20 * SECOND);
         w.wait_members(0);
     }
@@ -91,11 +91,13 @@ fn forged_report_fails_no_member() {
 fn stopped_agent_is_listed_as_left_everywhere() {
     let mut w = idle_cluster();
     let agent = w.ordinary()[0];
-    let node = w.machines[agent].node.get();
+    let node = w.machines[agent].node;
     w.act(&Action::Leave { agent, down_us: 60 * SECOND });
     w.wait_for("it has stopped", 10 * SECOND, |w| !w.machines[agent].is_up());
     w.wait_members(4 * SECOND);
-    assert!(w.running().into_iter().all(|it| w.membership(it).unwrap().member(node).unwrap().state == State::Left));
+    assert!(
+        w.running().into_iter().all(|it| w.membership(it).unwrap().member(node.get()).unwrap().state == State::Left)
+    );
 }
 
 /// Half of the agents have an idle connection to the old process.
@@ -103,10 +105,10 @@ fn stopped_agent_is_listed_as_left_everywhere() {
 fn all_learn_the_new_address_of_a_follower() {
     let mut w = idle_cluster();
     let agent = w.running().into_iter().find(|it| !w.ordinary().contains(it) && w.leader() != Some(*it)).unwrap();
-    let (node, old) = (w.machines[agent].node.get(), w.machines[agent].addr);
+    let (node, old) = (w.machines[agent].node, w.machines[agent].addr);
     w.act(&Action::Move { agent, down_us: SECOND / 10 });
     w.run_to(w.at + SECOND);
-    let knows = |w: &mut World, at| w.membership(at).unwrap().member(node).is_some_and(|it| it.addr != old);
+    let knows = |w: &mut World, at| w.membership(at).unwrap().member(node.get()).is_some_and(|it| it.addr != old);
     w.wait_for("all list the new address", 12 * SECOND, |w| (0..AGENTS).all(|at| knows(w, at)));
 }
 

@@ -76,7 +76,7 @@ impl World {
     /// Returns an ordinary agent that `agent` is not connected to.
     fn stranger_of(&self, agent: usize) -> usize {
         let is_connected =
-            |other: usize| self.reaches(agent, self.machines[agent].start_count, self.machines[other].node.get());
+            |other: usize| self.reaches(agent, self.machines[agent].start_count, self.machines[other].node);
         self.ordinary().into_iter().find(|other| *other != agent && !is_connected(*other)).unwrap()
     }
 

@@ -87,7 +87,7 @@ fn holder_that_starts_alone_with_bootstrap_creates_no_main_log() {
 impl World {
     /// Makes `from` announce and send the encoded catalog `bytes` to `to`.
     fn claim_catalog(&mut self, from: usize, to: usize, version: u64, bytes: &[u8]) {
-        let (node, main_log) = (self.machines[from].node.get(), *self.log_ids.first().unwrap());
+        let (node, main_log) = (self.machines[from].node, *self.log_ids.first().unwrap());
         let digest = CatalogDigest { main_log, version, hash: Sha256::digest(bytes).into() };
         for message in [ShardsMessage::Digest(digest), ShardsMessage::Catalog(bytes.to_vec())] {
             self.feed(to, Input::Peer { node, message: PeerMessage::Shards(Box::new(message)) });

@@ -93,9 +93,11 @@ fn data_that_is_lost_while_a_shard_moves_back_is_reported_across_restarts() {
 fn agent_that_has_left_reports_only_that() {
     let (mut w, _) = growing_cluster(move_plan(4), 4, (2, 3));
     let agent = *w.main_members().iter().find(|member| Some(**member) != w.leader()).unwrap();
-    let node = w.machines[agent].node.get();
+    let node = w.machines[agent].node;
     w.send_to_log(agent, LogName::Main, OperationKind::Leave, MOVE_TIMEOUT_US).unwrap();
-    while w.machines[agent].process.as_mut().unwrap().node.membership().member(node).unwrap().state == State::Alive {
+    while w.machines[agent].process.as_mut().unwrap().node.membership().member(node.get()).unwrap().state
+        == State::Alive
+    {
         assert!(w.at < MOVE_TIMEOUT_US, "the agent does not leave");
         w.run_to(w.at + 100);
     }

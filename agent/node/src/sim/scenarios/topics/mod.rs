@@ -25,6 +25,7 @@ use crate::sim::world::World;
 use quorate_protocol::api::Failure;
 use quorate_protocol::levels::LEVEL_MIN;
 use quorate_protocol::topics::TopicResponse;
+use quorate_raft::NodeId;
 
 const TIMEOUT_US: u64 = 10 * SECOND;
 const MOVE_TIMEOUT_US: u64 = 40 * SECOND;
@@ -82,7 +83,7 @@ impl World {
     fn join(&mut self, agent: usize) {
         self.machines[agent].retired = false;
         self.start_at(agent, self.at);
-        self.wait_for("the agent joins", TIMEOUT_US, |w| w.checker.is_registered(w.machines[agent].node.get()));
+        self.wait_for("the agent joins", TIMEOUT_US, |w| w.checker.is_registered(w.machines[agent].node));
     }
 
     #[track_caller]
@@ -142,7 +143,7 @@ impl World {
 
     /// Returns the machines in the shard's target, the preferred leader first.
     fn holders_of(&self, shard: ShardKey) -> Vec<usize> {
-        let machine = |node: &u64| self.machines.iter().position(|m| m.node.get() == *node);
+        let machine = |node: &NodeId| self.machines.iter().position(|m| m.node == *node);
         self.checker.known_shard(shard).unwrap().target.iter().filter_map(machine).collect()
     }
 

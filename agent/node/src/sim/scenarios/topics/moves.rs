@@ -91,12 +91,12 @@ fn leader_with_an_older_catalog_does_not_move_the_replica_back() {
         shard,
         &after.iter().copied().filter(|at| ![leader, newcomer].contains(at)).collect::<Vec<_>>(),
     );
-    if w.shard_checkers[&shard].last_leader() != Some(w.machines[leader].node.get()) {
+    if w.shard_checkers[&shard].last_leader() != Some(w.machines[leader].node) {
         w.ask_log(newcomer, LogName::Shard(shard), OperationKind::Transfer { to: Some(leader) }).unwrap();
     }
     w.run_to(w.at + 3 * SECOND);
     w.assert_no_violation();
-    assert_eq!(w.shard_checkers[&shard].last_leader(), Some(w.machines[leader].node.get()));
+    assert_eq!(w.shard_checkers[&shard].last_leader(), Some(w.machines[leader].node));
     assert_eq!(w.machines[leader].catalog.as_ref().unwrap().catalog, older.catalog);
     assert_eq!((w.voters_of(shard), w.shard_checkers[&shard].configuration().unwrap().learners.len()), (after, 0));
 }

@@ -56,7 +56,7 @@ fn departing_agent_first_gives_its_replica_to_another_or_else_the_shard_shrinks(
         for remaining in [&[0, 1, 3][..], &[0, 1]] {
             let (mut w, shards) = growing_cluster(move_plan(remaining.len() + 1), 3, (1, 3));
             remaining[2..].iter().for_each(|agent| w.join(*agent));
-            let (node, asked) = (w.machines[2].node.get(), if departure == OperationKind::Leave { 2 } else { 0 });
+            let (node, asked) = (w.machines[2].node, if departure == OperationKind::Leave { 2 } else { 0 });
             w.machines[2].restart_delay_us = None;
             let operation = w.send_to_log(asked, LogName::Main, departure, 15 * SECOND);
             while !w.checker.has_departed(node) && !w.is_finished(operation.unwrap()) {

@@ -9,6 +9,7 @@ use crate::server::offline::recovery::plan_recovery;
 use crate::server::offline::stopped_dir::OfflineDataDir;
 use quorate_certs::{ClusterId, OwnAuthority};
 use quorate_node::machine::access::AccessTable;
+use quorate_raft::NodeId;
 use std::path::{Path, PathBuf};
 
 /// How a restore treats the access table.
@@ -98,7 +99,7 @@ pub(super) fn restore(
     table: &mut AccessTable,
     options: &AccessOptions,
     (data, log_id): (&Path, [u8; 16]),
-    (cluster, node): (ClusterId, u64),
+    (cluster, node): (ClusterId, NodeId),
     has_topics: bool,
 ) -> Result<Option<RestoredAccess>, Error> {
     let authority = options.survivor.as_ref().map(|survivor| survivor.replace(table)).transpose()?.flatten();

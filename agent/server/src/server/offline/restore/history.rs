@@ -194,7 +194,7 @@ impl<'a> RestoredLogWriter<'a> {
     /// Writes the bootstrap entry. That entry must name an initial member, but the agent's name is unknown until the
     /// agent starts. So a placeholder node bootstraps the log and leaves, and the agent registers itself later.
     fn append_bootstrap(&mut self) -> Result<(), Error> {
-        let placeholder_node = self.ids.node.get().checked_add(1).unwrap_or(1);
+        let placeholder_node = NodeId::new(self.ids.node.get().wrapping_add(1)).unwrap_or(NodeId::MIN);
         let bootstrap = Bootstrap {
             log_id: self.ids.log_id,
             configuration: Configuration::sole(self.ids.node),

@@ -225,7 +225,7 @@ fn write_log(
         contents.state.catalog = catalog.clone();
     }
     let has_topics = !contents.state.catalog.content().topics.is_empty();
-    let owner = (ids.cluster, ids.node.get());
+    let owner = (ids.cluster, ids.node);
     let access = access::restore(&mut contents.state.access, access, (folder, ids.log_id), owner, has_topics)?;
     log_writer.finish(&contents, first, backup.with_retention)?;
     let facts = contents.facts.as_ref().map(|facts| facts.iter().count());

@@ -78,7 +78,7 @@ impl RestoreTarget {
     pub(super) fn create_keys(&self) -> Result<NodeId, Error> {
         let key = keys::node_key(&self.path, false)?;
         keys::secrets(&self.path)?;
-        NodeId::new(key.node()).ok_or_else(|| Error::Options("the node key hashes to zero; try again".into()))
+        Ok(key.node())
     }
 
     /// Commits the restore and makes the directory usable. The main log and its checkpoint, if there is one, must

@@ -15,8 +15,8 @@ use crate::server::error::Error;
 use quorate_node::machine::State;
 use quorate_node::machine::old_levels;
 use quorate_node::machine::registry::Command;
-use quorate_raft::LogIndex;
 use quorate_raft::wal::{Entry, EntryHeader, Start};
+use quorate_raft::{LogIndex, NodeId};
 
 /// How the readable entries of a log become a new one.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct Salvage {
     /// The state after the entry `last`.
     state: State,
     last: EntryHeader,
-    boots: Vec<(u64, u64, u64)>,
+    boots: Vec<(NodeId, u64, u64)>,
     record_bytes_max: u64,
     /// The first readable offset of the new log.
     first: u64,

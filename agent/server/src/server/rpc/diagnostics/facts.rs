@@ -19,6 +19,7 @@ use quorate_protocol::diagnostics::{
 use quorate_protocol::log;
 use quorate_protocol::topics::LogProblem;
 use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_raft::NodeId;
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{DialError, Endpoint, Refused};
 use std::collections::BTreeMap;
@@ -297,9 +298,10 @@ impl DiagnosticsRecorder {
         diagnostics.data = data.display().to_string();
         let stats = endpoint.stats();
         for member in &mut diagnostics.members {
-            member.rtt_us = endpoint.rtt(member.node).and_then(|rtt| u64::try_from(rtt.as_micros()).ok());
-            member.trouble = endpoint.trouble(member.node).filter(|_| !member.connected).map(|e| trouble(&e));
-            for link in stats.links.iter().filter(|link| link.node == member.node && !link.bulk) {
+            let Some(node) = NodeId::new(member.node) else { continue };
+            member.rtt_us = endpoint.rtt(node).and_then(|rtt| u64::try_from(rtt.as_micros()).ok());
+            member.trouble = endpoint.trouble(node).filter(|_| !member.connected).map(|e| trouble(&e));
+            for link in stats.links.iter().filter(|link| link.node == node && !link.bulk) {
                 member.sent_packets += link.sent_packets;
                 member.lost_packets += link.lost_packets;
             }

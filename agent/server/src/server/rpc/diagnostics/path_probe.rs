@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use quorate_protocol::codec::{decode, encode};
 use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PathsSeen, SeenFrom, SeenTo};
+use quorate_raft::NodeId;
 use quorate_transport::Endpoint;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +30,7 @@ const ARRIVAL_WAIT: Duration = Duration::from_millis(500);
 const MEASUREMENTS_MAX: usize = 16;
 
 /// The id of each measurement, oldest first, with the numbers of small and large probes received from each sender.
-type Counts = VecDeque<(u64, BTreeMap<u64, [u32; 2]>)>;
+type Counts = VecDeque<(u64, BTreeMap<NodeId, [u32; 2]>)>;
 
 /// Sends and counts the probe datagrams of network path measurements.
 #[derive(Clone, Debug, Default)]
@@ -41,14 +42,14 @@ impl PathProber {
     }
 
     /// Ends the measurement `id`, and returns its counts by sender.
-    fn take_counts(&self, id: u64) -> BTreeMap<u64, [u32; 2]> {
+    fn take_counts(&self, id: u64) -> BTreeMap<NodeId, [u32; 2]> {
         let mut counts = self.counts();
         let index = counts.iter().position(|(other, _)| *other == id);
         index.and_then(|index| counts.remove(index)).map(|(_, by_sender)| by_sender).unwrap_or_default()
     }
 
     /// Counts `datagram` if it is a probe, and returns whether it is one.
-    pub(in crate::server) fn handle_probe(&self, from: u64, datagram: &[u8]) -> bool {
+    pub(in crate::server) fn handle_probe(&self, from: NodeId, datagram: &[u8]) -> bool {
         let [PROBE, probe @ ..] = datagram else { return false };
         let Some((size, id)) = probe.split_first() else { return true };
         let (size, id) = (usize::from(*size), id.first_chunk());
@@ -127,11 +128,11 @@ mod tests {
     fn path_probes_are_counted_by_size_and_gossip_is_ignored() {
         let paths = PathProber::default();
         let probe = |size: u8| [&[PROBE, size][..], &7_u64.to_le_bytes()].concat();
-        assert!(!paths.handle_probe(1, &[2, 0, 0]));
+        assert!(!paths.handle_probe(NodeId::new(1).unwrap(), &[2, 0, 0]));
         for datagram in [probe(0), probe(0), probe(1), probe(9), vec![PROBE]] {
-            assert!(paths.handle_probe(1, &datagram));
+            assert!(paths.handle_probe(NodeId::new(1).unwrap(), &datagram));
         }
-        assert_eq!(paths.take_counts(7), [(1, [2, 1])].into());
+        assert_eq!(paths.take_counts(7), [(NodeId::new(1).unwrap(), [2, 1])].into());
     }
 
     #[test]
@@ -139,9 +140,11 @@ mod tests {
         let paths = PathProber::default();
         let probe = |id: u64| [&[PROBE, 0][..], &id.to_le_bytes()].concat();
         // The ids are not in order of age.
-        (0..3 * MEASUREMENTS_MAX as u64).rev().for_each(|id| assert!(paths.handle_probe(1, &probe(id))));
+        (0..3 * MEASUREMENTS_MAX as u64)
+            .rev()
+            .for_each(|id| assert!(paths.handle_probe(NodeId::new(1).unwrap(), &probe(id))));
         assert_eq!(paths.counts().len(), MEASUREMENTS_MAX);
-        assert_eq!(paths.take_counts(0), [(1, [1, 0])].into());
+        assert_eq!(paths.take_counts(0), [(NodeId::new(1).unwrap(), [1, 0])].into());
     }
 
     #[test]
