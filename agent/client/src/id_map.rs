@@ -26,7 +26,6 @@ impl<T> Default for IdMap<T> {
     }
 }
 
-#[doc(hidden)]
 impl<T> IdMap<T> {
     /// Inserts a value whose id is higher than all earlier ones.
     pub fn insert(&mut self, id: u64, value: T) {
@@ -44,6 +43,7 @@ impl<T> IdMap<T> {
         self.ring_values += 1;
     }
 
+    /// Returns the value with this id.
     pub fn get_mut(&mut self, id: u64) -> Option<&mut T> {
         match id.checked_sub(self.first_id) {
             Some(slot) => self.ring.get_mut(usize::try_from(slot).ok()?)?.as_mut(),
@@ -51,6 +51,7 @@ impl<T> IdMap<T> {
         }
     }
 
+    /// Removes the value with this id, and returns it.
     pub fn remove(&mut self, id: u64) -> Option<T> {
         let Some(slot) = id.checked_sub(self.first_id) else { return self.old.remove(&id) };
         let value = self.ring.get_mut(usize::try_from(slot).ok()?)?.take()?;

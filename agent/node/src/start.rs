@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 
 /// The opened log and the checkpoint that matches it.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct RecoveredStorage {
+    /// The opened write-ahead log.
     pub opened: Opened,
+    /// The newest valid checkpoint, and which others were kept or rejected.
     pub checkpoints: Loaded,
     /// The size and the state hash of the loaded checkpoint.
     measured: Option<Written>,
@@ -28,7 +29,6 @@ pub struct RecoveredStorage {
 
 /// The state that an agent persists outside its log.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct PersistedState {
     /// The peer addresses remembered from before the agent restarted.
     pub known: Vec<KnownPeer>,
@@ -40,7 +40,9 @@ pub struct PersistedState {
     pub facts: Facts,
     /// The catalog file, and the folders of shards.
     pub shards: ShardBoot,
+    /// The result of reading the file with the agent's copy of the access table.
     pub access: AccessFile,
+    /// What is known about the earlier starts of this agent and its peers.
     pub lineage: StoredLineage,
     /// Whether the agent is configured as a light agent.
     pub is_light: bool,

@@ -37,9 +37,9 @@ pub struct Commit {
 }
 
 /// The position that the coordinator of a group stores for a consumer without an owner. It may be lower than the last.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencedCommit {
+    /// The consumer's name.
     pub name: String,
     /// The stream that a new consumer reads. `None` means all records.
     pub stream: Option<String>,
@@ -49,6 +49,7 @@ pub struct FencedCommit {
     pub counter: u64,
     /// The epoch that [`ConsumerRequest::Fence`] has returned. It ends when the consumer is moved, opened or dropped.
     pub epoch: u64,
+    /// The offset of the next record to process.
     pub position: u64,
     /// The stream sequence number of the first record at or after `position`. Zero if unknown.
     pub number: u64,
@@ -209,7 +210,6 @@ impl ConsumerRequest {
 }
 
 /// The response to [`ConsumerRequest::Fence`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaisedFence {
     /// The epoch for the coordinator's commits.

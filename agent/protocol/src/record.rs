@@ -149,7 +149,6 @@ pub fn encode_batch<'a>(records: impl ExactSizeIterator<Item = &'a Record> + Clo
 }
 
 /// Adds `record`, which must have passed [`Record::check`], to `batch`, which may be empty. Fails like [`encode_batch`].
-#[doc(hidden)]
 pub fn add_to_batch(batch: &mut BytesMut, record: &Record) -> Result<(), Malformed> {
     let count = count(batch).unwrap_or(0) + 1;
     if count as usize > BATCH_RECORDS_MAX {
@@ -298,7 +297,6 @@ impl<'b> Outline<'b> {
     }
 
     /// Returns the size of the encoded record, in bytes.
-    #[doc(hidden)]
     #[expect(clippy::len_without_is_empty, reason = "a record is never empty")]
     pub fn len(&self) -> usize {
         RECORD_HEADER_BYTES + self.body.len()
@@ -427,7 +425,6 @@ pub(crate) fn outline_one(bytes: &[u8]) -> Result<Outline<'_>, Malformed> {
 }
 
 /// Returns the record of a validated `batch` whose [`Outline::seq_at`] is `seq_at`.
-#[doc(hidden)]
 pub fn outline_at(batch: &[u8], seq_at: usize) -> Result<Outline<'_>, Malformed> {
     Outlines { batch, at: seq_at.saturating_sub(4), left: usize::MAX }.step()
 }

@@ -140,7 +140,6 @@ impl Facts {
     }
 
     /// Returns the part of [`bytes`](Self::bytes) that belongs to `key`.
-    #[doc(hidden)]
     #[must_use]
     pub fn bytes_of(&self, key: &str) -> usize {
         self.get(key).map_or(0, |fact| key.len() + fact.bytes())

@@ -121,7 +121,6 @@ impl fmt::Display for TopicState {
 }
 
 /// How the Kafka port treats a topic. It is fixed at the creation. A topic from below feature level 12 has the default.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KafkaTraits {
     /// Whether records have their producers' timestamps.
@@ -131,6 +130,7 @@ pub struct KafkaTraits {
 }
 
 impl KafkaTraits {
+    /// Returns whether nothing differs from the defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -293,10 +293,11 @@ pub enum TopicRequest {
 }
 
 /// The arguments of [`TopicRequest::Alter`].
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicChange {
+    /// The changes to the settings of compaction.
     pub compaction: CompactionChange,
+    /// The changes to the settings that Kafka clients have stored. A value of `None` removes the setting.
     pub kafka_config: ConfigChanges,
 }
 
@@ -315,12 +316,13 @@ pub enum KafkaRequest {
 }
 
 /// The arguments of [`KafkaRequest::Create`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KafkaCreation {
+    /// The name that the Kafka client has asked for.
     pub name: String,
     /// `None` creates a stream.
     pub options: Option<TopicOptions>,
+    /// Whether records keep the timestamps of their producers.
     pub keeps_timestamps: bool,
     /// Random bytes that identify a retry.
     #[serde(with = "serde_bytes")]
@@ -341,7 +343,6 @@ pub enum TopicFilter {
 }
 
 /// The response to a [`TopicRequest`].
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicResponse {
     /// The selected topics, sorted by name, or the created one.
@@ -382,10 +383,10 @@ impl TopicResponse {
 
 /// A problem or a notice that an agent reports about a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct LogProblem {
     /// The shard's number, or 0 for the main log.
     pub shard: u32,
+    /// The name of the reporting agent. Empty in that agent's own report, and in notices about the access table.
     pub agent: String,
     /// The error code, such as `E0120`, if the problem has one.
     pub code: Option<String>,
@@ -395,10 +396,12 @@ pub struct LogProblem {
 
 /// A problem with one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ReplicaProblem {
+    /// The name of the agent that has the problem.
     pub agent: String,
+    /// The shard's number.
     pub shard: u32,
+    /// What is wrong.
     pub kind: ReplicaProblemKind,
     /// A sentence without a next step. Control characters are escaped.
     pub what: String,
@@ -421,10 +424,11 @@ pub enum ReplicaProblemKind {
 }
 
 /// The first frame of a stream whose requests concern a shard.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
+    /// The shard's number.
     pub shard: u32,
+    /// The id of the shard's log.
     #[serde(with = "serde_bytes")]
     pub log_id: [u8; 16],
     /// The client for which an agent relays the stream. Only an agent's certificate may set it.
@@ -433,8 +437,8 @@ pub struct Bind {
 
 /// The identity of a client, as verified by the agent that relays its stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RelayedClient {
+    /// The client's name.
     pub name: String,
     /// `read`, `append` or `admin`; or `agent` for the certificate of an agent.
     pub role: String,

@@ -125,7 +125,6 @@ impl Stream for ServiceWatch {
 }
 
 /// The responses of one agent to a request for services.
-#[doc(hidden)]
 pub struct ServiceStream {
     recv: RecvHalf,
     _send: SendHalf,
@@ -138,7 +137,6 @@ impl ServiceStream {
     }
 
     /// Receives the next version of the directory.
-    #[doc(hidden)]
     pub async fn next_directory(&mut self, deadline: Option<Instant>) -> Result<Directory, ClientError> {
         self.receive(deadline).await.map(|()| self.directory.clone())
     }

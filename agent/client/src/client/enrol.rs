@@ -48,8 +48,8 @@ pub enum EnrolError {
     Files(CertsError),
 }
 
-#[doc(hidden)]
 impl EnrolError {
+    /// Returns what went wrong, and the next step.
     pub fn what_and_next(&self) -> [String; 2] {
         let new_token = "create a new token with `quorate token create`";
         let (what, next) = match self {
@@ -153,8 +153,8 @@ impl EnrolError {
 }
 
 /// A request for the next certificate of a directory.
-#[doc(hidden)]
 pub struct Enrolment<'a> {
+    /// The directory that receives the key and the certificate.
     pub dir: Arc<IdentityDir>,
     /// The token or the present key.
     pub joiner: Joiner,
@@ -168,7 +168,6 @@ pub struct Enrolment<'a> {
 
 impl Enrolment<'_> {
     /// Exchanges a token for a certificate.
-    #[doc(hidden)]
     pub async fn join(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let is_refused = |result: &Result<Identity, EnrolError>| matches!(result, Err(error @ EnrolError::Failed(_)) if !error.is_temporary());
         let has_earlier_key = self.dir.has_pending_key();
@@ -182,7 +181,6 @@ impl Enrolment<'_> {
     }
 
     /// Repeats the request for up to `timeout`, while it may still succeed.
-    #[doc(hidden)]
     pub async fn repeat(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let (started, timeout) = (Instant::now(), super::attempts::bounded(timeout));
         let (mut earlier, mut failures, pause) = (None, 0, backoff::ENROLMENT.pause());
@@ -216,7 +214,6 @@ impl Enrolment<'_> {
     }
 
     /// Asks each agent at most once. The directory's identity changes only if a valid certificate arrives.
-    #[doc(hidden)]
     pub async fn attempt(&self, deadline: Instant) -> Result<Identity, EnrolError> {
         let key = self.with_dir(|dir| match dir.pending_key() {
             Err(CertsError::Malformed { .. }) => dir.discard_pending_key().and_then(|()| dir.pending_key()),
@@ -266,7 +263,6 @@ impl Enrolment<'_> {
 }
 
 /// Renews a client's `identity` in `dir`, unless another process is doing so or has done so.
-#[doc(hidden)]
 pub async fn renew(dir: &Path, identity: &Identity, addrs: &[String]) -> Result<(), EnrolError> {
     let is_unchanged = || Identity::load_for_renewal(dir).map(|stored| stored.fingerprint() == identity.fingerprint());
     // Check before locking too, which would create a directory that was removed.

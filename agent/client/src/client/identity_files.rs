@@ -58,7 +58,6 @@ impl IdentityFiles {
     }
 
     /// Waits until no renewal is in progress.
-    #[doc(hidden)]
     pub async fn idle(&self) {
         let _ = self.is_busy.subscribe().wait_for(|is_busy| !is_busy).await;
     }

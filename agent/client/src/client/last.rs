@@ -23,15 +23,15 @@ pub type StreamPredicate<'a> = dyn Fn(&str) -> bool + Sync + 'a;
 
 /// A half-open range of log offsets, `from..end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct OffsetRange {
+    /// The first offset.
     pub from: u64,
+    /// The offset after the last one.
     pub end: u64,
 }
 
 /// Returns the shortest range that ends at the committed end of the log and contains the last `n` records that match
 /// `filter` and `only`.
-#[doc(hidden)]
 pub async fn offset_range(
     client: &Client,
     (filter, only): (&TailFrom, &RecordFilter),
@@ -41,7 +41,6 @@ pub async fn offset_range(
 }
 
 /// Like [`offset_range`], but does not count the records of the streams for which `is_omitted` returns `true`.
-#[doc(hidden)]
 pub async fn offset_range_without(
     client: &Client,
     (filter, only): (&TailFrom, &RecordFilter),
@@ -83,7 +82,6 @@ pub fn client_for(client: &Client, start: Start) -> Client {
 }
 
 /// Returns the offset after the last committed record, at the consistency level `read`.
-#[doc(hidden)]
 pub async fn end(client: &Client, read: ReadLevel) -> Result<u64, ClientError> {
     // An agent that has just started may not have caught up, and would report an outdated end of the log. An agent
     // answers a read that starts at a timestamp only after it has caught up. So first send such a read, with a
@@ -125,14 +123,13 @@ pub struct Newest {
     records: Mutex<BinaryHeap<Reverse<(i64, u32, u64)>>>,
 }
 
-#[doc(hidden)]
 impl Newest {
+    /// Creates an empty set that keeps the newest `limit` records.
     pub fn new(limit: u64) -> Self {
         Self { limit, records: Mutex::default() }
     }
 
     /// Offers the last matching records of one shard, and returns the end of that shard.
-    #[doc(hidden)]
     pub async fn read(
         &self,
         client: &Client,

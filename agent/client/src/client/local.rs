@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use tokio::sync::mpsc;
 
 /// An agent in this process, as one authenticated caller sees it.
-#[doc(hidden)]
 pub trait LocalAgent: Send + Sync {
     /// Returns what the agent would send in a handshake.
     fn welcome(&self) -> &RpcWelcome;
@@ -18,6 +17,7 @@ pub trait LocalAgent: Send + Sync {
     /// Returns the id of the main log. It changes if an agent without a copy moves to a restored log.
     fn log_id(&self) -> Option<[u8; 16]>;
 
+    /// Returns whether the agent is stopping or has stopped.
     fn is_stopped(&self) -> bool;
 
     /// Starts serving one stream in the background.
@@ -30,7 +30,7 @@ pub(super) fn pipe() -> (FrameSender, FrameReceiver) {
     (FrameSender { channel: Some(channel), queued: Vec::new() }, FrameReceiver { batches, frames: VecDeque::new() })
 }
 
-#[doc(hidden)]
+/// The sending end of one direction of a stream. A client sends requests through it, and an agent responses.
 pub struct FrameSender {
     /// `None` once the stream has ended.
     channel: Option<mpsc::Sender<Vec<Bytes>>>,
@@ -43,8 +43,10 @@ impl FrameSender {
         self.queued.push(if parts.len() == 1 { parts.swap_remove(0) } else { parts.concat().into() });
     }
 
-    /// Sends the buffered frames once the receiver has taken the previous ones. Cancel safe.
-    #[doc(hidden)]
+    /// Sends the buffered frames once the receiver has taken the previous ones.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the frames stay in the buffer.
     pub async fn flush(&mut self) -> Result<(), RpcError> {
         if !self.queued.is_empty() {
             let permit = self.channel.as_ref().ok_or(RpcError::Closed)?.reserve().await;
@@ -53,8 +55,10 @@ impl FrameSender {
         Ok(())
     }
 
-    /// Waits until the receiver has taken the frames of the last flush. Cancel safe.
-    #[doc(hidden)]
+    /// Waits until the receiver has taken the frames of the last flush.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
     pub async fn received(&self) -> Result<(), RpcError> {
         self.channel.as_ref().ok_or(RpcError::Closed)?.reserve().await.map(drop).map_err(|_| RpcError::Closed)
     }
@@ -64,8 +68,10 @@ impl FrameSender {
         (self.channel, self.queued) = (None, Vec::new());
     }
 
-    /// Resolves when the receiver is gone. Cancel safe.
-    #[doc(hidden)]
+    /// Resolves when the receiver is gone.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
     pub async fn closed(&self) {
         if let Some(channel) = &self.channel {
             channel.closed().await;
@@ -73,7 +79,7 @@ impl FrameSender {
     }
 }
 
-#[doc(hidden)]
+/// The receiving end for the frames of a [`FrameSender`].
 pub struct FrameReceiver {
     batches: mpsc::Receiver<Vec<Bytes>>,
     frames: VecDeque<Bytes>,
@@ -81,7 +87,6 @@ pub struct FrameReceiver {
 
 impl FrameReceiver {
     /// Waits for the next frame. Returns `None` at the end of the stream. Cancel safe.
-    #[doc(hidden)]
     pub async fn recv(&mut self) -> Option<Bytes> {
         if self.frames.is_empty() {
             self.frames = self.batches.recv().await?.into();

@@ -9,7 +9,6 @@ pub fn new_nonce() -> Result<u64, ClientError> {
 }
 
 /// Returns 16 random bytes, which identify the creation of a topic.
-#[doc(hidden)]
 pub fn new_long_nonce() -> Result<[u8; 16], ClientError> {
     Ok((u128::from(new_nonce()?) << 64 | u128::from(new_nonce()?)).to_le_bytes())
 }

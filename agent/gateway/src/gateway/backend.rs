@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Identifies callers, and provides their clients.
-#[doc(hidden)]
 pub trait Backend: Send + Sync + 'static {
     /// Returns the caller that has the bearer token `token`, or that has none. It is asked for each request.
     fn authenticate(&self, token: Option<&str>) -> Result<Arc<Caller>, Refusal>;
@@ -48,10 +47,12 @@ pub enum Refusal {
 
 /// The question of a health probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Probe {
+    /// Whether the agent responds (`/livez`).
     Alive,
+    /// Whether the agent can serve reads (`/readyz`).
     Reads,
+    /// Whether writes through the agent can succeed (`/writez`).
     Writes,
 }
 

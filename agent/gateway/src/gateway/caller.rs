@@ -34,7 +34,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    #[doc(hidden)]
+    /// Creates a caller whose requests go through `client`, and count against `quota`.
     pub fn new(name: String, role: Role, client: Client, quota: Arc<Quota>) -> Self {
         let (topics, lags) = Default::default();
         Self {

@@ -14,16 +14,17 @@ const AGES_MAX: usize = 100;
 /// The consumers that a request concerns.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Consumers))]
-#[doc(hidden)]
 pub struct ConsumersObject {
+    /// The version of this object's format.
     pub v: u32,
+    /// The consumers that the request has selected.
     pub consumers: Vec<ConsumerObject>,
 }
 
 /// A consumer in one shard of a topic.
 #[derive(Serialize)]
-#[doc(hidden)]
 pub struct ShardConsumerObject {
+    /// The consumer's state in this shard.
     #[serde(flatten)]
     pub consumer: ConsumerObject,
     /// The id of the group's worker that owns the consumer, if any.
@@ -33,8 +34,8 @@ pub struct ShardConsumerObject {
 /// A named reader whose position is stored in the log.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Consumer))]
-#[doc(hidden)]
 pub struct ConsumerObject {
+    /// The consumer's name.
     pub name: String,
     /// The stream that the consumer reads, or null for the whole log.
     #[cfg_attr(test, schema(required))]

@@ -59,8 +59,8 @@ fn finding(finding: &Finding) -> FindingObject<'_> {
     }
 }
 
-#[doc(hidden)]
 impl<'a> DoctorObject<'a> {
+    /// Describes `diagnosis`. `shards` is `None` if there are no topics.
     pub fn of(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>) -> Self {
         Self {
             v: 1,
@@ -75,9 +75,10 @@ impl<'a> DoctorObject<'a> {
 }
 
 /// What the agents report about themselves.
-#[doc(hidden)]
 pub struct Examination {
+    /// What the agents have reported.
     pub picture: ClusterDiagnostics,
+    /// The topics and their problems, or why they could not be read.
     pub shards: Result<ShardCase, ClientError>,
 }
 

@@ -5,8 +5,8 @@ use serde::Serialize;
 /// An event that is being broadcast.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EventSent))]
-#[doc(hidden)]
 pub struct SentObject {
+    /// The version of this object's format.
     pub v: u32,
     /// The event's Lamport time.
     pub ltime: u64,
@@ -15,8 +15,8 @@ pub struct SentObject {
 /// A durable event that is committed.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EventAppended))]
-#[doc(hidden)]
 pub struct DurableObject {
+    /// The version of this object's format.
     pub v: u32,
     /// The event's offset in the main log.
     pub offset: u64,

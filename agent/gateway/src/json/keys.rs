@@ -22,8 +22,8 @@ pub struct KeyObject<'a> {
     ttl_s: Option<u64>,
 }
 
-#[doc(hidden)]
 impl<'a> KeyObject<'a> {
+    /// Describes `entry`, with its value already encoded.
     pub fn new(entry: &'a KeyValue, value: ValueField<'a>) -> Self {
         Self { v: Some(1), key: &entry.key, value, revision: entry.revision, ttl_s: entry.ttl.map(ttl_seconds) }
     }
@@ -38,9 +38,10 @@ impl<'a> KeyObject<'a> {
 /// The result of a put.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[doc(hidden)]
 pub struct WrittenObject<'a> {
+    /// The version of this object's format.
     pub v: u32,
+    /// The key that was written.
     pub key: &'a str,
     /// The key's new revision.
     pub revision: u64,
@@ -53,8 +54,8 @@ pub struct WrittenObject<'a> {
 /// The result of a delete.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[doc(hidden)]
 pub struct DeletedObject {
+    /// The version of this object's format.
     pub v: u32,
     /// The number of deleted keys. Absent if the repeated deletion of a prefix has a team's token, or comes after a trim.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,8 +85,8 @@ pub struct ChangeObject<'a> {
     is_last: bool,
 }
 
-#[doc(hidden)]
 impl<'a> ChangeObject<'a> {
+    /// Describes `change`, with its value encoded as `values` asks.
     pub fn new(change: &'a Change, next_revision: Option<u64>, values: Values) -> Self {
         let Change { kind, key, value, revision, is_last, .. } = change;
         let deleted = *kind != ChangeKind::Put;

@@ -27,8 +27,8 @@ pub(crate) struct LockObject<'a> {
     waiters: u64,
 }
 
-#[doc(hidden)]
 impl<'a> LocksObject<'a> {
+    /// Describes `locks`, with their values encoded as `values` asks.
     pub fn new(locks: &'a [LockInfo], values: Values) -> Self {
         let objects = locks.iter().map(|LockInfo { name, holder, token, value, waiters, .. }| LockObject {
             name,

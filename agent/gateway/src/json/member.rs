@@ -14,7 +14,6 @@ pub const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", 
 /// The members as one agent sees them, sorted by name.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Members))]
-#[doc(hidden)]
 pub struct MembersObject<'a> {
     v: u32,
     members: Vec<MemberObject<'a>>,
@@ -29,6 +28,7 @@ pub struct MembersObject<'a> {
 }
 
 impl<'a> MembersObject<'a> {
+    /// Lists `members`, with a warning if the list cannot be relied on.
     pub fn new(members: impl IntoIterator<Item = &'a Member>, completeness: Completeness) -> Self {
         let warning = Warning::of_list(completeness);
         Self {
@@ -71,7 +71,7 @@ pub struct MemberObject<'a> {
     light: bool,
 }
 
-#[doc(hidden)]
+/// Returns the JSON form of `member`.
 pub fn object(member: &Member) -> MemberObject<'_> {
     MemberObject {
         name: &member.name,

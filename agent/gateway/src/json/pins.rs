@@ -13,14 +13,15 @@ const NAMED_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[doc(hidden)]
 pub enum PinKind {
+    /// The pin of a state machine.
     Machine,
+    /// A pin that a user has set by name.
     Pin,
 }
 
-#[doc(hidden)]
 impl PinKind {
+    /// Returns the word that JSON and tables show.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Machine => "machine",
@@ -32,11 +33,15 @@ impl PinKind {
 /// The pin of a state machine, or a named pin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-#[doc(hidden)]
 pub struct Pin {
+    /// Whether the pin belongs to a state machine or was set by name.
     pub kind: PinKind,
+    /// The name of the pin or of its state machine.
     pub name: String,
+    /// The first offset that the pin keeps.
     pub offset: u64,
+    /// Whether retention would delete records if the pin allowed it. For a state machine, they must be enough to
+    /// justify a new snapshot.
     pub blocks_retention: bool,
 }
 
@@ -65,7 +70,7 @@ pub(crate) fn merge(machines: &[MachineInfo], named: Vec<PinInfo>) -> Vec<Pin> {
     all
 }
 
-#[doc(hidden)]
+/// Reads all pins of a log, including those of its state machines, the lowest first.
 pub async fn read(client: &Client) -> Result<Vec<Pin>, ClientError> {
     let (machines, named) = tokio::try_join!(client.machines(), client.pins())?;
     Ok(merge(&machines, named))

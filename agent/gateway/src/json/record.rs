@@ -129,8 +129,8 @@ impl<'a> Value<'a> {
     }
 }
 
-#[doc(hidden)]
 impl<'a> RecordObject<'a> {
+    /// Represents `item` with the default encoding of values, [`Values::Json`].
     pub fn of(item: &'a Item) -> Self {
         Self::new(item, Values::Json)
     }

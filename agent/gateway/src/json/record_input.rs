@@ -21,8 +21,8 @@ const NAMES_MAX: usize = 1024;
 
 /// A decoded line.
 #[derive(Debug, PartialEq)]
-#[doc(hidden)]
 pub struct Decoded {
+    /// The record to append.
     pub record: Record,
     /// The partition from which the record was exported, if the line names it.
     pub partition: Option<Partition>,

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 /// The service instances that one agent knows.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Services))]
-#[doc(hidden)]
 pub struct ServicesObject<'a> {
     v: u32,
     #[cfg_attr(test, schema(value_type = Vec<ServiceSchema>))]
@@ -27,6 +26,7 @@ pub struct ServicesObject<'a> {
 }
 
 impl<'a> ServicesObject<'a> {
+    /// Lists `services`, with a warning if the list cannot be relied on.
     pub fn new(services: impl IntoIterator<Item = &'a Service>, completeness: Completeness) -> Self {
         let warning = Warning::of_list(completeness);
         Self {

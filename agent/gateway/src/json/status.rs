@@ -176,9 +176,9 @@ impl From<Usage> for KeysObject {
     }
 }
 
+/// An agent's status in JSON.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = AgentStatus))]
-#[doc(hidden)]
 pub struct StatusObject<'a> {
     v: u32,
     cluster: &'a str,
@@ -342,7 +342,7 @@ struct LogObject {
     unconfirmed: u64,
 }
 
-#[doc(hidden)]
+/// Returns the JSON form of `status`.
 pub fn object(status: &Status) -> StatusObject<'_> {
     StatusObject {
         v: 1,
@@ -396,8 +396,8 @@ pub enum ClusterState {
     Removed,
 }
 
-#[doc(hidden)]
 impl ClusterState {
+    /// Derives the state from an agent's status.
     pub fn of(status: &Status) -> Self {
         let removed = Cause::NodeRemoved.code();
         let max_tolerance = status.voters.len().saturating_sub(1) / 2;
@@ -412,6 +412,7 @@ impl ClusterState {
         }
     }
 
+    /// Returns the word that JSON and the command line show.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",

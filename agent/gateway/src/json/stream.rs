@@ -10,18 +10,20 @@ use tokio::time::{Instant, timeout_at};
 /// find its first remaining record.
 const READS_MAX: usize = 100;
 
+/// A list of streams in JSON.
 #[derive(Serialize)]
-#[doc(hidden)]
 pub struct StreamsObject {
+    /// The version of this object's format.
     pub v: u32,
+    /// The streams that the request has selected.
     pub streams: Vec<StreamObject>,
 }
 
 /// A stream with its statistics.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Stream))]
-#[doc(hidden)]
 pub struct StreamObject {
+    /// The stream's name.
     pub name: String,
     /// The sequence number of the stream's first readable record, if there is one and it could be determined.
     #[cfg_attr(test, schema(required))]
@@ -35,6 +37,7 @@ pub struct StreamObject {
     pub bytes: u64,
     #[cfg_attr(test, schema(required))]
     pub(crate) last_offset: Option<u64>,
+    /// The time of the stream's last record, or null if it is unknown.
     #[cfg_attr(test, schema(format = DateTime, required))]
     pub last_time: Option<String>,
     pub(crate) keep: RetentionObject,
@@ -50,8 +53,8 @@ pub struct RetentionObject {
     records: Option<u64>,
 }
 
-#[doc(hidden)]
 impl RetentionObject {
+    /// Describes a retention policy.
     pub fn of(policy: Policy) -> Self {
         Self { age_s: policy.age_us.map(|us| us / 1_000_000), records: policy.records }
     }

@@ -11,17 +11,17 @@ use std::fmt;
 /// All topics, sorted by name.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topics))]
-#[doc(hidden)]
 pub struct TopicsObject<'a> {
     pub(crate) v: u32,
+    /// A row for each topic.
     pub topics: Vec<TopicRow<'a>>,
 }
 
 /// A topic without the details of its shards.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TopicSummary))]
-#[doc(hidden)]
 pub struct TopicRow<'a> {
+    /// The topic's name.
     pub name: &'a str,
     /// The name by which Kafka clients know the topic, if it differs.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -29,7 +29,9 @@ pub struct TopicRow<'a> {
     pub kafka_name: Option<&'a str>,
     /// The cluster-wide numbers of the topic's shards.
     pub shards: Vec<u32>,
+    /// The number of replicas that each shard should have.
     pub replicas: u32,
+    /// The state of the topic as a whole.
     #[cfg_attr(test, schema(value_type = StateSchema))]
     pub state: TopicState,
     /// The size of one replica of each shard that has a leader.
@@ -47,14 +49,15 @@ pub struct TopicRow<'a> {
 /// A topic with its shards.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topic))]
-#[doc(hidden)]
 pub struct TopicObject<'a> {
     pub(crate) v: u32,
     pub(crate) name: &'a str,
     #[cfg_attr(test, schema(value_type = StateSchema))]
     pub(crate) state: TopicState,
     pub(crate) replicas: u32,
+    /// The topic's shards.
     pub shards: Vec<ShardObject<'a>>,
+    /// The settings of compaction, if the topic is compacted.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(nullable = false))]
     pub compaction: Option<CompactionObject>,
@@ -97,10 +100,12 @@ pub struct ShardObject<'a> {
 /// The settings of a compacted topic, as durations such as `90s`.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Compaction))]
-#[doc(hidden)]
 pub struct CompactionObject {
+    /// How long every record is kept.
     pub min_lag: String,
+    /// After how long new records are compacted, even if they are few.
     pub max_lag: String,
+    /// How long a tombstone is kept after its first round.
     pub tombstone_retention: String,
 }
 
@@ -172,15 +177,15 @@ struct MoveSchema {
     stalled_secs: u32,
 }
 
-#[doc(hidden)]
 impl<'a> TopicsObject<'a> {
+    /// Lists `topics`.
     pub fn of(topics: &'a [TopicInfo]) -> Self {
         Self { v: 1, topics: topics.iter().map(TopicRow::of).collect() }
     }
 }
 
-#[doc(hidden)]
 impl<'a> TopicObject<'a> {
+    /// Describes `topic` and its shards.
     pub fn of(topic: &'a TopicInfo) -> Self {
         let shards = topic.shards.iter().map(ShardObject::of).collect();
         Self {
@@ -217,16 +222,16 @@ impl From<CompactionStatus> for ShardCompactionObject {
     }
 }
 
-#[doc(hidden)]
 impl<'a> CreatedObject<'a> {
+    /// Describes a topic that was created, or that existed already.
     pub fn of(CreatedTopic { info, is_new, .. }: &'a CreatedTopic) -> Self {
         let shards = info.shards.iter().map(|shard| shard.shard).collect();
         Self { v: 1, name: &info.name, shards, replicas: info.replicas, created: *is_new }
     }
 }
 
-#[doc(hidden)]
 impl<'a> RoundsObject<'a> {
+    /// Describes the requested rounds of compaction of `topic`. `finished` is whether they are known to have ended.
     pub fn of(topic: &'a Topic, finished: bool) -> Self {
         Self { v: 1, name: topic.name(), shards: topic.shards().iter().map(Client::shard_number).collect(), finished }
     }

@@ -80,8 +80,8 @@ impl<'a> CurrentFields<'a> {
     }
 }
 
-#[doc(hidden)]
 impl<'a> TxnObject<'a> {
+    /// Describes the result of `txn`, with values encoded as `values` asks.
     pub fn new(txn: &'a Transaction, result: &'a TxnResult, values: Values) -> Self {
         let current = |entry: &'a Option<KeyValue>| CurrentFields::new(entry.as_ref(), values);
         let results = txn.operations.iter().zip(&result.results).map(|((key, _), result)| match result {

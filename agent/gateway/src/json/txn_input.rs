@@ -86,19 +86,23 @@ impl<'de> Deserialize<'de> for Integer {
 
 /// The reason why a transaction cannot be decoded.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum InvalidTxn {
+    /// The input is not JSON, or does not describe a valid transaction.
     #[error("{0}")]
     Malformed(String),
+    /// The transaction has too many comparisons or operations.
     #[error("{}", .0.why)]
     TooLarge(Illegal),
 }
 
+/// What an operation does with its key.
 #[derive(Debug, PartialEq)]
-#[doc(hidden)]
 pub enum Action {
+    /// Sets the value, with an optional time to live.
     Put(Bytes, Option<Duration>),
+    /// Deletes the key.
     Delete,
+    /// Reads the key.
     Get,
 }
 

@@ -58,9 +58,10 @@ impl Topic {
 
 /// The phases of a topic's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum Phase {
+    /// The leader of the main log has not yet seen a leader in every shard.
     Creating,
+    /// Every shard has had a leader. The phase stays if a shard loses its leader.
     Ready,
     /// The name is taken until most replicas of each shard are gone, so that two topics of one name never both serve.
     Deleting,
@@ -79,17 +80,20 @@ pub struct Holder {
 
 /// The content of the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Content {
     /// The log time of the last change in microseconds, or zero while topics are not enabled. Each change raises it.
     pub version: u64,
     /// The feature level of the main log, which the shards follow.
     pub level: u32,
+    /// A copy of the main log's settings, or `None` if its registry has none.
     pub settings: Option<Settings>,
     /// The highest number that a shard has had.
     pub last_shard: u32,
+    /// The topics by name.
     pub topics: BTreeMap<String, Topic>,
+    /// The shards by number, including tombstones.
     pub shards: BTreeMap<u32, Shard>,
+    /// The agents that the shards name.
     pub holders: BTreeMap<NodeId, Holder>,
     /// The agents that depart once their replicas have moved.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -97,19 +101,21 @@ pub struct Content {
 }
 
 /// The topics and the placement of their shards. Clones share the content.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog(Arc<Content>);
 
 impl Catalog {
+    /// Returns the topics and the placement of their shards.
     pub fn content(&self) -> &Content {
         &self.0
     }
 
+    /// Returns the log time of the last change in microseconds, or zero while topics are not enabled.
     pub fn version(&self) -> u64 {
         self.0.version
     }
 
+    /// Returns whether the cluster has ever enabled topics.
     pub fn is_enabled(&self) -> bool {
         self.0.version > 0
     }
@@ -119,6 +125,7 @@ impl Catalog {
         codec::encode_named(&*self.0)
     }
 
+    /// Decodes the result of [`encode`](Self::encode). Fails if the content is inconsistent.
     pub fn decode(bytes: &[u8]) -> Result<Self, codec::Malformed> {
         let content: Content = codec::decode(bytes, "catalog")?;
         if content.is_consistent() { Ok(Self(Arc::new(content))) } else { Err(codec::Malformed("catalog")) }

@@ -162,9 +162,9 @@ pub struct DeletionReport {
 }
 
 /// An encoded command, and the id of the state machine that applies it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineCommand {
+    /// The `Protocol::ID` of the state machine that applies the command.
     pub machine: u16,
     /// The name in the client's certificate. Empty for a command of the leader.
     pub(crate) client: String,

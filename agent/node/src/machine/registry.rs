@@ -185,7 +185,6 @@ pub struct Registry {
     settings: Option<Settings>,
     /// `None` if it was never changed. Older releases reject an unknown [`RegistryItem`], so checkpoints store it in
     /// another section.
-    #[doc(hidden)]
     pub replace_urgent_after_ms: Option<u64>,
     /// Checkpoints store these in a section of their own.
     pub(crate) absences: Absences,

@@ -27,7 +27,6 @@ impl State {
     ///
     /// # Errors
     /// Fails like [`apply`](Self::apply).
-    #[doc(hidden)]
     pub fn apply_after_loss(&mut self, entry: &Entry) -> Result<(), String> {
         let (header, batch) = (entry.header(), entry.payload());
         let streams = std::mem::replace(&mut self.log, LogMachine::at(header.base_offset)).streams;

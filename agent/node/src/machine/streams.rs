@@ -25,7 +25,6 @@ impl StreamsQuery {
     }
 
     /// Like [`page`](Self::page), as if only the streams existed that `is_listed` accepts.
-    #[doc(hidden)]
     pub fn page_of(&self, is_listed: impl Fn(&str) -> bool) -> Vec<StreamInfo> {
         let Self { ask: request, state, now } = self;
         let limit = request.page_size() as usize;

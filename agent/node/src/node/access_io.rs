@@ -5,26 +5,27 @@ use crate::machine::access::AccessTable;
 use serde::{Deserialize, Serialize};
 
 /// A copy of the access table, with the id of the log that it comes from.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessCopy {
+    /// The id of the main log that the table belongs to.
     pub log_id: [u8; 16],
+    /// The table itself.
     pub table: AccessTable,
 }
 
 /// What an agent finds in the file of the access table when it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum AccessFile {
+    /// There is no such file.
     #[default]
     Missing,
     /// The file is corrupt or unreadable.
     Invalid,
+    /// The file is intact.
     Valid(AccessCopy),
 }
 
 /// An action for the I/O layer.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessOutput {
     /// Enforces this table from now on, also on open connections.
@@ -38,7 +39,6 @@ pub enum AccessOutput {
 }
 
 /// The result of an [`AccessOutput`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessInput {
     /// The table was stored, or the reason why not.
@@ -48,7 +48,6 @@ pub enum AccessInput {
 }
 
 /// A message between the leader and another agent.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessMessage {
     /// The leader asks for a [`Report`](Self::Report).

@@ -92,7 +92,6 @@ pub enum Denied {
         left: Duration,
     },
     /// The data directory has run at the same time as another with its node key, and has lost against it.
-    #[doc(hidden)]
     #[error(
         "this data directory is a copy or has been copied: another agent used its node key during its boot {epoch}; wipe one of the two to join as a new node"
     )]
@@ -101,7 +100,6 @@ pub enum Denied {
         epoch: u64,
     },
     /// The agent has run beside the holder of its name.
-    #[doc(hidden)]
     #[error(
         "the name is held by node {holder} {NAMESAKE_PHRASE}, which keeps it until it is removed; choose another name with --name"
     )]

@@ -9,11 +9,11 @@ use std::sync::Arc;
 pub use super::boots::KnownStarts;
 
 /// What the data directory holds about starts and namesakes.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct StoredLineage {
     /// The directory's own starts, including the current one.
     pub starts: Option<Starts>,
+    /// What this agent knows about the starts of its peers.
     pub known: KnownStarts,
     /// Whether this agent has run beside another holder of its name.
     pub is_namesake: bool,

@@ -18,9 +18,9 @@ use std::sync::Arc;
 pub const SUPERSEDED_SUFFIX: &str = ".superseded";
 
 /// Identifies a shard on a disk. It is displayed as the name of the shard's folder: `NUMBER-SEED`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShardKey {
+    /// The shard's number.
     pub number: u32,
     /// The first eight bytes of the log id.
     pub seed: u64,
@@ -55,8 +55,8 @@ impl FromStr for ShardKey {
 
 /// What the node needs to know about shards at startup.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct ShardBoot {
+    /// What the catalog file contained.
     pub catalog: CatalogFile,
     /// The folders of shards that exist. None is open yet.
     pub folders: BTreeSet<ShardKey>,
@@ -88,12 +88,12 @@ impl Default for ShardBoot {
 
 /// The result of reading the catalog file.
 #[derive(Debug)]
-#[doc(hidden)]
 pub enum CatalogFile {
     /// This disk has never stored a catalog.
     Absent,
     /// This disk has stored a catalog, but no copy is readable.
     Lost,
+    /// The content of the newest readable copy.
     Found(StoredCatalog),
 }
 
@@ -108,7 +108,6 @@ pub struct OpenedShard {
 }
 
 /// The result of a [`ShardOutput`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum ShardInput {
     /// Answers `SaveCatalog`.
@@ -157,19 +156,19 @@ pub enum ShardOutput {
 }
 
 /// Where the shards are, for binding and relaying the streams of clients.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
     /// The highest number that a shard has had. A shard with a higher number is newer than this agent's catalog. Any
     /// other shard that is not listed was deleted.
     pub last_shard: u32,
+    /// The route to each shard that is not deleted, by its number.
     pub shards: BTreeMap<u32, Route>,
 }
 
 /// Where one shard is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Route {
+    /// The id of the shard's log.
     pub log_id: [u8; 16],
     /// The seeds of the shard's earlier logs.
     pub superseded: Vec<u64>,

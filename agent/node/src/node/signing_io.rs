@@ -57,11 +57,13 @@ impl fmt::Debug for Secret {
 }
 
 /// The private key of one generation of the authority.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SigningKey {
+    /// The generation of the authority that signs with this key.
     pub generation: u32,
+    /// The hash of the public key.
     pub id: CredentialId,
+    /// The private key.
     pub secret: Secret,
 }
 
@@ -89,14 +91,15 @@ pub struct Founding {
 
 /// The authority that has signed this agent's certificate, and whose key this agent has. A leader records it if the
 /// access table has no authority.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct InitialAuthority {
+    /// The authority's generation, certificate and key hash.
     pub authority: Authority,
     /// The key of this agent's certificate.
     pub agent_key: CredentialId,
     /// That certificate's last second of validity, in Unix time.
     pub expires: i64,
+    /// The lifetime of agents' certificates, in seconds.
     pub cert_ttl_secs: u64,
 }
 
@@ -129,10 +132,11 @@ pub enum SigningInput {
 }
 
 /// A request to join or to renew, with the key that its sender has proven.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrolCall {
+    /// The id of the join token or the present key that the sender has proven in the handshake.
     pub proof: CredentialId,
+    /// The certificate signing request, in DER.
     #[serde(with = "serde_bytes")]
     pub csr: Vec<u8>,
     /// The name of a joining agent.
@@ -140,12 +144,13 @@ pub struct EnrolCall {
 }
 
 /// The sender of an [`EnrolCall`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoiningAgent {
+    /// The agent's node id.
     pub node: NodeId,
     /// Whether it has run beside another holder of its name.
     pub is_namesake: bool,
+    /// The address from which it has connected.
     pub addr: std::net::SocketAddr,
 }
 
@@ -160,7 +165,6 @@ pub struct Certified {
 }
 
 /// A message about signing keys. It is sent only in a cluster with an own authority.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyMessage {
     /// The leader asks for a [`Stored`](Self::Stored).

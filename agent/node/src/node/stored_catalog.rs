@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The catalog as an agent stores it. The default is the content before the first catalog arrives.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredCatalog {
     /// The id of the main log that the catalog belongs to.
     pub main_log: Option<[u8; 16]>,
+    /// The newest catalog that this agent has accepted.
     pub catalog: Catalog,
     /// The seeds of the logs for which this disk has had a folder, oldest first. A second folder for such a log would
     /// have forgotten the votes of the first.
@@ -57,6 +57,7 @@ impl StoredCatalog {
         codec::encode_named(&Encoded { main_log, catalog, created, kept, inherited_floors, readmitted_until })
     }
 
+    /// Decodes the content of the catalog file.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let Encoded { main_log, catalog, created, kept, inherited_floors, readmitted_until } =
             codec::decode(bytes, "catalog file")?;

@@ -9,13 +9,15 @@ pub const NAMES_MAX: usize = 32;
 
 /// The names to add and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct DnsNameChange {
+    /// The DNS names to add to every agent's API certificate.
     pub add: Vec<String>,
+    /// The DNS names to remove from those certificates.
     pub remove: Vec<String>,
 }
 
 impl DnsNameChange {
+    /// Returns whether there are no names to add or to remove.
     pub fn is_empty(&self) -> bool {
         self.add.is_empty() && self.remove.is_empty()
     }

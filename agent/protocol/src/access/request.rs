@@ -10,7 +10,6 @@ use std::net::IpAddr;
 
 /// An encoded request, with the name of its sender. Any client may ask for the authority; all else
 /// needs an admin.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessCall {
     /// The sender's name. The agent sets it from the certificate.
@@ -21,14 +20,17 @@ pub struct AccessCall {
 }
 
 impl AccessCall {
+    /// Encodes `request`, and leaves `caller` empty.
     pub fn new(request: &AccessRequest) -> Self {
         Self { caller: String::new(), body: codec::encode_named(request) }
     }
 
+    /// Decodes the wrapped request.
     pub fn request(&self) -> Result<AccessRequest, Malformed> {
         codec::decode(&self.body, "request about access")
     }
 
+    /// Returns whether the request can be decoded, and does not change the access table.
     pub fn is_query(&self) -> bool {
         self.request().is_ok_and(|request| request.is_query())
     }
@@ -62,8 +64,8 @@ pub enum AccessRequest {
     AddClusterToken(NewClusterToken),
 }
 
-#[doc(hidden)]
 impl AccessRequest {
+    /// Returns whether the request does not change the access table. That includes signing an API certificate.
     pub fn is_query(&self) -> bool {
         matches!(self, Self::List { .. } | Self::Authority | Self::Share | Self::ApiCertificate(_))
             || matches!(self, Self::DnsNames(change) if change.is_empty())
@@ -72,10 +74,11 @@ impl AccessRequest {
 
 /// The key and the addresses of a certificate for the HTTP API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ApiCertificateRequest {
+    /// The certificate signing request, in DER.
     #[serde(with = "serde_bytes")]
     pub csr: Vec<u8>,
+    /// The IP addresses to certify.
     pub ips: Vec<IpAddr>,
 }
 
@@ -86,10 +89,12 @@ impl ApiCertificateRequest {
 
 /// The public part of a token. Its secret stays with the client that generated it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct NewToken {
+    /// The token's id, from which its secret cannot be derived.
     pub id: CredentialId,
+    /// The name and the role that the token grants. The name is empty in a join token for agents.
     pub owner: Owner,
+    /// The token's lifetime in seconds.
     pub ttl_secs: u64,
     /// `None` for an API token.
     pub join: Option<JoinTerms>,
@@ -106,8 +111,8 @@ pub struct NewClusterToken {
 
 /// What a join token can be exchanged for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct JoinTerms {
+    /// How many agents or clients can join with the token. At least 1.
     pub uses: u32,
     /// The lifetime of the certificates. `None` selects that of the cluster's agents.
     pub cert_ttl_secs: Option<u64>,
@@ -150,11 +155,14 @@ impl RevokeTarget {
 
 /// Identifies a row of the access table, and orders the rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum RowKey {
+    /// A grant, which is its own key.
     Grant(Grant),
+    /// A token or a key.
     Credential(CredentialId),
+    /// The revocation of a token or a key.
     Revocation(CredentialId),
+    /// The ban of a name.
     Ban(String),
 }
 
@@ -185,9 +193,10 @@ pub enum AccessResponse {
 
 /// A part of the access table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListPage {
+    /// The grants on this page.
     pub grants: Vec<Grant>,
+    /// The tokens, keys, revocations and banned names on this page.
     pub credentials: Vec<CredentialInfo>,
     /// The last row of this page, if more follow.
     pub next: Option<RowKey>,

@@ -21,9 +21,10 @@ impl QueryProtocol for AgeProtocol {
     }
 }
 
+/// Asks for the timestamp up to which all records have reached an age.
 #[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct AgeQuery {
+    /// The age in microseconds.
     pub age_us: u64,
     /// The client's time. The leader uses it if it is earlier than its own.
     pub now_us: i64,

@@ -23,6 +23,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
+    /// Returns whether `name` begins with one of the prefixes.
     pub fn covers(&self, name: &str) -> bool {
         self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }

@@ -82,8 +82,8 @@ pub enum WriteEffect {
     Applied,
 }
 
-#[doc(hidden)]
 impl WriteEffect {
+    /// Replaces the effect with `to` if that is later in the order `NotApplied`, `Unknown`, `Applied`.
     pub fn raise(&mut self, to: Self) {
         *self = to.max(*self);
     }

@@ -55,12 +55,13 @@ pub trait QueryProtocol: Protocol {
 }
 
 /// An encoded command or query.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineRequest {
     /// The [`Protocol::ID`] of the state machine.
     pub machine: u16,
+    /// Whether `body` is a query. Otherwise it is a command.
     pub is_query: bool,
+    /// The command or query, as MessagePack with field names.
     #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
     /// The client's name. The agent fills it in from the certificate.
@@ -88,6 +89,7 @@ impl MachineRequest {
 }
 
 impl MachineRequest {
+    /// Wraps a command of the protocol `P`.
     pub fn command<P: CommandProtocol>(command: &P::Command) -> Self {
         Self {
             machine: P::ID,
@@ -99,6 +101,7 @@ impl MachineRequest {
         }
     }
 
+    /// Wraps a query of the protocol `P`.
     pub fn query<P: QueryProtocol>(query: &P::Query) -> Self {
         let (body, response_bytes_max) = (codec::encode_named(query), Some(P::response_bytes_max(query) as u32));
         Self { machine: P::ID, is_query: true, body, client: String::new(), response_bytes_max, overrides_owner: false }

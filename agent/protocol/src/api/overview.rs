@@ -80,10 +80,12 @@ pub struct ShardMetrics {
 
 /// An agent's metrics of state machines and pins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct PinMetrics {
+    /// The number of state machines.
     pub machines: u64,
+    /// The number of state machines whose replicas disagree.
     pub diverged_machines: u64,
+    /// The number of state machines with a replica that has reported that it has stopped.
     pub stopped_machines: u64,
     /// The number of records from the lowest pin to the end of the log.
     pub pinned_records: u64,

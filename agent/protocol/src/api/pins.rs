@@ -11,9 +11,9 @@ pub const PINS_MAX: usize = 1024;
 
 /// The suffix that follows a state machine's name in the name of its stream of commands.
 pub const COMMANDS: &str = "/commands";
-#[doc(hidden)]
+/// The suffix of the stream with a state machine's events.
 pub const EVENTS: &str = "/events";
-#[doc(hidden)]
+/// The suffix of the stream with a state machine's snapshots.
 pub const SNAPSHOTS: &str = "/snapshots";
 /// The type of the record that a machine publishes instead of an event that is too large.
 pub const DROPPED_EVENT: &str = "quorate-dropped";
@@ -264,8 +264,11 @@ pub enum PinError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub enum PinQuery {
+    /// Asks for the state machine with this name.
     Machine(String),
+    /// Asks for a page of state machines.
     Machines { after: String },
+    /// Asks for a page of pins.
     Pins { after: String },
 }
 

@@ -14,7 +14,7 @@ pub const LOOKUP_NAMES_MAX: usize = 256;
 pub struct Progress {
     /// The number of input lines read so far.
     pub lines: u64,
-    #[doc(hidden)]
+    /// A chained XXH3 hash of those lines, as [`advance`](Self::advance) computes it. Zero if there are none.
     pub hash: u128,
 }
 
@@ -30,8 +30,8 @@ impl Progress {
 
 /// How far a producer had read its input at its last append, as stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct StoredProgress {
+    /// The part of the input that had been read at the last append.
     pub progress: Progress,
     /// The offset of the producer's first record that was appended together with a progress value (how far the input
     /// had been read).
@@ -44,7 +44,7 @@ pub struct StoredProgress {
 pub struct ProducerLookup {
     /// The name of the client; the agent fills it in from the certificate.
     pub who: String,
-    #[doc(hidden)]
+    /// The names of the producers to look up.
     pub names: Vec<String>,
     /// The newest fencing token that the client has received for a producer. The leader must apply the entry that
     /// issued this token before it responds.

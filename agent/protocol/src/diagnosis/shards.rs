@@ -18,9 +18,10 @@ const STUCK_SECS: u32 = 60;
 
 /// What is known about topics.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct ShardCase {
+    /// All topics and their shards.
     pub topics: Vec<TopicInfo>,
+    /// The problems with replicas that agents report, or that the inspection of a data directory has found.
     pub problems: Vec<ReplicaProblem>,
     /// What agents report about the logs of shards, and the notices of the main log.
     pub reported: Vec<LogProblem>,
@@ -42,8 +43,8 @@ pub struct ShardCase {
 
 /// A replica whose log has corrupt entries.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct DamagedReplica {
+    /// The shard's number.
     pub shard: u32,
     /// The file and the first corruption in it.
     pub what: String,

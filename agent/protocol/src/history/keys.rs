@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 /// A key's value and its revision. Every write uses a different value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Version {
+    /// The revision of the write.
     pub revision: u64,
+    /// The value that it has written.
     pub value: u64,
 }
 

@@ -37,19 +37,21 @@ impl QueryProtocol for LockProtocol {
 
 /// Identifies a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct LockName {
+    /// The store that contains the lock.
     pub store: String,
+    /// The lock's name in that store.
     pub name: String,
 }
 
 /// A change of one lease. Every command is idempotent, and has no effect on the lease of a client with another name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct LockCommand {
+    /// The lock to change.
     pub lock: LockName,
     /// The id of the lease, which its client has chosen. Actions with a fencing token ignore it.
     pub lease: u64,
+    /// The change.
     pub action: LockAction,
 }
 
@@ -129,8 +131,8 @@ pub enum LockResponse {
     Holder(Option<LockInfo>),
 }
 
-#[doc(hidden)]
 impl LockName {
+    /// Checks the names against their limits.
     pub fn check(&self) -> Result<(), Illegal> {
         check_store(&self.store).and(check_id("lock name", &self.name))
     }
@@ -146,8 +148,8 @@ impl LockAction {
     }
 }
 
-#[doc(hidden)]
 impl LockCommand {
+    /// Checks the names, the time to live and the value against their limits.
     pub fn check(&self) -> Result<(), Illegal> {
         self.lock.check()?;
         let (ttl_ms, value) = match &self.action {

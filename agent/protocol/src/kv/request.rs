@@ -16,20 +16,23 @@ use serde::{Deserialize, Serialize};
 pub const RESPONSE_BYTES_MAX: u32 = TXN_BYTES_MAX as u32 + (64 << 10);
 
 /// A request for the key-value store.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysRequest {
+    /// The store's name.
     pub store: String,
     /// The memory that the agent reserves for the response. A larger response is replaced by [`Body::TooLarge`].
     /// Reserving the maximum for every request would allow only a few of them in flight.
     pub response_bytes_max: u32,
+    /// The read or the write.
     pub action: Action,
 }
 
+/// A read or a write of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum Action {
+    /// Answers the query at this consistency level.
     Read(ReadLevel, Query),
+    /// Changes keys.
     Write(Write),
 }
 
@@ -43,7 +46,6 @@ pub enum Query {
 
 /// One attempt of a write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Write {
     /// The client's random session id.
     pub session: u64,
@@ -56,18 +58,21 @@ pub struct Write {
     pub sent_after: u64,
     /// Whether an earlier attempt may have been applied, or may still be under way.
     pub is_retry: bool,
+    /// The caller's idempotency key, if any. Unlike `session` and `seq`, it identifies the write across sessions.
     pub id: Option<IdempotencyKey>,
+    /// The change.
     pub mutation: Mutation,
     /// The client's name if it is a team's member, and otherwise empty. The agent fills it in from the certificate.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub client: String,
 }
 
+/// A caller's id for one write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct IdempotencyKey {
     /// The client's name. The agent fills it in from the certificate.
     pub client: String,
+    /// The id as the caller has given it.
     pub id: String,
     /// Whether a used id is answered with [`Body::Repeated`] or [`Body::IdReused`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -113,10 +118,10 @@ pub enum Operation {
 
 /// The response to a [`KeysRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct KeysResponse {
     /// The responder's last applied log index.
     pub applied: u64,
+    /// The result.
     pub body: Body,
 }
 
@@ -172,6 +177,7 @@ impl KeysRequest {
         }
     }
 
+    /// Returns whether the request only reads.
     pub fn is_read(&self) -> bool {
         matches!(self.action, Action::Read(..))
     }
@@ -257,8 +263,8 @@ impl Txn {
     }
 }
 
-#[doc(hidden)]
 impl Operation {
+    /// Returns the key that the operation concerns.
     pub fn key(&self) -> &str {
         let (Self::Put { key, .. } | Self::Delete(key) | Self::Get(key)) = self;
         key

@@ -10,9 +10,10 @@ const REVISION: &str = "revision";
 
 /// Identifies a client's write, so that every member can store its result for retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct WriteId {
+    /// The id of the client's session.
     pub session: u64,
+    /// The number of the write in that session.
     pub seq: u64,
     /// The lowest sequence number for which the client still awaits a result.
     pub awaited: u64,
@@ -20,10 +21,10 @@ pub struct WriteId {
 
 /// The time to live of a key, in microseconds of the lease clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Ttl {
     /// The leader's clock when it wrote the key.
     pub clock_us: u64,
+    /// When the key expires, in microseconds of the lease clock.
     pub deadline_us: u64,
 }
 
@@ -57,7 +58,6 @@ pub fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
     parts.next().is_none().then_some(numbers)
 }
 
-#[doc(hidden)]
 impl<'a> KvRecord<'a> {
     /// Returns the two parts of the name of the record's stream.
     fn stream(&self) -> [&'a str; 2] {
@@ -107,6 +107,7 @@ impl<'a> KvRecord<'a> {
         batch[4..8].copy_from_slice(&count.to_le_bytes());
     }
 
+    /// Decodes a record of the key-value store: a change of keys, the result of a write, or a limit.
     pub fn decode(outline: &'a Outline<'_>) -> Result<Self, Malformed> {
         let parts = outline.parts()?;
         let decoded = || {

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 /// One version of the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Directory {
+    /// The state of the agent that has the directory.
     pub status: DirectoryStatus,
     /// The members that have not left, by node id.
     pub agents: BTreeMap<u64, Arc<AgentEntry>>,
@@ -24,12 +24,14 @@ pub struct Directory {
 
 /// The state of the agent that has the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct DirectoryStatus {
+    /// The agent's node id.
     pub node: u64,
+    /// Whether the agent's lists can be relied on. `None` until it has reported that.
     pub completeness: Option<Completeness>,
     /// Whether the agent has received all that its peers knew at its start. No timeout makes this true.
     pub is_synchronized: bool,
+    /// The node id of the leader, if it knows one.
     pub leader: Option<u64>,
     /// Without a leader: the time of the last contact with one, in microseconds since the Unix epoch.
     pub leader_lost_at: Option<i64>,
@@ -44,20 +46,23 @@ pub struct DirectoryStatus {
 
 /// A member with its instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct AgentEntry {
+    /// The agent.
     pub member: Arc<DirectoryMember>,
     /// Sorted by id, and without tombstones.
     pub registrations: Vec<Arc<Registration>>,
 }
 
+/// An agent in the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct DirectoryMember {
+    /// Its node id.
     pub node: u64,
+    /// Its name.
     pub name: String,
     /// The IP address at which its services are published, with the agent's port.
     pub addr: SocketAddr,
+    /// Its tags.
     pub tags: BTreeMap<String, String>,
     /// The number of the agent's starts.
     pub epoch: u64,
@@ -69,11 +74,14 @@ pub struct DirectoryMember {
 
 /// One difference between two versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum DirectoryChange {
+    /// The status has changed.
     Status(DirectoryStatus),
+    /// An agent is new or has changed.
     Member(Box<DirectoryMember>),
+    /// The agent with this node id is no longer listed, and neither are its instances.
     MemberGone(u64),
+    /// A registration of the agent with this node id is new or has changed. A tombstone removes it.
     Registration(u64, Box<Registration>),
 }
 
@@ -130,6 +138,7 @@ impl Directory {
         status.into_iter().chain(gone.map(DirectoryChange::MemberGone)).chain(changed)
     }
 
+    /// Applies a change.
     pub fn apply(&mut self, change: DirectoryChange) {
         match change {
             DirectoryChange::Status(status) => self.status = status,
@@ -179,6 +188,7 @@ impl AgentEntry {
         self.registrations.iter().filter(|it| it.id() != WHOLE_AGENT)
     }
 
+    /// Returns the registration of the instance `id`.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&Arc<Registration>> {
         self.registrations.binary_search_by(|it| it.id().cmp(id)).ok().map(|at| &self.registrations[at])

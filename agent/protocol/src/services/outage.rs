@@ -39,6 +39,7 @@ pub struct OutageFilter {
 }
 
 impl OutageFilter {
+    /// Creates a filter that retains lost members under the condition `outage`.
     #[must_use]
     pub fn new(outage: Outage) -> Self {
         Self { outage, outage_since: None, grace_ends: None, last_alive: BTreeMap::new(), unconfirmed: BTreeMap::new() }

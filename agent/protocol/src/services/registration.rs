@@ -57,16 +57,19 @@ impl Description {
 
 /// An agent's announcement of one of its instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Registration {
+    /// What was registered.
     pub description: Description,
+    /// The latest result of each check.
     pub checks: Vec<CheckStatus>,
     /// The reason for the maintenance, if the instance is in it.
     pub maintenance: Option<String>,
     /// The health that results from the instance's checks and maintenance, and those of its agent. `None` if the
     /// instance was removed.
     pub state: Option<ServiceState>,
+    /// When the state last changed, in microseconds since the Unix epoch.
     pub since: i64,
+    /// The reason why the instance is unhealthy. Empty if it is healthy.
     pub reason: String,
 }
 
@@ -77,6 +80,7 @@ impl Registration {
         Self { description: Description { id: id.into(), ..Description::default() }, ..Self::default() }
     }
 
+    /// Returns the id of the instance.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.description.id

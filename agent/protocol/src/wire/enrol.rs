@@ -47,9 +47,9 @@ pub struct EnrolRequest {
 pub const NAMESAKE_PHRASE: &str = "on another machine";
 
 /// What a joining agent says about itself, in the field `applicant` of its request.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applicant {
+    /// The agent's node id.
     pub node: NodeId,
     /// Whether an earlier refusal has contained [`NAMESAKE_PHRASE`].
     pub is_namesake: bool,
@@ -75,7 +75,6 @@ pub struct Enrolled {
 }
 
 /// The frame that asks an agent for its [`Standing`].
-#[doc(hidden)]
 pub const INQUIRY: &[u8] = &[2];
 
 /// Whether an agent belongs to a cluster.
@@ -92,12 +91,13 @@ pub enum Standing {
     },
 }
 
-#[doc(hidden)]
 impl Standing {
+    /// Encodes the response to an [`INQUIRY`].
     pub fn encode(&self) -> Bytes {
         encode_frame(self)
     }
 
+    /// Decodes the response to an [`INQUIRY`].
     pub fn decode(frame: &[u8]) -> Result<Self, Malformed> {
         decode_frame(frame, RESPONSE_BYTES_MAX, "response to an inquiry")
     }

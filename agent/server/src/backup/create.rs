@@ -39,10 +39,10 @@ pub enum CreateEvent {
 
 /// Describes a backup that was written completely.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Created {
     /// The offset at which the backup starts.
     pub from: u64,
+    /// The totals and the checksum of the backup file.
     pub summary: Summary,
 }
 

@@ -38,7 +38,6 @@ impl std::fmt::Debug for TokenSource {
     }
 }
 
-#[doc(hidden)]
 impl TokenSource {
     /// `file` takes precedence over `variable`, the value of [`TOKEN_VARIABLE`]. An empty value counts as unset.
     pub fn new(file: Option<PathBuf>, variable: Option<OsString>) -> Self {
@@ -46,6 +45,7 @@ impl TokenSource {
         Self { file, variable, token: OnceLock::new(), cluster_tokens: Mutex::default() }
     }
 
+    /// Returns whether a token or a file was given.
     pub fn is_given(&self) -> bool {
         self.file.is_some() || self.variable.is_some()
     }

@@ -19,9 +19,9 @@ use tokio::time::Instant;
 
 /// A producer that this client has opened, with the state that earlier runs of the command left in the log.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Resumed {
     name: String,
+    /// The fencing token that opening the producer has issued.
     pub token: u64,
     /// The state that earlier runs of the command stored in the log. Those runs can no longer change the state, because
     /// opening the producer has fenced them.
@@ -183,13 +183,11 @@ impl InputWriter {
     }
 
     /// Waits until all batches are appended, and returns the number of their records.
-    #[doc(hidden)]
     pub async fn finish(self) -> Result<u64, Stopped> {
         self.writer.finish().await
     }
 
     /// Stops sending, waits for the request in flight, and returns the number of appended records.
-    #[doc(hidden)]
     pub async fn stop(self) -> Result<u64, Stopped> {
         self.writer.stop().await
     }

@@ -24,7 +24,6 @@ pub struct Changes {
 impl Changes {
     /// Starts at the revision `position` of the log that `client` is bound to. With `lists`, that must be the end of the
     /// log, and the existing keys come first. Nothing is requested yet.
-    #[doc(hidden)]
     pub fn new(client: Client, store: String, prefix: String, position: u64, lists: bool) -> Self {
         Self {
             watched: Watched::new(client, store, prefix, lists.then_some(position)),
@@ -35,25 +34,21 @@ impl Changes {
     }
 
     /// Returns the revision from which a new reader continues this one, or `None` while existing keys remain.
-    #[doc(hidden)]
     pub fn position(&self) -> Option<u64> {
         (self.watched.can_resume_at(self.position) && self.returned.is_none()).then_some(self.position)
     }
 
     /// Returns whether another change has already arrived.
-    #[doc(hidden)]
     pub fn is_ready(&self) -> bool {
         self.watched.existing().is_some() || self.tail.as_ref().is_some_and(Tail::is_ready)
     }
 
     /// Frees the records that have arrived, and stops reading until the next call of [`next`](Self::next).
-    #[doc(hidden)]
     pub fn pause(&mut self) {
         self.tail = None;
     }
 
     /// Pauses, and makes [`next`](Self::next) return `change` again.
-    #[doc(hidden)]
     pub fn pause_before(&mut self, change: Change) {
         match self.tail.take() {
             Some(_) => self.position = change.revision,
@@ -62,7 +57,6 @@ impl Changes {
     }
 
     /// Passes each change before the revision `end` to `apply`.
-    #[doc(hidden)]
     pub async fn replay_until(self, end: u64, apply: &mut (dyn FnMut(Change) + Send)) -> Result<(), ClientError> {
         if self.position < end {
             let mut tail = self.watched.tail(Start::Offset(self.position), Some(end));
@@ -74,7 +68,6 @@ impl Changes {
     }
 
     /// Moves the position past a trim, or fails if that has deleted a change of the store.
-    #[doc(hidden)]
     pub async fn skip_trimmed(&mut self) -> Result<(), ClientError> {
         let first = self.watched.client.status().await?.first;
         if self.position >= first {
@@ -94,7 +87,6 @@ impl Changes {
     }
 
     /// Returns the next change, or `None` if only the position may have advanced within `limit`.
-    #[doc(hidden)]
     pub async fn next(&mut self, limit: Duration) -> Result<Option<Change>, ClientError> {
         if let Some(returned) = self.returned.take() {
             return Ok(Some(returned));

@@ -4,8 +4,8 @@ use crate::client::error::ClientError;
 
 /// The result of a write with an idempotency key.
 #[derive(Debug)]
-#[doc(hidden)]
 pub enum Deduplicated<T> {
+    /// This request has made the change.
     Applied(T),
     /// The result of an earlier write with the same key, store and operations.
     Repeated(T),
@@ -25,6 +25,7 @@ impl<T> Deduplicated<T> {
         })
     }
 
+    /// Returns the result, whichever request has made the change.
     pub fn into_inner(self) -> T {
         let (Self::Applied(result) | Self::Repeated(result) | Self::RepeatedInPart(result)) = self;
         result

@@ -18,9 +18,10 @@ static ABANDONED: Semaphore = Semaphore::const_new(4_096);
 
 /// A request for a lock.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Acquire {
+    /// How long the lease lasts without a renewal.
     pub ttl: Duration,
+    /// What others see as the lock's value while this lease holds it.
     pub value: Bytes,
     /// How long to wait in the queue if the lock is held.
     pub wait: Duration,
@@ -30,7 +31,6 @@ pub struct Acquire {
 
 /// The reason why a request for a lock has failed.
 #[derive(Debug)]
-#[doc(hidden)]
 pub enum LockFailure {
     /// Another lease holds the lock. The effect is unknown if an attempt without a response may still take it.
     Held(WriteEffect),
@@ -38,6 +38,7 @@ pub enum LockFailure {
     Lost(WriteEffect),
     /// A client with another name holds the lock with the fencing token.
     OtherClient,
+    /// Any other failure, such as a timeout or a refusal.
     Client(ClientError),
 }
 
@@ -71,7 +72,9 @@ impl ManualLock {
     }
 
     /// Renews the lock for `ttl`, or else for the time to live with which it was acquired. Returns that time.
-    #[doc(hidden)]
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lock may or may not have been renewed. The call can be repeated.
     pub async fn renew(self, token: u64, ttl: Option<Duration>) -> Result<Duration, LockFailure> {
         match self.submit(LockAction::RenewHeld { token, ttl_ms: ttl.map(millis) }).await? {
             LeaseState::Renewed { ttl_ms } => Ok(Duration::from_millis(ttl_ms)),
@@ -80,7 +83,9 @@ impl ManualLock {
     }
 
     /// Releases the lock. Returns `false` if it was not held with `token` any more.
-    #[doc(hidden)]
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lock may or may not have been released. The call can be repeated.
     pub async fn release(self, token: u64) -> Result<bool, LockFailure> {
         match self.submit(LockAction::ReleaseHeld { token }).await {
             Ok(_) => Ok(true),

@@ -23,8 +23,8 @@ pub struct InputRoute {
     first: u32,
 }
 
-#[doc(hidden)]
 impl InputRoute {
+    /// Creates the route of the input `name` to a topic with `shards` shards.
     pub fn new(name: &str, shards: usize) -> Self {
         Self { shards: shards as u32, first: shard_index(name.as_bytes(), shards as u32) }
     }

@@ -47,7 +47,6 @@ pub struct Listener {
     connections_max: usize,
 }
 
-#[doc(hidden)]
 impl Listener {
     /// Binds `addr`. The listener uses at most two more file descriptors than `connections_max`.
     pub fn bind(addr: SocketAddr, connections_max: usize) -> io::Result<Self> {
@@ -55,6 +54,7 @@ impl Listener {
         Ok(Self { addr: socket.local_addr()?, socket, connections_max })
     }
 
+    /// Returns the address that the port is bound to.
     pub fn local_addr(&self) -> SocketAddr {
         self.addr
     }

@@ -79,6 +79,7 @@ impl AccessTable {
         }
     }
 
+    /// Sets the version to `time` in microseconds, or raises it by one if that is higher.
     pub fn raise_version(&mut self, time: Wall) {
         self.head_mut().version = u64::try_from(time.0).unwrap_or(0).max(self.version().saturating_add(1));
     }

@@ -19,8 +19,8 @@ pub struct Delta {
     rows: Vec<Row>,
 }
 
-#[doc(hidden)]
 impl Delta {
+    /// Returns the changes that turn `old` into `new`.
     pub fn between(old: &AccessTable, new: &AccessTable) -> Self {
         let mut delta = Self::compare(old, new, |_| true);
         delta.removed.retain(|_| !quorate_raft::mutant!(RemovedRowsNotSent));
@@ -140,10 +140,12 @@ impl AccessTable {
         self.encode_changes_since(&Self::default())
     }
 
+    /// Encodes the changes that turn `old` into this table, as MessagePack with field names.
     pub fn encode_changes_since(&self, old: &Self) -> Vec<u8> {
         codec::encode_named(&Delta::between(old, self))
     }
 
+    /// Decodes the result of [`encode`](Self::encode).
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         Self::default().with_changes(bytes)
     }

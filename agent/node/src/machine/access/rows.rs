@@ -82,8 +82,8 @@ pub struct IssuedKey {
     pub(crate) is_dropped: bool,
 }
 
-#[doc(hidden)]
 impl Credential {
+    /// Returns the details if this credential is an issued key.
     pub fn key(&self) -> Option<&IssuedKey> {
         if let Detail::Key(key) = &self.detail { Some(key) } else { None }
     }
@@ -96,10 +96,12 @@ impl Credential {
         self.key()?.successor
     }
 
+    /// Returns whether this is the key of an agent.
     pub fn is_agent_key(&self) -> bool {
         self.owner.is_agent() && self.key().is_some()
     }
 
+    /// Returns whether this is a cluster token.
     pub fn is_cluster_token(&self) -> bool {
         matches!(self.detail, Detail::ClusterToken { .. })
     }

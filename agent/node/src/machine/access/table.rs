@@ -11,7 +11,6 @@ use quorate_raft::NodeId;
 use std::sync::Arc;
 
 /// Who may connect, and what teams may do. Clones share the content.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessTable {
     head: Arc<Head>,
@@ -30,6 +29,7 @@ pub struct AccessTable {
 }
 
 impl AccessTable {
+    /// Returns the part of the table that is not in rows, such as the version and the authorities.
     pub fn head(&self) -> &Head {
         &self.head
     }
@@ -49,6 +49,7 @@ impl AccessTable {
         self.credentials.get(&id.0).map(AsRef::as_ref)
     }
 
+    /// Iterates over the keys and tokens that are not revoked. They may have expired.
     pub fn credentials(&self) -> impl Iterator<Item = &Credential> {
         self.credentials.iter().map(AsRef::as_ref)
     }
@@ -83,6 +84,7 @@ impl AccessTable {
         self.revocation_index.find(&self.revocations, field)
     }
 
+    /// Returns the revocation of the credential `id`, if there is one.
     pub fn revocation(&self, id: &CredentialId) -> Option<&Revocation> {
         self.revocations.get(&id.0).map(AsRef::as_ref)
     }
@@ -238,6 +240,7 @@ impl AccessTable {
             .chain(self.bans.list(Vec::new(), ban).map(|it| it.row()))
     }
 
+    /// Returns the [head](Self::head) in order to change it.
     pub fn head_mut(&mut self) -> &mut Head {
         Arc::make_mut(&mut self.head)
     }
@@ -270,6 +273,7 @@ impl AccessTable {
         }
     }
 
+    /// Removes a row, if it exists.
     pub fn remove(&mut self, key: &RowKey) {
         match key {
             RowKey::Grant(grant) => {

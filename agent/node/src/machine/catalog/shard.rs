@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One log of a topic, or its tombstone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Shard {
+    /// The id of the shard's log.
     #[serde(with = "serde_bytes")]
     pub log_id: [u8; 16],
     /// The members that the log's first entry names, with their names at that time.

@@ -17,7 +17,7 @@ const LONG_LIVED_MAX: usize = 1 << 20;
 /// The capacity of the table for short-lived idempotency keys. A client forgets such keys when its process exits. The
 /// table retains them for `SHORT_LIVED_WINDOW_S` seconds, counting only time during which the log has a leader.
 const SHORT_LIVED_MAX: usize = 1 << 17;
-#[doc(hidden)]
+/// How long a short-lived idempotency key is retained, in seconds during which the log has a leader.
 pub const SHORT_LIVED_WINDOW_S: u32 = 600;
 /// The number of keys per page of a table. A checkpoint clones the table, and the pages are copy-on-write. The first
 /// insert after a checkpoint therefore copies only one page.

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DedupState {
     pub(crate) ids: IdempotencyKeys,
-    #[doc(hidden)]
+    /// The table of producers.
     pub producers: Producers,
     pub(crate) memory: DedupRetention,
 }

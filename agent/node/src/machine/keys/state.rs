@@ -55,7 +55,6 @@ impl Default for Keys {
 
 impl Keys {
     /// Returns the number of keys.
-    #[doc(hidden)]
     #[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
     pub fn len(&self) -> usize {
         self.entries.len()

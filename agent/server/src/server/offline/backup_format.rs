@@ -28,7 +28,7 @@ use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-#[doc(hidden)]
+/// The first bytes of a backup file.
 pub const MAGIC: &[u8; 8] = b"QUORBACK";
 const VERSION: u32 = 1;
 const VERSION_WITH_NEWER_STATE: u32 = 2;
@@ -114,8 +114,8 @@ pub struct Header {
 
 /// The position of a shard in its topic. It determines the shard's keys, also if no backup of the main log exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ShardOrigin {
+    /// The name of the shard's topic.
     pub topic: String,
     /// The number of the shard.
     pub shard: u32,

@@ -18,8 +18,8 @@ pub struct CatalogSource {
     catalog: Catalog,
 }
 
-#[doc(hidden)]
 impl CatalogSource {
+    /// Reads `path`, a copy of the file `catalog` or `catalog.copy` from the data directory of an agent.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let unusable = |why: String| Error::Foreign {
             path: path.into(),

@@ -20,8 +20,8 @@ pub struct ShardTarget<'a> {
     pub(super) node: NodeId,
 }
 
-#[doc(hidden)]
 impl<'a> ShardTarget<'a> {
+    /// Locks `dir` exclusively, cleans up after an interrupted attempt, and reads what it stores about shards.
     pub fn claim(dir: &'a OfflineDataDir) -> Result<Self, Error> {
         dir.lock_exclusive()?;
         let meta = dir.meta()?;

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 
 /// What a data directory stores about shards. It is empty if topics were never enabled.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct StoredShards {
     /// The file name of each copy of the catalog, with its version or the reason why it is unusable.
     pub catalogs: Vec<(&'static str, Result<u64, String>)>,
@@ -20,7 +19,9 @@ pub struct StoredShards {
     pub awaits_catalog: bool,
     /// The catalog in the newer copy, and the main log that it belongs to.
     pub catalog: Catalog,
+    /// The id of the main log that `catalog` belongs to. `None` if no readable copy names one.
     pub main_log: Option<[u8; 16]>,
+    /// The folders of replicas. A shard can have several, for different logs.
     pub folders: Vec<ShardFolder>,
     /// The shards for which this disk has created a folder that is gone, and that have no recovered log instead.
     pub missing: Vec<ShardKey>,
@@ -30,10 +31,12 @@ pub struct StoredShards {
 
 /// The folder of one replica.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct ShardFolder {
+    /// The shard that the folder's name identifies.
     pub key: ShardKey,
+    /// The folder's path.
     pub path: PathBuf,
+    /// Whether the catalog lists the folder's log, or may still adopt it.
     pub state: FolderState,
     /// Whether the catalog has the shard in a compacted topic.
     pub(super) is_compacted: bool,
@@ -62,8 +65,8 @@ pub enum FolderState {
     Offered,
 }
 
-#[doc(hidden)]
 impl StoredShards {
+    /// Reads the catalog and the shards' folders in the data directory `data`.
     pub fn read(data: &Path) -> Result<Self, Error> {
         let (copies, keys) = (catalog_file::read_copies(data), shard_folders::list(data)?);
         let is_marked =

@@ -43,7 +43,6 @@ const LEVELS: [LevelFilter; 6] = [
     LevelFilter::TRACE,
 ];
 
-#[doc(hidden)]
 impl LogBroadcaster {
     /// Returns the most verbose level that any monitor currently requests.
     pub fn level(&self) -> LevelFilter {
@@ -55,6 +54,7 @@ impl LogBroadcaster {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
+    /// Passes `line` to the monitors without blocking. Each filters by its own level, and a slow one misses lines.
     pub fn publish(&self, line: LogLine) {
         let _ = self.sender.send(Arc::new(line));
     }

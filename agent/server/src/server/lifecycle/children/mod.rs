@@ -44,8 +44,8 @@ pub struct Child {
     group: Group,
 }
 
-#[doc(hidden)]
 impl Child {
+    /// Starts `command` in the process group that `group` selects. Only Unix has such groups.
     pub fn spawn(command: &mut Command, group: Group) -> io::Result<Self> {
         #[cfg(unix)]
         if group == Group::Own {
@@ -55,7 +55,6 @@ impl Child {
     }
 
     /// Writes `input` to the command's standard input, if that is a pipe, and waits for the shell to exit.
-    #[doc(hidden)]
     pub async fn feed_and_wait(&mut self, input: &[u8]) -> io::Result<ExitStatus> {
         let stdin = self.shell.stdin.take();
         let feed = async move {
@@ -71,7 +70,6 @@ impl Child {
     }
 
     /// Terminates the command and all its descendants. Does nothing if the shell has already been reaped.
-    #[doc(hidden)]
     pub async fn terminate(&mut self, grace: Duration) {
         #[cfg(unix)]
         if let Some(id) = self.shell.id() {

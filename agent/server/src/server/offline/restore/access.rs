@@ -35,8 +35,8 @@ pub struct Survivor {
 
 /// What a restore has done with the access table.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct RestoredAccess {
+    /// What has become of the authority.
     pub authority: AuthorityOutcome,
     /// The name in the agent's new certificate, if the cluster has its own authority.
     pub name: Option<String>,

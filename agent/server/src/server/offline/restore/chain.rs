@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 /// The backups of one log, oldest first. A later full backup can replace the earlier ones.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct LogBackup {
     /// Whether the restored log gets the retention policies and the first offset of the old one.
     pub with_retention: bool,
+    /// The files, oldest first.
     pub files: Vec<PathBuf>,
     /// The SHA-256 of each file in hexadecimal, if a manifest lists them.
     pub listed: Vec<String>,
@@ -34,9 +34,10 @@ impl LogBackup {
 
 /// A summary of a backup file that was fully read and validated.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct VerifiedBackup {
+    /// The header of the file.
     pub header: Header,
+    /// The totals and the checksum of the file.
     pub summary: Summary,
     /// The feature level (cluster-wide format version) of the log when the backup was made.
     pub level: u32,

@@ -36,12 +36,12 @@ use std::path::{Path, PathBuf};
 
 /// What a restore reads.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct RestoreSources {
     /// The backup that becomes the main log. Without one, the agent must join a cluster.
     pub main: Option<LogBackup>,
     /// A catalog that may be newer than that of `main`.
     pub catalog: Option<CatalogSource>,
+    /// How to restore the access table.
     pub access: AccessOptions,
     /// The backups that become shards.
     pub shards: Vec<LogBackup>,
@@ -49,9 +49,10 @@ pub struct RestoreSources {
 
 /// The result of a restore.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Restored {
+    /// The main log, if it was restored.
     pub main: Option<RestoredLog>,
+    /// The shards that were restored.
     pub shards: Vec<RestoredLog>,
 }
 

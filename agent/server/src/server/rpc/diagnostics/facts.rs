@@ -475,7 +475,6 @@ pub(in crate::server) async fn fetch_from_peers(rpc: RpcClient, report: &mut Clu
 }
 
 /// Fetches the diagnostics of the agents at `addrs`. The results are in the same order.
-#[doc(hidden)]
 pub async fn fetch_all(
     rpc: &RpcClient,
     addrs: Vec<String>,
