@@ -260,6 +260,6 @@ fn main() {
 async fn send_bulk(endpoint: Endpoint, node: NodeId, stop: Arc<AtomicBool>) {
     let frame = Bytes::from(vec![7; BULK_BYTES]);
     while !stop.load(Ordering::Relaxed) {
-        endpoint.send_bulk_wait(node, std::slice::from_ref(&frame)).await.unwrap();
+        common::send_bulk(&endpoint, node, frame.clone()).await;
     }
 }

@@ -69,26 +69,6 @@ fn flush_pending(inner: &Inner, node: NodeId) -> bool {
     lost == 0
 }
 
-/// Connects if necessary, waits for queue capacity, and queues one frame.
-pub(crate) async fn send_wait(inner: &Arc<Inner>, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
-    let length = parts.iter().map(Bytes::len).sum();
-    let existing = inner.table().link(node, Class::Bulk).cloned();
-    let link = match existing {
-        Some(link) => link,
-        None => {
-            let addr = addr(inner, node)?;
-            dial(inner, node, addr).await.map_err(|_| SendError::NotConnected)?
-        }
-    };
-    loop {
-        link.outbox.writable(length).await;
-        match link.outbox.push(parts) {
-            Err(SendError::Full { .. }) => {}
-            other => return other,
-        }
-    }
-}
-
 /// Returns the address for dialling the bulk connection (for large frames) to `node`. If we dialled the main peer
 /// connection, returns the address of that connection. Otherwise returns the address passed to `Endpoint::keep` or,
 /// failing that, the peer's source address.

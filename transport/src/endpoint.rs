@@ -292,15 +292,6 @@ impl Endpoint {
         bulk::send(&self.inner, node, parts)
     }
 
-    /// Like [`send_bulk`](Self::send_bulk), but waits for the connection and for queue capacity, and returns an error
-    /// if it cannot connect.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: if the future is dropped, the frame was not queued.
-    pub async fn send_bulk_wait(&self, node: NodeId, parts: &[Bytes]) -> Result<(), SendError> {
-        bulk::send_wait(&self.inner, node, parts).await
-    }
-
     /// Sends an unreliable datagram to `node`. Payloads of up to 1150 bytes always fit.
     pub fn datagram(&self, node: NodeId, bytes: Bytes) -> Result<(), SendError> {
         let link = self.inner.table().link(node, Class::Peer).cloned().ok_or(SendError::NotConnected)?;

@@ -73,7 +73,6 @@
 //! endpoint.peer_key(node) -> Option<KeyHash>  the key of the certificate that the peer has proved
 //! endpoint.send_to_key(node, KeyHash, &[Bytes]) -> Result<(), SendError>              only to that key
 //! endpoint.send_bulk(node, &[Bytes]) -> Result<(), SendError>           never blocks; dials on first use
-//! endpoint.send_bulk_wait(node, &[Bytes]).await -> Result<(), SendError>              connects, waits for capacity
 //! endpoint.datagram(node, Bytes) -> Result<(), SendError>
 //! endpoint.exchange(node, Bytes).await -> Result<Bytes, ExchangeError>  one request and response, with a timeout
 //! endpoint.rtt(node) -> Option<Duration>      endpoint.peers() -> Vec<PeerInfo>

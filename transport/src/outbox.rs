@@ -34,7 +34,7 @@ struct OutboxState {
 pub(crate) struct Outbox {
     state: Mutex<OutboxState>,
     data_available: Notify,
-    writable: Notify,
+    written: Notify,
     bytes_max: usize,
     frame_bytes_max: usize,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Outbox {
 impl Outbox {
     pub(crate) fn new(bytes_max: usize, frame_bytes_max: usize) -> Self {
         let state = Mutex::default();
-        Self { state, data_available: Notify::new(), writable: Notify::new(), bytes_max, frame_bytes_max }
+        Self { state, data_available: Notify::new(), written: Notify::new(), bytes_max, frame_bytes_max }
     }
 
     fn state(&self) -> MutexGuard<'_, OutboxState> {
@@ -83,24 +83,15 @@ impl Outbox {
         Ok(())
     }
 
-    /// Waits until a frame of `length` bytes fits, or the outbox is closed.
-    pub(crate) async fn writable(&self, length: usize) {
+    /// Waits until all queued frames have been written, or the outbox is closed.
+    pub(crate) async fn wait_empty(&self) {
         loop {
-            let notified = self.writable.notified();
-            {
-                let state = self.state();
-                let fits = state.bytes == 0 || state.bytes + length + HEADER_BYTES <= self.bytes_max;
-                if state.closed || fits {
-                    return;
-                }
+            let notified = self.written.notified();
+            if let State { bytes: 0, .. } | State { closed: true, .. } = *self.state() {
+                return;
             }
             notified.await;
         }
-    }
-
-    /// Waits until all queued frames have been written, or the outbox is closed.
-    pub(crate) async fn wait_empty(&self) {
-        self.writable(self.bytes_max).await;
     }
 
     /// Closes the outbox and discards all queued frames.
@@ -111,7 +102,7 @@ impl Outbox {
         state.small.clear();
         drop(state);
         self.data_available.notify_one();
-        self.writable.notify_waiters();
+        self.written.notify_waiters();
     }
 
     /// Writes queued frames to `stream` until the outbox is closed or the stream fails.
@@ -155,7 +146,7 @@ impl Outbox {
         assert!(state.bytes >= bytes, "more written than was queued");
         state.bytes -= bytes;
         drop(state);
-        self.writable.notify_waiters();
+        self.written.notify_waiters();
     }
 }
 

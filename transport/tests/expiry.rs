@@ -63,7 +63,7 @@ async fn connections_between_agents_outlive_renewed_certificates() {
     let mut b = Agent::from_options(options(old[1].clone(), &mut PersistentState::new("b"), loopback()));
     let timeout = Duration::from_secs(3);
     a.endpoint.dial(b.addr, None).await.unwrap();
-    a.endpoint.send_bulk_wait(b.node, &["bulk".into()]).await.unwrap();
+    crate::common::send_bulk(&a.endpoint, b.node, "bulk".into()).await;
     let rpc = a.endpoint.rpc_client();
     let relay = rpc.connect(b.addr, timeout).await.unwrap();
     let copy = RpcClient::new(&old[0], "test", 0, Limits::default()).unwrap();

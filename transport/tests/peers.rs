@@ -446,7 +446,7 @@ async fn bulk_frames_arrive_in_order_on_separate_connection() {
         let (endpoint, node) = (a.endpoint.clone(), b.node);
         async move {
             for _ in 0..40 {
-                endpoint.send_bulk_wait(node, &[Bytes::from(vec![1; 1 << 20])]).await.unwrap();
+                crate::common::send_bulk(&endpoint, node, vec![1; 1 << 20].into()).await;
             }
         }
     });
@@ -551,14 +551,7 @@ async fn concurrent_bulk_sends_open_single_connection() {
     let senders: Vec<_> = (0..20_u8)
         .map(|number| {
             let (endpoint, node) = (a.endpoint.clone(), b.node);
-            tokio::spawn(async move {
-                let frame = [Bytes::from(vec![number; 10_000])];
-                if number % 2 == 0 {
-                    endpoint.send_bulk(node, &frame).unwrap();
-                } else {
-                    endpoint.send_bulk_wait(node, &frame).await.unwrap();
-                }
-            })
+            tokio::spawn(async move { endpoint.send_bulk(node, &[Bytes::from(vec![number; 10_000])]).unwrap() })
         })
         .collect();
     for sender in senders {

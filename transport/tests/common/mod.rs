@@ -172,3 +172,18 @@ impl Agent {
 pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future).await.expect("it happens in time")
 }
+
+/// Queues a bulk frame as soon as it fits, and waits until the bulk connection is open.
+pub(crate) async fn send_bulk(endpoint: &Endpoint, node: NodeId, frame: bytes::Bytes) {
+    let pause = || tokio::time::sleep(Duration::from_millis(1));
+    while let Err(error) = endpoint.send_bulk(node, std::slice::from_ref(&frame)) {
+        std::assert_matches!(error, quorate_transport::SendError::Full { .. });
+        pause().await;
+    }
+    let opened = async {
+        while !endpoint.stats().links.iter().any(|link| link.node == node && link.bulk) {
+            pause().await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, opened).await.expect("the bulk connection opens");
+}

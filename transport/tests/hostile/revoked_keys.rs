@@ -28,7 +28,7 @@ async fn revocation_closes_all_connections_of_agent_in_both_directions() {
     let (attacked, honest) = (cluster.start_new("attacked"), cluster.start_new("honest"));
     let (node, pair) = (attacked.node, HonestPair::from_agents(attacked, honest).await);
     thief.endpoint.dial(pair.addr, None).await.unwrap();
-    thief.endpoint.send_bulk_wait(node, &["bulk".into()]).await.unwrap();
+    crate::common::send_bulk(&thief.endpoint, node, "bulk".into()).await;
     let incoming = thief.endpoint.rpc_client().connect(pair.addr, TEST_TIMEOUT).await.unwrap();
     let dialler = pair.endpoint.rpc_client();
     // Only a stream is left of the outgoing connection.
