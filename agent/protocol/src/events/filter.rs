@@ -43,9 +43,6 @@ const GROUPS: [(&str, &str); 5] = [
 pub struct Filter {
     /// The selected event types, each with an optional name. An empty list is equivalent to `*`.
     patterns: Vec<(String, Option<String>)>,
-    /// Invalid patterns that follow a `*` in the filter text. They are ignored rather than rejected, because version
-    /// 0.1.0 accepted them.
-    ignored: Vec<String>,
 }
 
 impl Filter {
@@ -94,7 +91,7 @@ impl Filter {
     /// Returns an error message for each pattern that can never match.
     #[doc(hidden)]
     pub fn invalid_patterns(&self) -> impl Iterator<Item = String> {
-        let illegal = self.patterns.iter().filter_map(|(kind, name)| {
+        self.patterns.iter().filter_map(|(kind, name)| {
             let name = name.as_deref()?;
             let checked = match kind.as_str() {
                 "record" => crate::limits::check_readable_stream(name),
@@ -103,8 +100,7 @@ impl Filter {
                 _ => Ok(()),
             };
             checked.err().map(|illegal| illegal.to_string())
-        });
-        self.ignored.iter().filter_map(|word| parse_word(word).err()).chain(illegal)
+        })
     }
 
     /// Returns the `user` and `query` patterns whose name ends in `*`. That `*` is matched literally and is not a
@@ -139,11 +135,9 @@ impl FromStr for Filter {
     fn from_str(text: &str) -> Result<Self, String> {
         let (mut filter, mut has_star) = (Self::default(), false);
         for word in text.split(',').map(str::trim) {
-            match parse_word(word) {
-                _ if word == STAR => has_star = true,
-                Ok(pattern) => filter.patterns.push(pattern),
-                Err(_) if has_star => filter.ignored.push(word.into()),
-                Err(why) => return Err(why),
+            match word {
+                STAR => has_star = true,
+                _ => filter.patterns.push(parse_word(word)?),
             }
         }
         if has_star {
@@ -180,7 +174,7 @@ impl fmt::Display for Filter {
             name.as_ref().map_or_else(|| kind.clone(), |name| format!("{kind}:{name}"))
         };
         let words = self.patterns.iter().map(word).chain(self.patterns.is_empty().then(|| STAR.to_owned()));
-        f.write_str(&words.chain(self.ignored.iter().cloned()).collect::<Vec<_>>().join(","))
+        f.write_str(&words.collect::<Vec<_>>().join(","))
     }
 }
 
@@ -214,7 +208,7 @@ mod tests {
         for (text, patterns) in [
             ("*", [true, false, false, false]),
             ("*,record:orders", [true, true, false, false]),
-            ("fact,*,moon", [true, false, true, true]),
+            ("fact,*,user", [true, false, true, true]),
             ("fact:limits", [false, false, false, true]),
             ("fact:limits/*", [false, false, true, false]),
         ] {
@@ -227,6 +221,7 @@ mod tests {
     #[test]
     fn invalid_filters_return_specific_errors() {
         let refused = |text: &str| text.parse::<Filter>().unwrap_err();
+        assert_eq!(refused("*,moon"), refused("moon"));
         assert_eq!(refused("member-joined"), "\"member-joined\" is no type of event; did you mean member-join?");
         assert!(refused("user:").contains("name"));
         assert!(refused("member-join:a1").contains("only user, query, record"));

@@ -198,6 +198,7 @@ mod tests {
     fn misspelled_filter_or_missing_command_is_rejected() {
         for (text, why) in [
             ("member-joined=./x.sh", "did you mean member-join?"),
+            ("*,recrod:a=./x", "did you mean record?"),
             ("user:=./x.sh", "needs a name"),
             ("user:deploy=", "no command"),
             ("", "no command"),
@@ -215,7 +216,6 @@ mod tests {
             "member=echo hi",
             "MEMBER-JOIN=./x",
             "a, b=./x",
-            "*,recrod:a=./x",
             "service-back:w/b=./x",
             "user:dep*=./x",
         ] {
