@@ -7,7 +7,7 @@ use quorate_node::node::{LeaderRequest, LogMessage, LogRef, PeerMessage};
 use quorate_node::wire::{decode_peer, encode_peer};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::wire::enrol::{
-    EnrolRequest, Enrolled, decode_request, decode_response, encode_request, encode_response,
+    EnrolRequest, Enrolled, decode_application, decode_response, encode_application, encode_response,
 };
 use serde_json::{from_value, json};
 
@@ -18,13 +18,16 @@ fn fuzzed_enrolment_frame_round_trips_or_is_rejected() {
     let requests = [None, Some("n1".to_owned())].map(|agent_name| EnrolRequest { csr: csr.clone(), agent_name });
     let failure = Failure { code: Code::Conflict, effect: Effect::NotApplied, what: "why".into(), hint: "how".into() };
     let responses = [Ok(Enrolled { cert_pem: "certificate".into(), ca_pem: "authority".into() }), Err(failure)];
-    let frames = requests.iter().map(encode_request).chain(responses.iter().map(encode_response));
+    let frames = requests
+        .iter()
+        .map(|request| encode_application(request.clone(), None))
+        .chain(responses.iter().map(encode_response));
     feed(frames.map(Vec::from).collect(), SERDE_BASE_MEMORY, |bytes| {
-        if let Ok(request) = decode_request(bytes) {
+        if let Ok((request, applicant)) = decode_application(bytes) {
             if let Ok(requested) = PublicKey::from_csr(&request.csr) {
                 assert_eq!(requested.hash(), hash, "the signature of a CSR covers its key");
             }
-            assert_eq!(decode_request(&encode_request(&request)), Ok(request));
+            assert_eq!(decode_application(&encode_application(request.clone(), applicant)), Ok((request, applicant)));
         }
         if let Ok(response) = decode_response(bytes) {
             assert_eq!(decode_response(&encode_response(&response)), Ok(response));

@@ -87,12 +87,6 @@ impl SimDisk {
         self.store().torn_sectors = torn;
     }
 
-    /// Returns whether a crash may persist only part of a sector.
-    #[must_use]
-    pub fn tears_sectors(&self) -> bool {
-        self.store().torn_sectors
-    }
-
     /// Returns the total size of all files, in bytes.
     #[must_use]
     pub fn used(&self) -> u64 {

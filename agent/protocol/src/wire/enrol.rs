@@ -103,17 +103,6 @@ impl Standing {
     }
 }
 
-/// Encodes a request frame.
-#[must_use]
-pub fn encode_request(request: &EnrolRequest) -> Bytes {
-    encode_frame(request)
-}
-
-/// Decodes a request frame.
-pub fn decode_request(frame: &[u8]) -> Result<EnrolRequest, Malformed> {
-    decode_application(frame).map(|(request, _)| request)
-}
-
 /// Encodes a request frame, with the field of a joining agent.
 #[must_use]
 pub fn encode_application(EnrolRequest { csr, agent_name }: EnrolRequest, applicant: Option<Applicant>) -> Bytes {

@@ -8,7 +8,7 @@ use quorate::client::JoinTokenOptions;
 use quorate::record::Record;
 use quorate_certs::{Identity, Issued, Joiner, KeyHash, OwnAuthority, PrivateKey, Subject, Validity};
 use quorate_protocol::api::{Code, Failure};
-use quorate_protocol::wire::enrol::{EnrolRequest, Enrolled, decode_response, encode_request};
+use quorate_protocol::wire::enrol::{EnrolRequest, Enrolled, decode_response, encode_application};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) fn new_key() -> PrivateKey {
 }
 
 pub(super) fn frame(key: &PrivateKey, agent_name: Option<&str>) -> Bytes {
-    encode_request(&EnrolRequest { csr: key.csr().unwrap(), agent_name: agent_name.map(Into::into) })
+    encode_application(EnrolRequest { csr: key.csr().unwrap(), agent_name: agent_name.map(Into::into) }, None)
 }
 
 /// Sends `frame` to the agents in turn, until the response is final.
@@ -151,7 +151,7 @@ fn check_requests(cluster: OwnCluster, via: String) {
     let key = new_key();
     let mut csr = key.csr().unwrap();
     *csr.last_mut().unwrap() ^= 1;
-    let unsigned = encode_request(&EnrolRequest { csr, agent_name: Some("new".into()) });
+    let unsigned = encode_application(EnrolRequest { csr, agent_name: Some("new".into()) }, None);
     assert_refused(ask(&for_agent, unsigned), Code::Invalid, "signature");
     assert_refused(ask(&for_agent, Bytes::from_static(b"\x01?")), Code::Invalid, "malformed");
     assert_refused(ask(&for_agent, frame(&key, None)), Code::Invalid, "is for an agent");
