@@ -87,7 +87,7 @@ impl Outbox {
     pub(crate) async fn wait_empty(&self) {
         loop {
             let notified = self.written.notified();
-            if let State { bytes: 0, .. } | State { closed: true, .. } = *self.state() {
+            if let OutboxState { bytes: 0, .. } | OutboxState { closed: true, .. } = *self.state() {
                 return;
             }
             notified.await;

@@ -8,6 +8,7 @@
 mod cursor;
 mod database;
 mod definition;
+mod effect;
 mod error;
 mod feed;
 mod follow;

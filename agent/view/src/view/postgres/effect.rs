@@ -3,6 +3,7 @@
 use super::connection::Transaction;
 use super::server::classify;
 use crate::view::database::{Failure, quoted};
+use crate::view::effect;
 use crate::view::error::BoxError;
 use crate::view::json;
 use crate::view::mapping::Rules;
@@ -38,13 +39,7 @@ const DIMENSIONS_MAX: usize = 6;
 type Applying = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
 pub(super) type Apply = dyn Fn(Transaction, Vec<Item>) -> Applying + Send + Sync;
 
-/// What records do to the database.
-#[derive(Clone)]
-pub(super) enum Effect {
-    DefaultTable { has_shard: bool },
-    Mapping { schema: String, rules: Arc<Rules>, warnings: Warnings },
-    Handler { schema: String, apply: Arc<Apply>, has_stream: bool },
-}
+pub(super) type Effect = effect::Effect<Arc<Apply>>;
 
 impl Effect {
     /// Returns the statements that create the tables of the view `name`.

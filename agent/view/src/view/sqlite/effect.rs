@@ -2,6 +2,7 @@
 
 use super::file::classify;
 use crate::view::database::{Failure, quoted};
+use crate::view::effect;
 use crate::view::error::BoxError;
 use crate::view::json;
 use crate::view::mapping::Rules;
@@ -17,13 +18,7 @@ const ROWS_PER_INSERT: usize = 64;
 
 type Apply = dyn Fn(&Connection, &[Item]) -> Result<(), BoxError> + Send + Sync;
 
-/// What records do to the database.
-#[derive(Clone)]
-pub(super) enum Effect {
-    DefaultTable { has_shard: bool },
-    Mapping { schema: String, rules: Arc<Rules>, warnings: Warnings },
-    Handler { schema: String, apply: Arc<Apply>, has_stream: bool },
-}
+pub(super) type Effect = effect::Effect<Arc<Apply>>;
 
 impl Effect {
     /// Returns the statements that create the tables of the view `name`.

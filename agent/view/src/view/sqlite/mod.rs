@@ -89,14 +89,7 @@ impl Driver for Sqlite {
 
     fn for_scope(&self, scope: Scope<'_>) -> Database {
         let mut database = self.clone();
-        match (scope, &mut database.effect) {
-            (Scope::Topic, Effect::DefaultTable { has_shard }) => *has_shard = true,
-            (Scope::Stream(stream), Effect::Mapping { rules, warnings, .. }) => {
-                Arc::make_mut(rules).restrict_to(stream, warnings);
-            }
-            (Scope::Stream(_), Effect::Handler { has_stream, .. }) => *has_stream = true,
-            _ => {}
-        }
+        database.effect.restrict_to(scope);
         database.into()
     }
 
