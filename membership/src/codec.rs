@@ -32,8 +32,8 @@ pub(crate) fn put_identity(buf: &mut impl BufMut, id: &Identity) {
 
 pub(crate) fn get_identity(buf: &mut impl Buf) -> wire::Result<Identity> {
     let node = wire::get_node(buf)?;
-    let run = ProcessRun { epoch: wire::get_u64(buf)?, boot: wire::get_u64(buf)? };
-    let renewal = wire::get_u32(buf)?;
+    let run = ProcessRun { epoch: buf.try_get_u64()?, boot: buf.try_get_u64()? };
+    let renewal = buf.try_get_u32()?;
     if renewal >= RENEWAL_LIMIT {
         return Err(Malformed("impossibly large incarnation"));
     }
@@ -53,7 +53,7 @@ pub(crate) fn put_state(buf: &mut impl BufMut, state: State) {
 }
 
 pub(crate) fn get_state(buf: &mut impl Buf) -> wire::Result<State> {
-    match wire::get_u8(buf)? {
+    match buf.try_get_u8()? {
         0 => Ok(State::Alive),
         1 => Ok(State::Suspect),
         2 => Ok(State::Down),
@@ -96,13 +96,13 @@ fn put_message(buf: &mut impl BufMut, message: &Message<Identity>) {
 }
 
 fn get_message(buf: &mut impl Buf) -> wire::Result<Message<Identity>> {
-    Ok(match wire::get_u8(buf)? {
-        0 => Message::Ping(wire::get_u8(buf)?),
-        1 => Message::Ack(wire::get_u8(buf)?),
-        2 => Message::PingReq { target: get_identity(buf)?, probe_number: wire::get_u8(buf)? },
-        3 => Message::IndirectPing { origin: get_identity(buf)?, probe_number: wire::get_u8(buf)? },
-        4 => Message::IndirectAck { target: get_identity(buf)?, probe_number: wire::get_u8(buf)? },
-        5 => Message::ForwardedAck { origin: get_identity(buf)?, probe_number: wire::get_u8(buf)? },
+    Ok(match buf.try_get_u8()? {
+        0 => Message::Ping(buf.try_get_u8()?),
+        1 => Message::Ack(buf.try_get_u8()?),
+        2 => Message::PingReq { target: get_identity(buf)?, probe_number: buf.try_get_u8()? },
+        3 => Message::IndirectPing { origin: get_identity(buf)?, probe_number: buf.try_get_u8()? },
+        4 => Message::IndirectAck { target: get_identity(buf)?, probe_number: buf.try_get_u8()? },
+        5 => Message::ForwardedAck { origin: get_identity(buf)?, probe_number: buf.try_get_u8()? },
         6 => Message::Announce,
         7 => Message::Feed,
         8 => Message::Gossip,
@@ -130,7 +130,7 @@ impl foca::Codec<Identity> for PacketCodec {
     fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Identity>, Malformed> {
         Ok(Header {
             src: get_identity(&mut buf)?,
-            src_incarnation: wire::get_u16(&mut buf)?,
+            src_incarnation: buf.try_get_u16()?,
             dst: get_identity(&mut buf)?,
             message: get_message(&mut buf)?,
         })
@@ -149,7 +149,7 @@ impl foca::Codec<Identity> for PacketCodec {
 
     fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Identity>, Malformed> {
         let id = get_identity(&mut buf)?;
-        let incarnation = wire::get_u16(&mut buf)?;
+        let incarnation = buf.try_get_u16()?;
         Ok(Member::new(id, incarnation, get_state(&mut buf)?))
     }
 }

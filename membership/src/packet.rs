@@ -67,7 +67,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Packet> {
         return Err(Malformed("datagram of more than 1150 bytes"));
     }
     wire::get_version(&mut bytes)?;
-    let len = usize::from(wire::get_u16(&mut bytes)?);
+    let len = usize::from(bytes.try_get_u16()?);
     if bytes.len() < len {
         return Err(Malformed("ends early"));
     }
@@ -75,7 +75,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Packet> {
     let foca = decode_foca(foca)?;
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let len = usize::from(wire::get_u16(&mut rest)?);
+        let len = usize::from(rest.try_get_u16()?);
         if rest.len() < len {
             return Err(Malformed("ends early"));
         }
@@ -107,7 +107,7 @@ fn decode_foca(mut bytes: &[u8]) -> wire::Result<FocaPacket> {
         Message::Announce | Message::TurnUndead => {}
         _ => {
             if bytes.has_remaining() {
-                for _ in 0..wire::get_u16(&mut bytes)? {
+                for _ in 0..bytes.try_get_u16()? {
                     members.push(PacketCodec.decode_member(&mut bytes)?);
                 }
             }

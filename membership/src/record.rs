@@ -95,12 +95,12 @@ impl Record {
     /// Decodes and validates one record, leaving any following bytes in `buf`.
     pub(crate) fn decode(buf: &mut impl Buf) -> wire::Result<Self> {
         let node = wire::get_node(buf)?;
-        let run = ProcessRun { epoch: wire::get_u64(buf)?, boot: wire::get_u64(buf)? };
-        let lamport = wire::get_u64(buf)?;
+        let run = ProcessRun { epoch: buf.try_get_u64()?, boot: buf.try_get_u64()? };
+        let lamport = buf.try_get_u64()?;
         if lamport >= LAMPORT_LIMIT {
             return Err(Malformed("Lamport time exceeds the limit"));
         }
-        let leaving = match wire::get_u8(buf)? {
+        let leaving = match buf.try_get_u8()? {
             0 => false,
             1 => true,
             _ => return Err(Malformed("unknown intent")),

@@ -134,7 +134,7 @@ fn put_run(out: &mut Vec<u8>, run: ProcessRun) {
 }
 
 fn get_run(buf: &mut impl Buf) -> wire::Result<ProcessRun> {
-    Ok(ProcessRun { epoch: wire::get_u64(buf)?, boot: wire::get_u64(buf)? })
+    Ok(ProcessRun { epoch: buf.try_get_u64()?, boot: buf.try_get_u64()? })
 }
 
 /// Builds a message of table rows, up to a size limit.
@@ -191,15 +191,15 @@ impl RowsBuilder {
 
 pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Message> {
     wire::get_version(&mut bytes)?;
-    Ok(match wire::get_u8(&mut bytes)? {
+    Ok(match bytes.try_get_u8()? {
         0 if bytes.has_remaining() => return Err(Malformed("bytes after nothing")),
         0 => Message::Nothing,
         1 => Message::Table(get_rows(&mut bytes)?),
         2 => Message::Datagram(bytes.to_vec()),
         3 => {
-            let salt = wire::get_u64(&mut bytes)?;
+            let salt = bytes.try_get_u64()?;
             let count = get_buckets(&mut bytes)?;
-            let hashes = (0..count).map(|_| wire::get_u32(&mut bytes)).collect::<wire::Result<_>>()?;
+            let hashes = (0..count).map(|_| Ok(bytes.try_get_u32()?)).collect::<wire::Result<_>>()?;
             if bytes.has_remaining() {
                 return Err(Malformed("trailing bytes after the digest"));
             }
@@ -208,7 +208,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Message> {
         4 => {
             let mut differs = Vec::with_capacity(BUCKETS_MAX);
             for _ in 0..get_buckets(&mut bytes)? / 8 {
-                let byte = wire::get_u8(&mut bytes)?;
+                let byte = bytes.try_get_u8()?;
                 differs.extend((0..8).map(|bit| byte >> bit & 1 == 1));
             }
             Message::Differing(differs, get_rows(&mut bytes)?)
@@ -221,7 +221,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Message> {
                     return Err(Malformed("too many tag requests in one message"));
                 }
                 let (node, run) = (wire::get_node(&mut bytes)?, get_run(&mut bytes)?);
-                requests.push(TagRequest { node, run, known_version: wire::get_u64(&mut bytes)? });
+                requests.push(TagRequest { node, run, known_version: bytes.try_get_u64()? });
             }
             Message::TagRequests(requests)
         }
@@ -234,7 +234,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Message> {
             Message::Tags(tags)
         }
         16 => {
-            let (identity, incarnation) = (get_identity(&mut bytes)?, wire::get_u16(&mut bytes)?);
+            let (identity, incarnation) = (get_identity(&mut bytes)?, bytes.try_get_u16()?);
             if bytes.has_remaining() {
                 return Err(Malformed("trailing bytes after a suspicion report"));
             }
@@ -245,7 +245,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> wire::Result<Message> {
 }
 
 fn get_buckets(buf: &mut impl Buf) -> wire::Result<usize> {
-    let count = usize::from(wire::get_u16(buf)?);
+    let count = usize::from(buf.try_get_u16()?);
     let legal = (BUCKETS_MIN..=BUCKETS_MAX).contains(&count) && count.is_power_of_two();
     if legal { Ok(count) } else { Err(Malformed("illegal number of buckets")) }
 }
@@ -260,10 +260,10 @@ fn get_rows(buf: &mut impl Buf) -> wire::Result<Vec<Row>> {
 
 fn get_row(buf: &mut impl Buf) -> wire::Result<Row> {
     let identity = get_identity(buf)?;
-    let incarnation = wire::get_u16(buf)?;
+    let incarnation = buf.try_get_u16()?;
     let liveness = get_state(buf)?;
-    let age_s = wire::get_u32(buf)?;
-    let record = match wire::get_u8(buf)? {
+    let age_s = buf.try_get_u32()?;
+    let record = match buf.try_get_u8()? {
         0 => None,
         1 => Some(Record::decode(buf)?),
         _ => return Err(Malformed("invalid record presence flag")),

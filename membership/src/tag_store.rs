@@ -267,18 +267,18 @@ impl TagUpdate {
     /// Decodes and validates an update, leaving any following bytes in `buf`. `lamport` is the Lamport time of the
     /// member record that contains the update. No tag in the update may have a later write time.
     pub(crate) fn decode(buf: &mut impl Buf, lamport: u64) -> wire::Result<Self> {
-        let has_delta = match wire::get_u8(buf)? {
+        let has_delta = match buf.try_get_u8()? {
             0 => return Ok(Self::none()),
             1 => true,
             2 => false,
             _ => return Err(Malformed("invalid tag update flag")),
         };
-        let (version, floor) = (wire::get_u64(buf)?, wire::get_u64(buf)?);
+        let (version, floor) = (buf.try_get_u64()?, buf.try_get_u64()?);
         if version > lamport || floor > version {
             return Err(Malformed("tag delta base is later than its version"));
         }
         let mut hash = Hash::default();
-        wire::get_exact(buf, &mut hash)?;
+        buf.try_copy_to_slice(&mut hash)?;
         let delta = if has_delta { Some(Box::new(Delta::decode(buf, version)?)) } else { None };
         Ok(Self { version, floor, hash, delta })
     }
@@ -286,15 +286,15 @@ impl TagUpdate {
 
 impl Delta {
     fn decode(buf: &mut impl Buf, version: u64) -> wire::Result<Self> {
-        let base = wire::get_u64(buf)?;
+        let base = buf.try_get_u64()?;
         if base > version {
             return Err(Malformed("tag delta base is later than its version"));
         }
         let (mut cells, mut bytes, mut tombstones): (Vec<(String, Cell)>, usize, usize) = (Vec::new(), 0, 0);
-        for _ in 0..wire::get_u16(buf)? {
-            let at = wire::get_u64(buf)?;
+        for _ in 0..buf.try_get_u16()? {
+            let at = buf.try_get_u64()?;
             let key = wire::get_text(buf)?;
-            let value = match wire::get_u8(buf)? {
+            let value = match buf.try_get_u8()? {
                 0 => None,
                 1 => Some(wire::get_long_text(buf)?),
                 _ => return Err(Malformed("invalid tag value flag")),

@@ -4,7 +4,7 @@
 
 use crate::compact_addr::CompactAddr;
 use crate::violation::ProtocolViolation;
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, TryGetError};
 
 /// The input is truncated or contains an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,37 +25,19 @@ impl Malformed {
 
 pub(crate) type Result<T> = std::result::Result<T, Malformed>;
 
-fn need(buf: &impl Buf, n: usize) -> Result<()> {
-    if buf.remaining() < n { Err(Malformed("ends early")) } else { Ok(()) }
+impl From<TryGetError> for Malformed {
+    fn from(_: TryGetError) -> Self {
+        Self("ends early")
+    }
 }
 
 pub(crate) fn get_version(buf: &mut impl Buf) -> Result<()> {
-    if get_u8(buf)? == VERSION { Ok(()) } else { Err(OTHER_VERSION) }
-}
-
-pub(crate) fn get_u8(buf: &mut impl Buf) -> Result<u8> {
-    need(buf, 1)?;
-    Ok(buf.get_u8())
-}
-
-pub(crate) fn get_u16(buf: &mut impl Buf) -> Result<u16> {
-    need(buf, 2)?;
-    Ok(buf.get_u16())
-}
-
-pub(crate) fn get_u32(buf: &mut impl Buf) -> Result<u32> {
-    need(buf, 4)?;
-    Ok(buf.get_u32())
-}
-
-pub(crate) fn get_u64(buf: &mut impl Buf) -> Result<u64> {
-    need(buf, 8)?;
-    Ok(buf.get_u64())
+    if buf.try_get_u8()? == VERSION { Ok(()) } else { Err(OTHER_VERSION) }
 }
 
 /// Reads a node id, which must not be zero.
 pub(crate) fn get_node(buf: &mut impl Buf) -> Result<u64> {
-    match get_u64(buf)? {
+    match buf.try_get_u64()? {
         0 => Err(Malformed("node id is zero")),
         node => Ok(node),
     }
@@ -63,24 +45,21 @@ pub(crate) fn get_node(buf: &mut impl Buf) -> Result<u64> {
 
 /// Reads a UTF-8 string with a one-byte length prefix.
 pub(crate) fn get_text(buf: &mut impl Buf) -> Result<String> {
-    let len = usize::from(get_u8(buf)?);
-    need(buf, len)?;
-    let mut bytes = vec![0; len];
-    buf.copy_to_slice(&mut bytes);
-    String::from_utf8(bytes).map_err(|_| Malformed("text is not UTF-8"))
-}
-
-/// Reads exactly enough bytes to fill `out`.
-pub(crate) fn get_exact(buf: &mut impl Buf, out: &mut [u8]) -> Result<()> {
-    need(buf, out.len())?;
-    buf.copy_to_slice(out);
-    Ok(())
+    let len = buf.try_get_u8()?;
+    get_utf8(buf, len.into())
 }
 
 /// Reads a UTF-8 string with a two-byte length prefix.
 pub(crate) fn get_long_text(buf: &mut impl Buf) -> Result<String> {
-    let len = usize::from(get_u16(buf)?);
-    need(buf, len)?;
+    let len = buf.try_get_u16()?;
+    get_utf8(buf, len.into())
+}
+
+fn get_utf8(buf: &mut impl Buf, len: usize) -> Result<String> {
+    // Never allocate more than the input can fill.
+    if len > buf.remaining() {
+        return Err(Malformed("ends early"));
+    }
     let mut bytes = vec![0; len];
     buf.copy_to_slice(&mut bytes);
     String::from_utf8(bytes).map_err(|_| Malformed("text is not UTF-8"))
@@ -102,12 +81,12 @@ pub(crate) fn put_text(buf: &mut impl BufMut, text: &str) {
 
 /// Reads an address: the family byte (4 or 6), 4 or 16 bytes of IP address, and the port.
 pub(crate) fn get_addr(buf: &mut impl Buf) -> Result<CompactAddr> {
-    match get_u8(buf)? {
-        4 => Ok(CompactAddr::V4(get_u32(buf)?.to_be_bytes(), get_u16(buf)?)),
+    match buf.try_get_u8()? {
+        4 => Ok(CompactAddr::V4(buf.try_get_u32()?.to_be_bytes(), buf.try_get_u16()?)),
         6 => {
             let mut octets = [0; 16];
-            get_exact(buf, &mut octets)?;
-            Ok(CompactAddr::V6(octets, get_u16(buf)?))
+            buf.try_copy_to_slice(&mut octets)?;
+            Ok(CompactAddr::V6(octets, buf.try_get_u16()?))
         }
         _ => Err(Malformed("unknown address family")),
     }
