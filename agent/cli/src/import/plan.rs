@@ -148,7 +148,7 @@ impl Planner<'_> {
         let ByText { plain, verbatim } = file.fingerprints;
         let names = [head_name(plain.head), head_name(verbatim.head), tail_name(plain), tail_name(verbatim)];
         let found = self.look_up(&names).await?;
-        let [mut base, verbatim_base, tail, verbatim_tail] = names;
+        let [mut base, verbatim_base, tail, _] = names;
         let [is_known, is_verbatim_known, is_tail_known, is_verbatim_tail_known] = std::array::from_fn(|at| found[at]);
         if !is_known && !is_verbatim_known && (is_tail_known || is_verbatim_tail_known) && self.overlaps_full_import() {
             let what = format!("the file differs from one that was imported only in its first {HEAD_RECORDS} records");
@@ -162,11 +162,8 @@ impl Planner<'_> {
             base = verbatim_base;
         }
         let own = self.claim_names(&base).await?;
-        // Releases up to 0.1.4 do not find the plain names. The verbatim marker makes them refuse the file.
-        for (name, exists) in BTreeSet::from([(tail, is_tail_known), (verbatim_tail, is_verbatim_tail_known)]) {
-            if !exists && plain.tail.lines > 0 && self.overlaps_full_import() {
-                self.claim(&name).await?;
-            }
+        if !is_tail_known && plain.tail.lines > 0 && self.overlaps_full_import() {
+            self.claim(&tail).await?;
         }
         // An earlier run may have stored this file's import progress under another producer name, so check two more.
         // One is the hash of the whole file, which imports used below feature level 5. The other is the hash of the
