@@ -140,7 +140,9 @@ impl Node {
             }
             PeerMessage::View(view) => self.links.view_received(host, cx, now, node, view),
             PeerMessage::Joined { log_id } => self.links.peer_joined(host, cx, now, node, log_id),
-            PeerMessage::Missed { seed, nodes } => self.autopilot.on_unreachable_report(host, cx, node, seed, &nodes),
+            PeerMessage::Missed { seed, nodes } => {
+                super::autopilot::on_unreachable_report(host, cx, node, seed, &nodes)
+            }
             PeerMessage::Founding(report) => self.formation.on_bootstrap_report(host, cx, now, node, report),
             PeerMessage::News(message) => self.broadcast.on_message(host, cx, now, node, *message),
             PeerMessage::Access(message) => {

@@ -210,7 +210,7 @@ impl InvariantChecker {
     pub(super) fn voters_replaced(&self) -> u64 {
         let joint = self.configurations.values().filter(|c| !c.outgoing.is_empty());
         let lost = |c: &Configuration, v: &NodeId| !c.voters.contains(v) && !c.learners.contains(v);
-        let dead = |v: &NodeId| !self.superseded.contains(&v) && !self.departed.contains(&v);
+        let dead = |v: &NodeId| !self.superseded.contains(v) && !self.departed.contains(v);
         let gone = |c: &Configuration| c.outgoing.iter().filter(|v| lost(c, v) && dead(v)).count();
         let lost = joint.filter(|c| c.voters.len() == c.outgoing.len()).map(gone).sum::<usize>();
         lost as u64
@@ -569,7 +569,7 @@ impl InvariantChecker {
 
     /// Checks a change to the members of the main log against the rules of the autopilot.
     fn check_main_members(&mut self, index: u64, before: &Configuration, next: &Configuration) {
-        let drained = next.voters.difference(&before.voters).find(|v| self.draining.contains(&v));
+        let drained = next.voters.difference(&before.voters).find(|v| self.draining.contains(v));
         self.check(drained.is_none(), Invariant::SafeMembership, || {
             format!("entry {index} gives a vote to {drained:?}, which is drained")
         });
@@ -578,7 +578,7 @@ impl InvariantChecker {
         self.check(wrong.is_none(), Invariant::SafeMembership, || {
             format!("entry {index} removes {wrong:?}, which neither left nor lost its disk nor was replaced")
         });
-        let back = next.members().into_iter().find(|m| !before.is_member(*m) && self.departed.contains(&m));
+        let back = next.members().into_iter().find(|m| !before.is_member(*m) && self.departed.contains(m));
         self.check(back.is_none(), Invariant::SafeMembership, || {
             format!("entry {index} readmits {back:?}, which has left permanently")
         });

@@ -334,13 +334,13 @@ impl World {
         if let Some(held) = ours().find(|m| self.checker.is_draining(m.node) || self.checker.is_pinned(m.node)) {
             return Err(format!("{} is drained, or its role is pinned", held.name));
         }
-        let lost_members = configuration.members().iter().filter(|n| !present.contains(&n)).count();
+        let lost_members = configuration.members().iter().filter(|n| !present.contains(n)).count();
         let capacity = self.plan.knobs.replicas_max.min(ours().count() + lost_members);
         if configuration.members().len() < capacity || !configuration.outgoing.is_empty() {
             return Err(format!("{} of {capacity} agents are in the group", configuration.members().len()));
         }
         // As many agents as possible must be voters, provided that their number is odd.
-        let idle = configuration.learners.iter().filter(|n| !present.contains(&n)).count();
+        let idle = configuration.learners.iter().filter(|n| !present.contains(n)).count();
         let most = (capacity - idle.min(capacity)).min(5);
         let target = if most.is_multiple_of(2) { most - 1 } else { most };
         if configuration.voters.len() < target {
@@ -367,12 +367,12 @@ impl World {
         configuration: &Configuration,
         present: &BTreeSet<NodeId>,
     ) -> Result<(), String> {
-        let is_lost = |n: &&NodeId| !present.contains(&n);
+        let is_lost = |n: &&NodeId| !present.contains(n);
         // A member whose disk is gone must normally have left the Raft group. Skip that check if any machine is
         // permanently lost. That machine may have been wiped and then died before it announced its new node ID, so the
         // cluster still lists its old ID.
         let lost = self.machines.iter().any(|m| m.lost);
-        let standby = configuration.learners.iter().any(|n| present.contains(&n));
+        let standby = configuration.learners.iter().any(|n| present.contains(n));
         let all = configuration.members();
         if let Some(gone) = all.iter().find(is_lost).filter(|_| !lost) {
             return Err(format!("{gone} is in the Raft group, but its disk is gone"));

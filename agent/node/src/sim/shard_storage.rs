@@ -65,7 +65,7 @@ impl World {
         let (Some(folder), Some(checker)) = (earlier, self.shard_checkers.get(&key)) else { return };
         folder.promises.extend(checker.promises_of(&folder.log.durable));
         let readmitted_in = catalog.as_ref().and_then(|saved| {
-            let (version, _) = (*saved.catalog.content().shards.get(&key.number)?.rebuilds.get(&node)?)?;
+            let (version, _) = (*saved.catalog.content().shards.get(&key.number)?.rebuilds.get(node)?)?;
             (version > folder.readmitted_in).then_some(version)
         });
         if let (Some(version), Some(promises)) = (readmitted_in, checker.promises_of_removal(*node)) {

@@ -20,6 +20,8 @@ mod step;
 
 pub(crate) use step::Step;
 
+pub(crate) use observe::on_unreachable_report;
+
 use super::context::{Context, ReplicaSignal, Transfer};
 use super::group::Group;
 use super::io::Level;
@@ -87,18 +89,6 @@ impl Autopilot {
     /// Repeats this agent's counts of failures to `node`, which may have missed them.
     pub(crate) fn connection_changed(&mut self, node: NodeId) {
         self.reporter.repeat_to(node);
-    }
-
-    /// Records that group member `by` reports `nodes` as unreachable.
-    pub(crate) fn on_unreachable_report(
-        &self,
-        host: &mut Host,
-        cx: &mut Context,
-        by: NodeId,
-        seed: u64,
-        nodes: &[NodeId],
-    ) {
-        observe::on_unreachable_report(host, cx, by, seed, nodes);
     }
 
     /// Returns whether this agent may propose a change to the Raft group now.

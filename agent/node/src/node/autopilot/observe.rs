@@ -86,7 +86,7 @@ fn unresponsive(group: &Group<'_>) -> Vec<NodeId> {
 }
 
 /// Records that group member `by` reports `nodes` as unreachable. Reports from non-members or other logs are ignored.
-pub(super) fn on_unreachable_report(host: &mut Host, cx: &mut Context, by: NodeId, seed: u64, nodes: &[NodeId]) {
+pub(crate) fn on_unreachable_report(host: &mut Host, cx: &mut Context, by: NodeId, seed: u64, nodes: &[NodeId]) {
     if cx.raft.configuration().is_member(by) && cx.log_seed() == Some(seed) {
         nodes.iter().filter(|node| **node != by).for_each(|node| host.liveness.record_down_report(*node, by));
     }

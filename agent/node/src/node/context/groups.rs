@@ -86,7 +86,7 @@ impl Context {
             return self.group(host);
         }
         let settled = self.raft.settled_configuration();
-        (settled.voters.clone(), settled.learners.clone())
+        (settled.voters, settled.learners)
     }
 
     /// Returns the voter sets that must each reach a majority: one normally, and two during joint consensus.

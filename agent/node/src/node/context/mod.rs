@@ -235,7 +235,7 @@ impl KeyCopies {
 
     /// Returns whether `leaving` may have the key while none of the `remaining` voters is known to have it.
     pub(crate) fn is_last_source(&self, leaving: NodeId, remaining: &BTreeSet<NodeId>) -> bool {
-        self.possible.contains(&leaving) && !remaining.iter().any(|voter| self.stored.contains(&voter))
+        self.possible.contains(&leaving) && !remaining.iter().any(|voter| self.stored.contains(voter))
     }
 }
 

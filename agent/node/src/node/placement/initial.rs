@@ -17,14 +17,6 @@ pub(crate) struct Candidate {
     pub(crate) is_unstable: bool,
 }
 
-#[cfg(test)]
-impl Candidate {
-    /// Returns a stable agent without a zone that holds no replica.
-    pub(crate) fn empty(node: NodeId, slots: u32) -> Self {
-        Self { node, zone: None, slots, held: 0, led: 0, is_unstable: false }
-    }
-}
-
 /// Returns how many replicas of a topic with `shards` shards fit on `candidates`. An agent holds a shard only once.
 pub(crate) fn capacity(candidates: &[Candidate], shards: u32) -> u32 {
     candidates.iter().map(|candidate| candidate.slots.min(shards)).sum()

@@ -7,6 +7,13 @@ use crate::id_for_tests::node_id;
 use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
+impl Candidate {
+    /// Returns a stable agent without a zone that holds no replica.
+    pub(crate) fn empty(node: NodeId, slots: u32) -> Self {
+        Self { node, zone: None, slots, held: 0, led: 0, is_unstable: false }
+    }
+}
+
 #[derive(Default)]
 struct Cluster {
     layout: Layout,

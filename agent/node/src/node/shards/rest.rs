@@ -162,7 +162,7 @@ impl Rest {
             cx.clocks.record_unless_older(peer, link.last.1, link.last.0);
             self.covering.extend((!link.is_silent).then_some((peer, link.contact_time)));
         }
-        let leader = cx.raft.leader().filter(|leader| *leader != host.me).and_then(|leader| link_of(leader));
+        let leader = cx.raft.leader().filter(|leader| *leader != host.me).and_then(link_of);
         self.continue_lease_clock(leader, replica, now.mono);
     }
 

@@ -32,7 +32,7 @@ impl InvariantChecker {
     pub(super) fn count_leader_change(&mut self, term: Term) {
         let target = &self.moves.placement.target;
         let is_reached = |c: &Configuration| {
-            c.members().len() == target.len() && c.voters.iter().filter(|v| target.contains(&v)).count() == target.len()
+            c.members().len() == target.len() && c.voters.iter().filter(|v| target.contains(v)).count() == target.len()
         };
         if term != self.term() && !target.is_empty() && !self.configuration().is_some_and(is_reached) {
             self.moves.counts.count("leader changes during a move");
@@ -43,7 +43,7 @@ impl InvariantChecker {
     pub(super) fn check_move(&mut self, (term, index): (Term, u64), before: &Configuration, next: &Configuration) {
         let departed = before.members().into_iter().filter(|node| !next.is_member(*node));
         self.moves.removals.extend(departed.map(|node| (node, (term, index))));
-        let is_wanted = |node: &NodeId| self.moves.placement.target.contains(&node);
+        let is_wanted = |node: &NodeId| self.moves.placement.target.contains(node);
         let is_placed = self.moves.placement.version > 0;
         let added = next.members().into_iter().find(|node| !before.is_member(*node) && !is_wanted(node));
         let removed =

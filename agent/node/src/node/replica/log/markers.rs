@@ -277,7 +277,7 @@ fn member_needs_marker(host: &Host, cx: &Context, checkpoint_bytes: u64) -> bool
     let (since, index) =
         retention.places().next_back().map_or((0, LogIndex::ZERO), |last| (last.running_us, last.index()));
     let waits = |(node, peer): (&NodeId, &PeerStatus)| {
-        cx.awaiting_snapshot.contains(&node) && host.peers.is_up(*node) && peer.matched >= index
+        cx.awaiting_snapshot.contains(node) && host.peers.is_up(*node) && peer.matched >= index
     };
     let is_time = !cx.awaiting_snapshot.is_empty() && cx.lease_clock.us().saturating_sub(since) >= interval_us;
     is_time && cx.raft.status().peers.iter().any(waits)

@@ -252,7 +252,7 @@ impl Snapshots {
             self.hashes.insert(index, host.me, Report { hash, is_confirmed: !self.is_unconfirmed });
             self.compare(host, cx, now, index);
             let mut recipients = std::mem::take(&mut self.notified_peers);
-            recipients.extend(cx.raft.configuration().members().into_iter());
+            recipients.extend(cx.raft.configuration().members());
             recipients.into_iter().for_each(|node| self.report(host, cx, node, index, hash));
         }
     }

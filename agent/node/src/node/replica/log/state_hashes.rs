@@ -74,7 +74,7 @@ impl Reports {
     /// `me` do not count.
     pub(super) fn majority(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> Option<StateHash> {
         let votes = |hash: StateHash| {
-            let reports = voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.0.get(&voter));
+            let reports = voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.0.get(voter));
             reports.filter(|report| report.hash == hash && (report.is_confirmed || mutant!(CopiedStateVotes))).count()
         };
         self.hashes_of_others(me).into_iter().find(|hash| votes(*hash) > voters.len() / 2)

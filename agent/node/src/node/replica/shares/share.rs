@@ -38,13 +38,13 @@ impl<'a> Share<'a> {
 
     #[inline]
     pub(crate) fn of_member(host: &'a Host, client: &'a str) -> Option<Self> {
-        Self::of_team(host, team_of(client)?)
+        Some(Self::of_team(host, team_of(client)?))
     }
 
-    pub(super) fn of_team(host: &'a Host, team: &'a str) -> Option<Self> {
+    pub(super) fn of_team(host: &'a Host, team: &'a str) -> Self {
         let table = host.access.as_ref();
         let percent = table.map_or(TEAM_SHARE_PERCENT_DEFAULT, AccessTable::team_share_percent);
-        Some(Self { team, percent, table })
+        Self { team, percent, table }
     }
 
     #[cfg(test)]

@@ -29,10 +29,10 @@ impl StreamWarning {
             return Some(format!("the log has used 80% or more of its {STREAMS_MAX} stream names"));
         }
         // All teams have shares of the same size.
-        let threshold = Some(Share::of_team(host, "")?.limit(STREAMS_WARNING)).filter(|it| used >= *it)?;
+        let threshold = Some(Share::of_team(host, "").limit(STREAMS_WARNING)).filter(|it| used >= *it)?;
         let teams: BTreeSet<&str> = host.access.iter().flat_map(|it| it.teams()).chain(writers.teams()).collect();
         for _ in 0..teams.len().min(TEAMS_PER_CHECK) {
-            let share = Share::of_team(host, teams.iter().nth(self.cursor % teams.len())?)?;
+            let share = Share::of_team(host, teams.iter().nth(self.cursor % teams.len())?);
             for (scope, under) in [(Scope::Own, "its name"), (Scope::Granted, "its granted prefixes")] {
                 let count = || log.count_streams(&share.prefixes(scope, Resource::Stream, ""));
                 let table = TableVersion { added: used, removals: 0 };

@@ -52,7 +52,7 @@ impl TableMeter {
     fn examine_teams(&mut self, host: &Host, cx: &Context, writers: &CountCache, totals: &[Total]) {
         let state = &cx.state;
         // All shares have the same size, and no team has more rows than all clients together.
-        let any_share = Share::of_team(host, "").filter(Share::is_limited);
+        let any_share = Some(Share::of_team(host, "")).filter(Share::is_limited);
         let may_fill_share =
             |it: &&Total| any_share.is_some_and(|share| is_nearly_full(it.used, share.limit(it.limit)));
         let candidates: Vec<&Total> = totals.iter().filter(may_fill_share).collect();
@@ -65,7 +65,7 @@ impl TableMeter {
         self.shares.retain(|team, _| teams.contains(team.as_str()));
         self.cursor = (self.cursor + TEAMS_PER_MEASUREMENT) % teams.len().max(1);
         let due = teams.iter().cycle().skip(self.cursor).take(teams.len().min(TEAMS_PER_MEASUREMENT));
-        for share in due.filter_map(|team| Share::of_team(host, team)) {
+        for share in due.map(|team| Share::of_team(host, team)) {
             let mut found = Vec::new();
             for total in &candidates {
                 let used = self.used_by(&share, total.table, state, seconds(cx.lease_clock.us()));
