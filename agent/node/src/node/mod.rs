@@ -62,6 +62,8 @@ mod shard_io;
 mod shard_message;
 mod shards;
 mod signing_io;
+#[cfg(any(test, feature = "sim"))]
+mod sim;
 mod starts;
 mod state_message;
 mod stored_catalog;
@@ -101,7 +103,6 @@ pub use starts::{Rank, Start, Starts};
 pub use state_message::{LogStart, StateHash, StateMessage};
 pub use stored_catalog::StoredCatalog;
 
-use crate::bootstrap::Proposal;
 use crate::checkpoint::Written;
 use access::Access;
 use autopilot::{Autopilot, Step};
@@ -306,121 +307,14 @@ impl Node {
         report::status(self.parts(now), self.replica.tolerance())
     }
 
-    /// Returns whether this node is the Raft leader.
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.replica.cx.raft.is_leader()
-    }
-
     /// Returns whether the cluster is too large for all agents to be connected to each other.
     pub fn is_in_large_cluster(&self) -> bool {
         self.host.members.is_sparse()
     }
 
-    /// Returns the gossip core, for the simulator to inspect it and to shrink its topology.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn membership(&mut self) -> &mut quorate_membership::Membership {
-        &mut self.host.members
-    }
-
-    /// Returns the members as `quorate members` lists them, and the ids of the registered nodes.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn member_report(&self, now: Now) -> (Vec<quorate_protocol::api::Member>, Vec<quorate_raft::NodeId>) {
-        (report::members(self.parts(now)), self.replica.cx.state.registry.nodes().map(|it| it.node).collect())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn registry(&self) -> &crate::machine::registry::Registry {
-        &self.replica.cx.state.registry
-    }
-
-    /// Returns whether this node may have lost entries that it acknowledged, and so votes as if it still had them.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn has_vote_floor(&self) -> bool {
-        self.replica.cx.raft.status().missing.is_some()
-    }
-
-    /// Returns for how long this node would let no key expire, because disks were full.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn key_refresh_time(&self) -> std::time::Duration {
-        self.replica.cx.key_refresh_time()
-    }
-
-    /// Returns the term in which this node serves as the leader of the shard `seed`, without waking the shard.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn term_as_shard_leader(&self, seed: u64) -> Option<quorate_raft::Term> {
-        self.shards.replica(seed).filter(|replica| replica.cx.is_ready_leader()).map(|replica| replica.cx.raft.term())
-    }
-
-    /// Returns the lease clock of the shard `seed`, in microseconds, as a request at `now` would find it.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn shard_lease_clock_us(&mut self, seed: u64, now: Now) -> Option<u64> {
-        self.shards.current_replica(&self.host, now, seed).map(|replica| replica.cx.lease_clock.us())
-    }
-
-    /// Returns the lease clock, in microseconds: the total time during which the log had a leader.
-    #[cfg(test)]
-    pub(crate) fn lease_clock_us(&self) -> u64 {
-        self.replica.cx.lease_clock.us()
-    }
-
-    /// Returns whether this node has the replicated state that its log entries build on, and so does not need a
-    /// snapshot.
-    #[must_use]
-    pub fn has_state(&self) -> bool {
-        !self.replica.cx.applied.lacks_state
-    }
-
-    /// Returns whether this node has connected to its peers, so that it receives every event from now on.
-    #[must_use]
-    pub fn hears_all(&self) -> bool {
-        self.broadcast.is_settled()
-    }
-
-    /// Returns whether this node retains an event called `name`, whether or not it has delivered it.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn retains_event(&self, name: &str) -> bool {
-        self.broadcast.retains_event(name)
-    }
-
-    /// Returns the cluster's facts (gossiped key-value pairs), as known to this node.
-    #[must_use]
-    pub fn facts(&self) -> &quorate_protocol::shared_facts::Facts {
-        self.broadcast.facts()
-    }
-
-    /// Returns the cluster's services, as known to this node.
-    #[must_use]
-    pub fn services(&self) -> &[quorate_protocol::services::Service] {
-        self.broadcast.services()
-    }
-
-    #[cfg(test)]
-    pub(crate) fn directory(&self) -> Option<&quorate_protocol::services::directory::Directory> {
-        self.broadcast.directory()
-    }
-
-    /// Returns whether this node's lists of members and services are complete.
-    #[cfg(test)]
-    pub(crate) fn completeness(&self) -> quorate_protocol::listing::Completeness {
-        self.host.completeness
-    }
-
-    /// Returns whether this node has published its first list of services.
-    #[cfg(test)]
-    pub(crate) fn lists_services(&self) -> bool {
-        self.broadcast.lists_services()
-    }
-
     /// Returns the access table that this node enforces, or `None` if it has no valid copy.
     pub fn access_table(&self) -> Option<&crate::machine::access::AccessTable> {
         self.access.table()
-    }
-
-    /// Returns the bootstrap proposal that this node has voted for, if any.
-    #[must_use]
-    pub fn voted_proposal(&self) -> Option<&Proposal> {
-        self.formation.voted_proposal()
     }
 
     /// Drives the Raft and gossip cores, applies committed entries, and runs the periodic tick if it is due.
@@ -581,11 +475,4 @@ fn is_routine(cx: &context::Context, input: &Input) -> bool {
             | Input::Overload { .. }
             | Input::Address(AddressInput::Resolved(_))
     )
-}
-
-#[cfg(any(test, feature = "sim"))]
-impl Node {
-    pub(crate) fn advertised(&self) -> std::net::SocketAddr {
-        self.host.options.advertise
-    }
 }

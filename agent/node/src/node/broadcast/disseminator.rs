@@ -176,6 +176,7 @@ impl Disseminator {
     }
 
     /// Returns whether this agent has connected to peers and knows which events predate it.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn is_settled(&self) -> bool {
         self.startup == StartupSync::Known
     }

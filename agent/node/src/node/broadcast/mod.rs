@@ -74,6 +74,7 @@ impl Broadcaster {
     }
 
     /// Returns whether this agent has synchronized with its peers, so that it receives every event from now on.
+    #[cfg(any(test, feature = "sim"))]
     pub(crate) fn is_settled(&self) -> bool {
         self.disseminator.is_settled()
     }
