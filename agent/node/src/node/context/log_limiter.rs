@@ -22,7 +22,8 @@ pub(crate) struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// Returns whether this message, which may be about a `node`, has not been logged within `interval`. If so, records it as logged.
+    /// Returns whether this message, which may be about a `node`, has not been logged within `interval`. If so, records
+    /// it as logged.
     pub(crate) fn is_due(&mut self, now: Mono, node: Option<NodeId>, what: &str, interval: Duration) -> bool {
         let key = (node, what.to_owned());
         if self.last_logged.get(&key).is_some_and(|at| now.since(*at) < interval) {

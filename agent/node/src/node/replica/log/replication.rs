@@ -92,8 +92,8 @@ impl Replication {
 
     /// Handles a Raft message from a peer. Its entries are validated before the core sees them.
     pub(crate) fn receive(&mut self, host: &Host, cx: &mut Context, now: Now, from: NodeId, raft: RaftMessage) {
-        // A from without a log accepts Raft messages only from the first log that contacted it, as long as a member of
-        // that log is connected. Otherwise the from's responses to a second log would carry the Raft terms of the
+        // A node without a log accepts Raft messages only from the first log that contacted it, as long as a member of
+        // that log is connected. Otherwise the node's responses to a second log would carry the Raft terms of the
         // first.
         let rejoined = || host.shards.rejoins.as_ref().map(seed);
         match cx.log_seed().or_else(rejoined).or_else(|| self.provisional_seed.filter(|seed| host.sees_log(*seed))) {
