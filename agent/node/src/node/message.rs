@@ -354,3 +354,23 @@ mod zero_if_none {
         u64::deserialize(deserializer).map(NodeId::new)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::codec::{decode, encode_named};
+
+    #[test]
+    fn view_without_leader_carries_zero() {
+        #[derive(Deserialize)]
+        struct Sent {
+            leader: u64,
+        }
+        for (leader, sent) in [(None, 0), (Some(NodeId::MAX), u64::MAX)] {
+            let view = View { leader, ..View::default() };
+            let bytes = encode_named(&view);
+            assert_eq!(decode::<Sent>(&bytes, "view").unwrap().leader, sent);
+            assert_eq!(decode(&bytes, "view"), Ok(view));
+        }
+    }
+}
