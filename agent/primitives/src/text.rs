@@ -20,7 +20,7 @@ pub struct Malformed {
 
 impl Malformed {
     /// What the user can do about the error.
-    pub const REMEDY: &str = "save it as UTF-8, or convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`";
+    pub const REMEDY: &str = "save it as UTF-8, or convert it from its encoding with `iconv -f ENCODING -t UTF-8`";
 }
 
 impl fmt::Display for Malformed {
@@ -33,10 +33,12 @@ impl error::Error for Malformed {}
 
 /// Returns the text in `bytes`, without its byte order mark.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Malformed> {
-    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
     if is_malformed {
-        let before = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
-        return Err(Malformed { line: 1 + before.matches('\n').count(), encoding: encoding.name() });
+        // The text does not show the place, because a file can also contain a valid U+FFFD. A reader stops there.
+        let mut reader = Reader::new(bytes);
+        let _ = io::copy(&mut reader, &mut io::sink());
+        return Err(reader.malformed());
     }
     Ok(text)
 }
@@ -89,6 +91,10 @@ impl<R: BufRead> Reader<R> {
         self.from.fill_buf()
     }
 
+    fn malformed(&self) -> Malformed {
+        Malformed { line: 1 + self.line_feeds, encoding: self.decoder.encoding().name() }
+    }
+
     fn decode_more(&mut self) -> io::Result<()> {
         let encoded = self.from.fill_buf()?;
         let is_last = encoded.is_empty();
@@ -112,10 +118,7 @@ impl<R: BufRead> BufRead for Reader<R> {
             match self.state {
                 State::Decoding => self.decode_more()?,
                 State::Ended => break,
-                State::Malformed => {
-                    let malformed = Malformed { line: 1 + self.line_feeds, encoding: self.decoder.encoding().name() };
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, malformed));
-                }
+                State::Malformed => return Err(io::Error::new(io::ErrorKind::InvalidData, self.malformed())),
             }
         }
         Ok(self.buffer())
@@ -188,5 +191,10 @@ mod tests {
             assert_eq!(before, b"a\nb");
             assert_eq!(result.unwrap_err().to_string(), message);
         }
+    }
+
+    #[test]
+    fn valid_replacement_character_is_not_taken_for_the_error() {
+        assert_eq!(decode(b"\xef\xbf\xbd\n\nf\xfcr").unwrap_err().line, 3);
     }
 }
