@@ -140,10 +140,11 @@ impl TokenSource {
     }
 }
 
-/// Splits `text` at whitespace and at the punctuation of lists and assignments, and omits comments.
+/// Splits `text` at whitespace and at the punctuation of lists and assignments, and omits comments. Files that were
+/// joined with `cat` also have their byte order marks between the words.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().filter_map(|line| line.split('#').next());
-    let is_separator = |c: char| c.is_whitespace() || ",\"'[]=".contains(c);
+    let is_separator = |c: char| c.is_whitespace() || ",\"'[]=\u{feff}".contains(c);
     lines.flat_map(move |line| line.split(is_separator)).filter(|it| !it.is_empty())
 }
 
@@ -202,6 +203,7 @@ mod tests {
         for text in [
             format!("{a}\n{light}\n{b}\n"),
             format!("\u{feff}# since May\r\n{light} # web\r\n\r\n'{a}'\r\n{b}\r\n{a}"),
+            format!("\u{feff}{a}\r\n\u{feff}{b}\r\n"),
             format!("\"{a},{b}, {light}\""),
             format!("\"{a}\"\n\"{b}\"\n"),
             format!("[\"{a}\", \"{b}\"]"),
