@@ -36,13 +36,15 @@ fn check_finds_mistakes_beside_the_running_agent() {
 fn check_of_a_first_start_creates_nothing() {
     let cluster = Cluster::new();
     let data = cluster.path("new");
+    let check = ["agent", "--check", "--name", "n1", "--data", data.to_str().unwrap()];
     for (flag, code, text) in [
         ("--init", 0, "has no log"),
         ("--dev", 0, "has no log"),
         ("--bootstrap", 78, "--certs is missing"),
         ("--token-file=absent", 78, "--join is missing"),
+        ("--token-file=absent --expect=3", 78, "absent"),
     ] {
-        let output = cluster.run(&["agent", "--check", "--name", "n1", "--data", data.to_str().unwrap(), flag]);
+        let output = cluster.run(&[&check[..], &Vec::from_iter(flag.split(' '))].concat());
         assert!(output.code == code && output.err.contains(text), "{flag}: {}", output.err);
         assert!(!data.exists(), "{flag}");
     }

@@ -144,7 +144,7 @@ fn check_first_start(config: &Config, data: &Path, token: &TokenSource) -> Resul
         return refuse_departed(data).map(|()| name);
     }
     let is_cluster_token = token.read_cluster_tokens().map(|tokens| !tokens.is_empty());
-    if config.join.is_empty() && !(matches!(is_cluster_token, Ok(true)) && config.expect > 0) {
+    if config.join.is_empty() && !(matches!(is_cluster_token, Ok(true) | Err(_)) && config.expect > 0) {
         let next =
             "add --join HOST:PORT; a new cluster needs a cluster token and --expect, or --init instead of a token";
         return Err(ConfigError::new("--join is missing", "a token is exchanged at a running agent", next).into());
