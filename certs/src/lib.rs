@@ -98,7 +98,7 @@ pub use key::{KeyHash, PrivateKey, PublicKey};
 pub use name::{AgentName, ClusterId, NAME_BYTES_MAX, NameError, Role, valid_name};
 pub use own_authority::OwnAuthority;
 pub use peer::Peer;
-pub use pem::write as certificates_to_pem;
+pub use pem::{text_of as pem_text, write as certificates_to_pem};
 pub use policy::{KeyStatus, Policy};
 pub use principal::{Principal, PrincipalError};
 pub use provider::provider;

@@ -28,9 +28,24 @@ struct Block<'a> {
     body: &'a [u8],
 }
 
+/// Returns the text of a PEM file, in which a line-based parser finds all blocks.
+///
+/// Files that were joined have byte order marks in the middle, which become line breaks. PowerShell's `>>` also adds
+/// UTF-16 to a file in UTF-8; PEM is ASCII, so that part is readable without its zero bytes.
+///
+/// # Errors
+/// Fails if a block in UTF-8 follows UTF-16, because it would be skipped.
+pub fn text_of(bytes: &[u8]) -> Result<String, &'static str> {
+    let text = text::decode_lossy(bytes);
+    if !text.contains('\0') && bytes.contains(&0) && find(bytes, BEGIN).is_some() {
+        return Err("it begins in UTF-16 and continues in UTF-8; save its parts as UTF-8, and join them again");
+    }
+    Ok(text.replace('\0', "").replace(['\u{feff}', char::REPLACEMENT_CHARACTER], "\n"))
+}
+
 /// Parses all certificates in a file. Fails unless there are between one and [`BLOCKS_MAX`].
 pub(crate) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertsError> {
-    let text = text::decode_lossy(bytes);
+    let text = text_of(bytes).map_err(|why| malformed(path, why))?;
     let mut all = Vec::new();
     for block in blocks(text.as_bytes()).map_err(|why| malformed(path, why))? {
         match block.label {
@@ -66,7 +81,7 @@ pub(crate) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateD
 /// Parses all private keys in a file. Fails unless there are between one and [`BLOCKS_MAX`].
 pub(crate) fn keys(path: &Path, bytes: &[u8]) -> Result<Vec<PrivateKeyDer<'static>>, CertsError> {
     const NONE: &str = "it contains no private key in PEM";
-    let text = text::decode_lossy(bytes);
+    let text = text_of(bytes).map_err(|why| malformed(path, why))?;
     let mut all = Vec::new();
     for block in blocks(text.as_bytes()).map_err(|why| malformed(path, why))? {
         match block.label {

@@ -1,6 +1,5 @@
 //! Verifies the TLS certificates of servers outside the cluster, such as the target of a health check or a database.
 
-use quorate_primitives::text;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -45,7 +44,7 @@ impl Verifier {
     /// Creates a verifier that trusts the certificates in a PEM file.
     pub fn load(path: &Path) -> Result<Self, String> {
         let bytes = crate::named_file::access(path, std::fs::read).map_err(|error| error.to_string())?;
-        let text = text::decode_lossy(&bytes);
+        let text = quorate_certs::pem_text(&bytes)?;
         let trusted: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
@@ -100,5 +99,27 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.chains.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_certs::{Authority, ClusterId};
+
+    #[test]
+    fn joined_files_give_all_their_authorities_or_an_error() {
+        let authority = || format!("\u{feff}{}", Authority::create(ClusterId::random().unwrap()).unwrap().ca_pem());
+        let utf8 = || authority().into_bytes();
+        let utf16 = || authority().encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let load = |parts: [Vec<u8>; 2]| {
+            std::fs::write(&file, parts.concat()).unwrap();
+            Verifier::load(file.path()).map(|verifier| verifier.trusted.len())
+        };
+        for parts in [[utf8(), utf8()], [utf16(), utf16()], [utf8(), utf16()]] {
+            assert_eq!(load(parts), Ok(2));
+        }
+        assert!(load([utf16(), utf8()]).unwrap_err().contains("begins in UTF-16"));
     }
 }

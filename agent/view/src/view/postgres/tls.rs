@@ -3,7 +3,6 @@
 use super::files::in_home;
 use super::url::Settings;
 use quorate_client::trust::{Verifier, system_bundle, webpki_error};
-use quorate_primitives::text;
 use quorate_protocol::limits::printable;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -84,7 +83,7 @@ fn client_identity(settings: &mut Settings, ignored: &mut Vec<String>) -> Result
         let files = certificate.zip(key.or_else(|| in_home(".postgresql/postgresql.key")));
         let (certificate, key) = files.ok_or("set both sslcert and sslkey, or neither")?;
         let read = |path: &PathBuf| match quorate_client::named_file::access(path, std::fs::read) {
-            Ok(bytes) => Ok(text::decode_lossy(&bytes).into_owned()),
+            Ok(bytes) => quorate_certs::pem_text(&bytes).map_err(|why| unreadable(path, why)),
             Err(why) => Err(unreadable(path, why)),
         };
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(read(&certificate)?.as_bytes()).collect();
