@@ -13,13 +13,12 @@ mod directory_owner;
 use super::Global;
 use super::output::{CliError, Exit};
 use directory_owner::{Invoker, choose_owner, path_entries};
-use nix::unistd::{Uid, User, getgrouplist};
+use nix::unistd::{Uid, User};
 use quorate_client::named_file::user::sudo_uid;
 use quorate_client::named_file::{self, Rights};
 use quorate_protocol::limits::printable;
 use quorate_server::descriptor;
 use rustix::process::Gid;
-use std::ffi::CString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,7 +123,10 @@ fn act_as(owner: &Owner) -> Result<(), CliError> {
 /// Returns the groups of the user, beginning with the primary one. An unknown user has none.
 fn groups_of(uid: u32) -> Vec<u32> {
     let Some(user) = account(uid) else { return Vec::new() };
-    let listed = CString::new(user.name).ok().and_then(|name| getgrouplist(&name, user.gid).ok());
+    let listed = cfg_select! {
+        target_vendor = "apple" => { None::<Vec<nix::unistd::Gid>> }
+        _ => { std::ffi::CString::new(user.name).ok().and_then(|name| nix::unistd::getgrouplist(&name, user.gid).ok()) }
+    };
     let others = listed.into_iter().flatten().filter(|gid| *gid != user.gid);
     [user.gid].into_iter().chain(others).map(|gid| gid.as_raw()).collect()
 }
