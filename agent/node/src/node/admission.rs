@@ -88,19 +88,19 @@ pub struct Caller<'a> {
 impl Gate {
     /// Builds the admission snapshot from the member registry and the newest known boot (agent start) of each node. The
     /// callback `held` returns the reservation of a node's member name. The callback `needed` returns whether the Raft
-    /// group still needs a removed node.
+    /// group still needs a removed node. `leader_level` is the feature level that an agent without the log has heard of.
     pub(super) fn build(
         own: (String, NodeId),
         boots: &Boots,
         registry: &Registry,
         held: impl Fn(NodeId) -> Option<NameReservation>,
         needed: impl Fn(NodeId) -> bool,
-        (lineage, namesakes, is_light): (Option<OwnLineage>, Namesakes, bool),
+        (lineage, namesakes, is_light, leader_level): (Option<OwnLineage>, Namesakes, bool, Option<u32>),
     ) -> Self {
         let held = registry.nodes().filter_map(|r| Some((r.name.clone(), held(r.node)?))).collect();
         let superseded = registry.superseded().collect();
         let forgotten = registry.forgotten().map(|(node, _)| node).filter(|node| !needed(*node)).collect();
-        let level = registry.level();
+        let level = registry.level().max(leader_level.unwrap_or_default());
         let known = Arc::clone(boots.known());
         Self(Arc::new(AdmissionState {
             known,

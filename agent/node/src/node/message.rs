@@ -339,6 +339,9 @@ pub struct View {
     /// Whether the recipient was removed by an operator instead of leaving voluntarily.
     #[serde(default)]
     pub removed: bool,
+    /// The log's feature level. Omitted below 14, because agents of 0.1.5 cannot decode it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<u32>,
 }
 
 /// Encodes an optional id as an integer, with zero for `None`.

@@ -8,6 +8,7 @@ use crate::node::context::{Context, ReplicaSignal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
 use crate::node::message::{PeerMessage, View};
+use quorate_protocol::levels::LEVEL_MIN;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -182,6 +183,7 @@ fn common_view(host: &Host, cx: &Context) -> View {
         next: cx.state.log.next_offset(),
         forgotten: cx.state.registry.forgotten().map(|(node, _)| node).collect(),
         draining: cx.state.registry.draining().collect(),
+        level: Some(cx.state.registry.level()).filter(|level| *level > LEVEL_MIN),
         ..View::default()
     }
 }

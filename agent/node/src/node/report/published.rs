@@ -93,7 +93,9 @@ impl Publisher {
                 |holder| name_reservation(host, now, holder).map(|left| NameReservation { holder, remaining: left });
             let own = (host.options.name.clone(), host.me);
             let is_needed = |node| cx.is_in_configuration(node);
-            let lineage = (lineage.cloned(), namesakes(host, cx, now), host.is_light);
+            // An expired view may be from before a restore, which can lower the level.
+            let level = cx.view.as_ref().filter(|_| cx.view_received_at.is_some()).and_then(|view| view.level);
+            let lineage = (lineage.cloned(), namesakes(host, cx, now), host.is_light, level);
             next.gate = Gate::build(own, &cx.boots, &cx.state.registry, name_hold, is_needed, lineage);
         }
         // Stream policies hide some records from readers. Recompute the filter for those records as soon as this node

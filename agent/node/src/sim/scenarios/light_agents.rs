@@ -2,6 +2,7 @@
 
 use super::plan;
 use crate::machine::registry::Registry;
+use crate::node::level::FEATURE_LEVEL;
 use crate::sim::access_files;
 use crate::sim::client::OperationKind;
 use crate::sim::plan::{Action, MS, Plan, SECOND};
@@ -275,4 +276,27 @@ fn learner_without_entries_stores_none_once_it_is_light() {
     w.assert_no_violation();
     w.assert_stores_nothing(3);
     assert!(w.problems_of(w.leader().unwrap()).contains("run `quorate remove d`"));
+}
+
+/// Returns a world whose light agent runs an older version than the servers will.
+fn with_older_light_agent() -> World {
+    let mut w = with_flags(light_plan(1));
+    w.wait_for("the light agent is registered", 60 * SECOND, |w| w.is_registered_as_light(SERVERS));
+    (0..SERVERS).for_each(|server| w.upgrade_to(server, "9.0.0", FEATURE_LEVEL + 1));
+    assert_eq!(w.level(), FEATURE_LEVEL);
+    w
+}
+
+#[test]
+fn light_agent_refuses_a_server_that_lacks_the_feature_level() {
+    let mut w = with_older_light_agent();
+    w.upgrade_to(SERVERS, "9.0.0", FEATURE_LEVEL + 1);
+    w.wait_for("the level is raised", 10 * SECOND, |w| w.level() == FEATURE_LEVEL + 1);
+    w.run_to(w.at + 3 * SECOND);
+    let late = (0..SERVERS).find(|server| w.leader() != Some(*server)).unwrap();
+    w.upgrade_to(late, "1.0.0", FEATURE_LEVEL);
+    w.run_to(w.at + 30 * SECOND);
+    let id = w.machines[late].node.get();
+    let listed = w.members_at(SERVERS).into_iter().find(|member| member.id == id).unwrap();
+    assert_ne!(listed.state, "alive");
 }
