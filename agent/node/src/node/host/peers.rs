@@ -19,7 +19,8 @@ pub(crate) struct Peers {
     keys: BTreeMap<NodeId, CredentialId>,
     /// The shortest round trips to the connected agents.
     round_trips: BTreeMap<NodeId, Duration>,
-    last_up: BTreeMap<NodeId, Mono>,
+    /// When each agent was last disconnected, and the feature level that it supported then.
+    last_up: BTreeMap<NodeId, (Mono, u32)>,
     /// The connected agents that have voted to bootstrap a different log.
     bootstrapping: BTreeSet<NodeId>,
     /// The connected agents whose `addr` is configured, and is not that of their connection.
@@ -64,7 +65,13 @@ impl Peers {
 
     /// Returns when `node` was last connected, or `now` if it is connected.
     pub(crate) fn last_up(&self, node: NodeId, now: Mono) -> Option<Mono> {
-        if self.is_up(node) { Some(now) } else { self.last_up.get(&node).copied() }
+        if self.is_up(node) { Some(now) } else { self.last_up.get(&node).map(|(at, _)| *at) }
+    }
+
+    /// Returns the agents that have been disconnected for less than `time`, and the feature levels that they supported.
+    pub(crate) fn away(&self, time: Duration, now: Mono) -> impl Iterator<Item = (NodeId, u32)> {
+        let away = self.last_up.iter().filter(move |(node, (at, _))| !self.is_up(**node) && now.since(*at) < time);
+        away.map(|(node, (_, supports))| (*node, *supports))
     }
 
     /// Returns the peers that have been connected for at least `time`.
@@ -98,12 +105,10 @@ impl Peers {
         self.keys.remove(&node);
         self.round_trips.remove(&node);
         self.up_since.remove(&node);
-        let was_up = self.up.remove(&node).is_some();
-        if was_up {
-            self.last_up.insert(node, now);
-            self.last_up.retain(|_, at| now.since(*at) < REMEMBER_FOR);
-        }
-        was_up
+        let Some(peer) = self.up.remove(&node) else { return false };
+        self.last_up.insert(node, (now, peer.supports));
+        self.last_up.retain(|_, (at, _)| now.since(*at) < REMEMBER_FOR);
+        true
     }
 
     /// Records that a connected agent has joined a log. Returns the updated peer if it had no log before.

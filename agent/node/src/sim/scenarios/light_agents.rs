@@ -280,7 +280,9 @@ fn learner_without_entries_stores_none_once_it_is_light() {
 
 /// Returns a world whose light agent runs an older version than the servers will.
 fn with_older_light_agent() -> World {
-    let mut w = with_flags(light_plan(1));
+    let mut plan = light_plan(1);
+    plan.knobs.replace_after_us = 60 * SECOND;
+    let mut w = with_flags(plan);
     w.wait_for("the light agent is registered", 60 * SECOND, |w| w.is_registered_as_light(SERVERS));
     (0..SERVERS).for_each(|server| w.upgrade_to(server, "9.0.0", FEATURE_LEVEL + 1));
     assert_eq!(w.level(), FEATURE_LEVEL);
@@ -299,4 +301,15 @@ fn light_agent_refuses_a_server_that_lacks_the_feature_level() {
     let id = w.machines[late].node.get();
     let listed = w.members_at(SERVERS).into_iter().find(|member| member.id == id).unwrap();
     assert_ne!(listed.state, "alive");
+}
+
+#[test]
+fn older_light_agent_holds_the_feature_level_while_it_restarts_but_not_for_ever() {
+    let mut w = with_older_light_agent();
+    w.act(&Action::Kill { agent: SERVERS, down_us: 15 * SECOND });
+    w.run_to(w.at + 30 * SECOND);
+    assert_eq!(w.level(), FEATURE_LEVEL);
+    w.append_ok(SERVERS);
+    w.vanish(SERVERS);
+    w.wait_for("the level is raised", 120 * SECOND, |w| w.level() == FEATURE_LEVEL + 1);
 }
