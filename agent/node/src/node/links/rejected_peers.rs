@@ -69,7 +69,7 @@ impl RejectedPeers {
             |old: &RejectedPeer| old.why == why && now.mono.since(old.logged_at) < LOG_REPEAT_INTERVAL;
         let logged_at = self.0.remove(&key).filter(is_recently_logged).map_or(now.mono, |old| old.logged_at);
         if logged_at == now.mono {
-            let peer = describe_peer(host, cx, &key, addr);
+            let peer = describe_peer(host, cx, &key, addr, &why);
             cx.note(Level::Warn, format!("{peer} was refused: {}", without_wipe_advice(&why)));
         }
         self.evict(now.mono);
@@ -97,17 +97,17 @@ impl RejectedPeers {
     /// recently rejected peer.
     pub(crate) fn problems(&self, host: &Host, cx: &Context, now: Now) -> Vec<(Option<&'static str>, String)> {
         let problem = |(node, name, addr, why, _): RejectionSummary<'_>| {
-            let peer = describe_peer(host, cx, &(node, name), addr);
+            let peer = describe_peer(host, cx, &(node, name), addr, why);
             (Denied::word_of(why), format!("{peer} is not admitted: {}", without_wipe_advice(why)))
         };
         self.recent(host, now).map(problem).collect()
     }
 }
 
-fn describe_peer(host: &Host, cx: &Context, (node, name): &(NodeId, String), addr: SocketAddr) -> String {
+fn describe_peer(host: &Host, cx: &Context, (node, name): &(NodeId, String), addr: SocketAddr, why: &str) -> String {
     let name = quorate_protocol::limits::printable(name);
     let is_known = *node == host.me || cx.state.registry.node(*node).is_some() || host.peers.is_up(*node);
-    let which = if is_known { "a second agent" } else { "an agent" };
+    let which = if is_known && Denied::word_of(why) != Some("level") { "a second agent" } else { "an agent" };
     format!("{which} {name} at {addr} (node {node})")
 }
 
