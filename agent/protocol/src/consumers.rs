@@ -61,10 +61,11 @@ pub struct FencedCommit {
 }
 
 /// What a Kafka client stores with an offset. The log does not interpret it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitNote {
+    /// The leader epoch that the client has committed.
     pub leader_epoch: i32,
+    /// The client's own text.
     pub metadata: String,
 }
 

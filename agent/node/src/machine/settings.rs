@@ -148,9 +148,10 @@ impl Settings {
 
 /// [`Settings`], and the setting that is stored apart from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct AllSettings {
+    /// All other settings.
     pub base: Settings,
+    /// The setting `replace_urgent_after`, in milliseconds.
     pub replace_urgent_after_ms: u64,
 }
 

@@ -24,9 +24,10 @@ impl QueryProtocol for DeletionProtocol {
 /// Bounds for the offset after a stream's last deleted record, which is 0 if it has lost none. They differ only until
 /// the leader has recorded the latest trim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct DeletedEnd {
+    /// The lower bound.
     pub min: u64,
+    /// The upper bound.
     pub max: u64,
     /// The log's first readable offset.
     pub log_first: u64,

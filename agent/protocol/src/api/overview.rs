@@ -93,7 +93,6 @@ pub struct PinMetrics {
 
 /// An agent's metrics of keys and locks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct KeyMetrics {
     /// The size of all stores, or `None` if the agent has no copy of them.
     pub usage: Option<Usage>,
@@ -101,11 +100,15 @@ pub struct KeyMetrics {
     pub reads: u64,
     /// The attempts of writes that this agent has answered as the leader, by result.
     pub writes_acked: u64,
+    /// Those whose condition did not hold.
     pub writes_conflicting: u64,
+    /// Those that were refused.
     pub writes_refused: u64,
+    /// Those whose outcome is unknown.
     pub writes_unknown: u64,
     /// The expiries that this agent has proposed as the leader.
     pub expired_keys: u64,
+    /// Likewise for the leases of locks.
     pub expired_leases: u64,
 }
 

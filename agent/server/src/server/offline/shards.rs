@@ -56,8 +56,8 @@ impl ShardFolder {
 
 /// How a folder relates to the catalog. Later variants are more current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub enum FolderState {
+    /// The catalog does not know the log.
     Unknown,
     /// The catalog lists the log or its tombstone.
     Listed,

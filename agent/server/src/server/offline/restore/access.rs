@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// How a restore treats the access table.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct AccessOptions {
+    /// A surviving agent, whose access table may be newer than that of the backup.
     pub survivor: Option<Survivor>,
     /// The name of the restored agent, if the cluster has its own authority.
     pub name: Option<String>,
