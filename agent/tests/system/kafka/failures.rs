@@ -149,7 +149,8 @@ fn agent_without_a_quorum_reports_errors_instead_of_guessing() {
     let stored = stored_values(&cluster, "orders");
     let is_stored = stored == ["first", "a", "b", "last"];
     assert!(is_stored || stored == ["first", "last"], "{stored:?}");
-    let is_not_applied = matches!(doubtful, Err(NotEnoughReplicas | NotLeaderOrFollower));
+    // If the list of topics had just expired, the lookup failed before the batch was sent.
+    let is_not_applied = matches!(doubtful, Err(NotEnoughReplicas | NotLeaderOrFollower | LeaderNotAvailable));
     assert!(doubtful == Err(RequestTimedOut) || is_not_applied && !is_stored, "{doubtful:?}");
     assert!(stored_values(&cluster, NO_TOPIC.0).is_empty());
 }
