@@ -211,14 +211,9 @@ mod tests {
     #[test]
     fn suspicious_handler_filter_produces_warning() {
         let warnings = |text: &str| text.parse::<Handler>().unwrap().warnings().len();
-        for text in [
-            "deploy=./x.sh",
-            "member=echo hi",
-            "MEMBER-JOIN=./x",
-            "a, b=./x",
-            "service-back:w/b=./x",
-            "user:dep*=./x",
-        ] {
+        for text in
+            ["deploy=./x.sh", "member=echo hi", "MEMBER-JOIN=./x", "a, b=./x", "service-back:w/b=./x", "user:dep*=./x"]
+        {
             assert_eq!(warnings(text), 1, "{text}");
         }
         for text in
