@@ -137,6 +137,9 @@ impl ServiceStream {
     }
 
     /// Receives the next version of the directory.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, a version may have been received in part; do not use the stream again.
     pub async fn next_directory(&mut self, deadline: Option<Instant>) -> Result<Directory, ClientError> {
         self.receive(deadline).await.map(|()| self.directory.clone())
     }

@@ -168,6 +168,9 @@ pub struct Enrolment<'a> {
 
 impl Enrolment<'_> {
     /// Exchanges a token for a certificate.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the cluster may have issued a certificate that was not stored.
     pub async fn join(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let is_refused = |result: &Result<Identity, EnrolError>| matches!(result, Err(error @ EnrolError::Failed(_)) if !error.is_temporary());
         let has_earlier_key = self.dir.has_pending_key();
@@ -181,6 +184,9 @@ impl Enrolment<'_> {
     }
 
     /// Repeats the request for up to `timeout`, while it may still succeed.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the cluster may have issued a certificate that was not stored.
     pub async fn repeat(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let (started, timeout) = (Instant::now(), super::attempts::bounded(timeout));
         let (mut earlier, mut failures, pause) = (None, 0, backoff::ENROLMENT.pause());
@@ -214,6 +220,9 @@ impl Enrolment<'_> {
     }
 
     /// Asks each agent at most once. The directory's identity changes only if a valid certificate arrives.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the cluster may have issued a certificate that was not stored.
     pub async fn attempt(&self, deadline: Instant) -> Result<Identity, EnrolError> {
         let key = self.with_dir(|dir| match dir.pending_key() {
             Err(CertsError::Malformed { .. }) => dir.discard_pending_key().and_then(|()| dir.pending_key()),
@@ -263,6 +272,9 @@ impl Enrolment<'_> {
 }
 
 /// Renews a client's `identity` in `dir`, unless another process is doing so or has done so.
+///
+/// # Cancel safety
+/// If the future is dropped, the cluster may have issued a certificate that was not stored.
 pub async fn renew(dir: &Path, identity: &Identity, addrs: &[String]) -> Result<(), EnrolError> {
     let is_unchanged = || Identity::load_for_renewal(dir).map(|stored| stored.fingerprint() == identity.fingerprint());
     // Check before locking too, which would create a directory that was removed.

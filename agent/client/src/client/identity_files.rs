@@ -58,6 +58,9 @@ impl IdentityFiles {
     }
 
     /// Waits until no renewal is in progress.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only waits.
     pub async fn idle(&self) {
         let _ = self.is_busy.subscribe().wait_for(|is_busy| !is_busy).await;
     }

@@ -32,6 +32,9 @@ pub struct OffsetRange {
 
 /// Returns the shortest range that ends at the committed end of the log and contains the last `n` records that match
 /// `filter` and `only`.
+///
+/// # Cancel safety
+/// Cancel safe: it only reads.
 pub async fn offset_range(
     client: &Client,
     (filter, only): (&TailFrom, &RecordFilter),
@@ -41,6 +44,9 @@ pub async fn offset_range(
 }
 
 /// Like [`offset_range`], but does not count the records of the streams for which `is_omitted` returns `true`.
+///
+/// # Cancel safety
+/// Cancel safe: it only reads.
 pub async fn offset_range_without(
     client: &Client,
     (filter, only): (&TailFrom, &RecordFilter),
@@ -82,6 +88,9 @@ pub fn client_for(client: &Client, start: Start) -> Client {
 }
 
 /// Returns the offset after the last committed record, at the consistency level `read`.
+///
+/// # Cancel safety
+/// Cancel safe: it only reads.
 pub async fn end(client: &Client, read: ReadLevel) -> Result<u64, ClientError> {
     // An agent that has just started may not have caught up, and would report an outdated end of the log. An agent
     // answers a read that starts at a timestamp only after it has caught up. So first send such a read, with a
@@ -130,6 +139,9 @@ impl Newest {
     }
 
     /// Offers the last matching records of one shard, and returns the end of that shard.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, only some of the records may have been offered.
     pub async fn read(
         &self,
         client: &Client,

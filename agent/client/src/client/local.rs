@@ -86,7 +86,10 @@ pub struct FrameReceiver {
 }
 
 impl FrameReceiver {
-    /// Waits for the next frame. Returns `None` at the end of the stream. Cancel safe.
+    /// Waits for the next frame. Returns `None` at the end of the stream.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: no frame is lost.
     pub async fn recv(&mut self) -> Option<Bytes> {
         if self.frames.is_empty() {
             self.frames = self.batches.recv().await?.into();

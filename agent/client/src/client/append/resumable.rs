@@ -183,11 +183,17 @@ impl InputWriter {
     }
 
     /// Waits until all batches are appended, and returns the number of their records.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, it is unknown how many records were appended.
     pub async fn finish(self) -> Result<u64, Stopped> {
         self.writer.finish().await
     }
 
     /// Stops sending, waits for the request in flight, and returns the number of appended records.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, it is unknown how many records were appended.
     pub async fn stop(self) -> Result<u64, Stopped> {
         self.writer.stop().await
     }

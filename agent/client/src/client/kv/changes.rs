@@ -57,6 +57,9 @@ impl Changes {
     }
 
     /// Passes each change before the revision `end` to `apply`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, only some of the changes may have been passed to `apply`.
     pub async fn replay_until(self, end: u64, apply: &mut (dyn FnMut(Change) + Send)) -> Result<(), ClientError> {
         if self.position < end {
             let mut tail = self.watched.tail(Start::Offset(self.position), Some(end));
@@ -68,6 +71,9 @@ impl Changes {
     }
 
     /// Moves the position past a trim, or fails if that has deleted a change of the store.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the position has not moved.
     pub async fn skip_trimmed(&mut self) -> Result<(), ClientError> {
         let first = self.watched.client.status().await?.first;
         if self.position >= first {
@@ -87,6 +93,9 @@ impl Changes {
     }
 
     /// Returns the next change, or `None` if only the position may have advanced within `limit`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, resume from the last change that was returned.
     pub async fn next(&mut self, limit: Duration) -> Result<Option<Change>, ClientError> {
         if let Some(returned) = self.returned.take() {
             return Ok(Some(returned));

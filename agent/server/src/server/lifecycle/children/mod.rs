@@ -55,6 +55,9 @@ impl Child {
     }
 
     /// Writes `input` to the command's standard input, if that is a pipe, and waits for the shell to exit.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the command may have received only a part of its input.
     pub async fn feed_and_wait(&mut self, input: &[u8]) -> io::Result<ExitStatus> {
         let stdin = self.shell.stdin.take();
         let feed = async move {
@@ -70,6 +73,9 @@ impl Child {
     }
 
     /// Terminates the command and all its descendants. Does nothing if the shell has already been reaped.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some of the processes may still run.
     pub async fn terminate(&mut self, grace: Duration) {
         #[cfg(unix)]
         if let Some(id) = self.shell.id() {

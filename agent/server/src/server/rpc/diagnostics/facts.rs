@@ -475,6 +475,9 @@ pub(in crate::server) async fn fetch_from_peers(rpc: RpcClient, report: &mut Clu
 }
 
 /// Fetches the diagnostics of the agents at `addrs`. The results are in the same order.
+///
+/// # Cancel safety
+/// Cancel safe: it only reads.
 pub async fn fetch_all(
     rpc: &RpcClient,
     addrs: Vec<String>,
