@@ -81,7 +81,7 @@ impl Enrolments {
                 ));
             }
             let key = signer.requested_key(&call.csr).map_err(|why| not_applied(Code::Invalid, why, ""))?;
-            // An earlier version sends no node id, but repeats its key, whose hash stands in for the id.
+            // An earlier version sends no node id, but repeats its key, so use the hash of that key as its id.
             let node = agent.map_or_else(
                 || NodeId::new(xxhash_rust::xxh3::xxh3_64(&key.0)).unwrap_or(NodeId::MAX),
                 |agent| agent.node,
