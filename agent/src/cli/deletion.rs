@@ -5,6 +5,7 @@
 
 use super::output::{now, records, time};
 use quorate_client::client::{Client, ClientError, Item};
+use quorate_protocol::api::RecordFilter;
 use quorate_protocol::api::ages::{AgeProtocol, AgeQuery};
 use quorate_protocol::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
 use quorate_protocol::compaction::ReadGuard;
@@ -58,7 +59,7 @@ async fn last_before(client: &Client, log: &RetentionStatus, before: u64) -> Res
         let from = until.saturating_sub(step).max(log.first);
         let (start, read) = (Start::Offset(from), ReadLevel::After(until - 1));
         let range = TailFrom { start, until: Some(until), read, ..TailFrom::default() };
-        let mut tail = client.guarded(ReadGuard::Unchecked).tail(range);
+        let mut tail = client.guarded(ReadGuard::Unchecked).tail_only(range, RecordFilter::with_internal());
         while let Some(item) = tail.next().await.transpose()? {
             last = Some(item);
         }

@@ -6,7 +6,7 @@ use quorate_node::compaction::CARRY_BYTES;
 use quorate_node::machine::internal_command::encode_carry;
 use quorate_node::machine::retention::{Base, RetentionState, TrimPoint};
 use quorate_node::machine::round_step::Carry;
-use quorate_protocol::api::{ReadLevel, Start, TailFrom};
+use quorate_protocol::api::{ReadLevel, RecordFilter, Start, TailFrom};
 use quorate_protocol::compaction::ReadGuard;
 use quorate_protocol::wire::found::{Found, RecordPosition};
 use quorate_raft::wal::{CHAIN_GENESIS, Entry, EntryFields, EntryKind};
@@ -32,7 +32,7 @@ impl BaseCopy {
             read: ReadLevel::Linear,
             ..TailFrom::default()
         };
-        let tail = client.guarded(ReadGuard::Since(base.boundary)).tail(range);
+        let tail = client.guarded(ReadGuard::Since(base.boundary)).tail_only(range, RecordFilter::with_internal());
         Some(Self { client: client.clone(), marker: *retention.disk_start()?, base, tail, next: 0, lamport: 0 })
     }
 

@@ -18,8 +18,9 @@ mod hold;
 
 pub use crate::server::offline::backup_format::{BackupError, Header, MAGIC, Reader, ShardOrigin, Summary};
 pub use crate::server::offline::restore::{
-    AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, RestoredAccess, RestoredLog,
-    Survivor, UnusableBackup, VerifiedBackup, restore, restore_shards, verify,
+    AccessOptions, ImminentLoss, LogBackup, Policies, RestoreError, RestoreSources, RestoreTarget, Restored,
+    RestoredAccess, RestoredLog, RetentionOptions, Survivor, UnusableBackup, VerifiedBackup, restore, restore_shards,
+    verify,
 };
 pub use create::{Backup, CreateEvent, Created};
 pub use error::CreateError;

@@ -1,4 +1,4 @@
-//! `quorate backup DIR --all`: one backup file for the main log and for each shard, and a manifest that lists them.
+//! A backup that is a directory: one file for the main log and for each shard, and a manifest that lists them.
 //!
 //! The logs are copied one after the other, so the files share no common moment. The manifest is written last, and only
 //! if every log was backed up: a directory without one is incomplete.
@@ -58,30 +58,58 @@ struct TopicObject {
     shards: Vec<u32>,
 }
 
-/// Backs up all logs into `dir`. Each continues its file in the directory `since`, if its manifest lists one.
-pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &Ui) -> Result<(), CliError> {
-    if let Some(since) = since.filter(|since| matches!(named_file::is_dir(since), Ok(false))) {
-        let what = format!("--since {} is not a directory", input::name(since));
-        return Err(CliError::new(Exit::Usage, what, "with --all, give the directory of the previous backup"));
+/// The topics that a backup must include. They are listed first, because a restore can use only the shards that the saved
+/// catalog has.
+pub(super) struct Inventory {
+    topics: Vec<TopicInfo>,
+    /// Why the main log did not confirm the list, which is then that of the connected agent.
+    unconfirmed: Option<CliError>,
+}
+
+impl Inventory {
+    pub(super) async fn take(client: &Client) -> Result<Self, CliError> {
+        let list = async |is_linear| {
+            let listed = client.list_topics(TopicFilter::All, is_linear).await;
+            listed.map_err(|error| find::error(error, false))
+        };
+        let (listed, unconfirmed) = match list(true).await {
+            Ok(listed) => (listed, None),
+            Err(error) if matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => return Err(error),
+            // The shards serve without the main log, so they can still be saved.
+            Err(error) => (list(false).await?, Some(error)),
+        };
+        let topics = listed.topics.into_iter().filter(|topic| topic.state != TopicState::Deleting).collect();
+        Ok(Self { topics, unconfirmed })
     }
+
+    pub(super) fn has_topics(&self) -> bool {
+        !self.topics.is_empty()
+    }
+
+    /// Fails if the list may lack a topic.
+    pub(super) fn confirm(self) -> Result<(), CliError> {
+        self.unconfirmed.map_or(Ok(()), Err)
+    }
+}
+
+/// Backs up all logs into `dir`. Each continues its file in the backup `since`, if that has one.
+pub(super) async fn run(
+    client: &Client,
+    Inventory { topics, unconfirmed }: Inventory,
+    dir: &Path,
+    since: Option<&Path>,
+    ui: &Ui,
+) -> Result<(), CliError> {
     // A restore reads the base in this way, so it could not use a backup whose base fails here.
     let base = since.map(|since| chains(&[since.into()])).transpose().map_err(unusable_base)?.unwrap_or_default();
-    claim(dir)?;
-    let mut run = Run { dir, base, ui, files: Vec::new(), failed: Vec::new() };
-    // The topics are listed first, because a restore can use only the shards that the saved catalog has.
-    let listed = match client.list_topics(TopicFilter::All, true).await.map_err(|error| find::error(error, false)) {
-        Err(error) if matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => return Err(error),
-        // The shards serve without the main log. Only the connected agent can list them then.
-        Err(error) => {
-            run.back_up(0, Err(error), None).await?;
-            client.list_topics(TopicFilter::All, false).await.map_err(|error| find::error(error, false))?
-        }
-        Ok(listed) => {
-            run.back_up(0, Ok(client.clone()), None).await?;
-            listed
-        }
+    let main = base.get(&0).and_then(|chain| chain.files.last());
+    let main = match main {
+        Some((file, None)) => super::read_previous(file, 0)?,
+        _ => None,
     };
-    let topics: Vec<_> = listed.topics.into_iter().filter(|topic| topic.state != TopicState::Deleting).collect();
+    claim(dir)?;
+    let mut run = Run { dir, base, main, ui, files: Vec::new(), failed: Vec::new() };
+    run.back_up(0, unconfirmed.map_or_else(|| Ok(client.clone()), Err), None).await?;
     for topic in &topics {
         for shard in &topic.shards {
             let log = if shard.state == TopicState::Restoring {
@@ -100,11 +128,12 @@ fn unusable_base(error: CliError) -> CliError {
     CliError { hint: "give --since a complete backup, or make a full one without it".into(), ..error }
 }
 
-/// Reads and validates a file that a manifest lists.
-fn read_listed((path, listed): &(PathBuf, Contents)) -> Result<Option<VerifiedBackup>, CliError> {
+/// Reads and validates a file, and compares it with what its manifest lists.
+pub(super) fn read_listed((path, listed): &ChainFile) -> Result<Option<VerifiedBackup>, CliError> {
     input::check_listed_exist(std::slice::from_ref(path))?;
     let Some(backup) = file::read_one(path)? else { return Ok(None) };
-    check_is_listed(path, &Contents::new(backup.header.from, &backup.summary), listed)?;
+    let contents = Contents::new(backup.header.from, &backup.summary);
+    listed.iter().try_for_each(|listed| check_is_listed(path, &contents, listed))?;
     Ok(Some(backup))
 }
 
@@ -157,6 +186,8 @@ struct Run<'a> {
     dir: &'a Path,
     /// The files of the backup that this one continues, by shard number.
     base: BTreeMap<u32, Chain>,
+    /// The backup that this one continues, if that is a single file. It may be a pipe, so it is read only once.
+    main: Option<VerifiedBackup>,
     ui: &'a Ui,
     files: Vec<FileObject>,
     failed: Vec<(u32, CliError)>,
@@ -171,9 +202,10 @@ impl Run<'_> {
         origin: Option<ShardOrigin>,
     ) -> Result<(), CliError> {
         let name = input::file_name(shard);
+        let single = self.main.take_if(|_| shard == 0);
         let written = async {
-            let previous = self.base.get(&shard).and_then(|chain| chain.files.last());
-            let previous = previous.map(read_listed).transpose().map_err(unusable_base)?.flatten();
+            let listed = self.base.get(&shard).and_then(|chain| chain.files.last()).filter(|_| single.is_none());
+            let previous = single.or(listed.map(read_listed).transpose().map_err(unusable_base)?.flatten());
             let previous = previous.as_ref().map(|backup| Previous { backup, accepts_gap: true });
             file::write(&log?, origin, &self.dir.join(&name), previous, self.ui).await
         };
@@ -247,7 +279,7 @@ impl Manifest {
             }
             _ => {
                 let what = format!("cannot open {}", input::name(&path));
-                CliError::system(&what, &error, "give a directory that `quorate backup DIR --all` made")
+                CliError::system(&what, &error, "give a backup that `quorate backup` made")
             }
         })?;
         serde_json::from_reader(io::BufReader::new(io::Read::take(file, MANIFEST_BYTES_MAX)))
@@ -255,39 +287,48 @@ impl Manifest {
     }
 }
 
+/// A backup file, with the contents that its manifest lists. A backup that is a single file has no manifest.
+pub(super) type ChainFile = (PathBuf, Option<Contents>);
+
 /// The files of one log in successive backups.
 #[derive(Default)]
 pub(super) struct Chain {
-    /// Each file with the contents that its manifest lists.
-    pub(super) files: Vec<(PathBuf, Contents)>,
+    pub(super) files: Vec<ChainFile>,
     /// The number of leading files that a later one replaces.
     pub(super) replaced: usize,
 }
 
-/// Returns the files of each log that the last of `dirs` has, by shard number.
-pub(super) fn chains(dirs: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError> {
-    let mut manifests: Vec<Manifest> = dirs.iter().map(|dir| Manifest::read(dir)).collect::<Result<_, _>>()?;
-    let shards: BTreeSet<u32> = manifests.last().iter().flat_map(|last| &last.files).map(|file| file.shard).collect();
-    let chain = |shard: u32| {
-        let mut chain = Chain::default();
-        for (dir, manifest) in dirs.iter().zip(&mut manifests) {
-            let Some(at) = manifest.files.iter().position(|file| file.shard == shard) else { continue };
-            let FileObject { contents, replaces_earlier, .. } = manifest.files.remove(at);
+/// Returns the files of each log that the last of `backups` has, by shard number. A backup that is a single file holds the
+/// main log of a cluster without topics.
+pub(super) fn chains(backups: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError> {
+    let mut chains: BTreeMap<u32, Chain> = BTreeMap::new();
+    let mut newest = BTreeSet::new();
+    for backup in backups {
+        if input::is_stdio(backup) || matches!(named_file::is_dir(backup), Ok(false)) {
+            chains.entry(0).or_default().files.push((backup.clone(), None));
+            newest = BTreeSet::from([0]);
+            continue;
+        }
+        newest.clear();
+        for FileObject { shard, contents, replaces_earlier, .. } in Manifest::read(backup)?.files {
+            let chain = chains.entry(shard).or_default();
             if replaces_earlier {
                 chain.replaced = chain.files.len();
             }
-            chain.files.push((dir.join(input::file_name(shard)), contents));
+            chain.files.push((backup.join(input::file_name(shard)), Some(contents)));
+            newest.insert(shard);
         }
-        (shard, chain)
-    };
-    Ok(shards.into_iter().map(chain).collect())
+    }
+    chains.retain(|shard, _| newest.contains(shard));
+    Ok(chains)
 }
 
 /// Like [`chains`], in the form that a restore reads.
-pub(in crate::cli) fn logs(dirs: &[PathBuf]) -> Result<BTreeMap<u32, LogBackup>, CliError> {
+pub(in crate::cli) fn logs(backups: &[PathBuf]) -> Result<BTreeMap<u32, LogBackup>, CliError> {
     let backup = |(shard, chain): (u32, Chain)| {
-        let (files, listed) = chain.files.into_iter().map(|(file, contents)| (file, contents.sha256)).unzip();
-        (shard, LogBackup { files, listed, replaced: chain.replaced, with_retention: false })
+        let checksums = chain.files.into_iter().map(|(file, listed)| (file, listed.map(|listed| listed.sha256)));
+        let (files, listed) = checksums.unzip();
+        (shard, LogBackup { files, listed, replaced: chain.replaced, ..LogBackup::default() })
     };
-    Ok(chains(dirs)?.into_iter().map(backup).collect())
+    Ok(chains(backups)?.into_iter().map(backup).collect())
 }

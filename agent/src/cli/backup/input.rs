@@ -10,10 +10,10 @@ use quorate_server::server::Error;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-/// The file that lists the contents of a directory of `backup --all`.
+/// The file that lists the contents of a backup that is a directory.
 pub(super) const MANIFEST: &str = "manifest.json";
 
-/// Returns the name of a log's file in a directory of `backup --all`.
+/// Returns the name of a log's file in a backup that is a directory.
 pub(super) fn file_name(shard: u32) -> String {
     if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
 }
@@ -22,15 +22,14 @@ pub(in crate::cli) fn is_stdio(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Returns whether all `paths` are directories, as `backup --all` writes them.
-pub(in crate::cli) fn are_directories(paths: &[PathBuf]) -> Result<bool, CliError> {
-    let is_dir = |path: &PathBuf| named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why));
-    let Some((first, rest)) = paths.split_first() else { return Ok(true) };
-    // A missing path after a directory is reported as a missing directory.
-    let starts_with_dir = !is_stdio(first) && is_dir(first)?;
-    rest.iter().try_fold(starts_with_dir, |all, path| {
-        Ok(all && !is_stdio(path) && (named_file::is_missing(path) || is_dir(path)?))
-    })
+/// Returns whether one of the backups `paths` is a directory.
+pub(in crate::cli) fn has_directory(paths: &[PathBuf]) -> Result<bool, CliError> {
+    let mut found = false;
+    // A missing path is reported when it is opened.
+    for path in paths.iter().filter(|path| !is_stdio(path) && !named_file::is_missing(path)) {
+        found |= named_file::is_dir(path).map_err(|why| CliError::unopened(path, &why))?;
+    }
+    Ok(found)
 }
 
 /// Rejects `-` if it is given more than once, or if standard input is a terminal.
@@ -80,16 +79,6 @@ pub(in crate::cli) fn name(path: &Path) -> String {
 /// input, for use in the hint.
 pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> CliError {
     match unusable {
-        UnusableBackup::Invalid { path, .. }
-            if !is_stdio(&path) && named_file::metadata(&path.join(file_name(0))).is_ok() =>
-        {
-            let what = format!("{} is a directory with the backups of several logs", name(&path));
-            let hint = format!(
-                "give one file, such as {}, or only directories, for which --since needs --all",
-                name(&path.join(file_name(0)))
-            );
-            CliError::new(Exit::Usage, what, hint)
-        }
         UnusableBackup::Unopened { path, source } => {
             CliError::system(&format!("cannot open {}", name(&path)), &source, "give a file that `quorate backup` made")
         }
@@ -111,15 +100,15 @@ pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> Cl
     }
 }
 
-/// Advises the order of the backup `files`. Those of `backup --all` are given as their directories.
+/// Advises the order of the backup `files`. Those that a manifest lists are given as their directories.
 fn order_hint(files: &[PathBuf]) -> String {
     let directory = |file: &PathBuf| {
         let dir =
             file.parent().filter(|dir| !dir.as_os_str().is_empty() && !named_file::is_missing(&dir.join(MANIFEST)))?;
         Some(name(dir))
     };
-    let directories: Option<Vec<String>> = files.iter().map(directory).collect();
-    match directories.unwrap_or_else(|| files.iter().map(|file| name(file)).collect()).join(" ") {
+    let names: Vec<String> = files.iter().map(|file| directory(file).unwrap_or_else(|| name(file))).collect();
+    match names.join(" ") {
         order if order.is_empty() => "give the backups from the oldest to the newest".into(),
         order => format!("give the backups from the oldest to the newest: {order}"),
     }

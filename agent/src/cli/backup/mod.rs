@@ -1,26 +1,28 @@
-//! `quorate backup`: writes all records of a log to one file, through any agent, or verifies such files.
+//! `quorate backup`: saves the logs of a cluster through any agent, or verifies such backups.
 
 pub(super) mod all;
 mod file;
 pub(super) mod input;
 
-use super::left_out::warn_of_topics;
 use super::output::{self, CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{Global, find};
 use clap::Args;
 use file::{Contents, Previous};
+use quorate_client::client::Client;
+use quorate_client::named_file;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::TopicFilter;
 use quorate_server::backup::VerifiedBackup;
 use serde::Serialize;
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Arguments of `quorate backup`.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file to create; - for standard output. With --verify, the file or directory to read; - for standard input
+    /// The backup to create: a file, or a directory if the cluster has topics; - for standard output. With --verify, the
+    /// backup to read; - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// With --verify: the incremental backups that follow FILE, in order
@@ -34,7 +36,7 @@ pub(crate) struct BackupArgs {
     // too, setting it would make a nightly backup job verify a file instead of writing a backup.
     #[arg(long)]
     pub(super) verify: bool,
-    /// Back up the main log and every shard. FILE, MORE and --since are then directories
+    /// Write a directory even if the cluster has no topics
     // `--all` has no environment variable. QUORATE_ALL is meant for commands that list, and would turn FILE into a
     // directory here.
     #[arg(long, conflicts_with_all = ["shard", "topic"])]
@@ -53,9 +55,6 @@ struct BackupObject {
     shard: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
-    /// The topics whose records a new backup of the main log lacks.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    topics_left_out: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -84,7 +83,7 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     }
     let paths = [std::slice::from_ref(&args.file), &args.more].concat();
     // A path that cannot be inspected is reported when it is opened.
-    if !args.all && !input::are_directories(&paths).unwrap_or(false) {
+    if !args.all && !input::has_directory(&paths).unwrap_or(false) {
         return verify_chain(&paths, &[], 0, ui);
     }
     all::chains(&paths)?.into_values().try_for_each(|chain| {
@@ -93,9 +92,9 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     })
 }
 
-/// Verifies the successive backups of one log. `listed` has their contents according to the manifests, if there are any.
-/// According to those, a later file replaces the first `replaced`.
-fn verify_chain(all: &[PathBuf], listed: &[Contents], replaced: usize, ui: &Ui) -> Result<(), CliError> {
+/// Verifies the successive backups of one log. `listed` has the contents of those that a manifest lists. According to the
+/// manifests, a later file replaces the first `replaced`.
+fn verify_chain(all: &[PathBuf], listed: &[Option<Contents>], replaced: usize, ui: &Ui) -> Result<(), CliError> {
     let (files, listed) = (&all[replaced..], &listed[replaced..]);
     if !listed.is_empty() {
         input::check_listed_exist(files)?;
@@ -104,11 +103,14 @@ fn verify_chain(all: &[PathBuf], listed: &[Contents], replaced: usize, ui: &Ui) 
     for (n, (file, VerifiedBackup { header, summary, level, facts })) in files.iter().zip(verified).enumerate() {
         let (contents, time) = (Contents::new(header.from, &summary), output::time(header.time_us, 0));
         let (name, continuation) = (input::name(file), header.from != header.first);
-        listed.get(n).map_or(Ok(()), |listed| all::check_is_listed(file, &contents, listed))?;
+        listed
+            .get(n)
+            .and_then(Option::as_ref)
+            .map_or(Ok(()), |listed| all::check_is_listed(file, &contents, listed))?;
         let (shard, topic) = header.origin.map(|origin| (origin.shard, origin.topic)).unzip();
         if ui.is_json() {
             let (file, log_id) = (file.display().to_string(), hex::encode(header.log_id));
-            let backup = BackupObject { v: 1, contents, shard, topic, topics_left_out: Vec::new() };
+            let backup = BackupObject { v: 1, contents, shard, topic };
             ui.json(&VerifiedObject { backup, file, log_id, time, level, facts, continuation })?;
         } else {
             let origin = shard.zip(topic).map(|(shard, topic)| format!("shard {shard} of {}, ", printable(&topic)));
@@ -123,7 +125,7 @@ fn verify_chain(all: &[PathBuf], listed: &[Contents], replaced: usize, ui: &Ui) 
     Ok(())
 }
 
-/// Writes a backup of the selected log, or of all logs.
+/// Writes a backup of all logs, or of the one that `--shard` selects.
 pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     let is_stdout = input::is_stdio(&args.file);
     if is_stdout && args.all {
@@ -133,14 +135,28 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
         let what = "a backup is binary data, and standard output is a terminal";
         return Err(CliError::new(Exit::Usage, what, "give a file, or redirect the output"));
     }
-    if args.all {
-        return all::run(&args.log.connect(global, ui).await?, &args.file, args.since.as_deref(), ui).await;
-    }
-    args.log.prepare("a file holds one log; `quorate backup DIR --all` saves all logs", ui)?;
-    let since = args.since.as_deref().map(file::read_one).transpose()?.flatten();
-    since.as_ref().map_or(Ok(()), |since| check_same_shard(since, args.log.shard.unwrap_or(0)))?;
+    args.log.prepare("without both, the backup has all logs", ui)?;
     let client = args.log.connect(global, ui).await?;
-    let origin = match client.shard_number() {
+    if args.log.shard.is_some() {
+        return write_one(&client, args, ui).await;
+    }
+    let inventory = all::Inventory::take(&client).await?;
+    if is_stdout && inventory.has_topics() {
+        let what = "the cluster has topics, so its backup is a directory and cannot go to standard output";
+        return Err(CliError::new(Exit::Usage, what, "give a directory, or select one log with --shard"));
+    }
+    if args.all || inventory.has_topics() || !is_stdout && named_file::is_dir(&args.file).unwrap_or(false) {
+        return all::run(&client, inventory, &args.file, args.since.as_deref(), ui).await;
+    }
+    inventory.confirm()?;
+    write_one(&client, args, ui).await
+}
+
+/// Writes the log of `client` to a single file.
+async fn write_one(client: &Client, args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
+    let number = client.shard_number();
+    let since = args.since.as_deref().map(|since| read_previous(since, number)).transpose()?.flatten();
+    let origin = match number {
         0 => None,
         number => {
             let listed = client.list_topics(TopicFilter::Shard(number), false).await;
@@ -149,15 +165,27 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
     };
     let (shard, topic) = origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
     let previous = since.as_ref().map(|backup| Previous { backup, accepts_gap: false });
-    let contents = file::write(&client, origin, &args.file, previous, ui).await?.contents;
-    let (what, next) = ("the backup has no records of", "`quorate backup DIR --all` saves them too");
-    let topics_left_out = if shard.is_none() { warn_of_topics(&client, what, next, ui).await } else { Vec::new() };
-    match (is_stdout, ui.is_json()) {
+    let contents = file::write(client, origin, &args.file, previous, ui).await?.contents;
+    match (input::is_stdio(&args.file), ui.is_json()) {
         (true, _) => ui.note(&contents.line()),
-        (false, true) => ui.json(&BackupObject { v: 1, contents, shard, topic, topics_left_out })?,
+        (false, true) => ui.json(&BackupObject { v: 1, contents, shard, topic })?,
         (false, false) => ui.line(&contents.line())?,
     }
     Ok(())
+}
+
+/// Reads the backup of the log `shard` from `since`, which is a file or a directory.
+fn read_previous(since: &Path, shard: u32) -> Result<Option<VerifiedBackup>, CliError> {
+    if input::has_directory(&[since.into()]).unwrap_or(false) {
+        let Some(file) = all::chains(&[since.into()])?.remove(&shard).and_then(|mut chain| chain.files.pop()) else {
+            let what = format!("{} has no backup of shard {shard}", input::name(since));
+            return Err(CliError::new(Exit::NotFound, what, "make a full backup, without --since"));
+        };
+        return all::read_listed(&file);
+    }
+    let previous = file::read_one(since)?;
+    previous.iter().try_for_each(|previous| check_same_shard(previous, shard))?;
+    Ok(previous)
 }
 
 /// Fails unless `since` is a backup of the shard `selected`, which is 0 for the main log.

@@ -4,14 +4,15 @@ mod report;
 mod selection;
 
 use super::backup::{all, input};
-use super::output::{CliError, Exit, Ui};
+use super::output::{self, CliError, Exit, Ui, thousands};
 use super::recover::{self, server_error};
 use super::{Global, as_owner, interrupt};
 use clap::Args;
 use quorate_certs::Identity;
 use quorate_protocol::limits::printable;
 use quorate_server::backup::{
-    self, AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, Survivor, UnusableBackup,
+    self, AccessOptions, ImminentLoss, LogBackup, Policies, RestoreError, RestoreSources, RestoreTarget, Restored,
+    RetentionOptions, Survivor, UnusableBackup,
 };
 use quorate_server::server::offline::newer_catalog::CatalogSource;
 use quorate_server::server::offline::shard_target::ShardTarget;
@@ -32,7 +33,7 @@ The backup of a shard can also be restored into the data directory of a stopped 
 shard has no leader."
 )]
 pub(crate) struct RestoreArgs {
-    /// A full backup, followed by its incremental backups: files, or directories of `backup --all`; - for standard input
+    /// A full backup, followed by its incremental backups: files or directories; - for standard input
     #[arg(value_name = "FILE", required = true, num_args = 1..)]
     files: Vec<PathBuf>,
     /// The data directory to create; for shards, also that of a stopped agent
@@ -51,13 +52,27 @@ pub(crate) struct RestoreArgs {
     /// The name of the restored agent, if the cluster has its own authority [default: the name of this host]
     #[arg(long, value_name = "NAME", value_parser = super::name)]
     name: Option<String>,
-    /// Also restore the retention policies, and leave out the records that were deleted before the newest backup. The
-    /// policies then delete the records that have expired since
+    /// Bring back the records that were deleted between the backups, for example to undo a trim
+    #[arg(long)]
+    with_deleted: bool,
+    /// Restore the retention policies even if they delete most of the records at once
     #[arg(long)]
     with_retention: bool,
+    /// Drop the retention policies, so that no record expires and none is hidden
+    #[arg(long, conflicts_with = "with_retention")]
+    without_retention: bool,
 }
 
 impl RestoreArgs {
+    fn retention(&self) -> RetentionOptions {
+        let policies = match (self.with_retention, self.without_retention) {
+            (true, _) => Policies::Accepted,
+            (_, true) => Policies::Dropped,
+            _ => Policies::Checked,
+        };
+        RetentionOptions { revives_deleted: self.with_deleted, policies }
+    }
+
     fn data_name(&self) -> String {
         printable(&self.data.display().to_string())
     }
@@ -86,8 +101,8 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
 /// Decides which backup becomes which log. `is_agent` says whether the data directory belongs to an agent with topics.
 fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, CliError> {
     let mut sources = RestoreSources::default();
-    let with_retention = args.with_retention;
-    if input::are_directories(&args.files)? {
+    let retention = args.retention();
+    if input::has_directory(&args.files)? {
         let mut logs = all::logs(&args.files)?;
         if let Some(selection) = &args.shards {
             selection.retain(&mut logs)?;
@@ -96,16 +111,16 @@ fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, 
             return Err(CliError::new(Exit::Corrupt, "the manifest lists no main log", hint));
         }
         logs.values().try_for_each(|log| input::check_listed_exist(log.current_files()))?;
-        logs.values_mut().for_each(|log| log.with_retention = with_retention);
+        logs.values_mut().for_each(|log| log.retention = retention);
         sources.main = logs.remove(&0);
         sources.shards = logs.into_values().collect();
     } else if args.shards.is_some() {
-        let what = "--shards selects logs from the directories of `backup --all`";
-        return Err(CliError::new(Exit::Usage, what, "give only directories, or omit it"));
+        let what = "--shards selects logs from backups that are directories";
+        return Err(CliError::new(Exit::Usage, what, "give a directory, or omit it"));
     } else if is_agent {
-        sources.shards.push(LogBackup { files: args.files.clone(), with_retention, ..LogBackup::default() });
+        sources.shards.push(LogBackup { files: args.files.clone(), retention, ..LogBackup::default() });
     } else {
-        sources.main = Some(LogBackup { files: args.files.clone(), with_retention, ..LogBackup::default() });
+        sources.main = Some(LogBackup { files: args.files.clone(), retention, ..LogBackup::default() });
     }
     if is_agent && sources.main.is_some() {
         let what = format!("{} is not empty, so it cannot get the main log", args.data_name());
@@ -200,5 +215,18 @@ fn restore_error(error: RestoreError, args: &RestoreArgs) -> CliError {
             input::error(error, Some(&format!("quorate restore - --data {}", args.data_name())))
         }
         RestoreError::Directory(error) => server_error(error),
+        RestoreError::Retention { shard, policy, loss } => {
+            let log = if shard == 0 { "the main log".into() } else { format!("shard {shard}") };
+            let records = match loss {
+                ImminentLoss::MostExpired { expired, readable } => {
+                    format!("{} of its {}", thousands(expired), output::records(readable))
+                }
+                ImminentLoss::RevivedRecords => "records that --with-deleted brings back".into(),
+            };
+            let what = format!("the policy of {log} ({}) would at once delete {records}", report::flags(policy, None));
+            let hint =
+                "--without-retention keeps the records and drops all policies; --with-retention lets them delete";
+            CliError::new(Exit::Refused, what, hint)
+        }
     }
 }

@@ -150,8 +150,7 @@ pub(super) fn print(restored: &Restored, (data, is_agent): (&str, bool), ui: &Ui
         topics_not_restored: incomplete.map(|(name, _)| name.clone()).collect(),
         shards,
     };
-    restored.main.iter().for_each(|log| warn_of_log(log, None, ui));
-    restored.shards.iter().zip(&object.shards).for_each(|(log, it)| warn_of_log(log, Some(it.shard), ui));
+    restored.main.iter().chain(&restored.shards).for_each(|log| warn_of_ignored_files(log, ui));
     warn(&object, ui);
     if ui.is_json() {
         return ui.json(&object);
@@ -179,21 +178,10 @@ pub(super) fn print(restored: &Restored, (data, is_agent): (&str, bool), ui: &Ui
     Ok(())
 }
 
-/// Warns of the files that a log's restore has ignored, and of the deleted records that it has brought back. `shard`
-/// is `None` for the main log.
-fn warn_of_log(log: &RestoredLog, shard: Option<u32>, ui: &Ui) {
+fn warn_of_ignored_files(log: &RestoredLog, ui: &Ui) {
     if !log.ignored.is_empty() {
         let names: Vec<String> = log.ignored.iter().map(|path| input::name(path)).collect();
         ui.warn("files_ignored", &format!("a later full backup replaces {}", names.join(", ")));
-    }
-    let RestoredLog { first, newest_first, .. } = *log;
-    if first < newest_first {
-        let name = shard.map_or("the main log".into(), |shard| format!("shard {shard}"));
-        let flag = shard.map(|shard| format!(" --shard {shard}")).unwrap_or_default();
-        let what =
-            format!("offsets {first} to {} of {name} had been deleted, and are readable again", newest_first - 1);
-        let next = format!("restore with --with-retention, or run `quorate log trim --before {newest_first}{flag}`");
-        ui.warn("deleted_records_restored", &format!("{what}; to delete them again, {next}"));
     }
 }
 
@@ -242,7 +230,7 @@ fn stream_command(stream: &str, policy: Policy, shard: Option<u32>) -> String {
     }
 }
 
-fn flags(policy: Policy, shard: Option<u32>) -> String {
+pub(super) fn flags(policy: Policy, shard: Option<u32>) -> String {
     let age = policy.age_us.map(|us| quorate_protocol::duration::written(Duration::from_millis(us.div_ceil(1000))));
     let flags = [
         age.map(|age| format!("--age {age}")),

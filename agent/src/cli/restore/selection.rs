@@ -1,4 +1,4 @@
-//! Selects the logs of a `backup --all` that one agent restores.
+//! Selects the logs of a backup that one agent restores.
 
 use crate::cli::output::{CliError, Exit, Ui};
 use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};

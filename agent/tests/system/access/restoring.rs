@@ -31,7 +31,7 @@ fn backup_of_all_logs_restores_with_the_same_a_new_or_an_outside_authority() {
     cluster.retry_on("n1", &["grant", "red", "read", "--stream", "shared"]);
     cluster.retry_on("n1", &["autopilot", "config", "--set", "replace_urgent_after=45s"]);
     let (backup, old) = (cluster.path("backup").display().to_string(), cluster.data("n1").display().to_string());
-    cluster.run(&["backup", &backup, "--all", "--timeout", "60s"]).ok();
+    cluster.run(&["backup", &backup, "--timeout", "60s"]).ok();
     cluster.retry_on("n1", &["revoke", "late"]);
     cluster.kill("n1");
     let assert_rights = |cluster: &OwnCluster, via: &str, member: &Path, refused: &Path| {

@@ -26,7 +26,7 @@ fn assert_restored_logs_are_copied(history: &[&str], expected: &str) {
     }
     run(&cluster, "n1", "topic compact compacted").ok();
     let backup = cluster.path("backup");
-    cluster.run_via("n1", &["backup", backup.to_str().unwrap(), "--all"]).ok();
+    cluster.run_via("n1", &["backup", backup.to_str().unwrap()]).ok();
     cluster.kill("n1");
     fs::remove_dir_all(cluster.data("n1")).unwrap();
     cluster.run(&["restore", backup.to_str().unwrap(), "--data", cluster.data("n1").to_str().unwrap()]).ok();

@@ -179,6 +179,7 @@ fn restore_keeps_newest_gossiped_key_value_facts_and_disables_retention() {
         path_str(&incremental),
         "--data",
         path_str(&data),
+        "--without-retention",
     ]);
     let commands = limits.map(|limit| format!("quorate {limit}"));
     assert_eq!(

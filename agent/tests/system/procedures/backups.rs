@@ -6,7 +6,7 @@ use super::trial::Trial;
 use std::collections::BTreeMap;
 use std::fs;
 
-/// The directory of a `backup --all`, and what it holds.
+/// The directory of a backup, and what it holds.
 pub(super) struct Backup {
     dir: String,
     logs: BTreeMap<Log, LogModel>,
@@ -40,8 +40,9 @@ impl Trial {
     fn back_up(&mut self) {
         let dir = format!("backup-{}", self.new_number());
         let since = self.backups.last().map(|previous| format!(" --since {}", previous.dir)).unwrap_or_default();
-        let output = self.run(&format!("backup {dir} --all{since}"));
+        let output = self.run(&format!("backup {dir}{since}"));
         let manifest = output.json();
+        assert_eq!(manifest["files"].as_array().map(Vec::len), Some(Log::ALL.len()), "the backup lacks logs");
         self.stop_writer();
         let mut backup = Backup { dir, logs: self.logs.clone(), full_from: BTreeMap::new() };
         for (log, model) in &mut backup.logs {
@@ -65,8 +66,10 @@ impl Trial {
         fs::remove_dir_all(self.cluster.path("data")).unwrap();
         let mut backups = std::mem::take(&mut self.backups);
         backups.truncate(backups.len() - self.random.below(2) as usize);
-        let (agent, with_retention) = (format!("n{}", self.new_number()), self.random.one_in(2));
-        let flags = format!("--data data/{agent}{}", if with_retention { " --with-retention" } else { "" });
+        let agent = format!("n{}", self.new_number());
+        let undoes_deletions = self.random.one_in(4);
+        let undoing = if undoes_deletions { " --with-deleted --without-retention" } else { "" };
+        let flags = format!("--data data/{agent}{undoing}");
         let mut orders = vec![Vec::from_iter(backups.iter().map(|backup| backup.dir.as_str())); 6];
         // The first backup stays in its place, as most other orders lack a full file.
         orders[..5].iter_mut().for_each(|order| order[1..].sort_by_cached_key(|_| self.random.below(u64::MAX)));
@@ -76,12 +79,11 @@ impl Trial {
         output.ok();
 
         let Backup { logs, full_from, .. } = backups.pop().unwrap();
-        let has_deleted = logs.iter().any(|(log, model)| full_from[log] < model.first);
         self.logs = logs;
         for (log, model) in &mut self.logs {
             // The round may have left no base, which the backups of all later records do not need.
             (model.first_at_round, model.boundary) = (0, 0);
-            if !with_retention {
+            if undoes_deletions {
                 (model.first, model.has_age_limit) = (full_from[log], false);
             }
         }
@@ -89,6 +91,5 @@ impl Trial {
         (0..2).for_each(|_| _ = self.add_agent());
         self.wait_whole();
         self.check_reads();
-        assert_eq!(output.err.contains("deleted_records_restored"), has_deleted && !with_retention, "{}", output.err);
     }
 }

@@ -14,14 +14,14 @@ impl Trial {
         let key = format!("k{}", self.random.below(4));
         for (&log, model) in &self.logs {
             for agent in self.cluster.running() {
-                let read = self.read(&agent, log, "tail --read linear");
+                let read = self.read(&agent, log, "tail");
                 model.check(log, &read).unwrap_or_else(|what| panic!("the {log:?} log at {agent}: {what}"));
             }
             assert_eq!(self.offsets(log), (model.first, model.next), "the offsets of the {log:?} log");
             assert_eq!(self.retention(log)["age_s"].is_u64(), model.has_age_limit, "the policy of the {log:?} log");
             assert_eq!(self.consumers(log), model.consumers, "the consumers of the {log:?} log");
 
-            let last = self.read(&self.any_agent(), log, &format!("tail --read linear --key {key} -o -1")).pop_last();
+            let last = self.read(&self.any_agent(), log, &format!("tail --key {key} -o -1")).pop_last();
             let expected = model.records.range(model.first..).rfind(|(_, record)| record.key == key);
             assert_eq!(last.as_ref().map(|(offset, record)| (offset, record)), expected, "{key} in the {log:?} log");
             if let Some(number) = model.stored {

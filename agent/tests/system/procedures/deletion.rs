@@ -11,7 +11,7 @@ const LIMIT_DELAY: Duration = Duration::from_secs(3);
 impl Trial {
     /// Trims at a random offset. In a compacted shard, that is often the end of the gap before its oldest record.
     pub(super) fn trim(&mut self, log: Log) {
-        let oldest = |trial: &Self| trial.read(&trial.any_agent(), log, "tail --read linear").into_keys().next();
+        let oldest = |trial: &Self| trial.read(&trial.any_agent(), log, "tail").into_keys().next();
         let (first, next, oldest_before) = (self.logs[&log].first, self.logs[&log].next, oldest(self));
         let anywhere = first + self.random.below(next - first + 1);
         let before = self.random.pick(&[oldest_before.unwrap_or(first), anywhere]);

@@ -118,6 +118,7 @@ fn restores_give_what_the_model_had() {
     run_steps(
         2,
         &[
+            (Procedure::LimitThatDeletesNothing, Log::Main, Load::Busy),
             (Procedure::Restore, Log::Compacted, Load::Quiet),
             (Procedure::Restore, Log::Plain, Load::Busy),
             (Procedure::Import, Log::Main, Load::Empty),

@@ -85,7 +85,7 @@ fn restored_directory_passes_before_it_has_a_catalog() {
     let (backup, restored) = (cluster.path("backup"), cluster.path("restored"));
     let [backup, restored] = [&backup, &restored].map(|path| path.to_str().unwrap());
     cluster.retry_on("n1", &["topic", "compact", "table", "--wait"]);
-    cluster.run(&["backup", backup, "--all", "--timeout", "60s"]).ok();
+    cluster.run(&["backup", backup, "--timeout", "60s"]).ok();
     cluster.run(&["restore", backup, "--data", restored]).ok();
     assert!(cluster.run(&["verify", "--data", restored]).ok().contains("shard 2   3 records"));
 }

@@ -129,7 +129,7 @@ fn status_and_doctor_follow_the_shards_as_agents_fail() {
     let mut attempt = 0;
     let backup = wait_until("only shard 1 fails", || {
         attempt += 1;
-        let backup = run(&cluster, "n1", &format!("backup partial{attempt} --all --timeout {}s", 2 * attempt));
+        let backup = run(&cluster, "n1", &format!("backup partial{attempt} --timeout {}s", 2 * attempt));
         (!backup.out.is_empty() && column(&output(&backup)["failed"], "shard") == [1]).then_some(backup)
     });
     assert!(backup.code != 0 && backup.err.contains("the backup is incomplete: shard 1: "), "{}", backup.err);
@@ -216,13 +216,11 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     let mut cluster = cluster_of(1);
     create_topic(&cluster, 2);
     run(&cluster, "n1", "append main").ok();
-    let plain = run(&cluster, "n1", "backup plain.backup");
-    assert_eq!(plain.json()["topics_left_out"], json!(["t"]));
-    assert!(plain.err.contains(r#""code":"topics_left_out""#), "{}", plain.err);
+    assert_eq!(run(&cluster, "n1", "backup plain.backup --shard 0").json()["records"], 1);
     let one = run(&cluster, "n1", "backup one.backup --shard 2");
     assert_eq!((&one.json()["records"], &one.json()["topic"], one.err.as_str()), (&json!(2), &json!("t"), ""));
 
-    let full = run(&cluster, "n1", "backup monday --all").json();
+    let full = run(&cluster, "n1", "backup monday").json();
     assert_eq!(column(&full["files"], "shard"), [0, 1, 2]);
     assert_eq!(column(&full["files"], "records"), [1, 1, 2]);
     assert_eq!(full["topics"], json!([{"name": "t", "replicas": 3, "shards": [1, 2]}]));
@@ -231,7 +229,7 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     let mistyped = offline(&cluster, "backup --verify monday teusday");
     assert!(mistyped.code != 0 && mistyped.err.contains("teusday"), "{}", mistyped.err);
     let mixed = offline(&cluster, "backup --verify monday one.backup");
-    assert_fails(&mixed, 2, "is a directory with the backups of several logs");
+    assert_fails(&mixed, 11, "belongs to a different log");
     assert_fails(&run(&cluster, "n1", "backup x --since one.backup"), 5, "is of shard 2, not of the main log");
     let view = |flags: &str| run(&cluster, "n1", &format!("view sqlite --url v.db --name v --until-end{flags}"));
     view(" --shard 1").ok();

@@ -133,7 +133,7 @@ fn lose_and_restore_cluster() -> (Cluster, Vec<String>) {
     run(&cluster, "n1", "append main").ok();
     let mut positions = append_numbered(&cluster, 0..8);
     let (addr, certs) = (cluster.addr("n1").to_string(), cluster.client_certs("admin", Role::Admin));
-    for (n, line) in manual_commands("quorate backup monday --all").into_iter().enumerate() {
+    for (n, line) in manual_commands("quorate backup monday\n").into_iter().enumerate() {
         let variables =
             [("QUORATE_ADDR", &*addr), ("QUORATE_CERTS", certs.to_str().unwrap()), ("QUORATE_TIMEOUT", "60s")];
         CommandOutput::run(shell(&cluster, line).envs(variables)).ok();
@@ -162,12 +162,13 @@ fn lose_and_restore_cluster() -> (Cluster, Vec<String>) {
             Some(rest) => cluster.spawn(&rest[..2], command).unwrap(),
             None => {
                 let said = CommandOutput::run(&mut command);
-                assert!(said.code == 0 && said.err.contains("log keep --records 100000 --shard 2"), "{}", said.err);
+                assert!(said.code == 0, "{}", said.err);
             }
         }
         first_addr = cluster.addr("n1").to_string();
     }
     wait_shards(&cluster, "n1", "each shard has three replicas", |all| all.len() == 3 && all.iter().all(is_whole));
+    assert_eq!(run(&cluster, "n1", "log keep --shard 2").json()["records"], 100_000);
     let retried = [append_numbered(&cluster, 0..8), append_numbered(&cluster, 8..12)].concat();
     assert_eq!(retried, positions, "the ids are remembered");
     assert_eq!(contents(&cluster), before);

@@ -97,7 +97,7 @@ pub(in crate::diagnosis) const FileDeleted: Page = Page {
     steps: &[
         "Find what deletes the files, such as a clean-up job or systemd-tmpfiles, and exclude the data directory from it.",
         "If the file cannot be restored, correct the reason that the agent names, such as a full disk. It retries by itself.",
-        "If the whole data directory is gone, make a backup while the agent runs: `quorate backup DIR --all`.",
+        "If the whole data directory is gone, make a backup while the agent runs: `quorate backup PATH`.",
     ],
     avoid: "Do not restart the agent while a file is not restored: the open file may be the last copy of its records.",
 };

@@ -180,16 +180,16 @@ fn range_fails_if_the_boundary_passes_its_end_between_pages() {
 fn backups_restore_the_base_and_become_full_once_the_boundary_passes_them() {
     let mut cluster = single_agent();
     update(&cluster, "a=one b=two");
-    run(&cluster, "backup @first --all").ok();
+    run(&cluster, "backup @first").ok();
     run(&cluster, "backup @old --shard 1").ok();
     update(&cluster, "a c=three c=four");
     compact_and_purge(&cluster);
-    assert!(run(&cluster, "backup @second --all --since @first").err.contains("is a full backup"));
+    assert!(run(&cluster, "backup @second --since @first").err.contains("is a full backup"));
     run(&cluster, "backup @new --shard 1 --since @old").ok();
     run(&cluster, "backup --verify @old @new").ok();
     assert_eq!(run(&cluster, "backup --verify @new @old").code, 11);
     update(&cluster, "c=five");
-    assert!(!run(&cluster, "backup @third --all --since @second").err.contains("is a full backup"));
+    assert!(!run(&cluster, "backup @third --since @second").err.contains("is a full backup"));
 
     cluster.kill("n1");
     fs::remove_dir_all(cluster.data("n1")).unwrap();

@@ -4,6 +4,7 @@
 
 use super::file::{BackupFile, UnusableBackup, damaged, invalid};
 use super::order::{Outline, Position, Sequence};
+use super::retention::RetentionOptions;
 use crate::server::offline::backup_format::{Header, Summary};
 use quorate_node::machine::old_levels::LEVEL_FIRST_RELEASE;
 use quorate_node::machine::{ApplyContext, Machine, State};
@@ -15,12 +16,12 @@ use std::path::{Path, PathBuf};
 /// The backups of one log, oldest first. A later full backup can replace the earlier ones.
 #[derive(Debug, Default)]
 pub struct LogBackup {
-    /// Whether the restored log gets the retention policies and the first offset of the old one.
-    pub with_retention: bool,
+    /// What the restore does with the log's policies and deleted records.
+    pub retention: RetentionOptions,
     /// The files, oldest first.
     pub files: Vec<PathBuf>,
-    /// The SHA-256 of each file in hexadecimal, if a manifest lists them.
-    pub listed: Vec<String>,
+    /// The SHA-256 of each file in hexadecimal, if a manifest lists it.
+    pub listed: Vec<Option<String>>,
     /// The number of leading files that a later one replaces according to its manifest. They need not exist.
     pub replaced: usize,
 }
@@ -182,7 +183,9 @@ impl<'a> BackupChain<'a> {
     /// Returns the data other than entries, once all are read. Fails if a file is not the one that `backup` lists.
     pub(super) fn into_contents(self, backup: &LogBackup) -> Result<BackupContents, UnusableBackup> {
         let mut files = backup.files.iter().zip(&backup.listed).skip(self.ignored.len()).zip(&self.verified);
-        match files.find(|((_, listed), verified)| **listed != hex::encode(verified.summary.sha256)) {
+        match files.find(|((_, listed), verified)| {
+            listed.as_ref().is_some_and(|listed| *listed != hex::encode(verified.summary.sha256))
+        }) {
             Some(((path, _), _)) => Err(damaged(path, "it is not the file that the manifest lists")),
             None => Ok(self.contents),
         }

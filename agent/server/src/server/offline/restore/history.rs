@@ -147,7 +147,7 @@ impl<'a> RestoredLogWriter<'a> {
     }
 
     /// Appends the cluster settings, syncs the log, and saves its checkpoint. `first` becomes the first offset.
-    pub(super) fn finish(mut self, contents: &BackupContents, first: u64, with_retention: bool) -> Result<(), Error> {
+    pub(super) fn finish(mut self, contents: &BackupContents, first: u64, has_policies: bool) -> Result<(), Error> {
         if contents.level > self.registry.level() && self.has_markers {
             self.append_command(&Command::RaiseLevel { level: contents.level })?;
         }
@@ -166,7 +166,7 @@ impl<'a> RestoredLogWriter<'a> {
         self.append_marker(first, contents.state.lease_clock_us())?;
         self.log.finish(self.last.term)?;
         let keep = self.retention.restored(&contents.state.keep, self.last.time);
-        let keep = if with_retention { keep.with_policies_of(&contents.state.keep) } else { keep };
+        let keep = if has_policies { keep.with_policies_of(&contents.state.keep) } else { keep };
         let mut state = State { registry: self.registry, keep, ..contents.state.clone() };
         state.once.producers.invalidate_tokens();
         state.consumers.invalidate_tokens();

@@ -1,19 +1,21 @@
 //! Restore: creates the data directory of a new cluster from a full backup and its continuations (incremental backups),
 //! or adds logs of shards to the directory of a stopped agent.
 //!
-//! The modules `file`, `order` and `chain` read and validate the files, `history` writes the new log, and `target`
-//! guards the directory until the restore is complete.
+//! The modules `file`, `order` and `chain` read and validate the files, `history` writes the new log, `retention`
+//! decides about its policies, and `target` guards the directory until the restore is complete.
 
 mod access;
 mod chain;
 mod file;
 mod history;
 mod order;
+mod retention;
 mod target;
 
 pub use access::{AccessOptions, RestoredAccess, Survivor};
 pub use chain::{LogBackup, VerifiedBackup, verify};
 pub use file::UnusableBackup;
+pub use retention::{ImminentLoss, Policies, RetentionOptions};
 pub use target::RestoreTarget;
 
 use super::newer_catalog::CatalogSource;
@@ -22,6 +24,7 @@ use super::staged_shard::StagedShard;
 use crate::server::data_dir::gossip_state::write_facts;
 use crate::server::error::Error;
 use crate::server::offline::backup_format::{BackupError, Header, ShardOrigin};
+use crate::server::wall_clock::now_us;
 use chain::BackupChain;
 use history::{RestoredIds, RestoredLogWriter};
 use order::Outline;
@@ -30,6 +33,7 @@ use quorate_node::machine::catalog::{Catalog, Phase};
 use quorate_node::machine::old_levels::LEVEL_ACCESS;
 use quorate_protocol::retention::Policy;
 use quorate_raft::{NodeId, Wall};
+use retention::LogProfile;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -67,8 +71,6 @@ pub struct RestoredLog {
     pub first: u64,
     /// The offset after the last record.
     pub next: u64,
-    /// The log's first offset at the newest backup. The restored records before it had been deleted.
-    pub newest_first: u64,
     /// The files that were not read, because a later full backup replaces them.
     pub ignored: Vec<PathBuf>,
     /// The feature level (cluster-wide format version) of both the old and the new log.
@@ -81,7 +83,7 @@ pub struct RestoredLog {
     pub machines: u64,
     /// The number of restored named pins.
     pub pins: u64,
-    /// The retention policy of the old log, unless it was restored. It could delete restored records.
+    /// The retention policy of the old log, unless it was restored.
     pub policy: Policy,
     /// The per-stream retention policies of the old log, unless they were restored.
     pub stream_policies: BTreeMap<String, Policy>,
@@ -100,6 +102,15 @@ pub enum RestoreError {
     Backup(UnusableBackup),
     /// The data directory cannot be written.
     Directory(Error),
+    /// The retention policy of a log would delete its restored records.
+    Retention {
+        /// The number of the shard, or 0 for the main log.
+        shard: u32,
+        /// The log's policy.
+        policy: Policy,
+        /// What it would delete.
+        loss: ImminentLoss,
+    },
 }
 
 impl From<UnusableBackup> for RestoreError {
@@ -206,7 +217,8 @@ fn write_log(
     access: &AccessOptions,
 ) -> Result<RestoredLog, RestoreError> {
     chain.require_full_backup()?;
-    let header = if backup.with_retention { retained_part(&chain) } else { chain.first_header().clone() };
+    let RetentionOptions { revives_deleted, policies } = backup.retention;
+    let header = if revives_deleted { chain.first_header().clone() } else { retained_part(&chain) };
     let level = chain.initial_level()?.max(catalog.map_or(0, |catalog| catalog.content().level));
     let level = if access.survivor.as_ref().is_some_and(Survivor::is_used) { level.max(LEVEL_ACCESS) } else { level };
     let mut entry = chain.next_entry()?;
@@ -215,20 +227,28 @@ fn write_log(
     }
     let mut log_writer =
         RestoredLogWriter::begin(folder, ids, &header, entry.as_ref(), (level, chain.lease_clock_us()))?;
+    let mut profile = LogProfile::default();
     while let Some(current) = entry {
+        profile.add(&current);
         log_writer.push(&current, chain.lease_clock_us())?;
         entry = chain.next_entry()?;
     }
     let ignored = chain.ignored.to_vec();
     let mut contents = chain.into_contents(backup)?;
-    let first = if backup.with_retention { contents.first_offset } else { header.first };
+    let first = if revives_deleted { header.first } else { contents.first_offset };
+    if policies == Policies::Checked
+        && let Some(loss) = profile.imminent_loss(&contents.state, (first, contents.first_offset), now_us())
+    {
+        return Err(RestoreError::Retention { shard: ids.shard, policy: contents.state.keep.policy(), loss });
+    }
+    let has_policies = policies != Policies::Dropped;
     if let Some(catalog) = catalog.filter(|catalog| catalog.version() > contents.state.catalog.version()) {
         contents.state.catalog = catalog.clone();
     }
     let has_topics = !contents.state.catalog.content().topics.is_empty();
     let owner = (ids.cluster, ids.node);
     let access = access::restore(&mut contents.state.access, access, (folder, ids.log_id), owner, has_topics)?;
-    log_writer.finish(&contents, first, backup.with_retention)?;
+    log_writer.finish(&contents, first, has_policies)?;
     let facts = contents.facts.as_ref().map(|facts| facts.iter().count());
     if let Some(facts) = contents.facts.filter(|_| facts > Some(0)) {
         write_facts(folder, facts)?;
@@ -241,15 +261,14 @@ fn write_log(
         cluster: ids.cluster,
         first,
         next: contents.state.log.next_offset(),
-        newest_first: contents.first_offset,
         ignored,
         level: contents.level.max(level),
         facts,
         keys: contents.state.keys.len() as u64,
         machines: contents.state.pins.machines(&view, "").count() as u64,
         pins: contents.state.pins.named(&view, "").count() as u64,
-        policy: if backup.with_retention { Policy::default() } else { retention.policy() },
-        stream_policies: if backup.with_retention { BTreeMap::new() } else { BTreeMap::clone(retention.streams()) },
+        policy: if has_policies { Policy::default() } else { retention.policy() },
+        stream_policies: if has_policies { BTreeMap::new() } else { BTreeMap::clone(retention.streams()) },
         origin: header.origin,
         topics: topics.map(|(name, topic)| (name.clone(), topic.shards())).collect(),
         access,
