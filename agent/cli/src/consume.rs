@@ -1,7 +1,7 @@
 //! `quorate consume`: reads records from a named consumer's committed offset, and prints them or passes them to a
 //! command.
 //!
-//! A record counts as processed once it has been printed or its command has succeeded.
+//! A record counts as processed once the reader of the output has taken it, or its command has succeeded.
 
 mod arguments;
 mod batch;
@@ -9,6 +9,8 @@ mod dead_letter;
 mod errors;
 mod exec;
 mod group;
+mod print;
+mod supervisor;
 
 pub use arguments::ConsumeArgs;
 pub use arguments::parse_start;
@@ -26,6 +28,7 @@ use quorate_client::client::Client;
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::limits::{check_id, check_readable_stream, check_stream};
 use std::time::Duration;
+use supervisor::Supervisor;
 
 /// Consumes records until interrupted, or until the limit set by `--number` or `--until-end`.
 pub fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
@@ -81,6 +84,7 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     if args.hold_back {
         builder = builder.hold_back();
     }
+    let mut supervisor = args.exec.is_some().then(|| Supervisor::start(false)).transpose()?;
     let mut stopped = std::pin::pin!(super::interrupt::interrupted());
     let opening = async { if args.take_over { builder.take_over().await } else { builder.open().await } };
     let opened = tokio::select! {
@@ -93,8 +97,8 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
         consumer = bounded.map_err(|error| consumer_error(error, false).after(WriteEffect::Applied))?;
     }
     let gone = ui.stdout_closed();
-    let (mut child, mut fatal_signal) = (None, None);
-    let mut processor = Processor { args, ui, child: &mut child, stopping: None };
+    let mut fatal_signal = None;
+    let mut processor = Processor { args, ui, supervisor: supervisor.as_mut(), stopping: None };
     let result = tokio::select! {
         // Check for a signal first: the `--exec` command may have received the same signal, which makes its exit status
         // meaningless.
@@ -109,8 +113,8 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     };
     // Keep the consumer's lease until the `--exec` command has exited, so that the command never runs concurrently with
     // the consumer's next owner.
-    if let Some(child) = &mut child {
-        exec::terminate(child).await;
+    if let Some(supervisor) = supervisor {
+        supervisor.finish().await;
     }
     // Commit the processed records, however the loop ended.
     let closed = consumer.close().await.map_err(|error| consumer_error(error, false));

@@ -21,7 +21,10 @@ pub mod consume;
 pub mod export;
 pub mod find;
 pub mod global;
+#[cfg(unix)]
+pub mod guard;
 pub mod import;
+mod input_scope;
 pub mod interrupt;
 pub mod left_out;
 pub mod load;

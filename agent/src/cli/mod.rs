@@ -262,7 +262,7 @@ enum Command {
 /// Parses the process arguments, runs the command and returns its documented exit code.
 pub fn main() -> ExitCode {
     #[cfg(unix)]
-    if let Some(code) = init::supervise().or_else(lock::guard::serve) {
+    if let Some(code) = init::supervise().or_else(quorate_cli::guard::serve) {
         return code;
     }
     run(std::env::args_os().collect())

@@ -4,10 +4,10 @@ use super::arguments::ConsumeArgs;
 use super::dead_letter::DeadLetters;
 use super::errors::read_error;
 use super::exec::{BatchError, Exec};
+use super::print::print;
+use super::supervisor::Supervisor;
 use crate::output::{CliError, Ui};
-use crate::record::{RecordObject, line};
 use quorate_client::client::{ClientError, Consumer, Item};
-use quorate_server::server::lifecycle::children::Child;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -20,7 +20,8 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Processor<'a> {
     pub(super) args: &'a ConsumeArgs,
     pub(super) ui: &'a Ui,
-    pub(super) child: &'a mut Option<Child>,
+    /// Set if there is an `--exec` command.
+    pub(super) supervisor: Option<&'a mut Supervisor>,
     /// Set for the worker of a group. It becomes `true` after a signal.
     pub(super) stopping: Option<&'a watch::Receiver<bool>>,
 }
@@ -31,7 +32,7 @@ impl Processor<'_> {
         let mut remaining = self.args.number.unwrap_or(u64::MAX);
         while remaining > 0 {
             match self.process_batch(consumer, &mut remaining).await {
-                Ok(true) => {}
+                Ok(true) | Err(BatchError::Lapsed) => {}
                 Ok(false) => break,
                 Err(BatchError::Client(error)) => return Err(read_error(error, consumer.client().is_compacted())),
                 Err(BatchError::Record(error) | BatchError::Fatal(error)) => return Err(error),
@@ -54,15 +55,11 @@ impl Processor<'_> {
         let last = batch.last().cloned();
         batch.retain(|item| dead_letters.is_none_or(|dead_letters| !dead_letters.contains(item)));
         if let Some(last) = &last {
-            let processed = match &args.exec {
-                Some(command) => {
-                    Exec { command, dead_letters, ui, child: self.child, stopping }.process(consumer, &batch).await
+            let processed = match (&args.exec, &mut self.supervisor) {
+                (Some(command), Some(supervisor)) => {
+                    Exec { command, dead_letters, ui, supervisor, stopping }.process(consumer, &batch).await
                 }
-                None => {
-                    print(&batch, args.target.topic.is_some(), ui).map_err(BatchError::Fatal)?;
-                    batch.last().into_iter().for_each(|item| consumer.done(item));
-                    Ok(())
-                }
+                _ => print(consumer, &batch, args.target.topic.is_some(), ui).await.map_err(BatchError::Fatal),
             };
             let done = batch.partition_point(|item| item.offset < consumer.done_position());
             *remaining -= done as u64;
@@ -93,17 +90,4 @@ async fn next_batch(consumer: &mut Consumer, max_records: u64) -> (Vec<Item>, Op
         Err(lost @ ClientError::Fenced { .. }) => (Vec::new(), Some(lost)),
         next => (batch, next.err()),
     }
-}
-
-fn print(batch: &[Item], shows_shard: bool, ui: &Ui) -> Result<(), CliError> {
-    for item in batch {
-        if ui.is_json() {
-            ui.json(&RecordObject::of(item))?;
-        } else if shows_shard {
-            ui.line(&format!("{}/{}", item.shard, line(item)))?;
-        } else {
-            ui.line(&line(item))?;
-        }
-    }
-    ui.flush()
 }

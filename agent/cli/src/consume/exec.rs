@@ -1,15 +1,15 @@
 //! `consume --exec`: runs a command for each batch, and isolates the record for which it keeps failing.
 
 use super::dead_letter::DeadLetters;
+use super::supervisor::{Supervisor, cannot_run};
 use crate::output::{CliError, Exit, Ui};
 use crate::record::RecordObject;
 use quorate_client::client::{ClientError, Consumer, Item};
-use quorate_client::named_file::Rights;
 use quorate_primitives::Backoff;
-use quorate_server::server::lifecycle::children::{self, Child, GRACE, Group};
-use std::io;
+use quorate_server::server::lifecycle::children;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -22,6 +22,8 @@ const NOT_STARTED: [i32; 2] = [126, 127];
 /// The reason that a batch was not completed.
 pub(super) enum BatchError {
     Client(ClientError),
+    /// A worker's command was stopped, because the lease on its shard may have ended.
+    Lapsed,
     /// The command keeps failing for one record. The records before it are done.
     Record(CliError),
     /// No other record could be processed either.
@@ -33,9 +35,7 @@ pub(super) struct Exec<'a> {
     pub(super) command: &'a str,
     pub(super) dead_letters: Option<&'a DeadLetters>,
     pub(super) ui: &'a Ui,
-    /// The most recent child process. The caller owns the child, so that a graceful termination is still possible after
-    /// the `process` future has been cancelled.
-    pub(super) child: &'a mut Option<Child>,
+    pub(super) supervisor: &'a mut Supervisor,
     /// Set for the worker of a group, which lets a running command finish after a signal. Once the value is `true`, no
     /// further command is started.
     pub(super) stopping: Option<&'a watch::Receiver<bool>>,
@@ -86,18 +86,23 @@ impl Exec<'_> {
         records: &[Item],
         retries: u32,
     ) -> Result<Option<ExitStatus>, BatchError> {
-        let spawn_error = |error: io::Error| {
-            BatchError::Fatal(CliError::system("cannot run the command", &error, "check the limits of this process"))
-        };
         let mut input = Vec::new();
         for item in records {
-            serde_json::to_writer(&mut input, &RecordObject::decoded(item)).map_err(|why| spawn_error(why.into()))?;
+            serde_json::to_writer(&mut input, &RecordObject::decoded(item))
+                .map_err(cannot_run)
+                .map_err(BatchError::Fatal)?;
             input.push(b'\n');
         }
         let mut pauses = (0..retries).map(|n| RETRY_PAUSES.after(n));
         while !self.is_stopping() {
-            consumer.check_lease().map_err(BatchError::Client)?;
-            let status = self.run_once(consumer, &input).await.map_err(spawn_error)?;
+            let Some(status) = self.run_once(consumer, &input).await? else {
+                consumer.check_lease().map_err(BatchError::Client)?;
+                if self.stopping.is_some() {
+                    return Err(BatchError::Lapsed);
+                }
+                self.ui.note("stopped the command, because the lease was not renewed in time; repeating it once it is");
+                continue;
+            };
             // The signal may have caused this failure, which then says nothing about the records.
             if !status.success() && self.is_stopping() {
                 break;
@@ -123,24 +128,24 @@ impl Exec<'_> {
         let _ = stopping.clone().wait_for(|is_stopping| *is_stopping).await;
     }
 
-    async fn run_once(&mut self, consumer: &Consumer, input: &[u8]) -> io::Result<ExitStatus> {
-        let mut shell = children::shell(self.command);
-        shell.env("QUORATE_FENCE", consumer.token().to_string()).stdin(Stdio::piped());
-        if let shard @ 1.. = consumer.client().shard_number() {
-            shell.env("QUORATE_SHARD", shard.to_string());
+    /// Returns `None` if the command was stopped because the lease may have ended.
+    async fn run_once(&mut self, consumer: &Consumer, input: &[u8]) -> Result<Option<ExitStatus>, BatchError> {
+        // A worker does not wait for a renewal, because its other shards would wait too.
+        if self.stopping.is_some() && !consumer.is_lease_certain() {
+            return Ok(None);
         }
-        // Ctrl-C must not reach a command that may finish its batch.
-        let group = if self.stopping.is_some() { Group::Own } else { Group::Shared };
-        let child = Rights::of_invoker().run(|| Child::spawn(&mut shell, group))?;
-        self.child.insert(child).feed_and_wait(input).await
+        consumer.certain().await.map_err(BatchError::Client)?;
+        self.supervisor.run(&mut shell(self.command, consumer), input, consumer).await.map_err(BatchError::Fatal)
     }
 }
 
-/// Terminates the command with the rights that started it, because it may have switched to any user.
-pub(super) async fn terminate(child: &mut Child) {
-    let mut terminating = std::pin::pin!(child.terminate(GRACE));
-    // The rights last for one poll, so that no other future on this thread gets them.
-    std::future::poll_fn(|context| Rights::of_invoker().run(|| terminating.as_mut().poll(context))).await;
+fn shell(line: &str, consumer: &Consumer) -> Command {
+    let mut shell = children::shell(line);
+    shell.env("QUORATE_FENCE", consumer.token().to_string()).stdin(Stdio::piped());
+    if let shard @ 1.. = consumer.client().shard_number() {
+        shell.env("QUORATE_SHARD", shard.to_string());
+    }
+    shell
 }
 
 fn is_not_started(status: ExitStatus) -> bool {

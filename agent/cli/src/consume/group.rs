@@ -3,7 +3,8 @@
 use super::arguments::{ConsumeArgs, check_dead_letter};
 use super::batch::Processor;
 use super::errors::{consumer_error, interrupted, read_error};
-use super::exec::{self, BatchError};
+use super::exec::BatchError;
+use super::supervisor::Supervisor;
 use crate::interrupt;
 use crate::output::{CliError, Exit, Ui};
 use crate::shards::{Failures, Shards, in_shard, number_list};
@@ -11,7 +12,6 @@ use quorate_client::client::{ClientError, SHARD_PAUSE, ShardError, Worker};
 use quorate_protocol::duration::written;
 use quorate_protocol::hints;
 use quorate_protocol::limits::printable;
-use quorate_server::server::lifecycle::children::Child;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -34,6 +34,7 @@ pub(super) fn check_flags(args: &ConsumeArgs) -> Result<(), CliError> {
 
 /// Runs a worker until it is interrupted, or until the limit set by `--number` or `--until-end`.
 pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
+    let mut supervisor = args.exec.is_some().then(|| Supervisor::start(true)).transpose()?;
     let mut signal = pin!(interrupt::interrupted_or_hung_up());
     let mut worker = tokio::select! {
         biased;
@@ -41,12 +42,11 @@ pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<
         joined = join(shards, args) => joined?,
     };
     ui.note(&format!("joined the group {} as the worker {:016x}", printable(&args.name), worker.id()));
-    let mut child = None;
-    let result = work(&mut worker, args, shards.clients()[0].is_compacted(), signal, &mut child, ui).await;
+    let result = work(&mut worker, args, shards.clients()[0].is_compacted(), signal, supervisor.as_mut(), ui).await;
     // The shard of an unfinished batch is released only after its command has exited.
-    if let Some(child) = &mut child {
+    if let Some(supervisor) = supervisor {
         worker.leave();
-        exec::terminate(child).await;
+        supervisor.finish().await;
     }
     let hint = "the shard's next owner repeats the records whose position was not committed";
     result.and(worker.close().await.map_err(|error| CliError { hint: hint.into(), ..shard_error(error, false) }))
@@ -75,7 +75,7 @@ async fn work(
     args: &ConsumeArgs,
     is_compacted: bool,
     mut signal: Pin<&mut impl Future>,
-    child: &mut Option<Child>,
+    mut supervisor: Option<&mut Supervisor>,
     ui: &Ui,
 ) -> Result<(), CliError> {
     let (stop, stopping) = watch::channel(false);
@@ -106,7 +106,7 @@ async fn work(
         };
         check_dead_letter(args, consumer.stream())?;
         let shard = consumer.client().shard_number();
-        let mut processor = Processor { args, ui, child, stopping: Some(&stopping) };
+        let mut processor = Processor { args, ui, supervisor: supervisor.as_deref_mut(), stopping: Some(&stopping) };
         let mut batch = pin!(processor.process_batch(&mut consumer, &mut remaining));
         let processed = tokio::select! {
             biased;
@@ -135,7 +135,7 @@ async fn work(
                 let hint = format!("correct the command, skip the record with {skip}, or use --dead-letter STREAM");
                 blocked.add(worker, shard, CliError { hint, ..error });
             }
-            Err(BatchError::Client(ClientError::Fenced { .. } | ClientError::Expired { .. })) => {
+            Err(BatchError::Lapsed | BatchError::Client(ClientError::Fenced { .. } | ClientError::Expired { .. })) => {
                 ui.note(&format!("lost shard {shard}; its next owner repeats the unfinished records"));
                 worker.pause(shard, Duration::ZERO);
             }

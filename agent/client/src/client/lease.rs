@@ -1,6 +1,7 @@
 //! The timing of the leases of locks and consumers, on a clock that keeps running while the machine is suspended.
 
 use super::retries::{ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_MIN};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The interval between two renewals is divided into at least this many slots, so that not all clients renew at once.
@@ -49,6 +50,36 @@ impl LeasePeriod {
     /// Returns how long a renewal first waits for one agent. The holder has time for two others.
     pub(super) fn attempt_timeout(self) -> Duration {
         (self.duration / 6).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT)
+    }
+}
+
+/// The moment at which a program that works under a lease must be killed. It moves with each renewal.
+#[derive(Clone)]
+pub struct LeaseDeadline(Arc<dyn Fn() -> LeasePeriod + Send + Sync>);
+
+impl LeaseDeadline {
+    pub(super) fn new(period: impl Fn() -> LeasePeriod + Send + Sync + 'static) -> Self {
+        Self(Arc::new(period))
+    }
+
+    /// Returns the time on the clock of deadlines, which all processes of a machine share.
+    #[must_use]
+    pub fn now() -> Duration {
+        now()
+    }
+
+    /// Returns the current deadline. Of the lease's last fifth, half is for the program's cleanup, and half for SIGKILL
+    /// to take effect.
+    #[must_use]
+    pub fn get(&self) -> Duration {
+        let period = (self.0)();
+        period.sent + period.duration * 9 / 10
+    }
+}
+
+impl std::fmt::Debug for LeaseDeadline {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("LeaseDeadline").field(&self.get()).finish()
     }
 }
 

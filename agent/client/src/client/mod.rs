@@ -82,6 +82,7 @@ pub use identity_files::IdentityFiles;
 pub use item::Item;
 pub use kv::{Changes, Deduplicated};
 pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
+pub use lease::LeaseDeadline;
 pub use lock::{Acquire, LockFailure};
 pub use lock::{Lock, LockBuilder};
 pub use nonce::{new_long_nonce, new_nonce};

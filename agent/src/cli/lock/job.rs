@@ -5,17 +5,15 @@
 //! command continues only if the lock is still held.
 
 use super::event::{Event, NOTE_AFTER};
-use super::guard::Guard;
-use super::own_group;
 use super::signals::Relay;
-use super::terminal::Terminal;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
-use quorate_client::client::{ClientError, Lock};
+use quorate_cli::guard::{Guard, Terminal, own_group};
+use quorate_client::client::{ClientError, LeaseDeadline, Lock};
 use quorate_protocol::limits::shown;
 use quorate_server::config::token::TOKEN_VARIABLE;
-use quorate_server::server::lifecycle::children::GRACE;
 use quorate_server::server::lifecycle::children::processes::Processes;
+use quorate_server::server::lifecycle::children::{GRACE, Group};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, kill_current_process_group, kill_process, kill_process_group,
@@ -101,7 +99,8 @@ impl<'a> Job<'a> {
             relay.set_idle(true);
             spawn_error(program, &error)
         })?;
-        let processes = Processes::of(leader.as_raw_nonzero().get().unsigned_abs(), true);
+        let id = leader.as_raw_nonzero().get().unsigned_abs();
+        let processes = Processes::of(id, true);
         let mut job = Self {
             lock,
             guard,
@@ -113,9 +112,9 @@ impl<'a> Job<'a> {
             asked_to_end: None,
             is_suspending: false,
         };
-        if let Err(error) = job.guard.watch(leader) {
+        if let Err(error) = job.guard.watch(id, Group::Own, lock.deadline()) {
             job.terminate(|| true);
-            return Err(CliError::system("the process that guards the command has ended", &error, "run this again"));
+            return Err(error);
         }
         // The command may already have been stopped for reading the terminal.
         if job.give_terminal_if_interactive() {
@@ -128,7 +127,7 @@ impl<'a> Job<'a> {
     pub(super) fn supervise(mut self, events: &Receiver<Event>, ui: &Ui) -> Result<Ended, CliError> {
         let (mut loss, mut note_at) = (None, Some(NOTE_AFTER));
         let mut leader_ended = None::<Instant>;
-        while (self.reap(true) || self.asked_to_end.is_some() && self.processes.any_left()) && !self.lock.is_lost() {
+        while (self.reap(true) || self.asked_to_end.is_some() && self.processes.any_left()) && !self.is_lost() {
             if let Some(ended) = &self.ended {
                 // Background processes of a shell ignore Ctrl-C, and would hold the lock indefinitely.
                 if self.asked_to_end.is_some() || ended.interrupt.is_some() {
@@ -153,18 +152,23 @@ impl<'a> Job<'a> {
                 Ok(Event::Acquired(_)) | Err(_) => {}
             }
         }
-        if !self.lock.is_lost() {
+        if !self.is_lost() {
             return Ok(self.ended.take().unwrap_or(Ended { code: 1, interrupt: None }));
         }
-        // Half of the remaining time is for the command's cleanup, and half for SIGKILL to take effect.
-        let (lock, kill_at) = (self.lock, self.lock.remaining() / 2);
-        self.terminate(|| lock.remaining() <= kill_at);
+        let (lock, kill_at) = (self.lock, self.lock.deadline().get());
+        self.terminate(|| lock.remaining().is_zero() || LeaseDeadline::now() >= kill_at);
         let reported = || {
+            // The holder reports nothing if its last renewal was in time, but the guard did not learn of it.
+            lock.is_lost().then_some(())?;
             let mut until_ended = events.iter().take_while(|event| !matches!(event, Event::HolderEnded));
             until_ended.find_map(|event| if let Event::Lost(error) = event { Some(error) } else { None })
         };
         let unexplained = || ClientError::LockLost { name: lock.name().into(), why: "it was not renewed".into() };
         Err(find::error(loss.or_else(reported).unwrap_or_else(unexplained), false).outcome(Outcome::Unknown))
+    }
+
+    fn is_lost(&self) -> bool {
+        self.lock.is_lost() || self.guard.has_expired()
     }
 
     fn signal(&self, signal: Signal) {
@@ -275,7 +279,7 @@ impl<'a> Job<'a> {
                 kill_process(getpid(), Signal::STOP)
             };
         }
-        if !self.lock.is_lost() {
+        if !self.is_lost() {
             self.give_terminal_if_interactive();
             self.signal(Signal::CONT);
         }
@@ -302,7 +306,7 @@ impl Drop for Job<'_> {
         self.relay.set_idle(true);
         // After a panic the command may still be running, and the guard must kill it.
         if !std::thread::panicking() {
-            self.guard.dismiss();
+            self.guard.release();
         }
     }
 }

@@ -4,41 +4,35 @@
 //! |---|---|---|
 //! | `holder` | a thread | acquires, renews and releases the lock |
 //! | `job` | the main thread | starts the command in its own process group, relays signals to it, and terminates it |
-//! | `guard` | a child process | kills the command if this process dies, and moves the terminal between the groups |
+//! | [`Guard`] | a child process | kills the command if this process dies or is stopped, and moves the terminal |
 //!
 //! Only the holder's thread switches to the user of the local agents, so the command runs as the user who invoked it.
 
 mod arguments;
 mod event;
-pub(super) mod guard;
 mod holder;
 mod job;
-mod own_group;
 mod signals;
-mod terminal;
 
 use super::Global;
 use super::output::{CliError, Exit, Outcome, Ui};
 pub(super) use arguments::LockArgs;
 use event::{Event, NOTE_AFTER};
-use guard::Guard;
 use job::{Ended, Job};
+use quorate_cli::guard::{Guard, Terminal};
 use quorate_client::client::Lock;
 use quorate_protocol::limits::shown;
 use signals::Relay;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
-use terminal::Terminal;
 use tokio::sync::oneshot;
 
 /// Acquires the lock, runs the command, and releases the lock once the command's process group has ended.
 pub(crate) fn run(global: &Global, args: &LockArgs, ui: &Ui) -> Result<(), CliError> {
     args.log.prepare("a lock belongs to one log", ui)?;
     let terminal = Terminal::open();
-    let guard = Guard::start(terminal.is_some()).map_err(|error| {
-        CliError::system("cannot start the process that guards the command", &error, "check the limits of this process")
-    })?;
+    let guard = Guard::start(terminal.is_some())?;
     let ((sender, events), (finish, finished)) = (mpsc::channel(), oneshot::channel());
     let relay = Relay::new(sender.clone());
     let (ended, held) = std::thread::scope(|scope| {

@@ -1,8 +1,8 @@
 //! Turns the signals that `quorate lock` receives into events for its main thread.
 
 use super::event::Event;
-use super::own_group;
 use crate::cli::interrupt::unix::fatal_signals;
+use quorate_cli::guard::own_group;
 use signal_hook::consts::{
     SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2, SIGWINCH,
 };

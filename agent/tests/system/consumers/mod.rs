@@ -3,3 +3,4 @@
 mod consuming;
 pub(crate) mod dead_letters;
 mod library;
+mod supervision;

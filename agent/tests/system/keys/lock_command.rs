@@ -24,14 +24,14 @@ fn lock(cluster: &Cluster, flags: &str, script: &str) -> Command {
 
 /// Waits until a script has written a line to `file`, and returns it.
 #[track_caller]
-fn line_in(cluster: &Cluster, file: &str) -> String {
+pub(crate) fn line_in(cluster: &Cluster, file: &str) -> String {
     wait_until(&format!("{file} has a line"), || {
         fs::read_to_string(cluster.path(file)).ok()?.strip_suffix('\n').map(str::to_owned)
     })
 }
 
 /// Returns the state letter of a process, or `None` if it has ended.
-fn state(pid: &str) -> Option<char> {
+pub(crate) fn state(pid: &str) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next().filter(|state| *state != 'Z')
 }

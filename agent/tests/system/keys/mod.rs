@@ -3,11 +3,11 @@
 mod checkpoints;
 mod counters;
 mod disks;
-mod kv_commands;
+pub(crate) mod kv_commands;
 mod kv_import;
 mod kv_library;
 mod kv_streams;
-mod lock_command;
+pub(crate) mod lock_command;
 mod lock_library;
 pub(crate) mod reports;
 mod restore;

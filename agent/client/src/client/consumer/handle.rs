@@ -6,7 +6,7 @@ use super::request::to_owner_error;
 use crate::client::error::ClientError;
 use crate::client::gaps::Cursor;
 use crate::client::item::Item;
-use crate::client::{Client, Producer};
+use crate::client::{Client, LeaseDeadline, Producer};
 use futures_core::Stream;
 use quorate_protocol::api::{Appended, ConsumerInfo, Start};
 use quorate_protocol::record::Record;
@@ -130,8 +130,21 @@ impl Consumer {
     }
 
     /// Returns `false` if the lease may have expired.
-    pub(in crate::client) fn is_lease_certain(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_lease_certain(&self) -> bool {
         self.lease.watcher().is_certain()
+    }
+
+    /// Waits until a renewal is so recent that the lease cannot have expired. Fails if the lease is permanently lost.
+    #[doc(hidden)]
+    pub async fn certain(&self) -> Result<(), ClientError> {
+        self.lease.watcher().certain().await
+    }
+
+    /// Returns the deadline for a program that runs under this consumer's lease.
+    #[doc(hidden)]
+    pub fn deadline(&self) -> LeaseDeadline {
+        self.lease.watcher().deadline()
     }
 
     /// Returns the offset after the last record that is marked as done.

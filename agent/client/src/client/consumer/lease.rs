@@ -8,7 +8,7 @@ use super::request::to_owner_error;
 use crate::client::closing::CloseGuard;
 use crate::client::error::ClientError;
 use crate::client::gaps::Cursor;
-use crate::client::lease::{self, LeasePeriod};
+use crate::client::lease::{self, LeaseDeadline, LeasePeriod};
 use crate::client::nonce::new_nonce;
 use crate::client::retries::Retries;
 use crate::client::{Client, TIMEOUT_DEFAULT, backoff, unexpected};
@@ -177,6 +177,16 @@ impl LeaseWatcher {
     /// Returns whether the last confirmed renewal is so recent that the lease cannot have expired.
     pub(super) fn is_certain(&self) -> bool {
         self.0.borrow().period.valid_until() > lease::now()
+    }
+
+    /// Waits until [`is_certain`](Self::is_certain) holds, and fails if the lease is permanently lost.
+    pub(super) async fn certain(&self) -> Result<(), ClientError> {
+        self.wait(|status| status.period.valid_until() > lease::now()).await.map(drop)
+    }
+
+    pub(super) fn deadline(&self) -> LeaseDeadline {
+        let status = self.0.clone();
+        LeaseDeadline::new(move || status.borrow().period)
     }
 
     /// Waits until the lease is permanently lost, and returns the reason.

@@ -4,7 +4,7 @@ use super::contender::{Contender, LeaseOptions};
 use super::holder::{Holding, Release};
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
-use crate::client::{Client, bounded, lease};
+use crate::client::{Client, LeaseDeadline, bounded, lease};
 use bytes::Bytes;
 use quorate_protocol::api::Expect;
 use quorate_protocol::kv::Compare;
@@ -158,6 +158,13 @@ impl Lock {
     pub fn remaining(&self) -> Duration {
         let Holding { period, has_ended, .. } = *self.state.borrow();
         if has_ended { Duration::ZERO } else { (period.sent + period.duration).saturating_sub(lease::now()) }
+    }
+
+    /// Returns the deadline for a program that runs under this lock.
+    #[doc(hidden)]
+    pub fn deadline(&self) -> LeaseDeadline {
+        let state = self.state.clone();
+        LeaseDeadline::new(move || state.borrow().period)
     }
 
     /// Waits until the lock is lost, and returns [`ClientError::LockLost`].

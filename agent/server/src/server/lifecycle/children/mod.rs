@@ -54,6 +54,11 @@ impl Child {
         Ok(Self { shell: command.spawn()?, group })
     }
 
+    /// Returns the process id of the shell, unless it has been reaped.
+    pub fn id(&self) -> Option<u32> {
+        self.shell.id()
+    }
+
     /// Writes `input` to the command's standard input, if that is a pipe, and waits for the shell to exit.
     ///
     /// # Cancel safety

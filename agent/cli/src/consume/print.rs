@@ -1,0 +1,87 @@
+//! Prints a consumer's records, and marks each as done once it has left the pipe.
+
+use crate::output::{CliError, Ui, json_line};
+use crate::record::{RecordObject, line};
+use quorate_client::client::{Consumer, Item};
+use quorate_primitives::Backoff;
+use std::io;
+use std::time::Duration;
+
+/// The size from which lines are written. If the reader ends during a write, all records of that write are repeated.
+const WRITE_BYTES: usize = 16 << 10;
+/// No system call waits for a pipe to become empty, so it is polled. A reader that keeps up needs only microseconds,
+/// which is less than a timer of the runtime can wait.
+const QUICK_POLLS: u32 = 8;
+const QUICK_PAUSE: Duration = Duration::from_micros(20);
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+
+/// Prints `batch`, and waits until the reader has taken it. If the future is dropped, the records that the reader has
+/// taken by then are marked as done.
+pub(super) async fn print(consumer: &Consumer, batch: &[Item], shows_shard: bool, ui: &Ui) -> Result<(), CliError> {
+    let mut progress = Progress { consumer, batch, ends: Vec::with_capacity(batch.len()), written: 0 };
+    let mut text = String::new();
+    for item in batch {
+        text += &match shows_shard {
+            _ if ui.is_json() => json_line(&RecordObject::of(item))?,
+            true => format!("{}/{}", item.shard, line(item)),
+            false => line(item),
+        };
+        text.push('\n');
+        progress.ends.push(progress.written + text.len());
+        if text.len() >= WRITE_BYTES || progress.ends.len() == batch.len() {
+            ui.data(text.as_bytes()).and_then(|()| ui.flush())?;
+            progress.written += std::mem::take(&mut text).len();
+            progress.mark_taken();
+        }
+    }
+    let mut polls = 0_u32;
+    while !progress.mark_taken() {
+        match polls.checked_sub(QUICK_POLLS) {
+            None => std::thread::sleep(QUICK_PAUSE),
+            Some(slow_polls) => {
+                if tokio::time::timeout(PAUSES.after(slow_polls), ui.stdout_closed()).await.is_ok() {
+                    return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
+                }
+            }
+        }
+        polls = polls.saturating_add(1);
+    }
+    Ok(())
+}
+
+/// How much of a batch has been written.
+struct Progress<'a> {
+    consumer: &'a Consumer,
+    batch: &'a [Item],
+    /// Where each record's line ends in the batch's output.
+    ends: Vec<usize>,
+    written: usize,
+}
+
+impl Progress<'_> {
+    /// Marks the records that the reader has taken as done, and returns whether those are all.
+    fn mark_taken(&self) -> bool {
+        let taken_bytes = self.written.saturating_sub(unread_bytes());
+        let taken = &self.batch[..self.ends.partition_point(|end| *end <= taken_bytes)];
+        taken.last().into_iter().for_each(|item| self.consumer.done(item));
+        taken.len() == self.batch.len()
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.mark_taken();
+    }
+}
+
+/// Returns the number of bytes that wait in standard output, if that is a pipe.
+fn unread_bytes() -> usize {
+    #[cfg(unix)]
+    {
+        use rustix::fs::{FileType, fstat};
+        if fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo) {
+            return rustix::io::ioctl_fionread(io::stdout()).map_or(0, |bytes| bytes as usize);
+        }
+    }
+    0
+}
